@@ -280,7 +280,6 @@ impl Peer {
             locks.clone(),
             closing.clone(),
         ));
-        goodbye::take_work_again(&folder, &handle).await;
         if let Some((locks, listener)) = locks.zip(doors.take_etcd()) {
             // Tasks cannot come by an address that is this machine's alone.
             if let Some((network, etcd)) = network.as_ref().zip(etcd).filter(|(_, etcd)| !etcd.ip().is_unspecified()) {
@@ -328,7 +327,7 @@ impl Peer {
         if self.config.stop_tasks || stop == Stop::WithTasks {
             tracing::info!("going down, and ending the tasks of this machine");
             let ended = async {
-                goodbye::end_tasks(self.me, &self.folder, &self.handle).await;
+                goodbye::end_tasks(self.me, &self.handle).await;
                 self.leases.farewell().await;
             };
             tokio::select! {

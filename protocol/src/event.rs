@@ -97,8 +97,8 @@ pub enum Request {
     Relocate(Vec<Relocation>),
     /// Ends a task of this machine, which its steward has started anew, here or elsewhere.
     Restart(ClaimId),
-    /// Ends every task of this machine.
-    EndTasks,
+    /// This machine goes down: ends every task of it, and has it take no other before its next start.
+    ShutDown,
     /// Makes an invitation; `secret` was made by the driver.
     Invite { invitation: InvitationId, secret_hash: [u8; 32], uses: u32, ttl_ms: u64 },
     /// A newcomer shows an invitation at `hello`.

@@ -266,6 +266,7 @@ impl World {
             life: hostile.counter,
             life_since: extreme(&mut hostile.dice),
             draining: hostile.dice.chance(0.2),
+            switched_off: false,
             restarting_until: hostile.dice.chance(0.3).then_some(u64::MAX),
             executor: Executor::Null,
             network: None,

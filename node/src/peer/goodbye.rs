@@ -12,7 +12,6 @@ use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::folder::Folder;
 use crate::driver::clock;
 use crate::executor::deadlines::Deadlines;
 use crate::executor::images::Images;
@@ -23,16 +22,12 @@ use crate::handle::Handle;
 const BACK_WITHIN_MS: u64 = 60_000;
 /// A goodbye that takes longer goes without saying.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
-/// A start waits no longer for the end of a drain: on a full disk it would wait for ever, and nobody could ask why.
-const RETURN_MAX: Duration = Duration::from_secs(5);
 /// After its grace, a task is given so long to be gone.
 const KILL_MAX: Duration = Duration::from_secs(5);
 /// What a task has between its stop signal and its end where nobody is left who knows its service, ms: a service's default.
 const ORPHAN_GRACE_MS: u64 = 10_000;
 /// Longer than the executor needs for one whose shim is stuck.
 const ORPHANS_MAX: Duration = Duration::from_secs(30);
-/// There while a drain is this program's and not a person's: the next start ends it.
-const DRAIN_FILE: &str = "drained-to-stop";
 
 /// Says that this peer will be back soon: nobody replaces its tasks meanwhile.
 pub async fn announce_restart(handle: &Handle) {
@@ -44,12 +39,8 @@ pub async fn announce_restart(handle: &Handle) {
 
 /// Ends all tasks of this machine, each with its grace, and takes no new ones meanwhile. The claims
 /// say how they ended before this returns, so that others replace them at once.
-pub async fn end_tasks(me: PeerId, folder: &Folder, handle: &Handle) {
-    let was_draining = handle.read(move |brain, now| is_draining(brain.view(now), &me)).await.unwrap_or(true);
-    if !was_draining && std::fs::write(folder.file(DRAIN_FILE), "").is_ok() {
-        let _ = timeout(GOODBYE_MAX, handle.request(Request::Drain { on: true })).await;
-    }
-    let _ = timeout(GOODBYE_MAX, handle.request(Request::EndTasks)).await;
+pub async fn end_tasks(me: PeerId, handle: &Handle) {
+    let _ = timeout(GOODBYE_MAX, handle.request(Request::ShutDown)).await;
     let mut patience = KILL_MAX;
     let started = tokio::time::Instant::now();
     let mut changes = handle.changes();
@@ -57,8 +48,8 @@ pub async fn end_tasks(me: PeerId, folder: &Folder, handle: &Handle) {
         changes.borrow_and_update();
         let Some(live) = handle.read(move |brain, now| live_tasks(brain.view(now), &me)).await else { return };
         if live.is_empty() {
-            // Draining already, so this changes nothing: it is answered when all claims are durable.
-            let _ = timeout(GOODBYE_MAX, handle.request(Request::Drain { on: true })).await;
+            // Said before, so this changes nothing: it is answered when all claims are durable.
+            let _ = timeout(GOODBYE_MAX, handle.request(Request::ShutDown)).await;
             return;
         }
         let longest = live.into_iter().max().unwrap_or_default();
@@ -72,21 +63,6 @@ pub async fn end_tasks(me: PeerId, folder: &Folder, handle: &Handle) {
             }
         }
     }
-}
-
-/// Ends the drain that an earlier [`end_tasks`] began.
-pub async fn take_work_again(folder: &Folder, handle: &Handle) {
-    let mark = folder.file(DRAIN_FILE);
-    if !mark.exists() {
-        return;
-    }
-    let handle = handle.clone();
-    let ending = tokio::spawn(async move {
-        if handle.request(Request::Drain { on: false }).await.is_ok() {
-            let _ = std::fs::remove_file(mark);
-        }
-    });
-    let _ = timeout(RETURN_MAX, ending).await;
 }
 
 /// Ends the tasks in a data folder that no peer will look after any more. To be called within a tokio runtime.
@@ -126,10 +102,6 @@ pub fn orphans(data: &Path) -> io::Result<Vec<ClaimId>> {
     };
     let left = folders.flatten().filter(|folder| !folder.path().join("exit.json").exists());
     Ok(left.filter_map(|folder| ClaimId::from_hex(folder.file_name().to_str()?)).collect())
-}
-
-fn is_draining(view: View<'_>, me: &PeerId) -> bool {
-    view.machine(&me.hex()).is_some_and(|(_, row)| row.state == "draining")
 }
 
 /// Of each claim of this machine whose container may live its service's grace, ms.

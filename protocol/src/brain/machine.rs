@@ -49,6 +49,8 @@ pub(super) struct Own {
     pub(super) null: bool,
     /// The executor has found everything that earlier lives left.
     pub(super) found: bool,
+    /// It was switched off, and takes work again once that is so.
+    pub(super) returns: bool,
     tidy_ms: u64,
     /// Containers for which no claim stands, being stopped: they take room that nobody accounts for.
     pub(super) strays: BTreeSet<ClaimId>,
@@ -335,6 +337,7 @@ impl Brain {
         }
         self.machine.room_freed = true;
         self.stewards.room_may_be_free();
+        self.switch_on();
         self.refute_when_known();
     }
 

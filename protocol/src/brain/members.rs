@@ -1,6 +1,7 @@
 //! Membership's place in the brain: its orders become effects and records.
 
 use super::Brain;
+use super::shutdown::Awaited;
 use super::writer::Urgency;
 use crate::effect::{Effect, Local};
 use crate::ids::PeerId;
@@ -81,15 +82,17 @@ impl Brain {
         self.links.stale = true;
     }
 
-    /// What is down is given up, whatever the storm gate holds back.
+    /// What is down is given up, whatever the storm gate holds back, and so is what is switched off.
     pub(super) fn unfreeze(&mut self) {
         self.members.unfreeze(self.now);
+        self.awaited = Awaited::default();
         self.stewards.members_changed();
         self.machines_changed = true;
         self.note("unfrozen", self.machine_name(&self.me), "replacements that were held back go ahead");
     }
 
     fn member_changed(&mut self, peer: PeerId, state: State) {
+        self.see_return(&peer);
         self.machines_changed = true;
         self.stewards.members_changed();
         let word = match state {
@@ -148,6 +151,7 @@ impl Brain {
             draining: machine.draining,
         };
         self.members.upsert(self.now, member);
+        self.see_return(&peer);
         self.machines_changed = true;
         self.stewards.members_changed();
         self.members_stale = true;

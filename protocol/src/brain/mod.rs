@@ -29,6 +29,7 @@ mod recording;
 mod requests;
 mod resolving;
 mod secrets;
+mod shutdown;
 mod spread;
 mod stewarding;
 mod stopping;
@@ -114,6 +115,7 @@ pub struct Brain {
     spread: spread::Spread,
     pub(crate) bidder: Bidder,
     machine: machine::Own,
+    awaited: shutdown::Awaited,
     pub(crate) stewards: stewarding::Stewards,
     requests: requests::Requests,
     journal: journal::Journal,
@@ -206,6 +208,7 @@ impl Brain {
             spread,
             bidder: Bidder::default(),
             machine: machine::Own::default(),
+            awaited: shutdown::Awaited::default(),
             stewards: stewarding::Stewards::new(now),
             requests: requests::Requests::default(),
             journal: journal::Journal::default(),
@@ -226,6 +229,7 @@ impl Brain {
         }
         brain.restore_own(local);
         brain.restore_range();
+        brain.restore_awaited();
         brain.found();
         brain.turn();
         brain.hear_oneself();

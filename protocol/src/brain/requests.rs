@@ -94,8 +94,8 @@ impl Brain {
                 Ok(())
             }
             Request::Restart(claim) => self.restart(id, claim),
-            Request::EndTasks => {
-                self.end_tasks();
+            Request::ShutDown => {
+                self.shut_down();
                 self.reply_when_durable(id, Reply::Done);
                 Ok(())
             }
@@ -455,8 +455,8 @@ impl Brain {
         let Some(mut machine) = self.own_machine() else {
             return Err(Refusal::Invalid("this machine has not described itself yet".into()));
         };
-        if machine.draining != on {
-            machine.draining = on;
+        if machine.draining != on || machine.switched_off {
+            (machine.draining, machine.switched_off) = (on, false);
             self.write_machine(machine);
         }
         self.reply_when_durable(request, Reply::Done);
@@ -478,6 +478,7 @@ impl Brain {
             life: held.map_or(1, |held| held.life),
             life_since: held.map_or(self.now.wall, |held| held.life_since),
             draining: held.is_some_and(|held| held.draining),
+            switched_off: held.is_some_and(|held| held.switched_off),
             restarting_until: None,
             executor: description.executor,
             // What is wrong with it is mended in the same turn.

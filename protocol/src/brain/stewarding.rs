@@ -478,6 +478,10 @@ impl Sight for Brain {
         self.members.loss(self.now, machine, lost_after_ms)
     }
 
+    fn awaited(&self, machine: &PeerId) -> Option<u64> {
+        self.awaited_until(self.now.ms, machine)
+    }
+
     fn gives_way(&self, claim: &Claim) -> bool {
         self.is_moving(&claim.task.app, &claim.id)
     }

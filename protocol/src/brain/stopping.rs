@@ -143,12 +143,7 @@ impl Brain {
         self.end_all(StopReason::Unwanted);
     }
 
-    /// The machine hands over what it has, now.
-    pub(super) fn end_tasks(&mut self) {
-        self.end_all(StopReason::Draining);
-    }
-
-    fn end_all(&mut self, why: StopReason) {
+    pub(super) fn end_all(&mut self, why: StopReason) {
         let all: Vec<ClaimId> = self.bidder.claims.keys().copied().collect();
         all.into_iter().for_each(|claim| self.stop_asked(claim, why));
     }

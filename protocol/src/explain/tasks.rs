@@ -114,6 +114,13 @@ impl View<'_> {
             Some(Wait::Held { machine, until_ms: None }) => {
                 return format!("{} is down, and replacing is held back until more machines are seen", name(machine));
             }
+            Some(Wait::SwitchedOff { machine, until_ms }) => {
+                return format!(
+                    "{} is switched off; placed when that is back, or in {}",
+                    name(machine),
+                    left(*until_ms)
+                );
+            }
             Some(Wait::BackOff { times, until_ms }) => {
                 let last = all.iter().max_by_key(|entry| entry.claim.attempt);
                 let how = last.map_or(String::new(), |entry| match (&entry.claim.reason, entry.claim.exit_code) {

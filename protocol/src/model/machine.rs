@@ -11,7 +11,7 @@ use super::resources::Resources;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     pub name: String,
-    /// `IP:PORT`, configured or confirmed.
+    /// `IP:PORT`: those that were configured, else those of its own interfaces; never what another says of it.
     pub addresses: Vec<String>,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -30,6 +30,9 @@ pub struct Machine {
     pub life_since: u64,
     #[serde(default)]
     pub draining: bool,
+    /// It drains only because it went down in good order: its next start ends that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub switched_off: bool,
     /// It announced a restart: nobody accuses it before this wall-clock time, ms.
     #[serde(default)]
     pub restarting_until: Option<u64>,

@@ -8,4 +8,4 @@ pub mod global;
 pub mod graph;
 pub mod reconcile;
 pub mod rollout;
-mod slot;
+pub(crate) mod slot;

@@ -22,6 +22,8 @@ const TRIES: u32 = 9;
 pub trait Sight {
     /// Whether a machine is lost, for tasks that wait this long.
     fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss;
+    /// Until when a machine that was switched off is waited for, if it is: monotonic, ms.
+    fn awaited(&self, machine: &PeerId) -> Option<u64>;
     /// Whether a claim is to end once another one of its task runs: the task is being moved.
     fn gives_way(&self, claim: &Claim) -> bool;
     /// Whether a claim is on another machine than its volumes.
@@ -95,6 +97,8 @@ pub enum Wait {
     Lost { machine: PeerId, until_ms: u64 },
     /// The storm gate holds it back; no time: until others come back.
     Held { machine: PeerId, until_ms: Option<u64> },
+    /// Its machine was switched off with this one, and may be back by then.
+    SwitchedOff { machine: PeerId, until_ms: u64 },
     /// It ended so often in a row, soon after its start.
     BackOff { times: u32, until_ms: u64 },
     /// Its service waits for another one.

@@ -162,6 +162,13 @@ impl<S: Sight> Lens<'_, S> {
             plan.waits.insert(slot.into(), Wait::BackOff { times: quick, until_ms: not_before_ms });
             return Seen::Waits { serves: false };
         }
+        if let Some(machine) = last_machine(entries)
+            && let Some(until_ms) = self.sight.awaited(&machine)
+        {
+            plan.look(until_ms);
+            plan.waits.insert(slot.into(), Wait::SwitchedOff { machine, until_ms });
+            return Seen::Waits { serves: false };
+        }
         Seen::Missing(attempt)
     }
 
@@ -255,6 +262,13 @@ impl<S: Sight> Lens<'_, S> {
             None => copies.iter().position(|entry| goes_on(entry)),
         }
     }
+}
+
+/// The machine that had a task last, unless the task has ended there for a reason of its own.
+pub fn last_machine(entries: &[ClaimEntry]) -> Option<PeerId> {
+    let last = entries.iter().max_by_key(|entry| (entry.claim.attempt, entry.owner))?;
+    let went_with_it = last.claim.reason.as_deref() == Some(StopReason::Draining.words());
+    (went_with_it || !last.claim.state.has_ended()).then_some(last.owner)
 }
 
 /// How often in a row a task ended soon after its start, and when it may be started again: monotonic, ms. `ended`: its

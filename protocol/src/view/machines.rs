@@ -9,6 +9,7 @@ use crate::ledger::readings::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
 use crate::model::{ClaimState, Executor, Resources};
+use crate::steward::slot::last_machine;
 
 impl View<'_> {
     /// Sentences about what is held back, and about ports that several have published.
@@ -39,7 +40,10 @@ impl View<'_> {
             (None, Some(Pace { quiet_ms: None, until_ms })) => {
                 format!("for up to {} s, so that not all go at once", seconds(until_ms))
             }
-            (None, None) => return None,
+            (None, None) => format!(
+                "for {} s: their machines were switched off with this one, and may be starting",
+                seconds(self.brain.awaits_until(self.now.ms)?)
+            ),
         };
         let plural = if held == 1 { "" } else { "s" };
         Some(format!("holding back {held} replacement{plural} {time}; `rialto machine unfreeze` goes now"))
@@ -51,10 +55,11 @@ impl View<'_> {
         let members = &self.brain.members;
         let held = members.held(self.now).map(|held| held.until_ms);
         held.or_else(|| members.pace(self.now).map(|pace| Some(pace.until_ms)))
+            .or_else(|| self.brain.awaits_until(self.now.ms).map(Some))
     }
 
     /// Tasks that wait though their machine is down, for the gate holds their replacing back: not those that would wait
-    /// for their machine as long without it, or for a volume.
+    /// for their machine as long without it, or for a volume. And those that wait for theirs to be switched on.
     fn held_back(&self) -> u32 {
         let Some(opens_ms) = self.gate_opens_ms() else { return 0 };
         let members = &self.brain.members;
@@ -65,13 +70,16 @@ impl View<'_> {
                 && matches!(loss, Loss::Waits { .. } | Loss::Held { .. })
                 && opens_ms.is_none_or(|opens_ms| lost_ms < opens_ms)
         };
+        let is_awaited = |machine: PeerId| self.brain.awaited_until(self.now.ms, &machine).is_some();
         let held = self.services().map(|(document, name)| {
             let spec = &document.spec.services[name];
             if self.waits_for_volume(&document.app, spec).is_some() {
                 return 0;
             }
             let is_held = |entry: &ClaimEntry| is_held(entry, spec.lost_after_ms());
-            self.waiting(document, name).filter(|claims| claims.iter().any(is_held)).count() as u32
+            let waits =
+                |claims: &&[ClaimEntry]| claims.iter().any(is_held) || last_machine(claims).is_some_and(is_awaited);
+            self.waiting(document, name).filter(waits).count() as u32
         });
         held.sum()
     }

@@ -170,6 +170,7 @@ fn machine(at: usize, wall: u64) -> Machine {
         life: 1,
         life_since: wall - AGE_MS,
         draining: false,
+        switched_off: false,
         restarting_until: None,
         executor: Executor::Null,
         network: None,

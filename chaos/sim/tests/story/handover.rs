@@ -178,7 +178,7 @@ fn a_run_is_not_repeated_because_its_machine_is_emptied() {
         town.run(40_000);
         assert_eq!((town.by_machine("one")[at], town.running("one")), (1, 1), "it goes on to its end");
         // The machine goes down in good order.
-        town.ask(Request::EndTasks);
+        town.ask(Request::ShutDown);
         town.wait("its end", 10_000, |town| town.by_machine("one")[at] == 0);
         town.run(40_000);
         assert_eq!(town.running("one"), retries as usize);

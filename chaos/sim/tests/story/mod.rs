@@ -11,6 +11,7 @@ mod market;
 mod membership;
 mod rebalance;
 mod schedules;
+mod shutdown;
 mod sim;
 mod size;
 mod spreading;

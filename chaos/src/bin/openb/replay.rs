@@ -274,6 +274,7 @@ fn machine(host: &Host) -> Machine {
         life: 1,
         life_since: 0,
         draining: false,
+        switched_off: false,
         restarting_until: None,
         executor: Executor::Null,
         network: None,

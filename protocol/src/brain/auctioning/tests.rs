@@ -154,6 +154,7 @@ pub fn machine(life_since: u64) -> Machine {
         life: 1,
         life_since,
         draining: false,
+        switched_off: false,
         restarting_until: None,
         executor: Executor::Null,
         network: None,

@@ -10,6 +10,10 @@ impl Sight for Calm {
         Loss::No
     }
 
+    fn awaited(&self, _: &PeerId) -> Option<u64> {
+        None
+    }
+
     fn gives_way(&self, _: &Claim) -> bool {
         false
     }

@@ -1,0 +1,82 @@
+//! Machines are switched off in good order, and on again.
+
+use rialto_protocol::event::Request;
+use rialto_sim::town::{Town, service};
+
+const APP: &str = "shop";
+
+/// Three machines with two tasks each.
+fn at_work(seed: u64) -> Town {
+    let mut town = Town::new(seed, 3);
+    town.deploy(APP, vec![("web", service(6, 100))]);
+    town.wait("two on each", 10_000, |town| town.by_machine(APP) == [2, 2, 2]);
+    town.run(1_000);
+    town
+}
+
+fn switch_off(town: &mut Town, machines: &[usize]) {
+    machines.iter().for_each(|at| town.world.ask(*at, 0, Request::ShutDown));
+    town.run(5_000);
+    machines.iter().for_each(|at| town.world.crash(*at, true));
+}
+
+/// All were switched off, and the first has been back for a quarter of a minute.
+fn first_is_back(seed: u64) -> Town {
+    let mut town = at_work(seed);
+    switch_off(&mut town, &[0, 1, 2]);
+    town.run(600_000);
+    town.world.start(0);
+    town.run(15_000);
+    assert_eq!(town.by_machine(APP), [2, 0, 0], "SEED={seed}");
+    town
+}
+
+#[test]
+fn the_first_to_be_back_does_not_get_everything() {
+    for seed in 1..=20 {
+        let mut town = first_is_back(seed);
+        for (next, expected) in [(2, [2, 0, 2]), (1, [2, 2, 2])] {
+            town.world.start(next);
+            town.run(15_000);
+            assert_eq!(town.by_machine(APP), expected, "SEED={seed}");
+        }
+        assert_eq!(town.view(0).remarks(), [""; 0]);
+    }
+}
+
+#[test]
+fn machines_that_stay_off_are_waited_for_a_minute_and_that_is_told() {
+    let mut town = first_is_back(1);
+    let said = "holding back 4 replacements for 45 s: their machines were switched off with this one, and may be \
+                starting; `rialto machine unfreeze` goes now";
+    assert_eq!(town.view(0).remarks(), [said]);
+    let status = town.view(0).status();
+    assert_eq!((status.holding_back, status.holding_back_ms), (4, Some(45_000)));
+    let waited_ms = town.wait("all", 50_000, |town| town.running(APP) == 6);
+    assert!(waited_ms >= 45_000, "{waited_ms} ms");
+}
+
+#[test]
+fn a_person_ends_the_wait() {
+    let mut town = first_is_back(1);
+    town.ask(Request::Unfreeze);
+    town.wait("all", 3_000, |town| town.running(APP) == 6);
+}
+
+#[test]
+fn who_stays_on_waits_for_nobody() {
+    let mut town = at_work(1);
+    switch_off(&mut town, &[1, 2]);
+    town.wait("all", 3_000, |town| town.by_machine(APP) == [6, 0, 0]);
+}
+
+#[test]
+fn a_start_ends_no_drain_that_a_person_began() {
+    let mut town = at_work(1);
+    town.world.ask(1, 0, Request::Drain { on: true });
+    switch_off(&mut town, &[1, 2]);
+    [1, 2].into_iter().for_each(|at| town.world.start(at));
+    town.run(10_000);
+    let states: Vec<String> = town.view(0).machines().into_iter().map(|row| row.state).collect();
+    assert_eq!(states, ["alive", "draining", "alive"]);
+}
