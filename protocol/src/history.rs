@@ -12,6 +12,16 @@ use crate::wire::decode;
 /// The author of what stewards write down: finished work, failed changes taken back, and the end of old runs.
 pub const STEWARD: &str = "steward";
 
+/// What the history says of a service that is again what it was.
+pub(crate) fn rolled_back(service: &str) -> String {
+    format!("roll {service} back")
+}
+
+/// Of all that stewards write this alone changes what an app is.
+fn is_rollback(change: &ChangeValue) -> bool {
+    change.summary.split(' ').nth(1).is_some_and(|service| change.summary == rolled_back(service))
+}
+
 impl View<'_> {
     /// Who changed an app and when, the oldest first; `all`: what stewards wrote down as finished, too, and earlier
     /// generations. `None`: there never was such an app.
@@ -30,7 +40,7 @@ impl View<'_> {
                 let Some(change) = value.and_then(|value| decode::<ChangeValue>(value).ok()) else { continue };
                 // What a steward did by itself nobody misses.
                 is_lost |= change.author != STEWARD && document.lost.contains(&change.bytes[..]);
-                if change.author == STEWARD && !all {
+                if change.author == STEWARD && !all && !is_rollback(&change) {
                     continue;
                 }
                 let row = RevisionRow {

@@ -2,6 +2,7 @@
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::{History, RevisionRow};
+use rialto_protocol::history::STEWARD;
 
 use super::history::short;
 use crate::args::Rollback;
@@ -53,7 +54,9 @@ fn before_the_last(history: &History) -> Result<&str, Failure> {
         let said = &row.summary;
         !said.starts_with("run ") && !said.starts_with("restart") && !said.contains(" the rollout of ")
     };
-    let mut revisions = history.revisions.iter().rev().filter(changes_it).map(|row| row.revision.as_str());
+    // What a steward took back since belongs to the last change: to undo that would bring back what failed.
+    let changes = history.revisions.iter().rev().filter(changes_it).skip_while(|row| row.author == STEWARD);
+    let mut revisions = changes.map(|row| row.revision.as_str());
     let last = revisions.next();
     // A change that was sent twice may be there twice.
     revisions.find(|revision| Some(*revision) != last).ok_or_else(|| {
@@ -70,12 +73,13 @@ mod tests {
         let row = |revision: &str| RevisionRow {
             revision: revision.into(),
             at: "2026-01-01T00:00:00.000Z".into(),
-            author: "admin".into(),
+            author: if revision == "undone" { STEWARD } else { "admin" }.into(),
             machine: "m1".into(),
             summary: match revision {
                 "restarted" => "restart web".into(),
                 "ran" => "run job".into(),
                 "paused" => "pause the rollout of web".into(),
+                "undone" => "roll web back".into(),
                 "removed" => "remove".into(),
                 _ => "deploy".into(),
             },
@@ -110,6 +114,9 @@ mod tests {
             ("a b b", 0, Ok("a")),
             ("a b restarted ran paused", 0, Ok("a")),
             ("a b restarted removed", 0, Ok("b")),
+            ("a failed undone", 0, Ok("a")),
+            ("a failed undone c", 0, Ok("undone")),
+            ("a failed undone removed", 0, Ok("undone")),
             ("a", 0, Err(Exit::NotFound)),
             ("", 0, Err(Exit::NotFound)),
             ("a b c", 1, Err(Exit::Refused)),

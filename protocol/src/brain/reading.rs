@@ -11,6 +11,7 @@ use super::stewarding::SETTLE_MS;
 use super::writer::Urgency;
 use super::{Brain, Restored};
 use crate::effect::{Bad, StoreOp};
+use crate::history::rolled_back;
 use crate::ids::{AppId, ChangeId, ClaimId, ClusterId, PeerId};
 use crate::ledger::document::{DocumentError, Hand};
 use crate::ledger::readings::{Admission, Departure, Image, Reading, Stewardship, Verdict};
@@ -409,7 +410,7 @@ impl Brain {
             }
             Edit::Run { service, .. } => format!("run {service}"),
             Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
-            Edit::Back { service, .. } => format!("roll {service} back"),
+            Edit::Back { service, .. } => rolled_back(service),
         };
         let value = ChangeValue { app: app.clone(), bytes, author: author.into(), summary };
         let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };

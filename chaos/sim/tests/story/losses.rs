@@ -44,6 +44,9 @@ fn a_change_that_fails_brings_back_what_ran_last() {
         town.deploy(APP, db("3", &["fail", "3"]));
         town.run(40_000);
         assert_eq!(versions(&town), [last]);
+        let history = town.view(town.at).history(APP, false).expect("it is there");
+        let told = history.revisions.last().map(|row| (row.author.as_str(), row.summary.as_str()));
+        assert_eq!(told, Some(("steward", "roll db back")));
     }
 }
 
