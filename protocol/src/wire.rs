@@ -236,7 +236,7 @@ impl StopReason {
 /// Vitals with their owner's signature. It covers the bytes as the owner wrote them, and these are handed on: a
 /// field that only a later version knows is neither lost on the way nor makes the signature wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "Written")]
+#[serde(from = "Written", into = "Written")]
 pub struct SignedVitals {
     pub owner: PeerId,
     /// What this version reads in the bytes.
@@ -254,11 +254,11 @@ struct Written {
     signature: Signature,
 }
 
-impl TryFrom<Written> for SignedVitals {
-    type Error = DecodeError;
-
-    fn try_from(Written { owner, vitals: bytes, signature }: Written) -> Result<Self, DecodeError> {
-        Ok(Self { owner, vitals: decode(&bytes)?, bytes, signature })
+/// What does not read is older than any vitals, and spoils none that come with it: an earlier version hands on in good
+/// faith what it passed over.
+impl From<Written> for SignedVitals {
+    fn from(Written { owner, vitals: bytes, signature }: Written) -> Self {
+        Self { owner, vitals: decode(&bytes).unwrap_or_default(), bytes, signature }
     }
 }
 
@@ -456,6 +456,15 @@ mod tests {
         assert_eq!((read.vitals.counter, read.vitals.load_millis), (2, 4));
         assert_eq!(read.signed(), bytes_to_sign(&owner, &bytes));
         assert_eq!(encode(&read), sent);
+    }
+
+    #[test]
+    fn vitals_that_do_not_read_spoil_no_others() {
+        let good = Vitals { started: 1, counter: 2, ..Vitals::default() };
+        let written = |vitals| Written { owner: PeerId([1; 32]), vitals, signature: Signature([2; 64]) };
+        let sent = encode(&vec![written(encode(&"nonsense")), written(encode(&good))]);
+        let read: Vec<SignedVitals> = decode(&sent).unwrap();
+        assert_eq!(read.into_iter().map(|one| one.vitals).collect::<Vec<_>>(), [Vitals::default(), good]);
     }
 
     proptest! {

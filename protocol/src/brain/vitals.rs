@@ -184,6 +184,8 @@ impl Brain {
         for signed in all.into_iter().take(VITALS_MAX) {
             if signed.vitals.images.len() > IMAGES_MAX {
                 self.report(Some(from), Bad::Malformed);
+            } else if age(&signed.vitals) == 0 {
+                self.report(Some(signed.owner), Bad::Unreadable);
             } else if self.is_newer(&signed) && self.ledger.is_admitted(&signed.owner) && !self.is_rash(&signed.owner) {
                 self.hear_vitals(signed);
             }
