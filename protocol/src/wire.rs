@@ -20,6 +20,11 @@ pub const PROTOCOL_MIN: u32 = 1;
 pub const PROTOCOL_FORGETS: u32 = 2;
 /// The most bytes of one message; a longer one is refused before it is read.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// A stream that is no standing link ends after so long without a message either way, ms: an auction and its awards are over
+/// by then. The next is with other machines, so that each second more is more connections under load, and few that are used again.
+pub const STREAM_IDLE_MS: u64 = 3_000;
+/// A connection without a stream ends after this, ms.
+pub const CONNECTION_IDLE_MS: u64 = 3_000;
 
 /// One message from a peer to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

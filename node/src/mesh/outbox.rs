@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use libp2p::Stream;
 use rialto_protocol::ids::PeerId;
+use rialto_protocol::wire::STREAM_IDLE_MS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -32,9 +33,8 @@ const WRITE_BYTES: usize = 64 << 10;
 const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// A stream that takes nothing for so long is dead.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// A stream that nobody wants to stand ends after so long without a message either way. Each peer compares with a random
-/// one every ten seconds: with this and what an idle connection is kept, that makes five connections beside the links.
-const IDLE: Duration = Duration::from_secs(15);
+/// A stream that nobody wants to stand ends after so long without a message either way.
+const IDLE: Duration = Duration::from_millis(STREAM_IDLE_MS);
 /// Of two peers that want to link, the one with the higher key lets the other dial first.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// A stream that lasted so long was no failed attempt.

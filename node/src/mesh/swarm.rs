@@ -18,6 +18,7 @@ use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{Swarm, SwarmBuilder, Transport, TransportError, identity, noise, tcp, yamux};
 use nix::sys::socket::{setsockopt, sockopt};
 use rialto_protocol::ids::PeerId;
+use rialto_protocol::wire::CONNECTION_IDLE_MS;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -37,7 +38,7 @@ const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
 /// A silent connection is probed after so long, and then as often, s.
 const PROBE_S: u32 = 5;
 /// A connection without a stream ends after this.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE: Duration = Duration::from_millis(CONNECTION_IDLE_MS);
 /// An identity that is no member has so long to say hello.
 const STRANGER_MAX: Duration = Duration::from_secs(2);
 /// One that has said hello has this many times as long to become one.

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-/// What no standing link keeps is closed so long after the last message either way, as the mesh does it: the streams
-/// end after 15 s, and the connection, which has none then, 10 s later.
-const IDLE_US: u64 = 25_000_000;
+use rialto_protocol::wire::{CONNECTION_IDLE_MS, STREAM_IDLE_MS};
+
+/// What no standing link keeps is closed so long after the last message either way: first its streams, then itself.
+const IDLE_US: u64 = (STREAM_IDLE_MS + CONNECTION_IDLE_MS) * 1000;
 
 /// Connections that no standing link keeps: between whom, the lower first, and when the last message went, µs.
 #[derive(Debug, Default)]

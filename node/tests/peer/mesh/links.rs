@@ -239,3 +239,20 @@ async fn a_peer_listens_on_all_addresses() {
     let mut nodes = vec![all, other];
     introduce(&mut nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_that_is_no_link_ends_soon_and_is_made_again_for_the_next_message() {
+    let mut nodes = [Node::start(1).await, Node::start(2).await];
+    admit(&nodes);
+    let [one, other] = &mut nodes;
+    assert!(one.mesh.send(other.peer(), beat(1)));
+    assert_eq!(other.message(one.peer()).await, beat(1));
+    assert_eq!(one.mesh.connections().1, 1);
+    let began = Instant::now();
+    while [one.mesh.connections(), other.mesh.connections()] != [(0, 0); 2] {
+        assert!(began.elapsed() < Duration::from_secs(15), "it is still open");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(other.mesh.send(one.peer(), beat(2)));
+    assert_eq!(one.message(other.peer()).await, beat(2));
+}
