@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PeerId(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
-/// By their bytes. Nearly always the first few tell, and these are compared at once: it is what every map of peers does.
+/// By their bytes, sixteen at a time and without a call: it is what every map of peers does.
 impl Ord for PeerId {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let first = |id: &Self| id.0.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
-        first(self).cmp(&first(other)).then_with(|| self.0.cmp(&other.0))
+        let first = |id: &Self| id.0.first_chunk().map_or(0, |half| u128::from_be_bytes(*half));
+        let last = |id: &Self| id.0.last_chunk().map_or(0, |half| u128::from_be_bytes(*half));
+        first(self).cmp(&first(other)).then_with(|| last(self).cmp(&last(other)))
     }
 }
 

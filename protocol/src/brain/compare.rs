@@ -172,7 +172,7 @@ impl Brain {
         let of = theirs.len() as u16 * finer;
         let ranges: Vec<u16> = ranges.iter().flat_map(|range| range * finer..(range + 1) * finer).collect();
         // Owners are spread evenly over the ring.
-        let together = OWNERS_TOLD * usize::from(of) / self.ledger.owners().count().max(1);
+        let together = OWNERS_TOLD * usize::from(of) / self.ledger.owner_count().max(1);
         for some in ranges.chunks(together.max(1)) {
             let owners = self.ledger.digest(some, of);
             self.send(from, Message::Digest { of, ranges: some.to_vec(), owners });

@@ -4,6 +4,7 @@
 //! bounded whatever happens; what comes faster than it may be written is counted and told of with the next.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -41,14 +42,14 @@ pub struct Happening {
 }
 
 /// By app, everything that is known to have happened to it: by owner and place in its ring.
-pub(crate) type Happenings = BTreeMap<String, BTreeMap<(PeerId, u64), Happening>>;
+pub(crate) type Happenings = BTreeMap<String, BTreeMap<(PeerId, u64), Arc<Happening>>>;
 
 /// What one owner saw happen to an app.
 fn of_owner(
-    events: &BTreeMap<(PeerId, u64), Happening>,
+    events: &BTreeMap<(PeerId, u64), Arc<Happening>>,
     owner: PeerId,
 ) -> impl Iterator<Item = &Happening> + Clone + use<'_> {
-    events.range((owner, 0)..(owner, EVENTS_MAX)).map(|(_, one)| one)
+    events.range((owner, 0)..(owner, EVENTS_MAX)).map(|(_, one)| one.as_ref())
 }
 
 /// How much this peer may write.
@@ -103,7 +104,7 @@ impl Brain {
     }
 
     /// Reads what somebody saw happen.
-    pub(super) fn read_event(&mut self, owner: PeerId, id: &str, happening: Option<Happening>) {
+    pub(super) fn read_event(&mut self, owner: PeerId, id: &str, happening: Option<Arc<Happening>>) {
         let Some((app, place)) = id.rsplit_once('/') else { return };
         let place: u64 = place.parse().unwrap_or(0);
         let events = self.readings.happenings.entry(app.to_string()).or_default();
@@ -149,7 +150,7 @@ impl View<'_> {
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
         let mut all: Vec<_> = self.brain.readings.happenings.get(app).into_iter().flatten().collect();
         all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
-        let row = |((owner, _), one): (&(PeerId, u64), &Happening)| AppEvent {
+        let row = |((owner, _), one): (&(PeerId, u64), &Arc<Happening>)| AppEvent {
             id: format!("{:013}-{}-{:08}", one.at, &owner.hex()[..8], one.number),
             at: rfc3339(one.at),
             machine: self.brain.machine_name(owner),

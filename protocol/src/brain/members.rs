@@ -154,7 +154,6 @@ impl Brain {
         self.see_return(&peer);
         self.machines_changed = true;
         self.stewards.members_changed();
-        self.members_stale = true;
         self.links.stale = true;
     }
 

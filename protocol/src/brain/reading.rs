@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 
-use super::journal::Happening;
 use super::stewarding::SETTLE_MS;
 use super::writer::Urgency;
 use super::{Brain, Restored};
@@ -187,6 +186,8 @@ impl Brain {
             Kind::MACHINE => match value.reading(Kind::MACHINE) {
                 Reading::Machine(machine) => {
                     let is_relief = self.members.is_relief(&owner, machine.life);
+                    // The mesh is told of all members at once: not for each drain and each refutation.
+                    self.members_stale |= self.addresses(&owner) != machine.addresses;
                     self.readings.machine(owner, machine);
                     self.member_read(owner);
                     self.stewards.room_may_be_free();
@@ -216,10 +217,14 @@ impl Brain {
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
             Kind::SECRET => self.read_secret(owner, &key.id, value.bytes()),
             Kind::SEAL => self.read_seal(owner, &key.id, value.bytes()),
-            Kind::EVENT => {
-                let happening = self.typed::<Happening>(owner, value.bytes());
-                self.read_event(owner, &key.id, happening);
-            }
+            Kind::EVENT => match value.reading(Kind::EVENT) {
+                Reading::Event(happening) => self.read_event(owner, &key.id, Some(happening)),
+                Reading::Gone => self.read_event(owner, &key.id, None),
+                _ => {
+                    self.report(Some(owner), Bad::Unreadable);
+                    self.read_event(owner, &key.id, None);
+                }
+            },
             // Kinds of later versions are kept and forwarded, and mean nothing here.
             _ => {}
         }

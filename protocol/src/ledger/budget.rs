@@ -20,13 +20,15 @@ pub const HELD_BYTES_MAX: u64 = 256 << 20;
 pub const CHANGED_BYTES_MAX: u64 = HELD_BYTES_MAX / 8 * 7;
 /// What a record costs beside its own bytes.
 const RECORD_BYTES: u64 = 128;
-/// Accounts are looked through when there are more than this.
-const ACCOUNTS_MAX: usize = 1_024;
+/// Accounts that are full again are dropped when there are more than this, and twice as many as were left last time.
+const ACCOUNTS_FEW: usize = 32;
 
 /// What every owner has left.
 #[derive(Debug, Default)]
 pub struct Budgets {
     accounts: BTreeMap<PeerId, Account>,
+    /// How many were left when they were looked through last.
+    kept: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +66,9 @@ impl Budgets {
         if !granted {
             account.refused += 1;
         }
-        if self.accounts.len() > ACCOUNTS_MAX {
+        if self.accounts.len() > ACCOUNTS_FEW.max(2 * self.kept) {
             self.accounts.retain(|_, account| !account.now(now_ms).is_full());
+            self.kept = self.accounts.len();
         }
         granted
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::brain::journal::Happenings;
+use crate::brain::journal::{Happening, Happenings};
 use crate::event::Now;
 use crate::ids::{AppId, ClaimId, ClusterId, InvitationId, PeerId, TaskId};
 use crate::ledger::forgotten::Forgotten;
@@ -26,6 +26,7 @@ use crate::wire::{SignedVitals, decode};
 pub enum Reading {
     Machine(Arc<Machine>),
     Claim(Arc<Claim>),
+    Event(Arc<Happening>),
     Forgotten(Arc<Forgotten>),
     /// Of another kind: read where it is needed.
     Other,
@@ -42,6 +43,7 @@ impl Reading {
         match kind {
             Kind::MACHINE => decode(value).map_or(Reading::Unreadable, |read| Reading::Machine(Arc::new(read))),
             Kind::CLAIM => decode(value).map_or(Reading::Unreadable, |read| Reading::Claim(Arc::new(read))),
+            Kind::EVENT => decode(value).map_or(Reading::Unreadable, |read| Reading::Event(Arc::new(read))),
             Kind::FORGOTTEN => decode(value).map_or(Reading::Unreadable, |read| Reading::Forgotten(Arc::new(read))),
             _ => Reading::Other,
         }

@@ -107,6 +107,11 @@ impl Ledger {
         self.owners.iter().map(Arc::as_ref)
     }
 
+    /// How many [`Ledger::owners`] yields.
+    pub fn owner_count(&self) -> usize {
+        self.owners.len()
+    }
+
     /// Changes what is held of an owner; the sums follow.
     fn change<T>(&mut self, id: &PeerId, change: impl FnOnce(&mut Owner) -> T) -> T {
         let ix = self.intern(*id);
