@@ -56,9 +56,9 @@ yardstick: build
 
 size: build
 	for seed in 1 2 3; do $(TARGET)/size --peers 200 --tasks 1000 --split 600 --seed $$seed || exit 1; done
-	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(TARGET)/size --peers 100 --tasks 1000 --settle 60 --idle 30 --load 10 --kinds
-	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(TARGET)/size --peers 1000 --tasks 10000 --settle 60 --idle 30 --load 10 --kinds
-	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(TARGET)/size --peers 10000 --tasks 50000 --settle 20 --idle 30 --load 10 --kinds
+	$(TARGET)/size --peers 100 --tasks 1000 --settle 60 --idle 30 --load 10 --kinds
+	$(TARGET)/size --peers 1000 --tasks 10000 --settle 60 --idle 30 --load 10 --kinds
+	$(TARGET)/size --peers 10000 --tasks 50000 --settle 20 --idle 30 --load 10 --kinds
 
 soak: setup build
 	chaos/guest/run

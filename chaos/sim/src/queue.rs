@@ -23,8 +23,7 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// The place at which it lies until then.
-    pub(crate) fn push(&mut self, at_us: u64, what: T) -> usize {
+    pub(crate) fn push(&mut self, at_us: u64, what: T) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(None);
             self.places.len() - 1
@@ -32,7 +31,6 @@ impl<T> Queue<T> {
         self.places[place] = Some(what);
         self.tie += 1;
         self.order.push(Reverse((at_us, self.tie, place)));
-        place
     }
 
     /// The next thing that is due by then, and when.
@@ -43,8 +41,8 @@ impl<T> Queue<T> {
         Some((at_us, self.places[place].take()?))
     }
 
-    /// What lies at a place and has not happened.
-    pub(crate) fn at_mut(&mut self, place: usize) -> Option<&mut T> {
-        self.places.get_mut(place)?.as_mut()
+    /// When the next thing is due, µs.
+    pub(crate) fn next_us(&self) -> Option<u64> {
+        self.order.peek().map(|next| next.0.0)
     }
 }

@@ -15,6 +15,10 @@ use rialto_sim::size::standing::service;
 use rialto_sim::size::tally::Cost;
 use rialto_sim::size::{Crowd, Standing, Tally};
 
+/// What one core has made another lets go, millions of times a second.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 #[command(about = "Runs Rialto's brain a thousand times in one process, and counts", version)]
 struct Args {

@@ -1,33 +1,31 @@
-//! Peers on a fair local network: each message arrives once and in order, after 100 to 300 µs that
-//! are the pair's own; a commit is durable after a millisecond; a container runs after five.
+//! Peers on a fair local network: each message arrives once and in order, after 100 to 300 µs that are the pair's own.
+//!
+//! Nothing that a peer does reaches another sooner than that. So for 100 µs at a time each block of peers goes on by itself, on
+//! whatever core is free, and then what they said is handed over, block by block: the same happens on any number of cores.
+//! (Conservative simulation in windows: Lubachevsky, *Efficient distributed event-driven simulations of multiple-loop networks*,
+//! 1989.)
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::Instant;
+use std::sync::Arc;
 
 use rialto_protocol::event::{Request, TaskReport};
-use rialto_protocol::ids::{ClaimId, PeerId, TaskId, rendezvous};
-use rialto_protocol::ledger::record::Signature;
+use rialto_protocol::ids::PeerId;
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Now};
 
-use super::bytes::Scales;
+pub use super::block::WALL_MS;
+use super::block::{BEGIN_MS, Block, DIAL_US, HOP_US, Outgoing, Peer, Watch, now_at};
 use super::connections::Connections;
 use super::standing::{Standing, description};
-use super::tally::{Tally, kind};
+use super::tally::Tally;
 use crate::Dice;
 use crate::queue::Queue;
 
-/// Wall clock at the beginning, ms since 1970.
-pub const WALL_MS: u64 = 1_750_000_000_000;
-/// The monotonic clock at the beginning, ms.
-const BEGIN_MS: u64 = 1_000;
+/// The peers of a block: fewer have too little to do in a window to be worth waking a core for.
+const BLOCK: usize = 1_000;
 /// What brains hold alike is looked for this often.
 const SHARE_US: u64 = 250_000;
-const COMMIT_US: u64 = 1_000;
-const SIGN_US: u64 = 50;
-const START_US: u64 = 5_000;
-const DIAL_US: u64 = 1_500;
 /// One end notices that a connection was closed after this long.
 const NOTICE_US: u64 = 500;
 /// A connection over a cut is given up after this long, at least and at most,
@@ -35,52 +33,12 @@ const GIVE_UP_US: (u64, u64) = (5_000_000, 10_000_000);
 /// and a dial that fails is tried again after this long: as the mesh does it.
 const DIAL_AGAIN_US: (u64, u64) = (2_500_000, 7_500_000);
 
+/// What happens between peers, and so in no one block.
 #[derive(Debug)]
 enum What {
-    Wake {
-        peer: u32,
-        due_ms: u64,
-    },
-    /// What one turn says to one peer arrives together: mostly one message.
-    Deliver {
-        from: u32,
-        to: u32,
-        message: Message,
-        more: Vec<Message>,
-    },
-    Tell {
-        peer: u32,
-        event: Box<Event>,
-    },
-    Dialed {
-        pair: (u32, u32),
-    },
-    GivenUp {
-        pair: (u32, u32),
-    },
-}
-
-/// One peer.
-#[derive(Debug)]
-struct Peer {
-    id: PeerId,
-    brain: Brain,
-    armed: Option<u64>,
-    wants: BTreeSet<u32>,
-    linked: BTreeSet<u32>,
-    /// What runs, by claim.
-    live: BTreeMap<ClaimId, TaskId>,
-}
-
-/// A record on its way to all.
-#[derive(Debug)]
-struct Watch {
-    owner: PeerId,
-    seq: u64,
-    since_us: u64,
-    lacking: BTreeSet<u32>,
-    /// How long it took to each, µs.
-    took: Vec<u64>,
+    Dialed { pair: (u32, u32) },
+    GivenUp { pair: (u32, u32) },
+    Share,
 }
 
 /// All peers, and what is going to happen.
@@ -88,49 +46,44 @@ struct Watch {
 pub struct Crowd {
     now_us: u64,
     queue: Queue<What>,
-    /// Where what the turn that is performed says to each lies, and when it arrives.
-    said: Vec<(u32, u64, usize)>,
-    peers: Vec<Peer>,
-    at: HashMap<PeerId, u32>,
+    blocks: Vec<Block>,
+    /// How many peers each has, but for the last.
+    width: usize,
     dice: Dice,
     connections: Connections,
-    scales: Scales,
     pub tally: Tally,
-    watch: Option<Watch>,
     requests: u64,
     /// Those that found others to hold more of them than they wrote.
     pub retired: BTreeSet<usize>,
     /// While the cluster is split: peers below this do not hear those from it on.
     split_at: Option<u32>,
-    /// When the brains look next for what they hold alike.
-    share_us: u64,
-    /// See [`Standing::vitals_every_ms`].
-    vitals_every_ms: u64,
 }
 
 impl Crowd {
     /// Everybody starts from the same ledger; `each` is called as each has started.
-    pub fn new(seed: u64, standing: &Standing, mut each: impl FnMut(usize)) -> Self {
+    pub fn new(seed: u64, standing: &Standing, each: impl FnMut(usize)) -> Self {
+        Self::in_blocks(BLOCK, seed, standing, each)
+    }
+
+    /// The same, in blocks of so many peers.
+    pub fn in_blocks(width: usize, seed: u64, standing: &Standing, mut each: impl FnMut(usize)) -> Self {
         let mut dice = Dice::new(seed, "crowd");
-        let now = Now { ms: BEGIN_MS, wall: WALL_MS };
-        let at = standing.peers.iter().enumerate().map(|(at, id)| (*id, at as u32)).collect();
+        let numbers: Arc<HashMap<PeerId, u32>> = Arc::new(standing.peers.iter().copied().zip(0..).collect());
+        let block = |first| Block::new(seed, first as u32, numbers.clone(), standing.vitals_every_ms);
         let mut crowd = Self {
             now_us: BEGIN_MS * 1000,
             queue: Queue::default(),
-            said: Vec::new(),
-            peers: Vec::new(),
-            at,
+            blocks: (0..standing.peers.len()).step_by(width).map(block).collect(),
+            width,
             dice: Dice::new(seed, "events"),
             connections: Connections::default(),
-            scales: Scales::default(),
             tally: Tally::default(),
-            watch: None,
             requests: 0,
             retired: BTreeSet::new(),
             split_at: None,
-            share_us: BEGIN_MS * 1000 + SHARE_US,
-            vitals_every_ms: standing.vitals_every_ms,
         };
+        crowd.queue.push(crowd.now_us + SHARE_US, What::Share);
+        let now = crowd.now();
         for (at, id) in standing.peers.iter().enumerate() {
             let config = Config {
                 me: *id,
@@ -142,14 +95,14 @@ impl Crowd {
                 forget_after_ms: FORGET_AFTER_MS,
             };
             // What all hold alike is read, and held, once.
-            let (brain, effects) = match crowd.peers.first() {
+            let (brain, effects) = match crowd.peers().next() {
                 None => Brain::new(config, standing.restored(at), now),
                 Some(Peer { brain, .. }) => brain.beside(config, standing.local(at).to_vec(), now),
             };
             let (wants, linked) = (BTreeSet::new(), BTreeSet::new());
             let live = standing.running(at).iter().map(|run| (run.claim, run.task.clone())).collect();
-            crowd.peers.push(Peer { id: *id, brain, armed: None, wants, linked, live });
-            crowd.perform(at as u32, effects);
+            crowd.block(at as u32).peers.push(Peer { id: *id, brain, armed: None, wants, linked, live });
+            crowd.block(at as u32).perform(at as u32, effects);
             crowd.begin(at as u32, standing);
             each(at);
         }
@@ -167,12 +120,30 @@ impl Crowd {
                 health: Health::None,
                 ailment: None,
             };
-            self.feed(peer, Event::Task { claim: run.claim, report });
+            self.block(peer).feed(peer, Event::Task { claim: run.claim, report });
         }
         // Daemons do not start on the same microsecond.
-        let at_us = self.now_us + self.dice.below(2_000_000);
-        self.schedule(at_us, What::Tell { peer, event: Box::new(Event::TasksFound) });
-        self.arm(peer);
+        let after_us = self.dice.below(2_000_000);
+        self.block(peer).tell(peer, after_us, Event::TasksFound);
+    }
+
+    /// The block of a peer, brought up to the present.
+    fn block(&mut self, peer: u32) -> &mut Block {
+        let block = &mut self.blocks[peer as usize / self.width];
+        block.now_us = self.now_us;
+        block
+    }
+
+    fn peer(&self, peer: u32) -> &Peer {
+        &self.blocks[peer as usize / self.width].peers[peer as usize % self.width]
+    }
+
+    fn peer_mut(&mut self, peer: u32) -> &mut Peer {
+        self.block(peer).peer_mut(peer)
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &Peer> + Clone {
+        self.blocks.iter().flat_map(|block| &block.peers)
     }
 
     /// The time, ms since the beginning.
@@ -181,26 +152,26 @@ impl Crowd {
     }
 
     pub fn len(&self) -> usize {
-        self.peers.len()
+        self.peers().count()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.peers.is_empty()
+        self.blocks.is_empty()
     }
 
     pub fn brain(&self, peer: usize) -> &Brain {
-        &self.peers[peer].brain
+        &self.peer(peer as u32).brain
     }
 
     /// Standing links a peer, on average and at most.
     pub fn links(&self) -> (f64, usize) {
-        let counts = self.peers.iter().map(|peer| peer.linked.len());
-        (counts.clone().sum::<usize>() as f64 / self.peers.len() as f64, counts.max().unwrap_or(0))
+        let counts = self.peers().map(|peer| peer.linked.len());
+        (counts.clone().sum::<usize>() as f64 / self.len() as f64, counts.max().unwrap_or(0))
     }
 
     /// With how many others a peer is connected, over standing links or without: the median, and the most.
     pub fn connections(&self) -> (usize, usize) {
-        let links: Vec<&BTreeSet<u32>> = self.peers.iter().map(|peer| &peer.linked).collect();
+        let links: Vec<&BTreeSet<u32>> = self.peers().map(|peer| &peer.linked).collect();
         let mut counts = self.connections.counts(&links);
         counts.sort_unstable();
         (counts[counts.len() / 2], counts[counts.len() - 1])
@@ -208,50 +179,80 @@ impl Crowd {
 
     /// Links that bring everything, a peer.
     pub fn eager(&self) -> f64 {
-        self.peers.iter().map(|peer| peer.brain.eager_and_lazy().0).sum::<usize>() as f64 / self.peers.len() as f64
+        self.peers().map(|peer| peer.brain.eager_and_lazy().0).sum::<usize>() as f64 / self.len() as f64
     }
 
     /// A time as a brain reads it.
     pub fn now(&self) -> Now {
-        Now { ms: self.now_us / 1000, wall: WALL_MS + self.now_us / 1000 - BEGIN_MS }
+        now_at(self.now_us)
     }
 
     /// Lets everything happen for so long.
     pub fn run_for(&mut self, ms: u64) {
-        let until = self.now_us + ms * 1000;
-        while let Some((at_us, what)) = self.queue.pop(until) {
-            self.now_us = at_us;
-            if self.share_us <= self.now_us {
-                self.share_us = self.now_us + SHARE_US;
-                self.share();
-                self.connections.close_idle(self.now_us);
-            }
-            self.happen(what);
+        let until_us = self.now_us + ms * 1000;
+        match self.blocks.len() {
+            1 => self.run_until(until_us),
+            // From among the threads that do the work: one outside would sleep and be woken in each window.
+            _ => rayon_core::scope(|_| self.run_until(until_us)),
         }
-        self.now_us = until;
+        self.blocks.iter_mut().for_each(|block| self.tally.add(std::mem::take(&mut block.tally)));
+    }
+
+    fn run_until(&mut self, until_us: u64) {
+        self.hand_over();
+        while self.now_us < until_us {
+            let windows = self.blocks.iter().filter_map(Block::next_us).map(|first_us| first_us + HOP_US - 1);
+            let end_us = windows.chain(self.queue.next_us()).fold(until_us, u64::min);
+            side_by_side(&mut self.blocks, &|block| block.run_until(end_us));
+            self.now_us = end_us;
+            self.hand_over();
+            while let Some((_, what)) = self.queue.pop(end_us) {
+                self.happen(what);
+                self.hand_over();
+            }
+        }
+    }
+
+    /// Sees to what the blocks have done that concerns others.
+    fn hand_over(&mut self) {
+        for at in 0..self.blocks.len() {
+            for one in std::mem::take(&mut self.blocks[at].outgoing) {
+                match one {
+                    Outgoing::Letter(letter) if self.is_cut(letter.from, letter.to) => {}
+                    Outgoing::Letter(letter) => {
+                        if !letter.is_linked {
+                            self.connections.touch(letter.from, letter.to, self.now_us);
+                        }
+                        self.block(letter.to).expect(letter);
+                    }
+                    Outgoing::Wants { peer, wanted } => self.wants(peer, wanted),
+                    Outgoing::Retired { peer } => drop(self.retired.insert(peer as usize)),
+                }
+            }
+        }
     }
 
     /// What all have read alike, each for itself, is held once again.
     fn share(&mut self) {
-        if let Some((first, others)) = self.peers.split_first_mut() {
-            others.iter_mut().for_each(|peer| peer.brain.share(&first.brain));
-        }
+        let mut blocks: Vec<&mut [Peer]> = self.blocks.iter_mut().map(|block| &mut block.peers[..]).collect();
+        let Some(first) = blocks.first_mut().and_then(|peers| peers.split_off_first_mut()) else { return };
+        side_by_side(&mut blocks, &|peers| peers.iter_mut().for_each(|peer| peer.brain.share(&first.brain)));
     }
 
     /// Asks a peer for something.
     pub fn ask(&mut self, peer: usize, request: Request) {
         self.requests += 1;
         let id = self.requests;
-        self.feed(peer as u32, Event::Request { id, request });
+        self.block(peer as u32).feed(peer as u32, Event::Request { id, request });
     }
 
     /// Has a peer write a record, and waits until all hold it: how long it took to each, µs, and how
     /// many did not within `within_ms`.
     pub fn spread_one(&mut self, peer: usize, within_ms: u64) -> (Vec<u64>, usize) {
-        let owner = self.peers[peer].id;
-        let seq = self.peers[peer].brain.complete(&owner) + 1;
-        let lacking = (0..self.peers.len() as u32).filter(|at| *at as usize != peer).collect();
-        self.watch = Some(Watch { owner, seq, since_us: self.now_us, lacking, took: Vec::new() });
+        let owner = self.peer(peer as u32).id;
+        let seq = self.peer(peer as u32).brain.complete(&owner) + 1;
+        let since_us = self.now_us;
+        self.blocks.iter_mut().for_each(|block| block.watch = Some(Watch { owner, seq, held: BTreeMap::new() }));
         let name = format!("image{seq}");
         self.ask(
             peer,
@@ -265,32 +266,36 @@ impl Crowd {
             },
         );
         let until = self.now_ms() + within_ms;
-        while self.now_ms() < until && self.watch.as_ref().is_some_and(|watch| !watch.lacking.is_empty()) {
+        let lacks = |block: &Block| block.watch.as_ref().is_some_and(|watch| watch.held.len() < block.peers.len());
+        while self.now_ms() < until && self.blocks.iter().any(lacks) {
             self.run_for(10);
         }
-        self.watch.take().map_or((Vec::new(), 0), |watch| (watch.took, watch.lacking.len()))
+        let held = self.blocks.iter_mut().filter_map(|block| block.watch.take()).flat_map(|watch| watch.held);
+        let mut took: Vec<u64> = held.filter(|(at, _)| *at as usize != peer).map(|(_, us)| us - since_us).collect();
+        took.sort_unstable();
+        let lacking = self.len() - 1 - took.len();
+        (took, lacking)
     }
 
     /// The identity of a peer.
     pub fn id(&self, peer: usize) -> PeerId {
-        self.peers[peer].id
+        self.peer(peer as u32).id
     }
 
     /// Has `from` send something that its brain has not thought of.
     pub fn inject(&mut self, from: usize, to: usize, message: Message) {
-        let to = self.peers[to].id;
-        self.said.clear();
-        self.send(from as u32, &to, message);
+        let to = self.id(to);
+        self.block(from as u32).perform(from as u32, vec![Effect::Send { to, message }]);
     }
 
     /// From now on the peers below `at` and the others do not hear each other.
     pub fn split(&mut self, at: usize) {
         self.split_at = Some(at as u32);
         for one in 0..at as u32 {
-            let cut: Vec<u32> = self.peers[one as usize].linked.range(at as u32..).copied().collect();
+            let cut: Vec<u32> = self.peer(one).linked.range(at as u32..).copied().collect();
             for other in cut {
                 let at_us = self.now_us + self.dice.between(GIVE_UP_US.0, GIVE_UP_US.1);
-                self.schedule(at_us, What::GivenUp { pair: (one, other) });
+                self.queue.push(at_us, What::GivenUp { pair: (one, other) });
             }
         }
     }
@@ -306,14 +311,14 @@ impl Crowd {
 
     /// Peers that hold another ledger than the first.
     pub fn differing(&self) -> usize {
-        let first = self.peers[0].brain.sums();
-        self.peers.iter().filter(|peer| peer.brain.sums() != first).count()
+        let first = self.peer(0).brain.sums();
+        self.peers().filter(|peer| peer.brain.sums() != first).count()
     }
 
     /// Tasks that are wanted and do not run, and containers that nobody wants or that run twice, by what the
     /// first peer believes is wanted.
     pub fn unsettled(&self) -> (usize, usize) {
-        let view = self.peers[0].brain.view(self.now());
+        let view = self.peer(0).brain.view(self.now());
         let mut wanted = BTreeSet::new();
         for app in view.apps() {
             for (name, service) in &app.spec.services {
@@ -323,209 +328,73 @@ impl Crowd {
             }
         }
         let mut extra = 0;
-        for task in self.peers.iter().flat_map(|peer| peer.live.values()) {
+        for task in self.peers().flat_map(|peer| peer.live.values()) {
             extra += usize::from(!wanted.remove(&task.to_string()));
         }
         (wanted.len(), extra)
     }
 
-    fn schedule(&mut self, at_us: u64, what: What) {
-        self.queue.push(at_us.max(self.now_us), what);
-    }
-
     fn happen(&mut self, what: What) {
         match what {
-            What::Wake { peer, due_ms } => {
-                let target = &mut self.peers[peer as usize];
-                if target.armed != Some(due_ms) {
-                    return;
-                }
-                target.armed = None;
-                match target.brain.next_deadline() {
-                    Some(due) if due <= self.now_us / 1000 => self.feed(peer, Event::Woke),
-                    _ => self.arm(peer),
-                }
+            What::Share => {
+                self.share();
+                self.connections.close_idle(self.now_us);
+                self.queue.push(self.now_us + SHARE_US, What::Share);
             }
-            What::Deliver { from, to, message, more } => {
-                let from = self.peers[from as usize].id;
-                for message in std::iter::once(message).chain(more) {
-                    self.feed(to, Event::Received { from, message, verified: true });
-                }
-            }
-            What::Tell { peer, event } => self.feed(peer, *event),
             What::Dialed { pair: (a, b) } => {
-                let wanted = self.peers[a as usize].wants.contains(&b) || self.peers[b as usize].wants.contains(&a);
+                let wanted = self.peer(a).wants.contains(&b) || self.peer(b).wants.contains(&a);
                 if wanted && self.is_cut(a, b) {
                     let at_us = self.now_us + self.dice.between(DIAL_AGAIN_US.0, DIAL_AGAIN_US.1);
-                    self.schedule(at_us, What::Dialed { pair: (a, b) });
-                } else if wanted && self.peers[a as usize].linked.insert(b) {
-                    self.peers[b as usize].linked.insert(a);
+                    self.queue.push(at_us, What::Dialed { pair: (a, b) });
+                } else if wanted && self.peer_mut(a).linked.insert(b) {
+                    self.peer_mut(b).linked.insert(a);
                     self.tell_link(a, b, true);
                     self.tell_link(b, a, true);
                 }
             }
             What::GivenUp { pair: (a, b) } => {
-                if self.is_cut(a, b) && self.peers[a as usize].linked.remove(&b) {
-                    self.peers[b as usize].linked.remove(&a);
+                if self.is_cut(a, b) && self.peer_mut(a).linked.remove(&b) {
+                    self.peer_mut(b).linked.remove(&a);
                     self.tell_link(a, b, false);
                     self.tell_link(b, a, false);
-                    self.schedule(self.now_us + DIAL_US, What::Dialed { pair: (a, b) });
+                    self.queue.push(self.now_us + DIAL_US, What::Dialed { pair: (a, b) });
                 }
             }
         }
     }
 
     fn tell_link(&mut self, peer: u32, other: u32, up: bool) {
-        let event = Event::Link { peer: self.peers[other as usize].id, up };
-        self.feed(peer, event);
+        let event = Event::Link { peer: self.peer(other).id, up };
+        self.block(peer).feed(peer, event);
     }
 
-    fn feed(&mut self, peer: u32, event: Event) {
-        let now = self.now();
-        let target = &mut self.peers[peer as usize];
-        let is_news = match &event {
-            Event::Received { message, .. } => target.brain.is_news(message),
-            _ => true,
-        };
-        match &event {
-            Event::Received { message: Message::Frame(_), .. } if is_news => self.tally.news += 1,
-            Event::Received { message: Message::Frame(_), .. } => self.tally.duplicates += 1,
-            Event::Received { message: Message::Vitals(all), .. } if is_news => {
-                self.tally.vitals_news += all.len() as u64;
-            }
-            Event::Received { message: Message::Vitals(all), .. } => self.tally.vitals_duplicates += all.len() as u64,
-            _ => {}
-        }
-        let kind = kind(&event, is_news);
-        let began = Instant::now();
-        let effects = target.brain.handle(now, event);
-        self.tally.handled(kind, began.elapsed());
-        if let Some(watch) = &mut self.watch
-            && watch.lacking.contains(&peer)
-            && target.brain.complete(&watch.owner) >= watch.seq
-        {
-            watch.lacking.remove(&peer);
-            watch.took.push(self.now_us - watch.since_us);
-        }
-        self.perform(peer, effects);
-        self.arm(peer);
-    }
-
-    fn arm(&mut self, peer: u32) {
-        let target = &mut self.peers[peer as usize];
-        let Some(due_ms) = target.brain.next_deadline() else { return };
-        if target.armed.is_some_and(|armed| armed <= due_ms) {
-            return;
-        }
-        target.armed = Some(due_ms);
-        self.schedule(due_ms * 1000, What::Wake { peer, due_ms });
-    }
-
-    fn perform(&mut self, peer: u32, effects: Vec<Effect>) {
-        self.said.clear();
-        for effect in effects {
-            match effect {
-                Effect::Send { to, message } => self.send(peer, &to, message),
-                Effect::Commit { commit, drafts, .. } => {
-                    let signatures = vec![Signature([0; 64]); drafts.len()];
-                    self.tell(peer, COMMIT_US, Event::Committed { commit, signatures });
-                }
-                Effect::Store { token: Some(token), .. } => self.tell(peer, COMMIT_US, Event::Stored { token }),
-                Effect::SignVitals { vitals } => {
-                    let signature = Signature([0; 64]);
-                    let mut wait_us = SIGN_US;
-                    if vitals.counter == 1 && self.vitals_every_ms > 0 {
-                        wait_us = self.dice.below(self.vitals_every_ms * 1000);
-                        // The second come a quarter of that time after the start and later.
-                        if wait_us > self.vitals_every_ms * 250 {
-                            continue;
-                        }
-                    }
-                    self.tell(peer, wait_us, Event::VitalsSigned { counter: vitals.counter, signature });
-                }
-                Effect::Links { peers } => self.wants(peer, peers.iter().map(|(peer, _)| *peer)),
-                Effect::Start { claim, spec } => {
-                    self.peers[peer as usize].live.insert(claim, spec.task.clone());
-                    let report = TaskReport::Running {
-                        image_digest: None,
-                        started_at: self.now().wall,
-                        health: Health::None,
-                        ailment: None,
-                    };
-                    self.tell(peer, START_US, Event::Task { claim, report });
-                }
-                Effect::Stop { claim, .. } => {
-                    self.peers[peer as usize].live.remove(&claim);
-                    let ended_at = self.now().wall;
-                    let report = TaskReport::Exited { exit_code: 143, oom_killed: false, ended_at };
-                    self.tell(peer, START_US, Event::Task { claim, report });
-                }
-                Effect::Report { what, .. } => *self.tally.reports.entry(what.name()).or_default() += 1,
-                Effect::Retire { .. } => drop(self.retired.insert(peer as usize)),
-                Effect::Store { token: None, .. }
-                | Effect::Members { .. }
-                | Effect::Forget { .. }
-                | Effect::Reply { .. }
-                | Effect::Changed { .. }
-                | Effect::Acquire { .. }
-                | Effect::Release { .. }
-                | Effect::Note { .. } => {}
-            }
-        }
-    }
-
-    fn tell(&mut self, peer: u32, after_us: u64, event: Event) {
-        self.schedule(self.now_us + after_us, What::Tell { peer, event: Box::new(event) });
-    }
-
-    fn send(&mut self, from: u32, to: &PeerId, message: Message) {
-        let bytes = self.scales.weigh(&message);
-        self.tally.sent(&message, bytes);
-        let Some(to) = self.at.get(to).copied().filter(|to| *to != from) else { return };
-        if self.is_cut(from, to) {
-            return;
-        }
-        let delay_us = 100 + rendezvous(u64::from(from), u64::from(to)) % 200;
-        // Without a standing link a connection is made first.
-        let is_linked = self.peers[from as usize].linked.contains(&to);
-        if !is_linked {
-            self.connections.touch(from, to, self.now_us);
-            if !matches!(message, Message::Want(_) | Message::Vitals(_)) {
-                self.tally.apart.messages += 1;
-                self.tally.apart.bytes += bytes as u64;
-            }
-        }
-        let dial_us = if is_linked { 0 } else { DIAL_US };
-        let at_us = self.now_us + delay_us + dial_us;
-        let said = self.said.iter().find(|said| (said.0, said.1) == (to, at_us));
-        if let Some(What::Deliver { more, .. }) = said.and_then(|said| self.queue.at_mut(said.2)) {
-            more.push(message);
-        } else {
-            let place = self.queue.push(at_us, What::Deliver { from, to, message, more: Vec::new() });
-            self.said.push((to, at_us, place));
-        }
-    }
-
-    fn wants(&mut self, peer: u32, wanted: impl Iterator<Item = PeerId>) {
-        let wanted: BTreeSet<u32> =
-            wanted.filter_map(|id| self.at.get(&id).copied()).filter(|at| *at != peer).collect();
-        let before = std::mem::replace(&mut self.peers[peer as usize].wants, wanted.clone());
+    fn wants(&mut self, peer: u32, wanted: BTreeSet<u32>) {
+        let before = std::mem::replace(&mut self.peer_mut(peer).wants, wanted.clone());
         for other in wanted.difference(&before) {
-            if !self.peers[peer as usize].linked.contains(other) {
-                self.schedule(self.now_us + DIAL_US, What::Dialed { pair: (peer, *other) });
+            if !self.peer(peer).linked.contains(other) {
+                self.queue.push(self.now_us + DIAL_US, What::Dialed { pair: (peer, *other) });
             }
         }
         for other in before.difference(&wanted) {
-            let gone = !self.peers[*other as usize].wants.contains(&peer);
-            if gone && self.peers[peer as usize].linked.remove(other) {
-                self.peers[*other as usize].linked.remove(&peer);
+            let gone = !self.peer(*other).wants.contains(&peer);
+            if gone && self.peer_mut(peer).linked.remove(other) {
+                self.peer_mut(*other).linked.remove(&peer);
                 // The connection outlives its link until it is idle.
                 self.connections.touch(peer, *other, self.now_us);
                 for (one, two) in [(peer, *other), (*other, peer)] {
-                    let id = self.peers[two as usize].id;
-                    self.tell(one, NOTICE_US, Event::Link { peer: id, up: false });
+                    let id = self.peer(two).id;
+                    self.block(one).tell(one, NOTICE_US, Event::Link { peer: id, up: false });
                 }
             }
         }
     }
+}
+
+/// Does the same with each, on every core.
+fn side_by_side<T: Send>(all: &mut [T], work: &(impl Fn(&mut T) + Sync)) {
+    if all.len() < 2 {
+        return all.iter_mut().for_each(work);
+    }
+    let (some, others) = all.split_at_mut(all.len() / 2);
+    rayon_core::join(|| side_by_side(some, work), || side_by_side(others, work));
 }

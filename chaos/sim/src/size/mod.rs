@@ -2,9 +2,11 @@
 //!
 //! [`standing`] makes a ledger that is already there, as if the cluster had lived for long: machines,
 //! apps and the claims of their tasks. [`crowd`] lets peers that all start from it live on a local
-//! network without faults, and [`tally`] counts what they say and what each event costs. There are
-//! no disks: what a brain commits is durable after a moment, and nothing is kept of it.
+//! network without faults, in blocks that each core takes up by itself, and [`tally`] counts what they
+//! say and what each event costs. There are no disks: what a brain commits is durable after a moment,
+//! and nothing is kept of it.
 
+mod block;
 pub mod bytes;
 pub mod connections;
 pub mod crowd;

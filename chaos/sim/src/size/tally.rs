@@ -39,7 +39,47 @@ pub struct Tally {
     pub reports: BTreeMap<&'static str, u64>,
 }
 
+impl Traffic {
+    fn and(self, other: &Self) -> Self {
+        Self { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+    }
+}
+
+impl Cost {
+    fn and(self, other: &Self) -> Self {
+        Self { events: self.events + other.events, took: self.took + other.took, most: self.most.max(other.most) }
+    }
+}
+
 impl Tally {
+    /// Adds what was counted elsewhere.
+    pub fn add(&mut self, other: Tally) {
+        for (word, more) in other.traffic {
+            self.traffic.entry(word).and_modify(|traffic| *traffic = traffic.and(&more)).or_insert(more);
+        }
+        for (kind, more) in other.costs {
+            self.costs.entry(kind).and_modify(|cost| *cost = cost.and(&more)).or_insert(more);
+        }
+        for (what, more) in other.reports {
+            *self.reports.entry(what).or_default() += more;
+        }
+        self.apart = self.apart.and(&other.apart);
+        self.news += other.news;
+        self.duplicates += other.duplicates;
+        self.vitals_news += other.vitals_news;
+        self.vitals_duplicates += other.vitals_duplicates;
+    }
+
+    pub fn received(&mut self, message: &Message, is_news: bool) {
+        match (message, is_news) {
+            (Message::Frame(_), true) => self.news += 1,
+            (Message::Frame(_), false) => self.duplicates += 1,
+            (Message::Vitals(all), true) => self.vitals_news += all.len() as u64,
+            (Message::Vitals(all), false) => self.vitals_duplicates += all.len() as u64,
+            _ => {}
+        }
+    }
+
     pub fn sent(&mut self, message: &Message, bytes: usize) {
         let traffic = self.traffic.entry(word(message)).or_default();
         traffic.messages += 1;
@@ -54,20 +94,11 @@ impl Tally {
     }
 
     pub fn total(&self) -> Traffic {
-        let add = |sum: Traffic, one: &Traffic| Traffic {
-            messages: sum.messages + one.messages,
-            bytes: sum.bytes + one.bytes,
-        };
-        self.traffic.values().fold(Traffic::default(), add)
+        self.traffic.values().fold(Traffic::default(), Traffic::and)
     }
 
     pub fn cost(&self) -> Cost {
-        let add = |sum: Cost, one: &Cost| Cost {
-            events: sum.events + one.events,
-            took: sum.took + one.took,
-            most: sum.most.max(one.most),
-        };
-        self.costs.values().fold(Cost::default(), add)
+        self.costs.values().fold(Cost::default(), Cost::and)
     }
 }
 

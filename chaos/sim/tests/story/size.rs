@@ -92,6 +92,39 @@ fn an_exchange_of_a_thousand_owners_in_which_nothing_differs_is_small() {
     assert!(said.bytes / exchanges <= 16 << 10, "{exchanges} exchanges took {said:?}");
 }
 
+/// Ten apps a second with ten tasks each, for so many seconds.
+fn load(crowd: &mut Crowd, seconds: u8) {
+    for nth in 0..seconds * 10 {
+        let spec = AppSpec { services: [("web".to_string(), service(10))].into(), single_run: false };
+        let (change, app) = (ChangeId([nth; 16]), format!("load{nth}"));
+        crowd.ask(usize::from(nth) % crowd.len(), Request::Deploy { change, author: "ops".into(), app, spec });
+        crowd.run_for(100);
+    }
+}
+
+/// Among a hundred it is worst: fewer have few others to ask, and of more each is asked seldom.
+#[test]
+fn a_peer_has_about_twenty_connections_under_load() {
+    let mut crowd = crowd(100);
+    crowd.run_for(3_000);
+    load(&mut crowd, 15);
+    assert!(crowd.connections().0 <= 21, "{:?}", crowd.connections());
+}
+
+#[test]
+fn the_same_happens_on_any_number_of_cores() {
+    let story = || {
+        let mut crowd = Crowd::in_blocks(7, 1, &Standing::new(1, 30, 150, WALL_MS), |_| {});
+        crowd.run_for(3_000);
+        load(&mut crowd, 2);
+        crowd.run_for(5_000);
+        assert_eq!((crowd.differing(), crowd.unsettled()), (0, (0, 0)));
+        (crowd.brain(0).sums(), crowd.tally.total().bytes, crowd.tally.cost().events)
+    };
+    let on = |cores| rayon_core::ThreadPoolBuilder::new().num_threads(cores).build().unwrap().install(story);
+    assert_eq!(on(1), on(3));
+}
+
 #[test]
 fn a_split_grows_together_to_one_ledger_and_to_the_wanted_tasks() {
     let mut crowd = crowd(20);

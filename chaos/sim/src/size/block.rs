@@ -1,0 +1,277 @@
+//! Some of the crowd's peers, and what is going to happen to them: a commit is durable after a millisecond, a container runs
+//! after five. A block touches nothing of any other, so that each can have a core; what concerns others it hands to the crowd.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Instant;
+
+use rialto_protocol::event::TaskReport;
+use rialto_protocol::ids::{ClaimId, PeerId, TaskId, rendezvous};
+use rialto_protocol::ledger::record::Signature;
+use rialto_protocol::model::Health;
+use rialto_protocol::wire::Message;
+use rialto_protocol::{Brain, Effect, Event, Now};
+
+use super::bytes::Scales;
+use super::tally::{Tally, kind};
+use crate::Dice;
+use crate::queue::Queue;
+
+/// Wall clock at the beginning, ms since 1970.
+pub const WALL_MS: u64 = 1_750_000_000_000;
+/// The monotonic clock at the beginning, ms.
+pub const BEGIN_MS: u64 = 1_000;
+/// A message takes at least so long, and up to three times that.
+pub const HOP_US: u64 = 100;
+pub const DIAL_US: u64 = 1_500;
+const COMMIT_US: u64 = 1_000;
+const SIGN_US: u64 = 50;
+const START_US: u64 = 5_000;
+
+/// A time as a brain reads it.
+pub fn now_at(us: u64) -> Now {
+    Now { ms: us / 1000, wall: WALL_MS + us / 1000 - BEGIN_MS }
+}
+
+/// What one turn says to one peer arrives together: mostly one message.
+#[derive(Debug)]
+pub struct Letter {
+    pub from: u32,
+    pub to: u32,
+    /// Whether it goes over a standing link.
+    pub is_linked: bool,
+    sender: PeerId,
+    at_us: u64,
+    message: Message,
+    more: Vec<Message>,
+}
+
+/// What the crowd has to see to.
+#[derive(Debug)]
+pub enum Outgoing {
+    Letter(Letter),
+    Wants { peer: u32, wanted: BTreeSet<u32> },
+    Retired { peer: u32 },
+}
+
+#[derive(Debug)]
+enum What {
+    Wake { peer: u32, due_ms: u64 },
+    Deliver(Letter),
+    Tell { peer: u32, event: Box<Event> },
+}
+
+/// One peer.
+#[derive(Debug)]
+pub struct Peer {
+    pub id: PeerId,
+    pub brain: Brain,
+    pub armed: Option<u64>,
+    pub wants: BTreeSet<u32>,
+    pub linked: BTreeSet<u32>,
+    /// What runs, by claim.
+    pub live: BTreeMap<ClaimId, TaskId>,
+}
+
+/// A record on its way to all.
+#[derive(Debug)]
+pub struct Watch {
+    pub owner: PeerId,
+    pub seq: u64,
+    /// When each came to hold it, µs.
+    pub held: BTreeMap<u32, u64>,
+}
+
+/// Peers with consecutive numbers.
+#[derive(Debug)]
+pub struct Block {
+    pub now_us: u64,
+    /// The number of the first.
+    first: u32,
+    pub peers: Vec<Peer>,
+    /// The number of every peer of the crowd.
+    numbers: Arc<HashMap<PeerId, u32>>,
+    queue: Queue<What>,
+    /// What the turn that is performed has said so far.
+    said: Vec<Letter>,
+    pub outgoing: Vec<Outgoing>,
+    dice: Dice,
+    scales: Scales,
+    pub tally: Tally,
+    pub watch: Option<Watch>,
+    /// See [`super::Standing::vitals_every_ms`].
+    vitals_every_ms: u64,
+}
+
+impl Block {
+    /// One without peers yet.
+    pub fn new(seed: u64, first: u32, numbers: Arc<HashMap<PeerId, u32>>, vitals_every_ms: u64) -> Self {
+        Self {
+            now_us: BEGIN_MS * 1000,
+            first,
+            peers: Vec::new(),
+            numbers,
+            queue: Queue::default(),
+            said: Vec::new(),
+            outgoing: Vec::new(),
+            dice: Dice::new(seed, &format!("block {first}")),
+            scales: Scales::default(),
+            tally: Tally::default(),
+            watch: None,
+            vitals_every_ms,
+        }
+    }
+
+    pub fn peer_mut(&mut self, peer: u32) -> &mut Peer {
+        &mut self.peers[(peer - self.first) as usize]
+    }
+
+    /// When the next thing happens here, µs.
+    pub fn next_us(&self) -> Option<u64> {
+        self.queue.next_us()
+    }
+
+    /// Lets everything happen through this time.
+    pub fn run_until(&mut self, until_us: u64) {
+        while let Some((at_us, what)) = self.queue.pop(until_us) {
+            self.now_us = at_us;
+            match what {
+                What::Wake { peer, due_ms } => self.wake(peer, due_ms),
+                What::Deliver(Letter { sender, to, message, more, .. }) => {
+                    for message in std::iter::once(message).chain(more) {
+                        self.feed(to, Event::Received { from: sender, message, verified: true });
+                    }
+                }
+                What::Tell { peer, event } => self.feed(peer, *event),
+            }
+        }
+    }
+
+    /// A letter to one of these peers is on its way.
+    pub fn expect(&mut self, letter: Letter) {
+        assert!(letter.at_us > self.now_us, "a block ran further ahead of another than a message takes");
+        self.queue.push(letter.at_us, What::Deliver(letter));
+    }
+
+    pub fn tell(&mut self, peer: u32, after_us: u64, event: Event) {
+        self.queue.push(self.now_us + after_us, What::Tell { peer, event: Box::new(event) });
+    }
+
+    pub fn feed(&mut self, peer: u32, event: Event) {
+        let brain = &mut self.peers[(peer - self.first) as usize].brain;
+        let mut is_news = true;
+        if let Event::Received { message, .. } = &event {
+            is_news = brain.is_news(message);
+            self.tally.received(message, is_news);
+        }
+        let kind = kind(&event, is_news);
+        let began = Instant::now();
+        let effects = brain.handle(now_at(self.now_us), event);
+        self.tally.handled(kind, began.elapsed());
+        if let Some(watch) = self.watch.as_mut().filter(|watch| brain.complete(&watch.owner) >= watch.seq) {
+            watch.held.entry(peer).or_insert(self.now_us);
+        }
+        // What is no news has the brain take no turn, and so moves no deadline.
+        if is_news || !effects.is_empty() {
+            self.perform(peer, effects);
+        }
+    }
+
+    fn wake(&mut self, peer: u32, due_ms: u64) {
+        let target = self.peer_mut(peer);
+        if target.armed.take_if(|armed| *armed == due_ms).is_none() {
+            return;
+        }
+        match target.brain.next_deadline() {
+            Some(due) if due <= self.now_us / 1000 => self.feed(peer, Event::Woke),
+            _ => self.arm(peer),
+        }
+    }
+
+    fn arm(&mut self, peer: u32) {
+        let target = self.peer_mut(peer);
+        let Some(due_ms) = target.brain.next_deadline() else { return };
+        if target.armed.is_some_and(|armed| armed <= due_ms) {
+            return;
+        }
+        target.armed = Some(due_ms);
+        self.queue.push(self.now_us.max(due_ms * 1000), What::Wake { peer, due_ms });
+    }
+
+    pub fn perform(&mut self, peer: u32, effects: Vec<Effect>) {
+        for effect in effects {
+            match effect {
+                Effect::Send { to, message } => self.send(peer, &to, message),
+                Effect::Commit { commit, drafts, .. } => {
+                    let signatures = vec![Signature([0; 64]); drafts.len()];
+                    self.tell(peer, COMMIT_US, Event::Committed { commit, signatures });
+                }
+                Effect::Store { token: Some(token), .. } => self.tell(peer, COMMIT_US, Event::Stored { token }),
+                Effect::SignVitals { vitals } => {
+                    let signature = Signature([0; 64]);
+                    let mut wait_us = SIGN_US;
+                    if vitals.counter == 1 && self.vitals_every_ms > 0 {
+                        wait_us = self.dice.below(self.vitals_every_ms * 1000);
+                        // The second come a quarter of that time after the start and later.
+                        if wait_us > self.vitals_every_ms * 250 {
+                            continue;
+                        }
+                    }
+                    self.tell(peer, wait_us, Event::VitalsSigned { counter: vitals.counter, signature });
+                }
+                Effect::Links { peers } => {
+                    let others = peers.iter().filter_map(|(id, _)| self.numbers.get(id).copied());
+                    let wanted = others.filter(|other| *other != peer).collect();
+                    self.outgoing.push(Outgoing::Wants { peer, wanted });
+                }
+                Effect::Start { claim, spec } => {
+                    self.peer_mut(peer).live.insert(claim, spec.task.clone());
+                    let report = TaskReport::Running {
+                        image_digest: None,
+                        started_at: now_at(self.now_us).wall,
+                        health: Health::None,
+                        ailment: None,
+                    };
+                    self.tell(peer, START_US, Event::Task { claim, report });
+                }
+                Effect::Stop { claim, .. } => {
+                    self.peer_mut(peer).live.remove(&claim);
+                    let ended_at = now_at(self.now_us).wall;
+                    let report = TaskReport::Exited { exit_code: 143, oom_killed: false, ended_at };
+                    self.tell(peer, START_US, Event::Task { claim, report });
+                }
+                Effect::Report { what, .. } => *self.tally.reports.entry(what.name()).or_default() += 1,
+                Effect::Retire { .. } => self.outgoing.push(Outgoing::Retired { peer }),
+                Effect::Store { token: None, .. }
+                | Effect::Members { .. }
+                | Effect::Forget { .. }
+                | Effect::Reply { .. }
+                | Effect::Changed { .. }
+                | Effect::Acquire { .. }
+                | Effect::Release { .. }
+                | Effect::Note { .. } => {}
+            }
+        }
+        self.outgoing.extend(self.said.drain(..).map(Outgoing::Letter));
+        self.arm(peer);
+    }
+
+    fn send(&mut self, from: u32, to: &PeerId, message: Message) {
+        let bytes = self.scales.weigh(&message);
+        self.tally.sent(&message, bytes);
+        let Some(to) = self.numbers.get(to).copied().filter(|to| *to != from) else { return };
+        let peer = self.peer_mut(from);
+        let (sender, is_linked) = (peer.id, peer.linked.contains(&to));
+        if !is_linked && !matches!(message, Message::Want(_) | Message::Vitals(_)) {
+            self.tally.apart.messages += 1;
+            self.tally.apart.bytes += bytes as u64;
+        }
+        if let Some(letter) = self.said.iter_mut().find(|letter| letter.to == to) {
+            return letter.more.push(message);
+        }
+        // Without a standing link a connection is made first.
+        let dial_us = if is_linked { 0 } else { DIAL_US };
+        let at_us = self.now_us + dial_us + HOP_US + rendezvous(u64::from(from), u64::from(to)) % (2 * HOP_US);
+        self.said.push(Letter { from, to, is_linked, sender, at_us, message, more: Vec::new() });
+    }
+}
