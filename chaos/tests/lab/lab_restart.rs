@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, until};
+use rialto_protocol::api::TaskRow;
 
-use crate::{PATIENCE, exactly, live, three_with_web};
+use crate::{PATIENCE, app_file, exactly, live, three, three_with_web};
 
 /// What a restart of peers must not change: which claims run, and since when.
 fn running(lab: &Lab, at: usize) -> Vec<(String, Option<String>, u32, Option<String>)> {
     let (rows, _) = lab.machine(at).ps_until("three replicas", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
-    let facts = |row: &&rialto_protocol::api::TaskRow| {
-        (row.task.clone(), row.claim.clone(), row.attempt, row.started_at.clone())
-    };
+    let facts = |row: &&TaskRow| (row.task.clone(), row.claim.clone(), row.attempt, row.started_at.clone());
     let mut facts: Vec<_> = live(&rows, "shop").iter().map(facts).collect();
     facts.sort();
     facts
@@ -44,9 +43,7 @@ fn a_killed_peer_adopts_its_tasks_when_it_comes_back() {
     // Adopted for good: its end is noticed, and it is started again.
     let server = lab.machine(1).processes_named("httpd")[0];
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(server), nix::sys::signal::Signal::SIGKILL).unwrap();
-    let again = |rows: &[rialto_protocol::api::TaskRow]| {
-        exactly(rows, "shop", 3) && live(rows, "shop").iter().any(|row| row.attempt > 1)
-    };
+    let again = |rows: &[TaskRow]| exactly(rows, "shop", 3) && live(rows, "shop").iter().any(|row| row.attempt > 1);
     lab.machine(2).ps_until("another attempt", PATIENCE, again).unwrap();
     three_servers(&lab);
 }
@@ -94,4 +91,30 @@ fn a_machine_that_stood_still_goes_on() {
         machine.ps_until("exactly three", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
     }
     three_servers(&lab);
+}
+
+#[test]
+fn machines_that_were_switched_off_are_waited_for_and_take_work_again() {
+    let Some((_turn, mut lab)) = three() else { return };
+    // One on each, so that none moves while the machines go down one after the other.
+    let deploy = "{replicas: 3, placement: {max_replicas_per_node: 1}}";
+    let text =
+        format!("services:\n  nap: {{image: host, command: sleep 3600, stop_grace_period: 1s, deploy: {deploy}}}\n");
+    let file = app_file(&lab, "shop", &text);
+    lab.machine(0).done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
+    running(&lab, 2);
+    for at in 0..3 {
+        lab.machine(at).start_in_vain(&["--stop-tasks"], PATIENCE).unwrap();
+        assert_eq!(lab.machine_mut(at).stop(PATIENCE).unwrap(), 0);
+    }
+    lab.machine_mut(2).start(&[]).unwrap();
+    let one_runs = |rows: &[TaskRow]| rows.iter().any(|row| row.state == "running" && row.attempt > 1);
+    lab.machine(2).ps_until("its own task", PATIENCE, one_runs).unwrap();
+    let status = lab.machine(2).status().unwrap();
+    assert_eq!(status.holding_back, 2);
+    assert!(status.warnings.iter().any(|said| said.contains("switched off")), "{:?}", status.warnings);
+    for at in 0..2 {
+        lab.machine_mut(at).start(&[]).unwrap();
+    }
+    assert!(running(&lab, 2).iter().all(|(_, _, attempt, _)| *attempt > 1));
 }
