@@ -47,18 +47,19 @@ pub struct Letter {
 }
 
 /// What the crowd has to see to.
-#[derive(Debug)]
-pub enum Outgoing {
-    Letter(Letter),
-    Wants { peer: u32, wanted: BTreeSet<u32> },
-    Retired { peer: u32 },
+#[derive(Debug, Default)]
+pub struct Outgoing {
+    pub letters: Vec<Letter>,
+    /// Peers that want other standing links, and with whom.
+    pub wants: Vec<(u32, BTreeSet<u32>)>,
+    pub retired: Vec<usize>,
 }
 
 #[derive(Debug)]
 enum What {
     Wake { peer: u32, due_ms: u64 },
     Deliver(Letter),
-    Tell { peer: u32, event: Box<Event> },
+    Tell { peer: u32, event: Event },
 }
 
 /// One peer.
@@ -94,7 +95,7 @@ pub struct Block {
     queue: Queue<What>,
     /// What the turn that is performed has said so far.
     said: Vec<Letter>,
-    pub outgoing: Vec<Outgoing>,
+    pub outgoing: Outgoing,
     dice: Dice,
     scales: Scales,
     pub tally: Tally,
@@ -113,7 +114,7 @@ impl Block {
             numbers,
             queue: Queue::default(),
             said: Vec::new(),
-            outgoing: Vec::new(),
+            outgoing: Outgoing::default(),
             dice: Dice::new(seed, &format!("block {first}")),
             scales: Scales::default(),
             tally: Tally::default(),
@@ -142,7 +143,7 @@ impl Block {
                         self.feed(to, Event::Received { from: sender, message, verified: true });
                     }
                 }
-                What::Tell { peer, event } => self.feed(peer, *event),
+                What::Tell { peer, event } => self.feed(peer, event),
             }
         }
     }
@@ -154,7 +155,7 @@ impl Block {
     }
 
     pub fn tell(&mut self, peer: u32, after_us: u64, event: Event) {
-        self.queue.push(self.now_us + after_us, What::Tell { peer, event: Box::new(event) });
+        self.queue.push(self.now_us + after_us, What::Tell { peer, event });
     }
 
     pub fn feed(&mut self, peer: u32, event: Event) {
@@ -222,7 +223,7 @@ impl Block {
                 Effect::Links { peers } => {
                     let others = peers.iter().filter_map(|(id, _)| self.numbers.get(id).copied());
                     let wanted = others.filter(|other| *other != peer).collect();
-                    self.outgoing.push(Outgoing::Wants { peer, wanted });
+                    self.outgoing.wants.push((peer, wanted));
                 }
                 Effect::Start { claim, spec } => {
                     self.peer_mut(peer).live.insert(claim, spec.task.clone());
@@ -241,7 +242,7 @@ impl Block {
                     self.tell(peer, START_US, Event::Task { claim, report });
                 }
                 Effect::Report { what, .. } => *self.tally.reports.entry(what.name()).or_default() += 1,
-                Effect::Retire { .. } => self.outgoing.push(Outgoing::Retired { peer }),
+                Effect::Retire { .. } => self.outgoing.retired.push(peer as usize),
                 Effect::Store { token: None, .. }
                 | Effect::Members { .. }
                 | Effect::Forget { .. }
@@ -252,7 +253,7 @@ impl Block {
                 | Effect::Note { .. } => {}
             }
         }
-        self.outgoing.extend(self.said.drain(..).map(Outgoing::Letter));
+        self.outgoing.letters.append(&mut self.said);
         self.arm(peer);
     }
 

@@ -216,19 +216,16 @@ impl Crowd {
     /// Sees to what the blocks have done that concerns others.
     fn hand_over(&mut self) {
         for at in 0..self.blocks.len() {
-            for one in std::mem::take(&mut self.blocks[at].outgoing) {
-                match one {
-                    Outgoing::Letter(letter) if self.is_cut(letter.from, letter.to) => {}
-                    Outgoing::Letter(letter) => {
-                        if !letter.is_linked {
-                            self.connections.touch(letter.from, letter.to, self.now_us);
-                        }
-                        self.block(letter.to).expect(letter);
-                    }
-                    Outgoing::Wants { peer, wanted } => self.wants(peer, wanted),
-                    Outgoing::Retired { peer } => drop(self.retired.insert(peer as usize)),
+            let Outgoing { mut letters, wants, retired } = std::mem::take(&mut self.blocks[at].outgoing);
+            letters.retain(|letter| !self.is_cut(letter.from, letter.to));
+            for letter in letters {
+                if !letter.is_linked {
+                    self.connections.touch(letter.from, letter.to, self.now_us);
                 }
+                self.block(letter.to).expect(letter);
             }
+            wants.into_iter().for_each(|(peer, wanted)| self.wants(peer, wanted));
+            self.retired.extend(retired);
         }
     }
 
@@ -271,8 +268,7 @@ impl Crowd {
             self.run_for(10);
         }
         let held = self.blocks.iter_mut().filter_map(|block| block.watch.take()).flat_map(|watch| watch.held);
-        let mut took: Vec<u64> = held.filter(|(at, _)| *at as usize != peer).map(|(_, us)| us - since_us).collect();
-        took.sort_unstable();
+        let took: Vec<u64> = held.filter(|(at, _)| *at as usize != peer).map(|(_, us)| us - since_us).collect();
         let lacking = self.len() - 1 - took.len();
         (took, lacking)
     }
