@@ -4,8 +4,8 @@
 # make bench-locks  locks beside etcd's: puts, lock + unlock, many clients, a leader's death (BENCH=--quick for a glance)
 # make openb   how well GPUs are packed on a production trace (OPENB=DIR; default ../shared/traces/openb)
 # make yardstick  membership beside SWIM, in one virtual network (YARDSTICK=--machines 100 for a glance)
-# make size    what a peer sends and costs among 100, 1,000 and 10,000, and how soon a split of 200 heals: most of an hour,
-#              and 12 GiB
+# make size    what a peer sends and costs among 100, 1,000 and 10,000, and how soon a split of 200 heals: twenty minutes,
+#              and 9 GiB
 # make soak    ten thousand seeds of the simulator (SEEDS=1..10000 PEERS=20), a year of schedules, a million damaged app files,
 #              the guest, Spark
 # make lab     the lab alone
