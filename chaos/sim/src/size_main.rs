@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use clap::builder::RangedU64ValueParser;
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -22,7 +23,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(about = "Runs Rialto's brain a thousand times in one process, and counts", version)]
 struct Args {
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     peers: usize,
     #[arg(long, default_value_t = 1_000)]
     tasks: usize,
