@@ -21,6 +21,7 @@ use crate::world::{Answer, Happening, World};
 impl World {
     pub(super) fn perform(&mut self, machine: usize, effects: Vec<Effect>) {
         for effect in effects {
+            self.trace.mix_effect(&effect);
             if self.trace.print {
                 crate::narrate::effect(&self.trace, self.now_us, &self.machines[machine].name, &effect);
             }

@@ -109,6 +109,7 @@ pub fn run(settings: &Settings) -> Outcome {
     };
     let mut world = World::new(*seed, *machines + plan.late);
     world.trace.print = *trace;
+    world.trace.covers_effects = true;
     world.plant = *plant;
     world.minority_hold_ms = Some(plan.minority_hold_ms);
     world.forget_after_ms = plan.forget_after_ms;

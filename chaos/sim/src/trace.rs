@@ -1,4 +1,10 @@
-//! What happened, as one number, and for people as lines.
+//! The trace of a simulation: a hash that identifies the run, and optional log lines.
+
+use std::fmt::{self, Write};
+
+use rialto_protocol::Effect;
+use rialto_protocol::effect::{Local, Reply, StoreOp};
+use rialto_protocol::wire::encode;
 
 /// A running hash of everything that happens in a world; two runs of one seed give the same.
 #[derive(Debug, Default)]
@@ -6,6 +12,8 @@ pub struct Trace {
     hash: u64,
     /// Whether lines are printed.
     pub print: bool,
+    /// Whether the hash covers the content of every effect. `rialto foresee` reads no hash and leaves this off.
+    pub(crate) covers_effects: bool,
 }
 
 impl Trace {
@@ -25,6 +33,56 @@ impl Trace {
         }
     }
 
+    /// Mixes in the kind and the whole content of an effect.
+    ///
+    /// Messages and records are hashed in their wire encoding. Their `Debug` text is slow to produce and includes caches.
+    pub(crate) fn mix_effect(&mut self, effect: &Effect) {
+        if !self.covers_effects {
+            return;
+        }
+        match effect {
+            Effect::Send { to, message } => self.mix_part("send", &encode(&(to, message))),
+            Effect::Commit { commit, drafts, local } => {
+                self.mix_part("commit", &commit.to_le_bytes());
+                for draft in drafts {
+                    self.mix_part("draft", &encode(&(draft.owner, draft.prev, &draft.records)));
+                }
+                local.iter().for_each(|local| self.mix_local(local));
+            }
+            Effect::Store { ops, token } => {
+                self.mix_part("store", &encode(token));
+                for op in ops {
+                    match op {
+                        StoreOp::Put(stored) => self.mix_part("put", &encode(stored)),
+                        StoreOp::Local(local) => self.mix_local(local),
+                        other => self.mix_debug(other),
+                    }
+                }
+            }
+            Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) } => {
+                self.mix_part("admitted", &encode(&(request, chain)));
+            }
+            other => self.mix_debug(other),
+        }
+    }
+
+    fn mix_local(&mut self, local: &Local) {
+        self.mix_part("local", local.key.as_bytes());
+        self.mix_part(if local.value.is_some() { "set" } else { "delete" }, local.value.as_deref().unwrap_or_default());
+    }
+
+    fn mix_part(&mut self, label: &str, bytes: &[u8]) {
+        self.mix_bytes(label.as_bytes());
+        self.mix(bytes.len() as u64);
+        self.mix_bytes(bytes);
+    }
+
+    fn mix_debug(&mut self, value: &impl fmt::Debug) {
+        let mut text = String::with_capacity(256);
+        write!(text, "{value:?}").expect("writing to a String cannot fail");
+        self.mix_part("debug", text.as_bytes());
+    }
+
     /// Prints a line, where lines are wanted.
     pub fn line(&self, now_us: u64, text: impl FnOnce() -> String) {
         if self.print {
@@ -34,5 +92,35 @@ impl Trace {
 
     pub fn hash(&self) -> u64 {
         self.hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rialto_protocol::effect::Note;
+
+    use super::*;
+
+    #[test]
+    fn effects_that_differ_in_content_have_different_hashes() {
+        let note = |text: &str| Effect::Note { note: Note { what: "placed", subject: "a".into(), text: text.into() } };
+        let local = |value| Effect::Store { ops: vec![StoreOp::Local(Local { key: "k".into(), value })], token: None };
+        let effects = [
+            note("one"),
+            note("two"),
+            local(None),
+            local(Some(vec![])),
+            local(Some(vec![0])),
+            Effect::Changed { apps: vec![], machines: false },
+            Effect::Changed { apps: vec![], machines: true },
+            Effect::Reply { request: 1, reply: Ok(Reply::Done) },
+            Effect::Reply { request: 2, reply: Ok(Reply::Done) },
+        ];
+        let hash = |effect| {
+            let mut trace = Trace { covers_effects: true, ..Trace::default() };
+            trace.mix_effect(effect);
+            trace.hash()
+        };
+        assert_eq!(effects.iter().map(hash).collect::<std::collections::BTreeSet<_>>().len(), effects.len());
     }
 }
