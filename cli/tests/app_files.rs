@@ -40,7 +40,9 @@ fn corpus() -> Option<PathBuf> {
 #[test]
 fn other_peoples_files_pass_or_are_refused_with_the_place_of_each_mistake() {
     let Some(folder) = corpus() else {
-        return eprintln!("skipped: there is no folder of Compose files (RIALTO_COMPOSE_CORPUS)");
+        return rialto_test_support::skip_without_external_data(
+            "the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS",
+        );
     };
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let is_app = |path: &PathBuf| path.to_string_lossy().contains("_compose.y");

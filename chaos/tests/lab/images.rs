@@ -1,7 +1,6 @@
 //! Images of real programs, made by `examples/images/build.sh` out of Debian's packages: once for all tests, and kept.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
@@ -30,8 +29,9 @@ fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
         let built = Command::new(script).arg(&folder).args(&missing).output().unwrap();
         let said = String::from_utf8_lossy(&built.stderr);
         if built.status.code() == Some(3) {
-            // Not `eprintln!`: the test runner hides what a passing test prints.
-            writeln!(std::io::stderr(), "skipped: what {missing:?} are made of cannot be had here: {said}").ok();
+            rialto_test_support::skip_without_external_data(format!(
+                "cannot download the packages for {missing:?}: {said}"
+            ));
             return None;
         }
         assert!(built.status.success(), "{said}");

@@ -35,11 +35,6 @@ fn three_voters() -> Option<(Turn, Lab)> {
     Some((turn, lab))
 }
 
-fn skipped(why: &str) {
-    // Not `eprintln!`: the test runner hides what a passing test prints.
-    writeln!(std::io::stderr(), "skipped: {why}").ok();
-}
-
 #[test]
 fn the_crate_etcd_client_is_served() {
     let Some((_turn, lab)) = three_voters() else { return };
@@ -121,7 +116,7 @@ fn pythons_etcd3_is_served() {
     let target = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().to_owned();
     let python = target.join("python/bin/python");
     if !target.join("python/ready").exists() {
-        return skipped("Python's etcd3 is not installed (scripts/setup)");
+        return rialto_test_support::skip("Python's etcd3 is not installed (scripts/setup)");
     }
     let Some((_turn, lab)) = three_voters() else { return };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/clients/etcd3_client.py");
@@ -205,9 +200,11 @@ fn query(lab: &Lab, from: usize, at: usize, sql: &str) -> Result<String, String>
 
 #[test]
 fn patroni_fails_over() {
-    let Some(programs) = postgres_programs() else { return skipped("PostgreSQL is not installed (scripts/setup)") };
+    let Some(programs) = postgres_programs() else {
+        return rialto_test_support::skip("PostgreSQL is not installed (scripts/setup)");
+    };
     if Command::new("patroni").arg("--version").output().is_err() {
-        return skipped("Patroni is not installed (scripts/setup)");
+        return rialto_test_support::skip("Patroni is not installed (scripts/setup)");
     }
     // The user of PostgreSQL may not look into the lab's own. Dropped after the lab, for until then somebody writes there.
     let folder = tempfile::tempdir().unwrap();

@@ -1,6 +1,5 @@
 //! Names as resolvers ask for them: tasks that come and go, ports and addresses, and what is none of the zone's.
 
-use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
@@ -115,7 +114,7 @@ fn compile_for_musl(program: &std::path::Path) -> bool {
             true
         }
         Err(error) => {
-            writeln!(std::io::stderr(), "skipped: musl's resolver: musl-gcc (musl-tools): {error}").ok();
+            rialto_test_support::skip(format!("cannot run musl-gcc (package musl-tools): {error}"));
             false
         }
     }

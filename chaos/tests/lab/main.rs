@@ -77,8 +77,7 @@ pub fn turn() -> Option<Turn> {
     match can_build() {
         Ok(()) => Some(Turn { began: Instant::now(), _turn: turn }),
         Err(reason) => {
-            // Not `eprintln!`: the test runner hides what a passing test prints.
-            writeln!(std::io::stderr(), "skipped: {reason}").ok();
+            rialto_test_support::skip(reason);
             None
         }
     }

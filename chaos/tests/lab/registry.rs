@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
@@ -22,8 +21,7 @@ pub fn can_run() -> bool {
     let is_there = |program: &&&str| path.split(':').any(|folder| Path::new(folder).join(program).exists());
     let missing: Vec<_> = ["docker-registry", "skopeo", "umoci"].iter().filter(|program| !is_there(program)).collect();
     if !missing.is_empty() {
-        // Not `eprintln!`: the test runner hides what a passing test prints.
-        writeln!(std::io::stderr(), "skipped: there is no {missing:?}").ok();
+        rialto_test_support::skip(format!("missing programs: {missing:?}"));
     }
     missing.is_empty()
 }

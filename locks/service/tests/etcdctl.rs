@@ -128,7 +128,7 @@ impl Town {
 fn has_etcdctl() -> bool {
     let there = Command::new("etcdctl").arg("version").env("ETCDCTL_API", "3").output().is_ok();
     if !there {
-        eprintln!("skipped: etcdctl is not installed (scripts/setup)");
+        rialto_test_support::skip("etcdctl is not installed (scripts/setup)");
     }
     there
 }
@@ -227,7 +227,7 @@ async fn a_lock_goes_round_and_outlives_its_leader() {
 fn has_curl() -> bool {
     let there = Command::new("curl").arg("--version").output().is_ok();
     if !there {
-        eprintln!("skipped: curl is not installed (scripts/setup)");
+        rialto_test_support::skip("curl is not installed (scripts/setup)");
     }
     there
 }

@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn the_kernel_takes_it_and_keeps_to_it() {
         if let Err(reason) = crate::executor::probe() {
-            eprintln!("skipped: {reason}");
+            rialto_test_support::skip(reason);
             return;
         }
         let hierarchy = Hierarchy::make();

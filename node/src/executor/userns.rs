@@ -279,7 +279,7 @@ mod tests {
     fn namespaces_can_be_made_by_many_threads_at_once() {
         let remap = Remap { first: 100_000, count: 65_536 };
         if remap.namespace().is_err() {
-            eprintln!("skipped: no user namespaces for whoever runs this");
+            rialto_test_support::skip("this user cannot create user namespaces");
             return;
         }
         let (done, all) = std::sync::mpsc::channel();

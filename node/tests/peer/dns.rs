@@ -134,7 +134,7 @@ async fn answers_come_from_the_address_that_was_asked() {
     // The second address of `lo` is one that the kernel would not answer from by itself.
     for (all, asked) in [("0.0.0.0:0", "127.0.0.2"), ("[::]:0", "127.0.0.2"), ("[::]:0", "::1")] {
         if all.starts_with('[') && !has_ipv6 {
-            eprintln!("skipped: {asked} at {all}: this machine has no IPv6");
+            rialto_test_support::skip(format!("{asked} at {all}: this machine has no IPv6"));
             continue;
         }
         let dns = serve_at(all).await;
@@ -248,7 +248,7 @@ async fn dig_reads_the_answers() {
         async move { command.output().await }
     };
     let Ok(short) = dig("+short web.shop.rialto.internal A").await else {
-        eprintln!("skipped: dig is not installed");
+        rialto_test_support::skip("dig is not installed");
         return;
     };
     let text = |output: std::process::Output| String::from_utf8(output.stdout).unwrap();

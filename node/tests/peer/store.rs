@@ -104,7 +104,7 @@ impl Drop for Disk {
 #[test]
 fn a_full_disk_is_waited_for_and_nothing_is_promised_meanwhile() {
     let Some(disk) = Disk::of(8 << 20) else {
-        return eprintln!("skipped: this process may not mount a small disk");
+        return rialto_test_support::skip("this process cannot mount a small disk");
     };
     let path = disk.0.path().join("ledger.redb");
     let large = |key: &str| Job::Store {

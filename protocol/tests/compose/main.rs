@@ -23,5 +23,5 @@ fn corpus() -> Option<PathBuf> {
 
 /// Says that a test has nothing to look at.
 fn skipped() {
-    eprintln!("skipped: there is no folder of Compose files (RIALTO_COMPOSE_CORPUS)");
+    rialto_test_support::skip_without_external_data("the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS");
 }

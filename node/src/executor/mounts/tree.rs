@@ -80,7 +80,7 @@ mod tests {
     fn a_program_is_run_and_its_file_cannot_be_changed() {
         let shell = match read_only(Path::new("/bin/sh")) {
             Ok(shell) => shell,
-            Err(error) => return eprintln!("skipped: nothing can be mounted here: {error}"),
+            Err(error) => return rialto_test_support::skip(format!("cannot mount: {error}")),
         };
         let path = format!("/proc/self/fd/{}", shell.as_raw_fd());
         let status = Command::new(&path).arg0("sh").args(["-c", "exit 7"]).status().unwrap();

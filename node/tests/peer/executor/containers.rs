@@ -376,7 +376,7 @@ print('clone with a namespace', small(120, 0x10000000 | 17))
 ";
         let (code, said) = peer.run(host(&["python3", "-c", program])).await;
         if said.contains("Exec format error") {
-            eprintln!("skipped: this kernel runs no programs of 32 bits");
+            rialto_test_support::skip("this kernel cannot run 32-bit programs");
             return;
         }
         // The socket is descriptor 3, an error of -3 to the program; 1 is EPERM, 38 ENOSYS.

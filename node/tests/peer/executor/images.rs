@@ -59,7 +59,7 @@ fn layers() -> Vec<Vec<u8>> {
 fn has_busybox() -> bool {
     let has = Path::new(BUSYBOX).exists();
     if !has {
-        eprintln!("skipped: there is no {BUSYBOX} (package busybox-static)");
+        rialto_test_support::skip(format!("{BUSYBOX} is missing (package busybox-static)"));
     }
     has
 }
@@ -146,7 +146,7 @@ async fn a_task_is_stopped_as_its_image_says() {
 
 #[test]
 fn what_an_image_says_of_itself_is_kept() {
-    if !nix::unistd::geteuid().is_root() {
+    if !rialto_test_support::require_root() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -192,7 +192,7 @@ async fn an_image_says_how_its_containers_are_looked_after() {
 
 #[test]
 fn what_is_imported_once_is_not_unpacked_again() {
-    if !has_busybox() || !nix::unistd::geteuid().is_root() {
+    if !has_busybox() || !rialto_test_support::require_root() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -226,7 +226,7 @@ fn what_is_imported_once_is_not_unpacked_again() {
 
 #[test]
 fn a_link_within_an_image_may_lead_anywhere_within() {
-    if !nix::unistd::geteuid().is_root() {
+    if !rialto_test_support::require_root() {
         return;
     }
     let layer = Layer::new().dir("usr").dir("usr/lib").link("lib", "/usr/lib").file("lib/so", b"x").done();
@@ -351,7 +351,7 @@ async fn what_a_peer_sends_is_checked() {
 /// Reading it whole into memory is not what an import does.
 #[test]
 fn an_import_streams() {
-    if !nix::unistd::geteuid().is_root() {
+    if !rialto_test_support::require_root() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

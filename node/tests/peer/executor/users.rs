@@ -85,7 +85,7 @@ fn data(path: &str) -> Mounts {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tasks_root_is_nobody_on_the_machine() {
-    if !containers_run() || !Path::new("/bin/busybox").exists() {
+    if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
     let mut peer = Peer::remapping(REMAP, Provisions::default()).await;
@@ -150,7 +150,7 @@ async fn a_tasks_root_is_nobody_on_the_machine() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volumes_keep_the_numbers_that_tasks_know() {
-    if !containers_run() || !Path::new("/bin/busybox").exists() {
+    if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
     let mut peer = Peer::remapping(REMAP, Provisions::default()).await;

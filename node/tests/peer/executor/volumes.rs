@@ -84,7 +84,7 @@ async fn a_volume_outlives_its_tasks_and_is_shared_by_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_volume_begins_with_what_its_image_has() {
-    if !containers_run() || !Path::new("/bin/busybox").exists() {
+    if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
     let mut peer = Peer::new().await;

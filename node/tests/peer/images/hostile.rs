@@ -7,16 +7,13 @@ use std::path::Path;
 
 use super::support::*;
 use rialto_node::executor::images::{ImageError, Images, Naming, Settings};
+use rialto_test_support::require_root;
 use serde_json::json;
 use tar::EntryType;
 
 /// What one image may unpack to here.
 const BYTES_MAX: u64 = 8 << 20;
 const ENTRIES_MAX: u64 = 500;
-
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
 
 /// Imports what must be refused; nothing may be left of it.
 fn refused(what: &str, archive: &[u8], wanted: &str) {
@@ -94,7 +91,7 @@ fn says(key: &str, value: &str) -> Vec<u8> {
 
 #[test]
 fn archives_that_are_no_images() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", hex(bytes));
@@ -163,7 +160,7 @@ fn archives_that_are_no_images() {
 
 #[test]
 fn layers_that_reach_out() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let outside = tempfile::tempdir().unwrap();
@@ -219,7 +216,7 @@ fn layers_that_reach_out() {
 
 #[test]
 fn layers_that_are_bombs() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let many = |count: u64| {
@@ -272,7 +269,7 @@ fn layers_that_are_bombs() {
 /// A layer whose bytes are right and whose image promises another one.
 #[test]
 fn a_layer_that_is_another_one() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let layout = good();
@@ -292,7 +289,7 @@ fn a_layer_that_is_another_one() {
 /// One without numbers would be overlayfs' own word for something that is hidden.
 #[test]
 fn devices_are_what_the_archive_says_and_hide_nothing() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let data = tempfile::tempdir().unwrap();

@@ -9,20 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;
 use rialto_node::executor::images::{Host, ImageError, Images, LayerState, Login, Logins, Registries, Settings};
+use rialto_test_support::{require_program, require_root};
 use serde_json::json;
 
-use super::support::registry::{Door, PASSWORD, Registry, USER, Wire, certificate, is_there, registry_runs};
+use super::support::registry::{Door, PASSWORD, Registry, USER, Wire, certificate, registry_runs};
 use super::support::*;
 
 const FOREVER: u64 = u64::MAX;
-
-fn is_root() -> bool {
-    let is = nix::unistd::geteuid().is_root();
-    if !is {
-        eprintln!("skipped: only root can unpack an image");
-    }
-    is
-}
 
 fn store(data: &Path, registries: Registries) -> Images {
     // However full the disk of this machine may be.
@@ -53,7 +46,7 @@ fn partials(data: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_image_is_pulled_by_tag_and_by_digest() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);
@@ -88,7 +81,7 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bare_name_is_asked_of_the_default_registry_and_its_mirrors() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);
@@ -104,7 +97,7 @@ async fn a_bare_name_is_asked_of_the_default_registry_and_its_mirrors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_manifest_for_this_machine_is_chosen_of_an_index() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);
@@ -127,7 +120,7 @@ async fn the_manifest_for_this_machine_is_chosen_of_an_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_door_opens_to_the_right_password_only() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Password);
@@ -168,7 +161,7 @@ impl Logins for LoggedIn {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_opens_where_the_machine_has_nothing_of_its_own() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Password);
@@ -209,7 +202,7 @@ fn logins(folder: &Path, registry: &Registry, user: &str, password: &str) -> Opt
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_is_asked_of_the_server_that_the_registry_names() {
-    if !registry_runs() || !is_root() || !is_there("openssl") {
+    if !registry_runs() || !require_root() || !require_program("openssl") {
         return;
     }
     let keys = tempfile::tempdir().unwrap();
@@ -248,7 +241,7 @@ async fn a_token_is_asked_of_the_server_that_the_registry_names() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_is_believed_only_where_it_is_named() {
-    if !registry_runs() || !is_root() || !is_there("openssl") {
+    if !registry_runs() || !require_root() || !require_program("openssl") {
         return;
     }
     let keys = tempfile::tempdir().unwrap();
@@ -292,7 +285,7 @@ fn encode(bytes: &[u8], for_addresses: bool) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pull_goes_on_where_its_wire_broke() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);
@@ -309,7 +302,7 @@ async fn a_pull_goes_on_where_its_wire_broke() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pull_goes_on_after_a_restart() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);
@@ -342,7 +335,7 @@ async fn a_pull_goes_on_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotten_blob_is_refused_and_leaves_nothing() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::support::registry::{Door, Registry, is_there, registry_runs};
+use super::support::registry::{Door, Registry, registry_runs};
 use super::support::*;
 use rialto_node::executor::images::Images;
+use rialto_test_support::{require_program, require_root};
 use serde_json::json;
 
 const ROUNDS: usize = 5;
@@ -47,7 +48,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn a_pull_beside_skopeo_and_umoci() {
-    if !registry_runs() || !is_there("umoci") || !nix::unistd::geteuid().is_root() {
+    if !registry_runs() || !require_program("umoci") || !require_root() {
         return;
     }
     let layers: Vec<_> = (1..=4).map(layer).collect();

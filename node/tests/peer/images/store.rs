@@ -9,15 +9,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rialto_node::executor::images::{Bytes, Digest, Fetch, Images, Naming, Settings, Turns};
 use rialto_protocol::ids::PeerId;
+use rialto_test_support::require_root;
 use serde_json::json;
 
 use super::support::registry::{Door, Registry, Wire, registry_runs};
 use super::support::*;
 use crate::executor::support::*;
-
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
 
 fn shared() -> Vec<u8> {
     Layer::new().file("shared", &[7; 20_000]).done()
@@ -34,7 +31,7 @@ fn count(data: &Path, folder: &str) -> usize {
 
 #[test]
 fn what_no_name_needs_is_given_back() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -67,7 +64,7 @@ fn what_no_name_needs_is_given_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_task_runs_on_stays_until_it_ends() {
-    if !containers_run() || !Path::new("/bin/busybox").exists() {
+    if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
     let mut peer = Peer::new().await;
@@ -93,7 +90,7 @@ async fn what_a_task_runs_on_stays_until_it_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_costs_what_can_be_had_again() {
-    if !registry_runs() || !is_root() {
+    if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);

@@ -8,18 +8,14 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::support::registry::is_there;
 use super::support::*;
 use nix::libc;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rialto_node::executor::images::{Images, Naming};
+use rialto_test_support::{require_program, require_root};
 use serde_json::json;
 use tar::EntryType;
-
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
 
 /// One thing in a tree, as far as programs can see it.
 #[derive(Debug, PartialEq, Eq)]
@@ -176,8 +172,7 @@ fn ids(layers: &[Vec<u8>]) -> Vec<String> {
 
 #[test]
 fn a_tree_is_the_one_that_umoci_makes() {
-    if !is_root() || !is_there("umoci") {
-        eprintln!("skipped: it takes root and umoci");
+    if !require_root() || !require_program("umoci") {
         return;
     }
     let layers = everything();
@@ -201,8 +196,7 @@ fn a_tree_is_the_one_that_umoci_makes() {
 
 #[test]
 fn archives_of_other_tools_are_read_as_they_come() {
-    if !is_root() || !is_there("skopeo") {
-        eprintln!("skipped: it takes root and skopeo");
+    if !require_root() || !require_program("skopeo") {
         return;
     }
     let layer = |seed: u8| Layer::new().file(&format!("f{seed}"), &[seed; 10_000]).done();
@@ -247,7 +241,7 @@ fn archives_of_other_tools_are_read_as_they_come() {
 
 #[test]
 fn of_several_images_the_one_that_is_asked_for_is_taken() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let [web, db, cache] = [b"web", b"db ", b"mem"].map(|text| Layer::new().file("which", text).done());
@@ -276,7 +270,7 @@ fn of_several_images_the_one_that_is_asked_for_is_taken() {
 /// Jib's names, and those of Bazel's rules_oci.
 #[test]
 fn writers_of_dockers_format_have_names_of_their_own() {
-    if !is_root() {
+    if !require_root() {
         return;
     }
     let layout = Layout::new().plain().image(&[Layer::new().file("f", b"x").done()], json!({"Cmd": ["x"]}));

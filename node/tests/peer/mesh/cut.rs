@@ -106,6 +106,6 @@ fn a_cut_cable_is_noticed_and_its_mending_too() {
             assert!(noticed < Duration::from_secs(12), "{noticed:?}");
             assert!(mended < Duration::from_secs(12), "{mended:?}");
         }
-        (first, second) => println!("skipped: {:?} {:?}", first.err(), second.err()),
+        (first, second) => rialto_test_support::skip(format!("{:?} {:?}", first.err(), second.err())),
     }
 }

@@ -27,7 +27,7 @@ pub fn containers_run() -> bool {
     match probe() {
         Ok(()) => true,
         Err(reason) => {
-            eprintln!("skipped: {reason}");
+            rialto_test_support::skip(reason);
             false
         }
     }

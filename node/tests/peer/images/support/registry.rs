@@ -18,15 +18,7 @@ const HASH: &str = "$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a
 
 /// Whether the programs are there; says what is missing.
 pub fn registry_runs() -> bool {
-    let missing: Vec<_> = ["docker-registry", "skopeo"].into_iter().filter(|program| !is_there(program)).collect();
-    if !missing.is_empty() {
-        eprintln!("skipped: there is no {}", missing.join(" and no "));
-    }
-    missing.is_empty()
-}
-
-pub fn is_there(program: &str) -> bool {
-    std::env::var("PATH").unwrap_or_default().split(':').any(|folder| Path::new(folder).join(program).exists())
+    ["docker-registry", "skopeo"].into_iter().all(rialto_test_support::require_program)
 }
 
 /// Who is let in.

@@ -1,0 +1,98 @@
+//! Reports tests that cannot run on this machine.
+//!
+//! The Rust test harness has no "skipped" result, so a test that returns early counts as passed. Such a test calls [`skip`]
+//! first. The skip is printed and appended to the file named by `RIALTO_SKIP_LOG`, from which `scripts/test` counts it.
+
+use std::fmt::Display;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+
+/// Reports that the current test, or a part of it, is skipped. The caller returns afterwards.
+///
+/// # Panics
+///
+/// Panics if the variable `CI` is set, because a CI machine must be able to run every test.
+#[track_caller]
+pub fn skip(reason: impl Display) {
+    assert!(!is_ci(), "a test may not be skipped in CI: {reason}");
+    skip_without_external_data(reason);
+}
+
+/// Reports that the current test is skipped because data from outside the repository is missing. CI allows this.
+pub fn skip_without_external_data(reason: impl Display) {
+    let thread = std::thread::current();
+    let reason = reason.to_string().replace(['\n', '\t'], " ");
+    let line = format!("{}\t{reason}\n", thread.name().unwrap_or("unnamed test"));
+    // The harness captures `eprintln!` and hides it when the test passes.
+    std::io::stderr().write_all(format!("skipped: {line}").as_bytes()).ok();
+    if let Some(path) = std::env::var_os("RIALTO_SKIP_LOG") {
+        let log = OpenOptions::new().create(true).append(true).open(path);
+        log.and_then(|mut log| log.write_all(line.as_bytes())).expect("cannot append to RIALTO_SKIP_LOG");
+    }
+}
+
+/// Returns whether the test runs as root. Reports a [`skip`] if it does not.
+#[track_caller]
+pub fn require_root() -> bool {
+    // The effective user owns a process's directory in `/proc`.
+    let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+    if !is_root {
+        skip("the test needs root");
+    }
+    is_root
+}
+
+/// Returns whether `program` is on `PATH`. Reports a [`skip`] if it is not.
+#[track_caller]
+pub fn require_program(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).any(|directory| directory.join(program).exists());
+    if !found {
+        skip(format!("{program} is not installed; run scripts/setup"));
+    }
+    found
+}
+
+fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    /// Runs this test again in a child process that skips. Returns whether the child passed, and its skip log.
+    fn run_child(kind: &str, ci: &str) -> (bool, String) {
+        let log = std::env::temp_dir().join(format!("rialto-skips-{}", std::process::id()));
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.arg("skips_are_logged").env("SKIP_KIND", kind).env("CI", ci).env("RIALTO_SKIP_LOG", &log);
+        let passed = child.output().unwrap().status.success();
+        let logged = std::fs::read_to_string(&log).unwrap_or_default();
+        std::fs::remove_file(&log).ok();
+        (passed, logged)
+    }
+
+    #[test]
+    fn skips_are_logged_and_fail_in_ci() {
+        match std::env::var("SKIP_KIND").as_deref() {
+            Ok("tool") => return super::skip("no\ntool"),
+            Ok("data") => return super::skip_without_external_data("no data"),
+            _ => {}
+        }
+        let line = |reason| format!("tests::skips_are_logged_and_fail_in_ci\t{reason}\n");
+        assert_eq!(run_child("tool", ""), (true, line("no tool")));
+        assert_eq!(run_child("tool", "true"), (false, String::new()));
+        assert_eq!(run_child("data", "true"), (true, line("no data")));
+    }
+
+    #[test]
+    fn tests_run_with_debug_assertions_and_overflow_checks() {
+        // `cargo test --release` turns both off on purpose.
+        if std::env::current_exe().unwrap().ancestors().nth(2).is_some_and(|profile| profile.ends_with("release")) {
+            return super::skip("the release profile has no debug assertions");
+        }
+        assert!(std::panic::catch_unwind(|| debug_assert!(std::hint::black_box(false))).is_err());
+        assert!(std::panic::catch_unwind(|| std::hint::black_box(u8::MAX) + 1).is_err());
+    }
+}
