@@ -1,5 +1,5 @@
-# Three tasks that say who they are, and end. The image `host` is the machine's own programs,
-# read-only: nothing to import.
+# Three tasks that print their names and addresses, then exit.
+# The image `host` provides the machine's own programs, read-only, so there is nothing to import.
 name: hello
 services:
   greet:

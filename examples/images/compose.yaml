@@ -1,3 +1,4 @@
+# nginx, Redis and PostgreSQL from the images that build.sh creates. See README.md.
 name: programs
 services:
   web:

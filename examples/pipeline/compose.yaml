@@ -1,5 +1,5 @@
-# Work in three steps: one task fetches, eight work on its pieces, one gathers. Each step begins when the one before it
-# has succeeded, and is run once, whatever becomes of the machines on the way.
+# Three jobs in sequence: one task extracts, eight transform, and one loads.
+# Each job starts when the previous one has succeeded. A finished job is not repeated when a machine fails.
 name: pipeline
 services:
   extract:
@@ -8,7 +8,7 @@ services:
     restart: on-failure
   transform:
     image: host
-    # Each of the eight takes its own piece: RIALTO_TASK_INDEX is 1 to 8.
+    # Each task selects its share of the input by RIALTO_TASK_INDEX, which ranges from 1 to 8.
     command: [sh, -c, 'seq 1 80 | awk -v n="$$RIALTO_TASK_INDEX" -v of="$$RIALTO_TASK_COUNT" "NR % of == n % of { s += \$$1 } END { print \"piece\", n, s }"']
     depends_on:
       extract: {condition: service_completed_successfully}

@@ -1,10 +1,5 @@
-# PostgreSQL with its data on a named volume and its password in a secret, and a client that begins when it is healthy and
-# writes a row every second.
-#
-#   examples/images/build.sh /var/tmp/images postgres && rialto image import /var/tmp/images/postgres.tar
-#   PGPASSWORD=choose-one rialto deploy -f examples/postgres/compose.yaml
-#
-# The volume lies on one machine, and the database runs there and nowhere else: while that machine is down it waits.
+# PostgreSQL with its data on a named volume and its password in a secret.
+# A client starts when the database is healthy and inserts one row per second. See README.md for the commands.
 name: notes
 services:
   db:
@@ -26,8 +21,8 @@ services:
       - sh
       - -c
       - |
-        # While the database is away the rows wait: each is tried until it is in. One that has gone without a goodbye is
-        # waited for no longer than five seconds.
+        # Retry each statement until it succeeds. The TCP settings detect a dead database machine
+        # within five seconds.
         export PGPASSWORD=$$(cat /run/secrets/password)
         db="host=db user=postgres connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=5000"
         say() { until psql "$$db" -v ON_ERROR_STOP=1 -qAtc "$$1"; do sleep 1; done; }

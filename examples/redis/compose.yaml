@@ -1,11 +1,5 @@
-# Redis: a primary that is written to, and two replicas that are read from and find it by its name, wherever it runs.
-#
-#   examples/images/build.sh /var/tmp/images redis && rialto image import /var/tmp/images/redis.tar
-#   rialto deploy -f examples/redis/compose.yaml
-#
-# The primary keeps its data on a named volume, and so returns to the machine that has it: nothing is lost when its container
-# ends, and what was written in the last second when its machine does. While that is down nothing is written, and the replicas are
-# still read. A machine that dies says no goodbye: the replicas hang up after ten seconds of silence, and follow the name again.
+# A Redis primary with a named volume, and two read replicas that find it by name. See README.md for the commands.
+# A dead machine does not close its connections, so the replicas reconnect after ten seconds of silence (--repl-timeout).
 name: cache
 services:
   primary:

@@ -1,10 +1,5 @@
-# Apache Spark: a master, two workers that find it by its name, and a word count that is done once both of them are there.
-#
-#   examples/images/build.sh /var/tmp/images spark && rialto image import /var/tmp/images/spark.tar
-#   rialto deploy -f examples/spark/compose.yaml && rialto logs spark.count
-#
-# The image is of 600 MB: PyPI's pyspark on Debian's Java. The text is a license that is part of it; a worker reads its share
-# of it from its own file system. `rialto job dispatch spark.count` counts once more.
+# Apache Spark: a master, two workers, and a word count that starts when both workers are healthy.
+# The input is a license text in the image, which each worker reads locally. See README.md for the commands.
 name: spark
 x-spark: &spark
   image: spark
@@ -12,7 +7,7 @@ x-spark: &spark
 services:
   master:
     <<: *spark
-    # It listens at the task's own address: the name `master` is that of the service.
+    # Bind to the task's own address, because the name `master` resolves to the service's virtual address.
     command: [sh, -c, 'export SPARK_LOCAL_IP=$$RIALTO_ADDRESS; exec spark-class org.apache.spark.deploy.master.Master --host $$RIALTO_ADDRESS --port 7077']
     environment: {SPARK_DAEMON_MEMORY: 256m}
     x-rialto: {health: "tcp://:7077"}

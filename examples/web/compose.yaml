@@ -1,5 +1,5 @@
-# Three replicas of a small HTTP server, at port 8080 of every machine. They are changed one at a time, each new one serves
-# before an old one ends, and a version that does not stay up is taken back:
+# Three replicas of a small HTTP server, published on port 8080 of every machine.
+# An update replaces one replica at a time and starts the new one first. A version that fails is rolled back:
 #   VERSION=2 rialto deploy -f examples/web/compose.yaml
 name: shop
 services:
