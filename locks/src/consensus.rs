@@ -5,8 +5,8 @@
 //! by index, joint changes of voters, learners), and has carried TiKV for years. Of its two encodings the one by prost
 //! is taken. Its only chance is the time until an election, which is given to it here from a seed.
 
-mod forgotten;
 mod log;
+mod log_loss;
 mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -216,7 +216,7 @@ impl Consensus {
             // Writes are forwarded by us, who know whom to answer.
             MessageType::MsgPropose => return,
             // Whoever has forgotten what it promised promises nothing more until it is told all anew.
-            kind if forgotten::elects(kind) && self.has_forgotten() => return,
+            kind if log_loss::elects(kind) && self.has_forgotten() => return,
             MessageType::MsgHeartbeat => {
                 self.heard = true;
                 if message.commit > self.raw.raft.raft_log.last_index() {

@@ -17,13 +17,13 @@
 
 mod cbor;
 pub mod consensus;
+pub mod injected_bug;
 pub mod kv;
 mod lessor;
 mod pending;
-pub mod plant;
 pub mod replica;
-mod silence;
 pub mod store;
+mod unresponsive;
 pub mod voters;
 pub mod wire;
 
@@ -37,3 +37,7 @@ pub fn node_id(identity: &[u8; 32]) -> u64 {
     first.copy_from_slice(&identity[..8]);
     u64::from_be_bytes(first).max(1)
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use injected_bug as plant;

@@ -1,19 +1,19 @@
 //! One replica of the group: [`Replica::handle`] takes what happens, [`Replica::flush`] says what is to be done.
 
-mod anew;
-mod leading;
-mod reading;
+mod force_new;
+mod leader;
+mod reads;
 
 use std::collections::VecDeque;
 
 use crate::cbor;
 use crate::consensus::{Consensus, Damaged, Decided, Group, NotProposed, Saved, Step, Writes};
+use crate::injected_bug::Plant;
 use crate::kv::{Answer, Applied, Op, Range, Refusal};
 use crate::lessor::Lessor;
 use crate::pending::{Forwarded, Origin, Pending, Proposed};
-use crate::plant::Plant;
-use crate::silence::Silence;
 use crate::store::Store;
+use crate::unresponsive::Silence;
 use crate::voters::Candidate;
 use crate::wire::{Ask, Body, Parcel};
 

@@ -1,10 +1,10 @@
 //! What only the leader does, and what changes when another leads.
 
 use super::Replica;
+use crate::injected_bug::Plant;
 use crate::kv::{Op, Refusal};
 use crate::pending::{Forwarded, Origin, Wait};
-use crate::plant::Plant;
-use crate::silence::Silence;
+use crate::unresponsive::Silence;
 use crate::voters;
 use crate::wire::Ask;
 

@@ -1,9 +1,9 @@
 //! What is answered from the state, when it is certain to be no older than the question: reads, and looks at leases.
 
 use super::Replica;
+use crate::injected_bug::Plant;
 use crate::kv::{Answer, Applied, Bytes, LeaseState, Range, Refusal};
 use crate::pending::{Origin, Reads, Wait};
-use crate::plant::Plant;
 use crate::replica::{ANSWER_MS_MAX, PENDING_MAX, Ticket};
 
 /// Whoever leads is asked again after so long, ms: the question or its answer was lost, or it has only begun to lead.
