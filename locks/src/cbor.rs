@@ -1,15 +1,15 @@
-//! How things are written down.
+//! CBOR encoding for messages, log entries and snapshots.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// What cannot be read.
+/// The error for bytes that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it cannot be read: {0}")]
+#[error("cannot decode CBOR: {0}")]
 pub struct Unreadable(pub String);
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    cbor4ii::serde::to_vec(Vec::new(), value).expect("writing to memory fails only on types that are not ours")
+    cbor4ii::serde::to_vec(Vec::new(), value).expect("this crate's types always encode to memory")
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {

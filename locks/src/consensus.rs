@@ -1,9 +1,13 @@
-//! Raft, by the library `raft` of TiKV: known here and nowhere else.
+//! A wrapper around TiKV's `raft` library. No other module uses the library.
 //!
-//! It was chosen because it is a state machine that is stepped: no thread, no task and no clock of its own, so that the
-//! simulator runs the very code that peers run. It has what a group of this kind needs (pre-vote, quorum checks, reads
-//! by index, joint changes of voters, learners), and has carried TiKV for years. Of its two encodings the one by prost
-//! is taken. Its only chance is the time until an election, which is given to it here from a seed.
+//! The library is a stepped state machine with no thread, task or clock, so the simulator runs the same code as real
+//! peers. It has pre-vote, quorum checks, read indexes, joint consensus and learners, and TiKV has used it for years.
+//! Rialto uses its prost encoding. Its only random input is the election timeout, which this module derives from a
+//! seed.
+//!
+//! - `log`: the in-memory log.
+//! - `members`: membership changes.
+//! - `log_loss`: recovery from a lost or rolled-back disk.
 
 mod log;
 mod log_loss;
@@ -18,32 +22,32 @@ use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use log::Log;
 
-/// How often [`Consensus::tick`] is to be called, ms.
+/// The interval between calls of [`Consensus::tick`], in ms.
 pub const TICK_MS: u64 = 50;
-/// A leader is heard so often, in ticks; who hears none for so long, and up to half as long again, wants to lead.
+/// The heartbeat interval, in ticks. A follower campaigns after `ELECTION_TICKS` to `ELECTION_TICKS_MAX` without one.
 const HEARTBEAT_TICKS: usize = 2;
 const ELECTION_TICKS: usize = 8;
 const ELECTION_TICKS_MAX: usize = 13;
-/// A snapshot that was sent has so many ticks to arrive, before it is sent again.
+/// A snapshot that is not acknowledged within this many ticks is sent again.
 const SNAPSHOT_TICKS: u32 = 60;
-/// The most bytes of entries in one message, and of entries that are not committed yet.
+/// The maximum size of the entries in one message, and of all uncommitted entries.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 const UNCOMMITTED_BYTES_MAX: u64 = 32 << 20;
-/// The most messages with entries on their way to one voter.
+/// The maximum number of unacknowledged append messages per follower.
 const INFLIGHT_MAX: usize = 256;
 
-/// What a disk has of a replica; every piece in the library's encoding.
+/// A replica's persistent state. Each part is in the library's encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// Term, vote and commit.
+    /// The Raft hard state: term, vote and commit index.
     pub hard: Option<Vec<u8>>,
     pub snapshot: Option<Vec<u8>>,
-    /// By index.
+    /// The log entries, by index.
     pub entries: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Saved {
-    /// The beginning of a group whose only voter is `node`, with this state.
+    /// Returns the initial state of a group with `node` as its only voter and `state` as its snapshot.
     pub fn founding(node: u64, state: Vec<u8>) -> Self {
         let mut snapshot = Snapshot { data: state, ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
@@ -53,7 +57,7 @@ impl Saved {
         Self { hard: Some(hard.encode_to_vec()), snapshot: Some(snapshot.encode_to_vec()), entries: BTreeMap::new() }
     }
 
-    /// Takes in what was written.
+    /// Applies a batch of writes.
     pub fn write(&mut self, writes: &Writes) {
         if let Some(hard) = &writes.hard {
             self.hard = Some(hard.clone());
@@ -72,102 +76,102 @@ impl Saved {
     }
 }
 
-/// What must be written, all of it at once, in the order given here.
+/// A batch of changes to the persistent state. They must be written atomically, in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
-    /// What [`Consensus::persisted`] is to be told.
+    /// The number to pass to [`Consensus::persisted`] once the batch is on disk.
     pub number: u64,
     pub hard: Option<Vec<u8>>,
     pub snapshot: Option<Vec<u8>>,
-    /// All entries go, before those here come.
+    /// Whether to delete all stored entries before adding `entries`.
     pub reset: bool,
-    /// In order and without gaps; those of before that have the first one's index or a higher one go.
+    /// Contiguous entries. They replace all stored entries from the first one's index on.
     pub entries: Vec<(u64, Vec<u8>)>,
-    /// Entries up to this one go.
+    /// Entries up to and including this index are deleted.
     pub trim_to: u64,
-    /// Somebody waits until it is on the disk.
+    /// Whether the batch must be synced to disk before it is acknowledged.
     pub must_sync: bool,
 }
 
-/// Something that the group has decided.
+/// A committed log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decided {
-    /// What somebody proposed.
+    /// Data that a replica proposed.
     Data { context: Vec<u8>, data: Vec<u8> },
-    /// The voters are others now.
+    /// A membership change.
     Voters,
 }
 
-/// What has come of what went in.
+/// The work that results from the inputs since the previous step.
 #[derive(Debug, Default)]
 pub struct Step {
     pub writes: Option<Writes>,
-    /// To be sent at once.
+    /// Messages to send at once.
     pub sends: Vec<(u64, Vec<u8>)>,
-    /// To be sent when the writes are on the disk, and not before.
+    /// Messages to send only after `writes` is on disk.
     pub promises: Vec<(u64, Vec<u8>)>,
-    /// The state machine is this now.
+    /// A snapshot that replaces the state machine.
     pub state: Option<Vec<u8>>,
     pub decided: Vec<Decided>,
-    /// The index that each read with this context has to wait for.
+    /// For each read request, its context and the index that must be applied before it is served.
     pub reads: Vec<(Vec<u8>, u64)>,
 }
 
-/// Who leads, and who votes.
+/// The leader and the members of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
     pub term: u64,
-    /// 0: nobody is known to.
+    /// The leader's node ID, or 0 if none is known.
     pub leader: u64,
     pub is_leader: bool,
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
-    /// A change of voters is under way.
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The last entry that was applied.
+    /// The index of the last applied entry.
     pub applied: u64,
 }
 
-/// Why nothing was proposed.
+/// The reason why a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotProposed {
-    #[error("another leads")]
+    #[error("this node is not the leader")]
     NotLeader,
-    #[error("too much is under way")]
+    #[error("too many uncommitted proposals")]
     Busy,
 }
 
-/// What cannot be gone on with.
+/// The error for persistent state that cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the lock group's log is damaged: {0}")]
 pub struct Damaged(String);
 
 impl Damaged {
-    /// For what only the reader of a state can see.
+    /// Wraps an error that was found while decoding a snapshot's state.
     pub fn of(why: String) -> Self {
         Self(why)
     }
 }
 
-/// One node of Raft.
+/// A Raft node.
 pub struct Consensus {
     raw: RawNode<Log>,
-    /// What elections' times are drawn from.
+    /// The generator state for election timeouts.
     seed: u64,
-    /// The term and role that the present time until an election was drawn for, and that time.
+    /// The current election timeout, with the term and role for which it was drawn.
     drawn: Option<(u64, u8, usize)>,
-    /// The write of a snapshot that was received, until it is on the disk.
+    /// The write number of a received snapshot that is not on disk yet.
     snapshot_written: Option<u64>,
-    /// For how many ticks each voter was waited for to take a snapshot.
+    /// For each follower with a snapshot in flight, the ticks since it was sent.
     snapshots: BTreeMap<u64, u32>,
-    /// The last entry that this node is known to have had, where its disk has lost it since.
+    /// The last index that this node is known to have had, if its disk has since lost entries.
     had: u64,
-    /// Whether a leader has said since this node's start how much it counts on.
-    heard: bool,
+    /// Whether a heartbeat, and with it the leader's commit index, has arrived since this node started.
+    heartbeat_seen: bool,
 }
 
 impl Consensus {
-    /// Goes on from what a disk has; the state of its snapshot, where there is one, is in the answer.
+    /// Restores a node from its persistent state. Also returns the snapshot's data, if there is a snapshot.
     pub fn restore(node: u64, seed: u64, saved: &Saved) -> Result<(Self, Option<Vec<u8>>), Damaged> {
         let log = Log::restore(saved)?;
         let config = Config {
@@ -188,63 +192,65 @@ impl Consensus {
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config, log, &silent).map_err(|error| Damaged(error.to_string()))?;
         let (drawn, snapshot_written, snapshots) = (None, None, BTreeMap::new());
-        let mut this = Self { raw, seed, drawn, snapshot_written, snapshots, had: 0, heard: false };
+        let mut this = Self { raw, seed, drawn, snapshot_written, snapshots, had: 0, heartbeat_seen: false };
         this.draw();
         Ok((this, state))
     }
 
-    /// So much time has passed: [`TICK_MS`].
+    /// Advances time by [`TICK_MS`].
     pub fn tick(&mut self) {
         self.raw.tick();
         let raft = &mut self.raw.raft;
         if !raft.promotable() && raft.pass_election_timeout() {
-            // Whoever cannot stand for election would believe for ever in a leader that is gone.
+            // A node that cannot campaign would otherwise keep a dead leader forever.
             raft.leader_id = 0;
         }
         self.draw();
         self.leave_joint();
-        self.look_after_snapshots();
+        self.time_out_snapshots();
     }
 
-    /// A message that `from` sent. What cannot be read, or is not its to say, counts as lost.
+    /// Handles a message from node `from`. A malformed or misaddressed message is dropped.
     pub fn message(&mut self, from: u64, bytes: &[u8]) {
         let Ok(mut message) = Message::decode(bytes) else { return };
         if message.from != from || message.to != self.raw.raft.id {
             return;
         }
         match message.get_msg_type() {
-            // Writes are forwarded by us, who know whom to answer.
+            // The replica forwards writes itself, because it must route the responses.
             MessageType::MsgPropose => return,
-            // Whoever has forgotten what it promised promises nothing more until it is told all anew.
-            kind if log_loss::elects(kind) && self.has_forgotten() => return,
+            // A node that lost acknowledged entries must not vote until it has them again.
+            kind if log_loss::elects(kind) && self.has_lost_entries() => return,
             MessageType::MsgHeartbeat => {
-                self.heard = true;
+                self.heartbeat_seen = true;
                 if message.commit > self.raw.raft.raft_log.last_index() {
                     self.miss(&mut message);
                 }
             }
-            // Refused, its leader would count on no more than is left here, and not say any more what it counted on.
-            MessageType::MsgAppend if !self.heard && message.index > self.raw.raft.raft_log.last_index() => return,
-            MessageType::MsgAppendResponse if message.reject => self.begin_again(&message),
+            // A rejection would lower the leader's match index before a heartbeat shows how much this node lost.
+            MessageType::MsgAppend if !self.heartbeat_seen && message.index > self.raw.raft.raft_log.last_index() => {
+                return;
+            }
+            MessageType::MsgAppendResponse if message.reject => self.rewind_follower(&message),
             _ => {}
         }
-        // An error says that the message is none for this node as it stands: lost, too.
+        // An error means that the message does not apply in the current state. It is dropped.
         let _ = self.raw.step(message);
         self.draw();
     }
 
-    /// Nothing can be sent to a node at the moment.
+    /// Reports that a node is currently unreachable.
     pub fn unreachable(&mut self, node: u64) {
         self.raw.report_unreachable(node);
     }
 
-    /// This node stands for election now, without waiting.
+    /// Starts an election without waiting for the timeout.
     pub fn campaign(&mut self) {
         let _ = self.raw.campaign();
         self.draw();
     }
 
-    /// Puts an entry into the log, if this node leads.
+    /// Appends an entry to the log, if this node leads.
     pub fn propose(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<(), NotProposed> {
         if self.raw.raft.state != StateRole::Leader {
             return Err(NotProposed::NotLeader);
@@ -255,12 +261,12 @@ impl Consensus {
         self.raw.propose(context, data).map_err(|_| NotProposed::Busy)
     }
 
-    /// Asks for the index that a read has to wait for; it comes with the context, or is lost.
+    /// Requests a read index. It arrives with `context` in a later [`Step`], unless the request is lost.
     pub fn read(&mut self, context: Vec<u8>) {
         self.raw.read_index(context);
     }
 
-    /// What there is to do; to be called until there is nothing more.
+    /// Returns the next batch of work. Call it until it returns `None`.
     pub fn step(&mut self) -> Option<Step> {
         if !self.raw.has_ready() {
             return None;
@@ -304,12 +310,13 @@ impl Consensus {
                 Some(Decided::Data { context: entry.context.to_vec(), data: entry.data.to_vec() })
             }
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                // All replicas refuse the same: it is the log's, not this node's.
+                // An invalid change fails in the same way on every replica, because the outcome depends only on the
+                // log.
                 let change = ConfChangeV2::decode(entry.data.as_ref()).ok()?;
                 self.raw.apply_conf_change(&change).ok()?;
                 let raft = &mut self.raw.raft;
                 if raft.state == StateRole::Leader && raft.prs().get(raft.id).is_none() {
-                    // The leader before began the change that took this one out.
+                    // The previous leader began the change that removed this node.
                     raft.become_follower(raft.term, 0);
                 }
                 Some(Decided::Voters)
@@ -317,7 +324,7 @@ impl Consensus {
         }
     }
 
-    /// What had this number is on the disk, and everything before it.
+    /// Reports that the write with this number, and all earlier ones, are on disk.
     pub fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
         if self.snapshot_written.is_some_and(|snapshot| snapshot <= number) {
@@ -327,7 +334,7 @@ impl Consensus {
         self.draw();
     }
 
-    /// The state after everything that was applied is this: the log is cut behind it.
+    /// Takes `state` as the snapshot at the last applied index and trims the log. Returns the writes to persist.
     pub fn compact(&mut self, state: Vec<u8>) -> Option<Writes> {
         let applied = self.raw.raft.raft_log.applied();
         let conf = self.raw.raft.prs().conf().to_conf_state();
@@ -347,7 +354,7 @@ impl Consensus {
         Some(writes)
     }
 
-    /// How many entries have been applied since the last snapshot.
+    /// The number of entries applied since the last snapshot.
     pub fn since_snapshot(&self) -> u64 {
         let log = &self.raw.raft.raft_log;
         log.applied().saturating_sub(log.store.snapshot.get_metadata().index)
@@ -367,12 +374,12 @@ impl Consensus {
         }
     }
 
-    /// Nothing is known here of any group.
+    /// Whether the log is empty, so that this node knows no group.
     pub fn is_blank(&self) -> bool {
         self.raw.raft.raft_log.last_index() == 0
     }
 
-    /// Whether a node votes or learns.
+    /// Whether `node` is a voter or a learner.
     pub fn knows(&self, node: u64) -> bool {
         self.raw.raft.prs().get(node).is_some()
     }
@@ -393,8 +400,8 @@ impl Consensus {
         self.raw.raft.raft_log.applied()
     }
 
-    /// The library waits for ever for news of a snapshot that it has sent.
-    fn look_after_snapshots(&mut self) {
+    /// Times out snapshots in flight. The library would wait for their outcome forever.
+    fn time_out_snapshots(&mut self) {
         let waiting = self.raw.raft.prs().iter().filter(|(_, there)| there.state == ProgressState::Snapshot);
         let waiting: BTreeSet<u64> = waiting.map(|(node, _)| *node).collect();
         self.snapshots.retain(|node, _| waiting.contains(node));
@@ -408,7 +415,7 @@ impl Consensus {
         }
     }
 
-    /// Gives the library the time until an election, from our seed: its own chance is nobody's to repeat.
+    /// Sets the election timeout from the seed, because the library's own randomness cannot be reproduced.
     fn draw(&mut self) {
         let (term, role) = (self.raw.raft.term, self.raw.raft.state as u8);
         let ticks = match self.drawn {
@@ -424,7 +431,7 @@ impl Consensus {
     }
 }
 
-/// The next number of a sequence (splitmix64).
+/// Returns the next value of a splitmix64 sequence.
 fn mixed(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,28 +1,33 @@
-//! Bugs on purpose, which the simulator switches on to see that it finds them. No driver makes that call.
+//! Deliberate bugs that the simulator enables to prove that its checks detect them. The daemon never enables one.
 
-/// What is broken.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plant {
-    /// Reads are answered at once, from whatever this replica has applied.
+pub enum InjectedBug {
+    /// A replica serves reads from its local state without a read index.
     StaleRead,
-    /// The leader ends leases after half their time.
+    /// The leader expires leases after half their TTL.
     DoubleGrant,
-    /// A renewal is granted by whoever believes to lead, without asking the others.
+    /// The leader renews leases without confirming its leadership.
     BlindRenewal,
-    /// Messages go out before what they promise is written down.
+    /// A replica sends acknowledgements before the data is on disk.
     HastyPromise,
 }
 
-impl Plant {
-    pub const ALL: [Plant; 4] = [Plant::StaleRead, Plant::DoubleGrant, Plant::BlindRenewal, Plant::HastyPromise];
+impl InjectedBug {
+    pub const ALL: [InjectedBug; 4] =
+        [InjectedBug::StaleRead, InjectedBug::DoubleGrant, InjectedBug::BlindRenewal, InjectedBug::HastyPromise];
 
-    /// The name on a command line.
+    /// The bug's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Plant::StaleRead => "stale-read",
-            Plant::DoubleGrant => "double-grant",
-            Plant::BlindRenewal => "blind-renewal",
-            Plant::HastyPromise => "hasty-promise",
+            InjectedBug::StaleRead => "stale-read",
+            InjectedBug::DoubleGrant => "double-grant",
+            InjectedBug::BlindRenewal => "blind-renewal",
+            InjectedBug::HastyPromise => "hasty-promise",
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use InjectedBug as Plant;

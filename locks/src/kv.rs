@@ -1,42 +1,42 @@
-//! What can be asked of the store, and what it answers: the operations of etcd's third API.
+//! The store's operations, results and errors. They mirror the etcd v3 API.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The longest key, bytes.
+/// The maximum size of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// The longest value, bytes: this is coordination, and no database.
+/// The maximum size of a value, in bytes. The store is meant for coordination, not for bulk data.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// All keys and values together, bytes.
+/// The maximum total size of all keys and values, in bytes.
 pub const LIVE_BYTES_MAX: usize = 64 << 20;
-/// The most operations of one transaction, those within others counted, as etcd has it.
+/// The maximum number of operations in a transaction, including nested ones. It equals etcd's limit.
 pub const TXN_OPS_MAX: usize = 128;
-/// How deep transactions may lie within each other.
+/// The maximum nesting depth of transactions.
 pub const TXN_DEPTH_MAX: usize = 4;
-/// The most leases.
+/// The maximum number of leases.
 pub const LEASES_MAX: usize = 65_536;
-/// The longest time to live of a lease, seconds, as etcd has it.
+/// The maximum TTL of a lease, in seconds. It equals etcd's limit.
 pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// One key as it stands, or stood.
+/// One version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
     #[serde(with = "serde_bytes")]
     pub key: Vec<u8>,
     #[serde(with = "serde_bytes")]
     pub value: Vec<u8>,
-    /// The store's revision when the key was made; it rises with each making: the fencing token.
+    /// The revision at which the key was created. It grows with each creation, so it serves as a fencing token.
     pub create_revision: i64,
-    /// The store's revision when it was last written.
+    /// The revision of the key's last write.
     pub mod_revision: i64,
-    /// How often it was written since it was made.
+    /// The number of writes since the key was created.
     pub version: i64,
-    /// The lease that it ends with; 0: none.
+    /// The ID of the key's lease, or 0 for none.
     pub lease: i64,
 }
 
-/// Some bytes, written down as such.
+/// Bytes that serialize as a byte string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Bytes(#[serde(with = "serde_bytes")] pub Vec<u8>);
@@ -47,7 +47,8 @@ impl std::borrow::Borrow<[u8]> for Bytes {
     }
 }
 
-/// Keys from `key` up to `end`, which is not among them. An empty end: `key` alone; a single zero byte: all that follow.
+/// The keys from `key` up to but excluding `end`. An empty `end` selects only `key`. An `end` of one zero byte selects
+/// all keys from `key` on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     #[serde(with = "serde_bytes")]
@@ -57,12 +58,12 @@ pub struct Span {
 }
 
 impl Span {
-    /// One key.
+    /// Selects a single key.
     pub fn one(key: impl Into<Vec<u8>>) -> Self {
         Self { key: key.into(), end: Vec::new() }
     }
 
-    /// All keys that begin so.
+    /// Selects all keys with this prefix.
     pub fn prefix(prefix: impl Into<Vec<u8>>) -> Self {
         let key = prefix.into();
         let mut end = key.clone();
@@ -72,11 +73,11 @@ impl Span {
                 return Self { key, end };
             }
         }
-        // Nothing sorts behind a prefix of the highest bytes alone.
+        // A prefix of only 0xff bytes has no upper bound.
         Self { key, end: vec![0] }
     }
 
-    /// Whether the key is within.
+    /// Whether the span includes `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self.end.as_slice() {
             [] => key == self.key,
@@ -104,19 +105,19 @@ pub enum By {
     Value,
 }
 
-/// Reads keys.
+/// A read of a span of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
     pub span: Span,
-    /// As it was at this revision; 0: as it is.
+    /// The revision to read at, or 0 for the latest.
     pub revision: i64,
-    /// The most keys in the answer; 0: all.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: i64,
     pub order: Order,
     pub by: By,
     pub keys_only: bool,
     pub count_only: bool,
-    /// 0: no bound, for each of the four.
+    /// The first of four revision filters. In each, 0 means no bound.
     pub modified_min: i64,
     pub modified_max: i64,
     pub created_min: i64,
@@ -124,13 +125,13 @@ pub struct Range {
 }
 
 impl Range {
-    /// Everything in a span, as it is.
+    /// Reads all keys of a span at the latest revision.
     pub fn of(span: Span) -> Self {
         Self { span, ..Self::default() }
     }
 }
 
-/// Writes a key.
+/// A write of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
     #[serde(with = "serde_bytes")]
@@ -139,7 +140,7 @@ pub struct Put {
     pub value: Vec<u8>,
     pub lease: i64,
     pub want_previous: bool,
-    /// The value, or the lease, stays as it is; the key must be there.
+    /// Keeps the current value, as `keep_lease` keeps the current lease. Both require the key to exist.
     pub keep_value: bool,
     pub keep_lease: bool,
 }
@@ -150,7 +151,7 @@ pub struct Delete {
     pub want_previous: bool,
 }
 
-/// What a comparison looks at, and what it is compared with.
+/// The field that a comparison tests, with the operand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     Version(i64),
@@ -168,7 +169,7 @@ pub enum Relation {
     NotEqual,
 }
 
-/// It holds if it holds of every key in the span; where there is none it is compared with zeros.
+/// A condition that must hold for every key in the span. An empty span is compared as a key with zero fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
     pub span: Span,
@@ -176,7 +177,7 @@ pub struct Compare {
     pub target: Target,
 }
 
-/// If all comparisons hold the first list is done, else the second; at one revision, or not at all.
+/// A transaction: runs `success` if all comparisons hold, and `failure` otherwise. It is atomic and uses one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
     pub compare: Vec<Compare>,
@@ -184,31 +185,31 @@ pub struct Txn {
     pub failure: Vec<Op>,
 }
 
-/// One operation.
+/// An operation on the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     Range(Range),
     Put(Put),
     Delete(Delete),
     Txn(Txn),
-    /// Makes a lease.
+    /// Creates a lease.
     Grant {
         id: i64,
         ttl_seconds: i64,
     },
-    /// Ends a lease, and all keys on it; `expired`: the leader found its time to be over.
+    /// Deletes a lease and its keys. `expired` is set if the leader revokes it because its TTL ran out.
     Revoke {
         id: i64,
         expired: bool,
     },
-    /// Forgets what keys were before this revision.
+    /// Discards the history before this revision.
     Compact {
         revision: i64,
     },
 }
 
 impl Op {
-    /// Its weight in the log, bytes, roughly.
+    /// The approximate size of the operation in the log, in bytes.
     pub fn weight(&self) -> usize {
         const FRAME: usize = 96;
         FRAME
@@ -225,9 +226,9 @@ impl Op {
     }
 }
 
-/// What an operation came to.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum OpResult {
     Range(Found),
     Put {
         previous: Option<Arc<KeyValue>>,
@@ -238,7 +239,7 @@ pub enum Answer {
     },
     Txn {
         succeeded: bool,
-        answers: Vec<Answer>,
+        answers: Vec<OpResult>,
     },
     Granted {
         id: i64,
@@ -246,42 +247,43 @@ pub enum Answer {
     },
     Revoked,
     Compacted,
-    /// A lease was renewed, or looked at.
+    /// The result of renewing or inspecting a lease.
     Lease(LeaseState),
 }
 
-/// What a range found.
+/// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     pub keys: Vec<Arc<KeyValue>>,
-    /// How many there are, beyond the limit too.
+    /// The number of keys in the span, regardless of the limit.
     pub count: i64,
     pub more: bool,
 }
 
-/// A lease as its leader sees it.
+/// The state of a lease on the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseState {
     pub id: i64,
-    /// What it was granted for, seconds; 0: there is no such lease.
+    /// The granted TTL in seconds, or 0 if the lease does not exist.
     pub granted_seconds: i64,
-    /// What is left of it, ms; -1: there is no such lease.
+    /// The remaining time in ms, or -1 if the lease does not exist.
     pub left_ms: i64,
-    /// Its keys, where they were asked for.
+    /// The attached keys, if they were requested.
     pub keys: Vec<Bytes>,
 }
 
-/// An answer, and the store's revision at which it holds.
+/// A result with the store revision at which it holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
     pub revision: i64,
-    pub answer: Answer,
+    pub answer: OpResult,
 }
 
-/// Why something was not done. Nothing was changed, except perhaps by [`Refusal::Unknown`]. The words of those that
-/// etcd knows are etcd's, since its clients tell errors by them.
+/// The error of a failed request. The store is unchanged, except possibly after [`RequestError::Unknown`].
+///
+/// The messages must equal etcd's, because etcd clients identify errors by their text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     #[error("etcdserver: key is not provided")]
     EmptyKey,
     #[error("etcdserver: key not found")]
@@ -310,13 +312,19 @@ pub enum Refusal {
     TtlTooLarge,
     #[error("etcdserver: too many requests")]
     Busy,
-    /// Nobody leads, or not for long enough to answer in time.
+    /// No leader was available before the request timed out.
     #[error("etcdserver: no leader")]
     NoLeader,
-    /// It may or may not have been done, or may yet be.
+    /// The outcome is unknown: the operation may have been applied, or may be applied later.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     Unknown,
-    /// Between voters: whoever was asked does not lead.
+    /// The replica that received a forwarded request is not the leader. Used only between replicas.
     #[error("etcdserver: not leader")]
     NotLeader,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use OpResult as Answer;
+#[doc(hidden)]
+pub use RequestError as Refusal;

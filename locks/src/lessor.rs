@@ -1,14 +1,14 @@
-//! When leases end: what the leader keeps beside the log, and counts in its own time.
+//! Lease expiry. The leader tracks deadlines on its own clock, outside the log.
 //!
-//! A lease's end is reckoned from a moment that is no earlier than the one at which its owner asked for it, so the
-//! owner, who reckons from when it asked, always gives up first. Whoever becomes leader gives every lease its whole time
-//! anew: it cannot know when the leader before it renewed which.
+//! The leader starts a lease's TTL no earlier than the owner sent its request. The owner counts from that request, so
+//! it always considers the lease expired first. A new leader resets every lease to its full TTL, because it cannot know
+//! when the previous leader last renewed it.
 
 use std::collections::BTreeMap;
 
 use crate::store::Store;
 
-/// The ends of leases, by the leader's clock, ms.
+/// The deadlines of all leases, in ms on the leader's clock.
 #[derive(Debug, Default)]
 pub struct Lessor {
     ends: BTreeMap<i64, End>,
@@ -17,12 +17,12 @@ pub struct Lessor {
 #[derive(Clone, Copy, Debug)]
 struct End {
     at_ms: u64,
-    /// Its end is in the log already: it cannot be renewed any more.
+    /// Whether a revocation has been proposed. The lease can then no longer be renewed.
     ending: bool,
 }
 
 impl Lessor {
-    /// Leadership begins.
+    /// Gives every lease its full TTL. Called when this replica becomes the leader.
     pub fn begin(&mut self, store: &Store, now_ms: u64) {
         self.ends.clear();
         for (id, lease) in store.leases() {
@@ -30,12 +30,12 @@ impl Lessor {
         }
     }
 
-    /// Leadership is over.
+    /// Drops all deadlines. Called when this replica stops leading.
     pub fn end(&mut self) {
         self.ends.clear();
     }
 
-    /// A lease was granted or renewed. False: it is ending.
+    /// Starts the TTL of a granted or renewed lease. Returns `false` if the lease is being revoked.
     pub fn start(&mut self, id: i64, ttl_seconds: i64, now_ms: u64) -> bool {
         if self.ends.get(&id).is_some_and(|end| end.ending) {
             return false;
@@ -45,18 +45,18 @@ impl Lessor {
         true
     }
 
-    /// A lease is no more.
+    /// Drops the deadline of a revoked lease.
     pub fn forget(&mut self, id: i64) {
         self.ends.remove(&id);
     }
 
-    /// What is left of a lease, ms.
+    /// Returns a lease's remaining time, in ms.
     pub fn left_ms(&self, id: i64, now_ms: u64) -> Option<u64> {
         self.ends.get(&id).map(|end| end.at_ms.saturating_sub(now_ms))
     }
 
-    /// Leases whose time is over; each is told once.
-    pub fn take_over(&mut self, now_ms: u64, at_most: usize) -> Vec<i64> {
+    /// Returns up to `at_most` expired leases. Each is returned only once.
+    pub fn take_expired(&mut self, now_ms: u64, at_most: usize) -> Vec<i64> {
         let over = self.ends.iter_mut().filter(|(_, end)| !end.ending && end.at_ms <= now_ms).take(at_most);
         over.map(|(id, end)| {
             end.ending = true;
@@ -65,15 +65,15 @@ impl Lessor {
         .collect()
     }
 
-    /// Every lease has half of what is left: only for [`crate::plant::Plant::DoubleGrant`].
+    /// Halves the remaining time of every lease. Only for [`crate::injected_bug::InjectedBug::DoubleGrant`].
     pub fn halve(&mut self, now_ms: u64) {
         for end in self.ends.values_mut() {
             end.at_ms = now_ms + end.at_ms.saturating_sub(now_ms) / 2;
         }
     }
 
-    /// The end of a lease did not get into the log.
-    pub fn not_over(&mut self, id: i64) {
+    /// Records that a lease's revocation did not reach the log.
+    pub fn cancel_expiry(&mut self, id: i64) {
         if let Some(end) = self.ends.get_mut(&id) {
             end.ending = false;
         }
@@ -86,18 +86,18 @@ mod tests {
     use crate::kv::Op;
 
     #[test]
-    fn a_lease_ends_once_and_whoever_takes_over_gives_it_its_whole_time() {
+    fn a_lease_expires_once_and_a_new_leader_resets_its_ttl() {
         let mut store = Store::default();
         store.apply(&Op::Grant { id: 1, ttl_seconds: 5 }).unwrap();
         let mut lessor = Lessor::default();
         lessor.begin(&store, 1_000);
         assert_eq!(lessor.left_ms(1, 2_000), Some(4_000));
-        assert!(lessor.take_over(5_999, 9).is_empty());
-        assert!(lessor.start(1, 5, 3_000), "it is renewed");
-        assert!(lessor.take_over(6_000, 9).is_empty());
-        assert_eq!(lessor.take_over(8_000, 9), [1]);
-        assert!(lessor.take_over(8_001, 9).is_empty());
-        assert!(!lessor.start(1, 5, 8_002), "what is ending is not renewed");
+        assert!(lessor.take_expired(5_999, 9).is_empty());
+        assert!(lessor.start(1, 5, 3_000), "the lease is renewed");
+        assert!(lessor.take_expired(6_000, 9).is_empty());
+        assert_eq!(lessor.take_expired(8_000, 9), [1]);
+        assert!(lessor.take_expired(8_001, 9).is_empty());
+        assert!(!lessor.start(1, 5, 8_002), "a lease that is being revoked cannot be renewed");
         lessor.begin(&store, 9_000);
         assert_eq!(lessor.left_ms(1, 9_000), Some(5_000));
         lessor.forget(1);

@@ -1,19 +1,27 @@
-//! The lock group: the one place of Rialto where consensus decides.
+//! The lock group: a small replicated key-value store, and the only part of Rialto that uses consensus.
 //!
-//! One, three or five peers, its *voters*, keep one small [`Store`] of keys that have revisions and may hang on
-//! *leases*, as etcd's clients know it. A lock is a key on its owner's lease, and the queue for it are the keys under
-//! one prefix in the order of their creation; an election is the same. What a lock protects can tell a holder of
-//! before by the revision at which its key was made: revisions only rise. So the store need know nothing of locks.
+//! One, three or five peers, the *voters*, replicate a [`Store`] with etcd's data model: keys have revisions and may be
+//! attached to *leases*. A lock or an election is a queue of keys under one prefix, ordered by creation, each on its
+//! owner's lease. Revisions only grow, so a key's creation revision is a fencing token with which a protected resource
+//! can reject an earlier holder. The store itself has no concept of locks.
 //!
-//! [`Replica`] is one voter: it takes messages, requests and ticks, and says what to send, what to write and what
-//! to answer. Like the brain it is deterministic and knows no clock, disk or socket: the simulator runs this code.
-//! Raft itself is a library's, which [`consensus`] alone knows.
+//! [`Replica`] is one member. It takes messages, requests and ticks, and returns messages, disk writes and responses.
+//! Like the brain, it is deterministic and uses no clock, disk or socket, so the simulator runs the same code.
 //!
-//! - Writes go through the log, many to an entry, and are answered when they are applied.
-//! - Reads are linearizable: the leader proves to itself that it still leads, then the state that it had is read.
-//! - A lease is renewed by a leader that has proved to itself that it leads, and ends by an entry of the log. Each
-//!   new leader gives every lease its whole time anew, so that no change of leaders ends one too early.
-//! - Without a quorum nothing is granted: what waits is refused after [`replica::ANSWER_MS_MAX`].
+//! - Writes are batched into log entries and acknowledged once they are applied.
+//! - Reads are linearizable: the leader confirms its leadership with a quorum before its state is read.
+//! - The leader confirms its leadership before it renews a lease, and expires a lease through a log entry. A new leader
+//!   resets every lease to its full TTL, so a leader change never expires one early.
+//! - Without a quorum nothing is granted. Pending requests fail after [`replica::RESPONSE_TIMEOUT_MS`].
+//!
+//! # Modules
+//!
+//! - [`replica`]: the state machine of one member. `pending` holds its requests, and `lessor` its lease deadlines.
+//! - [`consensus`]: the wrapper around the Raft library.
+//! - [`store`] and [`kv`]: the key-value store and its operations.
+//! - [`voters`] and `unresponsive`: the choice of voters.
+//! - [`wire`] and `cbor`: messages and their encoding.
+//! - [`injected_bug`]: deliberate bugs that test the simulator.
 
 mod cbor;
 pub mod consensus;
@@ -27,11 +35,11 @@ mod unresponsive;
 pub mod voters;
 pub mod wire;
 
-pub use kv::{Answer, Applied, KeyValue, Op, Refusal};
+pub use kv::{Applied, KeyValue, Op, OpResult, RequestError};
 pub use replica::{Config, Input, Output, Replica, Ticket};
 pub use store::Store;
 
-/// The number that the group knows a peer by: the first bytes of its identity, which is a public key.
+/// Derives a peer's node ID from the first eight bytes of its identity, which is a public key. The ID is never 0.
 pub fn node_id(identity: &[u8; 32]) -> u64 {
     let mut first = [0; 8];
     first.copy_from_slice(&identity[..8]);
@@ -41,3 +49,7 @@ pub fn node_id(identity: &[u8; 32]) -> u64 {
 // Names of release 0.1.0.
 #[doc(hidden)]
 pub use injected_bug as plant;
+#[doc(hidden)]
+pub use kv::OpResult as Answer;
+#[doc(hidden)]
+pub use kv::RequestError as Refusal;

@@ -1,23 +1,23 @@
-//! Who waits for what.
+//! The requests that a replica has accepted and not yet responded to.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::kv::{Op, Range};
 use crate::replica::Ticket;
-use crate::wire::Ask;
+use crate::wire::Request;
 
-/// Who is to be answered.
+/// The recipient of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Somebody at this replica.
+    /// A client of this replica.
     Here(Ticket),
-    /// Somebody at another, by the number that it gave the question.
+    /// A client of another replica, with the request ID that this other replica chose.
     There { node: u64, id: u64 },
-    /// The leader itself, which ends this lease.
+    /// The leader itself, which is revoking this expired lease.
     Lessor(i64),
 }
 
-/// What is done when the group has confirmed that its leader leads.
+/// A request that waits for a quorum to confirm the leader.
 #[derive(Clone, Debug)]
 pub enum Wait {
     Read { ticket: Ticket, range: Range },
@@ -26,7 +26,7 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// Who is to be answered.
+    /// The recipient of the response.
     pub fn origin(&self) -> Origin {
         match self {
             Wait::Read { ticket, .. } => Origin::Here(*ticket),
@@ -35,51 +35,51 @@ impl Wait {
     }
 }
 
-/// Reads that were asked for together.
+/// A batch of reads that share one read index request.
 #[derive(Debug)]
 pub struct Reads {
-    /// When the group was last asked about them.
+    /// When the read index was last requested.
     pub asked_ms: u64,
-    /// The index that they have to wait for, once it is known.
+    /// The index that must be applied first, once it is known.
     pub index: Option<u64>,
-    /// Each with the time by which it must be answered.
+    /// The requests, each with its deadline.
     pub waits: Vec<(Wait, u64)>,
 }
 
-/// A question that another replica was asked.
+/// A request that was forwarded to the leader.
 #[derive(Debug)]
 pub struct Forwarded {
     pub ticket: Ticket,
-    pub ask: Ask,
+    pub ask: Request,
     pub to: u64,
     pub until_ms: u64,
 }
 
-/// Operations that are in one entry of the log.
+/// The requests in one proposed log entry.
 #[derive(Debug)]
 pub struct Proposed {
     pub origins: Vec<Origin>,
     pub until_ms: u64,
 }
 
-/// Everything that waits.
+/// All pending requests, by stage.
 #[derive(Debug, Default)]
 pub struct Pending {
-    /// To go into the next entry.
+    /// Writes for the next log entry.
     pub batch: Vec<(Origin, Op)>,
-    /// By the number of the entry's batch.
+    /// Proposed entries, by batch number.
     pub proposed: BTreeMap<u64, Proposed>,
-    /// To be asked about together.
+    /// Reads for the next read index request.
     pub fresh: Vec<(Wait, u64)>,
-    /// By the number that the group was asked with.
+    /// Read batches, by the number of their read index request.
     pub reads: BTreeMap<u64, Reads>,
     pub forwarded: BTreeMap<u64, Forwarded>,
-    /// Until a leader is known.
-    pub leaderless: VecDeque<(Ticket, Ask, u64)>,
+    /// Requests that wait for a leader to be known.
+    pub leaderless: VecDeque<(Ticket, Request, u64)>,
 }
 
 impl Pending {
-    /// How much waits.
+    /// The total number of pending requests.
     pub fn len(&self) -> usize {
         let proposed: usize = self.proposed.values().map(|proposed| proposed.origins.len()).sum();
         let reads: usize = self.reads.values().map(|reads| reads.waits.len()).sum();

@@ -1,4 +1,8 @@
-//! One replica of the group: [`Replica::handle`] takes what happens, [`Replica::flush`] says what is to be done.
+//! One member of the lock group. [`Replica::handle`] takes inputs, and [`Replica::flush`] returns the outputs.
+//!
+//! - `leader`: the leader's duties and leader changes.
+//! - `reads`: linearizable reads and lease renewals.
+//! - `force_new`: recovery after the loss of a quorum.
 
 mod force_new;
 mod leader;
@@ -8,74 +12,63 @@ use std::collections::VecDeque;
 
 use crate::cbor;
 use crate::consensus::{Consensus, Damaged, Decided, Group, NotProposed, Saved, Step, Writes};
-use crate::injected_bug::Plant;
-use crate::kv::{Answer, Applied, Op, Range, Refusal};
+use crate::injected_bug::InjectedBug;
+use crate::kv::{Applied, Op, OpResult, Range, RequestError};
 use crate::lessor::Lessor;
 use crate::pending::{Forwarded, Origin, Pending, Proposed};
 use crate::store::Store;
-use crate::unresponsive::Silence;
+use crate::unresponsive::Unresponsive;
 use crate::voters::Candidate;
-use crate::wire::{Ask, Body, Parcel};
+use crate::wire::{Body, Envelope, Request};
 
-/// Whoever asks is answered within this, ms: with a refusal where there is no quorum.
-pub const ANSWER_MS_MAX: u64 = 4_500;
-/// The most questions that wait; more are refused.
+/// Every request gets a response within this many ms. Without a quorum, the response is an error.
+pub const RESPONSE_TIMEOUT_MS: u64 = 4_500;
+/// The maximum number of pending requests. Further requests are rejected.
 pub const PENDING_MAX: usize = 16_384;
-/// The most that one operation may weigh, bytes, as etcd has it.
+/// The maximum size of one operation, in bytes. It equals etcd's limit.
 pub const OP_BYTES_MAX: usize = 3 << 19;
-/// The most operations and bytes of one entry.
+/// The maximum number of operations, and of bytes, in one log entry.
 const ENTRY_OPS_MAX: usize = 512;
 const ENTRY_BYTES_MAX: usize = 2 << 20;
-/// The state is written whole after so many entries, or bytes of entries.
+/// A snapshot is taken after this many entries, or this many bytes of entries.
 const SNAPSHOT_ENTRIES: u64 = 8_192;
 const SNAPSHOT_BYTES: usize = 16 << 20;
 
-/// The number by which the driver knows who asked.
+/// The driver's ID for a request. The response carries the same ID.
 pub type Ticket = u64;
 
-/// What a replica has to know at its start.
+/// The parameters for starting a replica.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub node: u64,
-    /// Of the group; a group that is made anew from what one replica has gets a higher one.
+    /// The group's epoch. A forced new group has a higher one.
     pub epoch: u64,
-    /// What chance is drawn from; another at each start.
+    /// The random seed. It must differ at each start.
     pub seed: u64,
 }
 
-/// What happens.
+/// An event that a replica handles.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// [`crate::consensus::TICK_MS`] have passed.
     Tick,
-    Parcel {
-        from: u64,
-        bytes: Vec<u8>,
-    },
-    /// What was sent to a node was lost.
+    /// An encoded [`Envelope`] from another replica.
+    Parcel { from: u64, bytes: Vec<u8> },
+    /// A message to this node was lost.
     Unreachable(u64),
-    /// The write of this number is on the disk, and everything before it.
-    Persisted {
-        epoch: u64,
-        number: u64,
-    },
-    /// Somebody wants something that only the leader can do.
-    Ask {
-        ticket: Ticket,
-        ask: Ask,
-    },
-    /// Somebody wants to read what is certain to be no older than the question.
-    Read {
-        ticket: Ticket,
-        range: Range,
-    },
-    /// What news say of all peers.
+    /// The write with this number, and all earlier ones, are on disk.
+    Persisted { epoch: u64, number: u64 },
+    /// A client request that the leader must serve.
+    Ask { ticket: Ticket, ask: Request },
+    /// A client request for a linearizable read.
+    Read { ticket: Ticket, range: Range },
+    /// The status of all peers, according to gossip.
     Candidates(Vec<Candidate>),
-    /// A person says that the others are gone for good: the group is made anew, of this replica alone.
+    /// An operator has declared the other voters permanently lost. This replica forms a new group alone.
     ForceNew,
 }
 
-/// What is to be done, in this order.
+/// An action for the driver. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     Send {
@@ -83,21 +76,21 @@ pub enum Output {
         bytes: Vec<u8>,
     },
     Write(Writes),
-    /// Everything that was written goes, and this is there instead; writes from here on belong to this epoch.
+    /// Replaces the whole persistent state. Later writes belong to this epoch.
     Replace {
         epoch: u64,
         saved: Saved,
     },
     Answer {
         ticket: Ticket,
-        answer: Result<Applied, Refusal>,
+        answer: Result<Applied, RequestError>,
     },
 }
 
-/// A message of the consensus: to whom, and what.
-type Letter = (u64, Vec<u8>);
+/// An encoded Raft message with its recipient.
+type RaftMessage = (u64, Vec<u8>);
 
-/// One replica.
+/// The deterministic state machine of one group member.
 pub struct Replica {
     config: Config,
     consensus: Consensus,
@@ -105,31 +98,31 @@ pub struct Replica {
     lessor: Lessor,
     pending: Pending,
     candidates: Vec<Candidate>,
-    silence: Silence,
-    /// The term for which this replica is known to lead, and what it then does.
+    unresponsive: Unresponsive,
+    /// The term in which this replica took up the leader's duties, while it leads.
     leads: Option<u64>,
-    /// The last leader that was known.
+    /// The last known leader.
     leader: u64,
-    /// What was promised, and the write that has to be on the disk first.
-    held: VecDeque<(u64, Vec<Letter>)>,
-    /// The highest write that something waits for, and the highest that is on the disk.
+    /// Messages that wait for the write with this number to reach the disk.
+    held: VecDeque<(u64, Vec<RaftMessage>)>,
+    /// The number of the last write that is waited for. `persisted` is the last one on disk.
     awaited: u64,
     persisted: u64,
-    /// The last number given: to a batch, a round of reads, a forwarded question.
+    /// The last ID given to a write batch, a read batch or a forwarded request.
     last_number: u64,
-    /// Bytes of entries that were applied since the last snapshot.
+    /// The size of the entries applied since the last snapshot.
     applied_bytes: usize,
     voters_changed: bool,
-    /// It was told that it belongs to the group no more; until a leader speaks to it.
+    /// Whether another replica reported that this one was removed. Cleared when a leader is known again.
     gone: bool,
     damaged: bool,
-    plant: Option<Plant>,
+    plant: Option<InjectedBug>,
     now_ms: u64,
     out: Vec<Output>,
 }
 
 impl Replica {
-    /// Goes on from what the disk has. A replica that nothing is known of waits until a leader sends it the state.
+    /// Restores a replica from its persistent state. With empty state, it waits for a leader to send a snapshot.
     pub fn restore(config: Config, saved: &Saved) -> Result<Self, Damaged> {
         let (consensus, state) = Consensus::restore(config.node, config.seed, saved)?;
         let store = match state {
@@ -143,7 +136,7 @@ impl Replica {
             lessor: Lessor::default(),
             pending: Pending::default(),
             candidates: Vec::new(),
-            silence: Silence::default(),
+            unresponsive: Unresponsive::default(),
             leads: None,
             leader: 0,
             held: VecDeque::new(),
@@ -160,26 +153,26 @@ impl Replica {
         })
     }
 
-    /// What a group begins with whose only voter is `node`.
+    /// Returns the initial persistent state of a group with `node` as its only voter.
     pub fn founding(node: u64, store: &Store) -> Saved {
         Saved::founding(node, store.encode())
     }
 
-    /// Breaks it on purpose; see [`crate::plant`].
-    pub fn plant(&mut self, plant: Plant) {
+    /// Enables a deliberate bug. See [`crate::injected_bug`].
+    pub fn plant(&mut self, plant: InjectedBug) {
         self.plant = Some(plant);
     }
 
-    /// What has been applied here: perhaps not the newest.
+    /// The local store, which may be stale.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Who leads and who votes, as far as this replica knows.
+    /// The leader and the members, as far as this replica knows.
     pub fn group(&self) -> Group {
         let mut group = self.consensus.group();
         if self.gone || (group.leader == 0 && !self.consensus.knows(self.config.node)) {
-            // Whoever is told nothing any more does not know who votes.
+            // A removed replica gets no updates, so its member list is unreliable.
             group.voters.clear();
             group.learners.clear();
         }
@@ -190,12 +183,12 @@ impl Replica {
         self.config.epoch
     }
 
-    /// It was sent a state that it cannot read, and does nothing any more.
+    /// Whether the replica has stopped because it received a snapshot that it cannot decode.
     pub fn is_damaged(&self) -> bool {
         self.damaged
     }
 
-    /// Takes in what happens. The time is the caller's own, and never goes back.
+    /// Handles one input. `now_ms` is the caller's monotonic clock.
     pub fn handle(&mut self, now_ms: u64, input: Input) {
         self.now_ms = self.now_ms.max(now_ms);
         match input {
@@ -203,30 +196,30 @@ impl Replica {
             Input::Tick => self.tick(),
             Input::Parcel { from, bytes } => self.parcel(from, &bytes),
             Input::Unreachable(node) => self.consensus.unreachable(node),
-            // What was written of another group says nothing of this one.
+            // Acknowledgements of writes from another epoch are ignored.
             Input::Persisted { epoch, number } if epoch == self.config.epoch => self.persisted(number),
             Input::Persisted { .. } => {}
             Input::Ask { ticket, ask } => self.asked(ticket, ask),
             Input::Read { ticket, range } => self.read(ticket, range),
             Input::Candidates(candidates) => {
-                self.silence.forgive(&candidates);
+                self.unresponsive.readmit(&candidates);
                 self.candidates = candidates;
             }
             Input::ForceNew => self.force_new(),
         }
     }
 
-    /// Works off what was taken in since the last time; to be called when nothing more waits outside.
+    /// Processes the inputs since the previous call and returns the outputs. Call it when no more input is queued.
     pub fn flush(&mut self, now_ms: u64) -> Vec<Output> {
         self.now_ms = self.now_ms.max(now_ms);
         self.follow_leader();
         self.propose();
-        self.ask_for_reads();
+        self.request_read_index();
         while let Some(step) = self.consensus.step() {
             self.perform(step);
             self.follow_leader();
         }
-        self.answer_reads();
+        self.serve_reads();
         self.snapshot();
         std::mem::take(&mut self.out)
     }
@@ -234,38 +227,38 @@ impl Replica {
     fn tick(&mut self) {
         self.consensus.tick();
         self.follow_leader();
-        self.lead_on();
-        self.ask_again();
-        self.give_up();
+        self.leader_tick();
+        self.retry_reads();
+        self.expire_requests();
     }
 
     fn parcel(&mut self, from: u64, bytes: &[u8]) {
-        // What cannot be read counts as lost.
-        let Ok(Parcel { epoch, body }) = Parcel::decode(bytes) else { return };
+        // A malformed message is dropped.
+        let Ok(Envelope { epoch, body }) = Envelope::decode(bytes) else { return };
         if epoch != self.config.epoch && !self.follows(epoch, from) {
             return;
         }
         match body {
             Body::Raft(message) => {
-                self.tell_gone(from);
+                self.notify_removed(from);
                 self.consensus.message(from, &message);
             }
             Body::Gone { index } => self.gone |= self.consensus.leader() == 0 && index >= self.consensus.applied(),
             Body::Ask { id, ask } => {
                 let origin = Origin::There { node: from, id };
                 if self.pending.len() >= PENDING_MAX {
-                    return self.answer(origin, Err(Refusal::Busy));
+                    return self.answer(origin, Err(RequestError::Busy));
                 }
                 self.lead(origin, ask);
             }
             Body::Told { id, answer } => self.told(from, id, answer),
-            // Its epoch says it all.
+            // Only the epoch of this message matters.
             Body::Anew => {}
         }
     }
 
-    /// Whoever speaks as a member of the group, and is none, is told so.
-    fn tell_gone(&mut self, node: u64) {
+    /// Notifies a sender that it is no longer a member, if that is so.
+    fn notify_removed(&mut self, node: u64) {
         if (self.gone || self.consensus.leader() != 0) && !self.consensus.knows(node) {
             let index = self.consensus.applied();
             self.send(node, Body::Gone { index });
@@ -281,18 +274,18 @@ impl Replica {
         }
     }
 
-    fn asked(&mut self, ticket: Ticket, ask: Ask) {
-        if matches!(&ask, Ask::Write(op) if op.weight() > OP_BYTES_MAX) {
-            return self.answer(Origin::Here(ticket), Err(Refusal::TooLarge));
+    fn asked(&mut self, ticket: Ticket, ask: Request) {
+        if matches!(&ask, Request::Write(op) if op.weight() > OP_BYTES_MAX) {
+            return self.answer(Origin::Here(ticket), Err(RequestError::TooLarge));
         }
         if self.pending.len() >= PENDING_MAX {
-            return self.answer(Origin::Here(ticket), Err(Refusal::Busy));
+            return self.answer(Origin::Here(ticket), Err(RequestError::Busy));
         }
-        self.route(ticket, ask, self.now_ms + ANSWER_MS_MAX);
+        self.route(ticket, ask, self.now_ms + RESPONSE_TIMEOUT_MS);
     }
 
-    /// Brings a question of somebody here to whoever leads.
-    fn route(&mut self, ticket: Ticket, ask: Ask, until_ms: u64) {
+    /// Routes a local client's request to the leader.
+    fn route(&mut self, ticket: Ticket, ask: Request, until_ms: u64) {
         if self.consensus.is_leader() {
             return self.lead(Origin::Here(ticket), ask);
         }
@@ -306,13 +299,13 @@ impl Replica {
         }
     }
 
-    fn told(&mut self, from: u64, id: u64, answer: Result<Applied, Refusal>) {
+    fn told(&mut self, from: u64, id: u64, answer: Result<Applied, RequestError>) {
         let Some(forwarded) = self.pending.forwarded.remove(&id).filter(|forwarded| forwarded.to == from) else {
             return;
         };
         match answer {
-            // Nothing was done: whoever leads now is asked, with the next tick.
-            Err(Refusal::NotLeader) => {
+            // The request was not applied. The next tick sends it to the current leader.
+            Err(RequestError::NotLeader) => {
                 let Forwarded { ticket, ask, until_ms, .. } = forwarded;
                 self.pending.leaderless.push_back((ticket, ask, until_ms));
             }
@@ -320,22 +313,22 @@ impl Replica {
         }
     }
 
-    /// Answers whoever asked.
-    fn answer(&mut self, origin: Origin, answer: Result<Applied, Refusal>) {
+    /// Sends the response to the request's origin.
+    fn answer(&mut self, origin: Origin, answer: Result<Applied, RequestError>) {
         match origin {
             Origin::Here(ticket) => self.out.push(Output::Answer { ticket, answer }),
             Origin::There { node, id } => self.send(node, Body::Told { id, answer }),
             Origin::Lessor(lease) => {
-                // Of what is in the log already nobody knows whether it will be done: until then the lease is over.
-                if !matches!(answer, Ok(_) | Err(Refusal::LeaseNotFound | Refusal::Unknown)) {
-                    self.lessor.not_over(lease);
+                // A revocation with an unknown outcome may still commit, so the lease stays expired.
+                if !matches!(answer, Ok(_) | Err(RequestError::LeaseNotFound | RequestError::Unknown)) {
+                    self.lessor.cancel_expiry(lease);
                 }
             }
         }
     }
 
     fn send(&mut self, to: u64, body: Body) {
-        let bytes = Parcel { epoch: self.config.epoch, body }.encode();
+        let bytes = Envelope { epoch: self.config.epoch, body }.encode();
         self.out.push(Output::Send { to, bytes });
     }
 
@@ -350,7 +343,7 @@ impl Replica {
         self.last_number
     }
 
-    /// Performs what consensus has come to.
+    /// Performs one step of the Raft node.
     fn perform(&mut self, step: Step) {
         self.send_raft(step.sends);
         if let Some(writes) = step.writes {
@@ -377,11 +370,11 @@ impl Replica {
         if !is_empty {
             self.out.push(Output::Write(writes));
         }
-        if self.plant == Some(Plant::HastyPromise) {
+        if self.plant == Some(InjectedBug::HastyPromise) {
             self.send_raft(promises);
             self.awaited = number;
         } else if must_sync || self.awaited > self.persisted {
-            // Behind a write that is awaited everything keeps its order.
+            // Later messages queue behind an awaited write, to keep their order.
             self.awaited = number;
             if is_empty {
                 self.out.push(Output::Write(Writes { number, ..Writes::default() }));
@@ -393,10 +386,10 @@ impl Replica {
         }
     }
 
-    /// Applies an entry; answers those who asked here, or of this replica.
+    /// Applies a log entry and responds to the requests that this replica proposed in it.
     fn apply(&mut self, context: &[u8], data: &[u8]) {
         self.applied_bytes += data.len();
-        // Every replica of every version has to read it alike: what nobody can read, nobody does.
+        // All replicas must treat an entry alike, so one that cannot be decoded is a no-op.
         let ops: Vec<Op> = cbor::decode(data).unwrap_or_default();
         let mut origins = self.origins(context).into_iter();
         for op in ops {
@@ -408,7 +401,7 @@ impl Replica {
         }
     }
 
-    /// Who waits for the entry with this context.
+    /// Removes and returns the origins of the requests in the entry with this context.
     fn origins(&mut self, context: &[u8]) -> Vec<Origin> {
         let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or_default();
         let (Some(seed), Some(batch)) = (context.get(..8), context.get(8..16)) else { return Vec::new() };
@@ -418,13 +411,13 @@ impl Replica {
         self.pending.proposed.remove(&number(batch)).map(|proposed| proposed.origins).unwrap_or_default()
     }
 
-    /// Keeps the ends of leases, if this replica leads.
-    fn follow_leases(&mut self, op: &Op, answer: &Result<Applied, Refusal>) {
+    /// Updates the lease deadlines after an operation, if this replica leads.
+    fn follow_leases(&mut self, op: &Op, answer: &Result<Applied, RequestError>) {
         if self.leads.is_none() {
             return;
         }
         match (op, answer.as_ref().map(|applied| &applied.answer)) {
-            (_, Ok(Answer::Granted { id, ttl_seconds })) => {
+            (_, Ok(OpResult::Granted { id, ttl_seconds })) => {
                 let (id, ttl_seconds) = (*id, *ttl_seconds);
                 self.start_lease(id, ttl_seconds);
             }
@@ -433,7 +426,7 @@ impl Replica {
         }
     }
 
-    /// Proposes what was asked for, many operations to an entry.
+    /// Proposes the queued writes, batched into entries.
     fn propose(&mut self) {
         while !self.pending.batch.is_empty() {
             let mut bytes = 0;
@@ -447,7 +440,7 @@ impl Replica {
             let context = [self.config.seed.to_be_bytes(), number.to_be_bytes()].concat();
             match self.consensus.propose(context, cbor::encode(&ops)) {
                 Ok(()) => {
-                    let until_ms = self.now_ms + ANSWER_MS_MAX;
+                    let until_ms = self.now_ms + RESPONSE_TIMEOUT_MS;
                     self.pending.proposed.insert(number, Proposed { origins, until_ms });
                 }
                 Err(why) => self.not_proposed(origins, ops, why),
@@ -459,16 +452,17 @@ impl Replica {
         for (origin, op) in origins.into_iter().zip(ops) {
             match (why, origin) {
                 (NotProposed::NotLeader, Origin::Here(ticket)) => {
-                    let until_ms = self.now_ms + ANSWER_MS_MAX;
-                    self.pending.leaderless.push_back((ticket, Ask::Write(op), until_ms));
+                    let until_ms = self.now_ms + RESPONSE_TIMEOUT_MS;
+                    self.pending.leaderless.push_back((ticket, Request::Write(op), until_ms));
                 }
-                (NotProposed::NotLeader, origin) => self.answer(origin, Err(Refusal::NotLeader)),
-                (NotProposed::Busy, origin) => self.answer(origin, Err(Refusal::Busy)),
+                (NotProposed::NotLeader, origin) => self.answer(origin, Err(RequestError::NotLeader)),
+                (NotProposed::Busy, origin) => self.answer(origin, Err(RequestError::Busy)),
             }
         }
     }
 
-    /// Writes the state whole when the log has become long, or whoever joins would be sent an old one.
+    /// Takes a snapshot when the log has grown long, or after a membership change, so that new members get a current
+    /// one.
     fn snapshot(&mut self) {
         let bytes_max = SNAPSHOT_BYTES.max(self.store.size().1);
         let is_long = self.consensus.since_snapshot() >= SNAPSHOT_ENTRIES || self.applied_bytes >= bytes_max;
@@ -482,3 +476,7 @@ impl Replica {
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use RESPONSE_TIMEOUT_MS as ANSWER_MS_MAX;

@@ -1,56 +1,59 @@
-//! Who is silent: a peer may live, as news say, while its part in the group has failed. The leader notices, and has
-//! others take the place of whoever is silent for too long.
+//! Detection of members that do not respond to the leader.
+//!
+//! Gossip may report a peer as alive while its replica has failed. The leader treats a member that stays unresponsive
+//! as down, so that another peer replaces it.
 
 use std::collections::BTreeMap;
 
 use crate::consensus::TICK_MS;
-use crate::voters::{Candidate, GRACE_MS, Standing};
+use crate::voters::{Candidate, GRACE_MS, PeerStatus};
 
-/// Whoever was silent for too long is passed over for so long, ms; then it may try again.
-const PASSED_OVER_MS: u64 = 600_000;
+/// How long an unresponsive peer is excluded before it may be chosen again, in ms.
+const EXCLUSION_MS: u64 = 600_000;
 
-/// What a leader has noticed since it began to lead.
+/// The unresponsive members that the leader has seen since it was elected.
 #[derive(Debug, Default)]
-pub struct Silence {
-    /// For how many ticks each member has been silent. A leader that stood still itself has missed nothing.
+pub struct Unresponsive {
+    /// For each member, the number of ticks without a response. Counting ticks ignores time in which the leader was
+    /// paused.
     ticks: BTreeMap<u64, u64>,
-    /// Who is passed over, and until when.
-    passed_over: BTreeMap<u64, u64>,
+    /// The excluded peers, each with the end of its exclusion.
+    excluded: BTreeMap<u64, u64>,
 }
 
-impl Silence {
-    /// With every tick: the members, and whether each does its part.
-    pub fn listen(&mut self, members: impl IntoIterator<Item = (u64, bool)>, now_ms: u64) {
+impl Unresponsive {
+    /// Records whether each member is healthy. Called on every tick.
+    pub fn observe(&mut self, members: impl IntoIterator<Item = (u64, bool)>, now_ms: u64) {
         let mut ticks = BTreeMap::new();
         for (node, does) in members {
             if does {
-                self.passed_over.remove(&node);
+                self.excluded.remove(&node);
                 continue;
             }
             let silent = self.ticks.get(&node).map_or(1, |ticks| ticks + 1);
             ticks.insert(node, silent);
             if silent * TICK_MS >= GRACE_MS {
-                self.passed_over.insert(node, now_ms + PASSED_OVER_MS);
+                self.excluded.insert(node, now_ms + EXCLUSION_MS);
             }
         }
         self.ticks = ticks;
-        self.passed_over.retain(|_, until_ms| *until_ms > now_ms);
+        self.excluded.retain(|_, until_ms| *until_ms > now_ms);
     }
 
-    /// Whoever is away by the news, too, may take part again as soon as it is back.
-    pub fn forgive(&mut self, candidates: &[Candidate]) {
+    /// Lifts the exclusion of peers that gossip also reports as down or departed, so they can rejoin when they return.
+    pub fn readmit(&mut self, candidates: &[Candidate]) {
         for one in candidates {
-            if matches!(one.standing, Standing::Down(_) | Standing::Departed) {
-                self.passed_over.remove(&one.node);
+            if matches!(one.standing, PeerStatus::Down(_) | PeerStatus::Departed) {
+                self.excluded.remove(&one.node);
             }
         }
     }
 
-    /// Whoever is passed over counts as down, whatever news say.
-    pub fn tell_of(&self, candidates: &mut [Candidate]) {
-        let silent = candidates.iter_mut().filter(|one| self.passed_over.contains_key(&one.node));
-        for one in silent.filter(|one| one.standing != Standing::Departed) {
-            one.standing = Standing::Down(GRACE_MS);
+    /// Marks the excluded peers as down, overriding gossip.
+    pub fn mark_down(&self, candidates: &mut [Candidate]) {
+        let silent = candidates.iter_mut().filter(|one| self.excluded.contains_key(&one.node));
+        for one in silent.filter(|one| one.standing != PeerStatus::Departed) {
+            one.standing = PeerStatus::Down(GRACE_MS);
         }
     }
 }
@@ -60,35 +63,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_silent_for_too_long_is_passed_over_for_a_while() {
-        let alive = Standing::Alive(99_000);
-        let news = |standing| [Candidate { node: 2, standing, since_ms: 2, rack: None }];
-        let standing = |silence: &Silence| {
-            let mut news = news(alive);
-            silence.tell_of(&mut news);
-            news[0].standing
+    fn an_unresponsive_member_is_excluded_for_a_while() {
+        let alive = PeerStatus::Alive(99_000);
+        let gossip = |standing| [Candidate { node: 2, standing, since_ms: 2, rack: None }];
+        let standing = |unresponsive: &Unresponsive| {
+            let mut gossip = gossip(alive);
+            unresponsive.mark_down(&mut gossip);
+            gossip[0].standing
         };
-        let mut silence = Silence::default();
-        (1..GRACE_MS / TICK_MS).for_each(|_| silence.listen([(2, false)], 0));
-        assert_eq!(standing(&silence), alive);
-        silence.listen([(2, false)], 0);
-        assert_eq!(standing(&silence), Standing::Down(GRACE_MS));
-        silence.listen([(2, true)], 0);
-        assert_eq!(standing(&silence), alive, "it was heard again");
+        let mut unresponsive = Unresponsive::default();
+        (1..GRACE_MS / TICK_MS).for_each(|_| unresponsive.observe([(2, false)], 0));
+        assert_eq!(standing(&unresponsive), alive);
+        unresponsive.observe([(2, false)], 0);
+        assert_eq!(standing(&unresponsive), PeerStatus::Down(GRACE_MS));
+        unresponsive.observe([(2, true)], 0);
+        assert_eq!(standing(&unresponsive), alive, "the member responded again");
 
-        (0..GRACE_MS / TICK_MS).for_each(|_| silence.listen([(2, false)], 0));
-        // It belongs to the group no more.
-        silence.listen([], PASSED_OVER_MS - 1);
-        assert_eq!(standing(&silence), Standing::Down(GRACE_MS));
-        silence.listen([], PASSED_OVER_MS);
-        assert_eq!(standing(&silence), alive, "it may try again");
-        silence.listen([(2, false)], PASSED_OVER_MS);
-        assert_eq!(standing(&silence), alive, "and has its whole time");
+        (0..GRACE_MS / TICK_MS).for_each(|_| unresponsive.observe([(2, false)], 0));
+        // The peer is no longer a member.
+        unresponsive.observe([], EXCLUSION_MS - 1);
+        assert_eq!(standing(&unresponsive), PeerStatus::Down(GRACE_MS));
+        unresponsive.observe([], EXCLUSION_MS);
+        assert_eq!(standing(&unresponsive), alive, "the exclusion has ended");
+        unresponsive.observe([(2, false)], EXCLUSION_MS);
+        assert_eq!(standing(&unresponsive), alive, "the grace period starts again");
 
-        (0..GRACE_MS / TICK_MS).for_each(|_| silence.listen([(2, false)], 0));
-        silence.forgive(&news(alive));
-        assert_eq!(standing(&silence), Standing::Down(GRACE_MS));
-        silence.forgive(&news(Standing::Down(0)));
-        assert_eq!(standing(&silence), alive, "its whole machine was away, and is back");
+        (0..GRACE_MS / TICK_MS).for_each(|_| unresponsive.observe([(2, false)], 0));
+        unresponsive.readmit(&gossip(alive));
+        assert_eq!(standing(&unresponsive), PeerStatus::Down(GRACE_MS));
+        unresponsive.readmit(&gossip(PeerStatus::Down(0)));
+        assert_eq!(standing(&unresponsive), alive, "the whole machine was down and has returned");
     }
 }

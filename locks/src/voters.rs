@@ -1,77 +1,77 @@
-//! Who is to vote: the first three that stay, then five, on distinct racks, the oldest first.
+//! The choice of voters: three, then five once enough peers are stable, spread over racks, oldest first.
 //!
-//! Votes are given by the leader, through the log, and so only where there is a quorum. A voter is never taken out
-//! because news call it down: only when another takes its place, when people have removed its machine, or when all live
-//! and one is too many.
+//! The leader changes voters through the log, so every change needs a quorum. A report that a voter is down never
+//! removes it by itself. A voter is removed only when another peer replaces it, when an operator removes its machine,
+//! or when all voters are alive and their number is even.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A peer must have been alive so long to become one of the first three voters, ms.
+/// How long a peer must be alive to become one of the first three voters, in ms.
 pub const ALIVE_MS_MIN: u64 = 2_000;
-/// And so long to become one of five, or to take the place of another.
+/// How long a peer must be alive to become one of five voters or to replace a voter, in ms.
 pub const SETTLED_MS_MIN: u64 = 30_000;
-/// A voter must have been down so long before another takes its place.
+/// How long a voter must be down before it is replaced, in ms.
 pub const GRACE_MS: u64 = 60_000;
-/// The most voters.
+/// The maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
 
-/// What news say of a peer.
+/// A peer that could vote, as gossip describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub node: u64,
-    pub standing: Standing,
-    /// When its present life began, by its own clock, ms since 1970: the lower, the older.
+    pub standing: PeerStatus,
+    /// When the peer's current incarnation began, in Unix ms on its own clock. A lower value means an older peer.
     pub since_ms: u64,
-    /// The value of its label `rack`.
+    /// The value of the peer's `rack` label.
     pub rack: Option<String>,
 }
 
-/// How a peer is, and for how long it has been so as far as the leader saw it, ms.
+/// A peer's status, with the time in ms for which the leader has observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum PeerStatus {
     Alive(u64),
-    /// It lives, and is being emptied: perhaps it is about to go.
+    /// The peer is alive and being drained, so it may leave soon.
     Draining(u64),
     Down(u64),
-    /// Its machine was removed from the cluster, or goes.
+    /// The peer's machine was removed from the cluster or is leaving it.
     Departed,
 }
 
 impl Candidate {
     fn is_alive_for(&self, ms: u64) -> bool {
-        matches!(self.standing, Standing::Alive(for_ms) | Standing::Draining(for_ms) if for_ms >= ms)
+        matches!(self.standing, PeerStatus::Alive(for_ms) | PeerStatus::Draining(for_ms) if for_ms >= ms)
     }
 
     fn is_draining(&self) -> bool {
-        matches!(self.standing, Standing::Draining(_))
+        matches!(self.standing, PeerStatus::Draining(_))
     }
 }
 
-/// Who should vote, given who does: the same set where nothing is to change.
-pub fn wanted(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64> {
+/// Computes the desired voters from the current ones. Returns the same set if no change is needed.
+pub fn desired(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64> {
     let known: BTreeMap<u64, &Candidate> = candidates.iter().map(|candidate| (candidate.node, candidate)).collect();
     let is_lost = |node: &u64| match known.get(node).map(|candidate| candidate.standing) {
-        Some(Standing::Down(for_ms)) => for_ms >= GRACE_MS,
-        Some(Standing::Departed) => true,
-        // News may come late; only what was said counts.
-        Some(Standing::Alive(_) | Standing::Draining(_)) | None => false,
+        Some(PeerStatus::Down(for_ms)) => for_ms >= GRACE_MS,
+        Some(PeerStatus::Departed) => true,
+        // Gossip may lag, so an unknown peer does not count as lost.
+        Some(PeerStatus::Alive(_) | PeerStatus::Draining(_)) | None => false,
     };
-    let has_departed = |node: &u64| known.get(node).is_some_and(|one| one.standing == Standing::Departed);
+    let has_departed = |node: &u64| known.get(node).is_some_and(|one| one.standing == PeerStatus::Departed);
     let mut kept: BTreeSet<u64> = voters.iter().copied().filter(|node| !is_lost(node)).collect();
     let lost: Vec<u64> = voters.iter().copied().filter(is_lost).collect();
 
     let settled = candidates.iter().filter(|one| one.is_alive_for(SETTLED_MS_MIN)).count();
     let size = if voters.len() > 3 || settled >= VOTERS_MAX { VOTERS_MAX } else { 3 };
-    // The first three are taken as they come; later ones have to have settled.
+    // The first three voters are added quickly. Later ones must have been stable for longer.
     let alive_ms = if voters.len() < 3 { ALIVE_MS_MIN } else { SETTLED_MS_MIN };
     while kept.len() < size {
         let Some(next) = next(&kept, candidates, alive_ms) else { break };
         kept.insert(next);
     }
-    // The lost stay where nobody takes their place, as long as their machines belong to the cluster.
+    // A lost voter without a replacement stays, as long as its machine is in the cluster.
     let places = size.saturating_sub(kept.len());
     kept.extend(lost.into_iter().filter(|node| !has_departed(node)).take(places));
-    // An even number of voters bears no more losses than the odd one below it: the one too many waits, and learns.
+    // An even number of voters tolerates no more failures than one fewer. The extra peer becomes a learner.
     if kept.len().is_multiple_of(2)
         && let Some(spare) = spare(&kept, voters, &known)
     {
@@ -80,22 +80,22 @@ pub fn wanted(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64>
     if kept.is_empty() { voters.clone() } else { kept }
 }
 
-/// Who should learn what voters know, to take a place among them at once, given who does: one peer, while there are but
-/// one or two voters. Where nobody is there to learn, whoever did still does: else it would be sent everything again.
-pub fn learners(wanted: &BTreeSet<u64>, learners: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64> {
-    if wanted.len() >= 3 {
+/// Computes the desired learners. While there are fewer than three voters, one peer learns, so that it can be promoted
+/// at once. If no peer qualifies, the current learners stay, which avoids resending the whole state.
+pub fn learners(desired: &BTreeSet<u64>, learners: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64> {
+    if desired.len() >= 3 {
         return BTreeSet::new();
     }
-    if let Some(next) = next(wanted, candidates, ALIVE_MS_MIN) {
+    if let Some(next) = next(desired, candidates, ALIVE_MS_MIN) {
         return BTreeSet::from([next]);
     }
-    let departed = candidates.iter().filter(|one| one.standing == Standing::Departed);
+    let departed = candidates.iter().filter(|one| one.standing == PeerStatus::Departed);
     let departed: BTreeSet<u64> = departed.map(|one| one.node).collect();
     learners - &departed
 }
 
-/// The one too many: whoever is being emptied, or else has no vote yet, or else is the newest. Who has a vote loses it
-/// only where all live.
+/// Picks the peer to drop from an even set: a draining one, else one that does not vote yet, else the newest. A current
+/// voter is dropped only if all are alive.
 fn spare(kept: &BTreeSet<u64>, voters: &BTreeSet<u64>, known: &BTreeMap<u64, &Candidate>) -> Option<u64> {
     let all_live = kept.iter().all(|node| known.get(node).is_some_and(|one| one.is_alive_for(0)));
     let may_go = kept.iter().copied().filter(|node| all_live || !voters.contains(node));
@@ -105,11 +105,11 @@ fn spare(kept: &BTreeSet<u64>, voters: &BTreeSet<u64>, known: &BTreeMap<u64, &Ca
     })
 }
 
-/// The best peer that has no vote: one that stays, on the rack with the fewest voters, then the oldest.
+/// Picks the best non-voter: one that is not draining, then on the rack with the fewest voters, then the oldest.
 fn next(voters: &BTreeSet<u64>, candidates: &[Candidate], alive_ms: u64) -> Option<u64> {
     let on_rack = |rack: &Option<String>| {
         let voting = candidates.iter().filter(|one| voters.contains(&one.node));
-        // Where no rack is told every machine is its own.
+        // A machine without a rack label counts as its own rack.
         rack.as_ref().map_or(0, |rack| voting.filter(|one| one.rack.as_ref() == Some(rack)).count())
     };
     let free = candidates.iter().filter(|one| !voters.contains(&one.node) && one.is_alive_for(alive_ms));
@@ -120,17 +120,23 @@ fn rank(candidate: Option<&&Candidate>) -> (u64, u64) {
     candidate.map_or((u64::MAX, 0), |one| (one.since_ms, one.node))
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use PeerStatus as Standing;
+#[doc(hidden)]
+pub use desired as wanted;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn peer(node: u64, standing: Standing, rack: &str) -> Candidate {
+    fn peer(node: u64, standing: PeerStatus, rack: &str) -> Candidate {
         let rack = (!rack.is_empty()).then(|| rack.to_string());
         Candidate { node, standing, since_ms: node, rack }
     }
 
     fn alive(nodes: std::ops::RangeInclusive<u64>, ms: u64) -> Vec<Candidate> {
-        nodes.map(|node| peer(node, Standing::Alive(ms), "")).collect()
+        nodes.map(|node| peer(node, PeerStatus::Alive(ms), "")).collect()
     }
 
     fn set(nodes: &[u64]) -> BTreeSet<u64> {
@@ -139,81 +145,85 @@ mod tests {
 
     #[test]
     fn one_then_three_then_five() {
-        assert_eq!(wanted(&set(&[1]), &alive(1..=1, 99_000)), set(&[1]));
-        assert_eq!(wanted(&set(&[1]), &alive(1..=2, 99_000)), set(&[1]), "two bear no more than one");
-        assert_eq!(wanted(&set(&[1]), &alive(1..=3, 2_000)), set(&[1, 2, 3]));
-        assert_eq!(wanted(&set(&[1]), &alive(1..=3, 1_999)), set(&[1]));
-        assert_eq!(wanted(&set(&[1, 2, 3]), &alive(1..=5, 29_999)), set(&[1, 2, 3]));
-        assert_eq!(wanted(&set(&[1, 2, 3]), &alive(1..=4, 30_000)), set(&[1, 2, 3]));
-        assert_eq!(wanted(&set(&[1, 2, 3]), &alive(1..=9, 30_000)), set(&[1, 2, 3, 4, 5]));
+        assert_eq!(desired(&set(&[1]), &alive(1..=1, 99_000)), set(&[1]));
+        assert_eq!(
+            desired(&set(&[1]), &alive(1..=2, 99_000)),
+            set(&[1]),
+            "two voters tolerate no more failures than one"
+        );
+        assert_eq!(desired(&set(&[1]), &alive(1..=3, 2_000)), set(&[1, 2, 3]));
+        assert_eq!(desired(&set(&[1]), &alive(1..=3, 1_999)), set(&[1]));
+        assert_eq!(desired(&set(&[1, 2, 3]), &alive(1..=5, 29_999)), set(&[1, 2, 3]));
+        assert_eq!(desired(&set(&[1, 2, 3]), &alive(1..=4, 30_000)), set(&[1, 2, 3]));
+        assert_eq!(desired(&set(&[1, 2, 3]), &alive(1..=9, 30_000)), set(&[1, 2, 3, 4, 5]));
     }
 
     #[test]
-    fn whoever_learns_goes_on_until_another_does_or_it_departs() {
+    fn a_learner_stays_until_it_is_replaced_or_departs() {
         let cases = [
-            (vec![1], vec![], Standing::Alive(2_000), vec![2]),
-            (vec![1], vec![], Standing::Alive(1_999), vec![]),
-            (vec![1], vec![3], Standing::Alive(2_000), vec![2]),
-            (vec![1], vec![2], Standing::Down(99_000), vec![2]),
-            (vec![1], vec![2], Standing::Departed, vec![]),
-            (vec![1, 3, 4], vec![2], Standing::Alive(2_000), vec![]),
+            (vec![1], vec![], PeerStatus::Alive(2_000), vec![2]),
+            (vec![1], vec![], PeerStatus::Alive(1_999), vec![]),
+            (vec![1], vec![3], PeerStatus::Alive(2_000), vec![2]),
+            (vec![1], vec![2], PeerStatus::Down(99_000), vec![2]),
+            (vec![1], vec![2], PeerStatus::Departed, vec![]),
+            (vec![1, 3, 4], vec![2], PeerStatus::Alive(2_000), vec![]),
         ];
-        for (wanted, learning, standing, expected) in cases {
-            let peers = [peer(1, Standing::Alive(99_000), ""), peer(2, standing, "")];
-            let learning = learners(&set(&wanted), &set(&learning), &peers);
-            assert_eq!(learning, set(&expected), "{wanted:?} {standing:?}");
+        for (desired, learning, standing, expected) in cases {
+            let peers = [peer(1, PeerStatus::Alive(99_000), ""), peer(2, standing, "")];
+            let learning = learners(&set(&desired), &set(&learning), &peers);
+            assert_eq!(learning, set(&expected), "{desired:?} {standing:?}");
         }
     }
 
     #[test]
-    fn news_of_a_death_take_nobody_out_before_another_takes_the_place() {
+    fn a_down_voter_stays_until_it_has_a_replacement() {
         let mut peers = alive(1..=4, 40_000);
-        peers[1].standing = Standing::Down(59_999);
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers), set(&[1, 2, 3]));
-        peers[1].standing = Standing::Down(60_000);
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers), set(&[1, 3, 4]));
-        peers[3].standing = Standing::Alive(1_000);
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers), set(&[1, 2, 3]), "nobody has settled who could");
-        peers[2].standing = Standing::Down(600_000);
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers[..3]), set(&[1, 2, 3]), "never shrunk by news");
+        peers[1].standing = PeerStatus::Down(59_999);
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers), set(&[1, 2, 3]));
+        peers[1].standing = PeerStatus::Down(60_000);
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers), set(&[1, 3, 4]));
+        peers[3].standing = PeerStatus::Alive(1_000);
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers), set(&[1, 2, 3]), "no replacement is stable yet");
+        peers[2].standing = PeerStatus::Down(600_000);
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers[..3]), set(&[1, 2, 3]), "gossip never shrinks the group");
     }
 
     #[test]
-    fn a_machine_that_was_removed_votes_no_more() {
+    fn a_removed_machine_stops_voting() {
         let mut peers = alive(1..=3, 40_000);
-        peers[2].standing = Standing::Departed;
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers), set(&[1]), "two bear no more than one");
-        peers[1].standing = Standing::Down(1_000);
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers), set(&[1, 2]), "news of a death take no vote");
-        peers[1].standing = Standing::Alive(0);
-        peers[0].standing = Standing::Departed;
-        assert_eq!(wanted(&set(&[1, 2, 3]), &peers), set(&[2]));
+        peers[2].standing = PeerStatus::Departed;
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers), set(&[1]), "two voters tolerate no more failures than one");
+        peers[1].standing = PeerStatus::Down(1_000);
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers), set(&[1, 2]), "a down report removes no voter");
+        peers[1].standing = PeerStatus::Alive(0);
+        peers[0].standing = PeerStatus::Departed;
+        assert_eq!(desired(&set(&[1, 2, 3]), &peers), set(&[2]));
     }
 
     #[test]
-    fn whoever_is_emptied_keeps_its_vote_unless_all_hangs_on_it() {
+    fn a_draining_peer_keeps_voting_unless_it_would_be_the_only_voter() {
         let mut peers = alive(1..=3, 40_000);
-        peers[0].standing = Standing::Draining(40_000);
+        peers[0].standing = PeerStatus::Draining(40_000);
         let cases: [(&[u64], usize, &[u64]); 6] = [
             (&[1], 1, &[1]),
             (&[1], 2, &[2]),
-            // On the way there both have a vote.
+            // Both peers vote during the handover.
             (&[1, 2], 2, &[2]),
             (&[2], 2, &[2]),
             (&[1], 3, &[1, 2, 3]),
             (&[1, 2, 3], 3, &[1, 2, 3]),
         ];
         for (voters, known, expected) in cases {
-            assert_eq!(wanted(&set(voters), &peers[..known]), set(expected), "{voters:?} of {known}");
+            assert_eq!(desired(&set(voters), &peers[..known]), set(expected), "{voters:?} of {known}");
         }
     }
 
     #[test]
     fn racks_come_before_age() {
-        let at = |node, rack| peer(node, Standing::Alive(40_000), rack);
+        let at = |node, rack| peer(node, PeerStatus::Alive(40_000), rack);
         let peers = [at(1, "a"), at(2, "a"), at(3, "b"), at(4, "b"), at(5, "c")];
-        assert_eq!(wanted(&set(&[1]), &peers[..4]), set(&[1, 2, 3]));
+        assert_eq!(desired(&set(&[1]), &peers[..4]), set(&[1, 2, 3]));
         let peers = [at(1, "a"), at(2, "a"), at(3, "b"), at(4, "c")];
-        assert_eq!(wanted(&set(&[1]), &peers), set(&[1, 3, 4]));
+        assert_eq!(desired(&set(&[1]), &peers), set(&[1, 3, 4]));
     }
 }

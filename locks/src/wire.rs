@@ -1,49 +1,49 @@
-//! What replicas say to each other.
+//! The messages between replicas.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, Unreadable};
-use crate::kv::{Applied, Op, Refusal};
+use crate::kv::{Applied, Op, RequestError};
 
-/// The most bytes of one parcel: a snapshot of a full store is one.
-pub const PARCEL_BYTES_MAX: usize = 192 << 20;
+/// The maximum size of a message, in bytes. A snapshot of a full store must fit in one.
+pub const ENVELOPE_BYTES_MAX: usize = 192 << 20;
 
-/// What one replica sends another.
+/// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Parcel {
-    /// Of the group: one that was made anew has a higher one, and hears nobody of a lower. The lower half of it is
-    /// chance: two groups that are made anew at once are not the same.
+pub struct Envelope {
+    /// The sender's epoch. A forced new group has a higher one and ignores lower ones. The lower half is random, so two
+    /// groups that are forced at the same time differ.
     pub epoch: u64,
     pub body: Body,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Body {
-    /// Raft's own, in its encoding.
+    /// A Raft message, in the library's encoding.
     Raft(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// To the leader, in the name of somebody who asked here.
-    Ask { id: u64, ask: Ask },
-    /// After this entry whoever hears it belongs to the group no more: it may have been away when that was decided, and
-    /// nobody else will tell it.
+    /// A client request that is forwarded to the leader.
+    Ask { id: u64, ask: Request },
+    /// The recipient is not a member as of this log index. It may have been offline when it was removed, and Raft would
+    /// never inform it.
     Gone { index: u64 },
-    /// The group was made anew; to whoever speaks for one before.
+    /// A new group was forced. This is the reply to a message from an earlier epoch.
     Anew,
-    /// The leader's answer.
-    Told { id: u64, answer: Result<Applied, Refusal> },
+    /// The leader's response to a forwarded request.
+    Told { id: u64, answer: Result<Applied, RequestError> },
 }
 
-/// What only the leader can do.
+/// A request that only the leader can serve.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Ask {
-    /// To be put into the log.
+pub enum Request {
+    /// Commits an operation through the log.
     Write(Op),
-    /// A lease is to live on.
+    /// Renews a lease.
     Renew(i64),
-    /// How a lease stands, with its keys.
+    /// Returns a lease's state and its keys.
     Look(i64),
 }
 
-impl Parcel {
+impl Envelope {
     pub fn encode(&self) -> Vec<u8> {
         cbor::encode(self)
     }
@@ -52,3 +52,11 @@ impl Parcel {
         cbor::decode(bytes)
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use ENVELOPE_BYTES_MAX as PARCEL_BYTES_MAX;
+#[doc(hidden)]
+pub use Envelope as Parcel;
+#[doc(hidden)]
+pub use Request as Ask;

@@ -1,31 +1,31 @@
-//! Voters come and go: a group is made anew when most of its voters are gone, and whoever comes back follows it; places
-//! are taken over from those who are silent, have lost their disks, or leave.
+//! Tests membership changes: forcing a new group after the loss of a quorum, the return of old voters, and the
+//! replacement of voters that are unresponsive, lose their disk or leave.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use rialto_locks::consensus::{Saved, TICK_MS};
-use rialto_locks::kv::{Op, Put, Refusal};
-use rialto_locks::voters::{Candidate, GRACE_MS, Standing};
-use rialto_locks::wire::Ask;
+use rialto_locks::kv::{Op, Put, RequestError};
+use rialto_locks::voters::{Candidate, GRACE_MS, PeerStatus};
+use rialto_locks::wire::Request;
 use rialto_locks::{Config, Input, Output, Replica, Store};
 
 const FIRST_EPOCH: u64 = 1;
-/// For long enough to be one of three, and not of five.
-const ALIVE: Standing = Standing::Alive(5_000);
+/// Alive long enough to be one of three voters, but not one of five.
+const ALIVE: PeerStatus = PeerStatus::Alive(5_000);
 
-/// Replicas whose disks and wires take no time.
+/// Replicas with instant disks and an instant network.
 #[derive(Default)]
-struct Hall {
+struct TestGroup {
     now_ms: u64,
     replicas: BTreeMap<u64, Replica>,
     disks: BTreeMap<u64, (u64, Saved)>,
-    letters: VecDeque<(u64, u64, Vec<u8>)>,
-    answers: BTreeMap<u64, Result<(), Refusal>>,
-    /// What news say of some; of all others, what is so.
-    news: BTreeMap<u64, Standing>,
+    messages: VecDeque<(u64, u64, Vec<u8>)>,
+    answers: BTreeMap<u64, Result<(), RequestError>>,
+    /// Overrides for the status that gossip reports. Other nodes are reported truthfully.
+    gossip: BTreeMap<u64, PeerStatus>,
 }
 
-impl Hall {
+impl TestGroup {
     fn start(&mut self, node: u64) {
         let (epoch, saved) = self.disks.entry(node).or_insert_with(|| {
             let founds = node == 1;
@@ -40,7 +40,7 @@ impl Hall {
         replica.handle(self.now_ms, input);
         for output in replica.flush(self.now_ms) {
             match output {
-                Output::Send { to, bytes } => self.letters.push_back((node, to, bytes)),
+                Output::Send { to, bytes } => self.messages.push_back((node, to, bytes)),
                 Output::Answer { ticket, answer } => drop(self.answers.insert(ticket, answer.map(drop))),
                 Output::Replace { epoch, saved } => drop(self.disks.insert(node, (epoch, saved))),
                 Output::Write(writes) => {
@@ -57,30 +57,30 @@ impl Hall {
         for _ in 0..ms / TICK_MS {
             self.now_ms += TICK_MS;
             for node in self.replicas.keys().copied().collect::<Vec<_>>() {
-                self.input(node, Input::Candidates(self.news_at(node)));
+                self.input(node, Input::Candidates(self.gossip_at(node)));
                 self.input(node, Input::Tick);
             }
-            while let Some((from, to, bytes)) = self.letters.pop_front() {
+            while let Some((from, to, bytes)) = self.messages.pop_front() {
                 self.input(to, Input::Parcel { from, bytes });
             }
         }
     }
 
-    fn news_at(&self, here: u64) -> Vec<Candidate> {
+    fn gossip_at(&self, here: u64) -> Vec<Candidate> {
         let candidate = |node: u64| {
-            let is_so = if self.replicas.contains_key(&node) { ALIVE } else { Standing::Down(5_000) };
-            let standing = self.news.get(&node).copied().unwrap_or(is_so);
-            // Everybody takes itself for the newest.
+            let is_so = if self.replicas.contains_key(&node) { ALIVE } else { PeerStatus::Down(5_000) };
+            let standing = self.gossip.get(&node).copied().unwrap_or(is_so);
+            // Each node considers itself the newest.
             let since_ms = if node == here { u64::MAX } else { node };
             Candidate { node, standing, since_ms, rack: None }
         };
         (1..=5).map(candidate).collect()
     }
 
-    /// What comes of a write.
-    fn put(&mut self, node: u64, ticket: u64) -> Option<Result<(), Refusal>> {
+    /// Writes a key and returns the outcome.
+    fn put(&mut self, node: u64, ticket: u64) -> Option<Result<(), RequestError>> {
         let put = Op::Put(Put { key: b"key".to_vec(), value: ticket.to_string().into_bytes(), ..Put::default() });
-        self.input(node, Input::Ask { ticket, ask: Ask::Write(put) });
+        self.input(node, Input::Ask { ticket, ask: Request::Write(put) });
         self.pass(6_000);
         self.answers.remove(&ticket)
     }
@@ -91,166 +91,166 @@ impl Hall {
 }
 
 #[test]
-fn a_group_that_is_made_anew_grows_again_and_whoever_comes_back_follows_it() {
-    let mut hall = Hall::default();
+fn a_forced_new_group_grows_again_and_returning_voters_follow_it() {
+    let mut group = TestGroup::default();
     for node in 1..=3 {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    assert_eq!(hall.voters(1), [1, 2, 3]);
+    group.pass(5_000);
+    assert_eq!(group.voters(1), [1, 2, 3]);
     for node in 4..=5 {
-        hall.start(node);
+        group.start(node);
     }
-    assert_eq!(hall.put(2, 1), Some(Ok(())));
-    // Who has no part in the group has nothing to make one of.
-    hall.input(4, Input::ForceNew);
-    assert!(hall.voters(4).is_empty() && hall.replicas[&4].epoch() == FIRST_EPOCH);
+    assert_eq!(group.put(2, 1), Some(Ok(())));
+    // A node outside the group cannot force a new one.
+    group.input(4, Input::ForceNew);
+    assert!(group.voters(4).is_empty() && group.replicas[&4].epoch() == FIRST_EPOCH);
 
     for node in [2, 3] {
-        hall.replicas.remove(&node);
+        group.replicas.remove(&node);
     }
-    assert!(matches!(hall.put(1, 2), Some(Err(Refusal::NoLeader | Refusal::Unknown))));
-    let revision = hall.replicas[&1].store().revision();
-    hall.input(1, Input::ForceNew);
-    assert_eq!(hall.put(1, 3), Some(Ok(())));
-    assert_eq!(hall.voters(1), [1, 4, 5], "others take the places");
-    assert_eq!((hall.voters(4), hall.voters(5)), (vec![1, 4, 5], vec![1, 4, 5]));
-    assert!(hall.replicas[&1].store().revision() > revision + 1, "revisions go on far above");
-    let epoch = hall.replicas[&1].epoch();
-    assert!(epoch > FIRST_EPOCH && hall.replicas[&4].epoch() == epoch);
-    // The new group bears a loss, and a start from the disk.
-    hall.start(4);
-    hall.replicas.remove(&5);
-    assert_eq!(hall.put(4, 4), Some(Ok(())));
-    hall.start(5);
+    assert!(matches!(group.put(1, 2), Some(Err(RequestError::NoLeader | RequestError::Unknown))));
+    let revision = group.replicas[&1].store().revision();
+    group.input(1, Input::ForceNew);
+    assert_eq!(group.put(1, 3), Some(Ok(())));
+    assert_eq!(group.voters(1), [1, 4, 5], "other peers replace the lost voters");
+    assert_eq!((group.voters(4), group.voters(5)), (vec![1, 4, 5], vec![1, 4, 5]));
+    assert!(group.replicas[&1].store().revision() > revision + 1, "revisions continue far above the old ones");
+    let epoch = group.replicas[&1].epoch();
+    assert!(epoch > FIRST_EPOCH && group.replicas[&4].epoch() == epoch);
+    // The new group survives a failure and a restart from disk.
+    group.start(4);
+    group.replicas.remove(&5);
+    assert_eq!(group.put(4, 4), Some(Ok(())));
+    group.start(5);
 
-    // Most of the old group comes back; they could go on among themselves.
+    // A majority of the old group returns. It could form a quorum of its own.
     for node in [2, 3] {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
+    group.pass(5_000);
     for node in [2, 3] {
-        assert_eq!((hall.replicas[&node].epoch(), hall.voters(node)), (epoch, Vec::new()), "{node}");
-        hall.start(node);
-        assert_eq!(hall.replicas[&node].epoch(), epoch, "{node} knows it from its disk");
+        assert_eq!((group.replicas[&node].epoch(), group.voters(node)), (epoch, Vec::new()), "{node}");
+        group.start(node);
+        assert_eq!(group.replicas[&node].epoch(), epoch, "{node} restores the epoch from its disk");
     }
-    hall.pass(2_000);
-    assert_eq!(hall.put(5, 5), Some(Ok(())));
-    assert_eq!(hall.voters(1), [1, 4, 5]);
-    // Of strangers nobody takes a word.
-    hall.input(1, Input::Parcel { from: 9, bytes: anew(u64::MAX) });
-    assert_eq!(hall.replicas[&1].epoch(), epoch);
+    group.pass(2_000);
+    assert_eq!(group.put(5, 5), Some(Ok(())));
+    assert_eq!(group.voters(1), [1, 4, 5]);
+    // A higher epoch from a non-member is ignored.
+    group.input(1, Input::Parcel { from: 9, bytes: anew(u64::MAX) });
+    assert_eq!(group.replicas[&1].epoch(), epoch);
 }
 
 fn anew(epoch: u64) -> Vec<u8> {
-    rialto_locks::wire::Parcel { epoch, body: rialto_locks::wire::Body::Anew }.encode()
+    rialto_locks::wire::Envelope { epoch, body: rialto_locks::wire::Body::Anew }.encode()
 }
 
-/// News may say that somebody lives whom no message reaches.
+/// Gossip may report a peer as alive although no message reaches it.
 #[test]
-fn nobody_votes_who_was_never_heard() {
-    let mut hall = Hall { news: [(2, ALIVE), (3, ALIVE)].into(), ..Hall::default() };
-    hall.start(1);
-    hall.pass(5_000);
-    assert_eq!(hall.put(1, 1), Some(Ok(())));
-    assert_eq!(hall.voters(1), [1]);
+fn a_peer_that_never_responded_does_not_become_a_voter() {
+    let mut group = TestGroup { gossip: [(2, ALIVE), (3, ALIVE)].into(), ..TestGroup::default() };
+    group.start(1);
+    group.pass(5_000);
+    assert_eq!(group.put(1, 1), Some(Ok(())));
+    assert_eq!(group.voters(1), [1]);
     for node in [2, 3] {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    assert_eq!(hall.voters(1), [1, 2, 3]);
+    group.pass(5_000);
+    assert_eq!(group.voters(1), [1, 2, 3]);
 }
 
 #[test]
-fn whoever_is_silent_does_not_keep_others_from_voting() {
-    let mut hall = Hall { news: [(2, ALIVE)].into(), ..Hall::default() };
+fn an_unresponsive_peer_does_not_block_other_voters() {
+    let mut group = TestGroup { gossip: [(2, ALIVE)].into(), ..TestGroup::default() };
     for node in [1, 3, 4] {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    assert_eq!(hall.voters(1), [1], "the second is waited for");
-    hall.pass(GRACE_MS);
-    assert_eq!(hall.voters(1), [1, 3, 4]);
+    group.pass(5_000);
+    assert_eq!(group.voters(1), [1], "the leader waits for node 2");
+    group.pass(GRACE_MS);
+    assert_eq!(group.voters(1), [1, 3, 4]);
 }
 
 #[test]
-fn a_voter_that_has_lost_its_disk_votes_when_it_has_learned_everything_anew() {
-    let mut hall = Hall::default();
+fn a_voter_that_lost_its_disk_votes_only_after_it_has_caught_up() {
+    let mut group = TestGroup::default();
     for node in 1..=3 {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    assert_eq!(hall.put(1, 1), Some(Ok(())));
-    hall.disks.remove(&2);
-    hall.start(2);
-    hall.pass(1_000);
-    assert_eq!(hall.voters(2), [1, 2, 3], "it is told without being asked");
+    group.pass(5_000);
+    assert_eq!(group.put(1, 1), Some(Ok(())));
+    group.disks.remove(&2);
+    group.start(2);
+    group.pass(1_000);
+    assert_eq!(group.voters(2), [1, 2, 3], "the leader resends the state unprompted");
 
-    // What it had promised nobody knows: with it alone the third does not come to lead.
-    hall.replicas.remove(&1);
-    hall.disks.remove(&2);
-    hall.start(2);
-    hall.pass(5_000);
-    assert_eq!(hall.replicas[&3].group().leader, 0);
-    hall.start(1);
-    hall.pass(5_000);
-    assert_eq!(hall.put(2, 2), Some(Ok(())));
-    assert_eq!(hall.voters(2), [1, 2, 3]);
+    // The entries that node 2 acknowledged are unknown, so its vote must not elect node 3.
+    group.replicas.remove(&1);
+    group.disks.remove(&2);
+    group.start(2);
+    group.pass(5_000);
+    assert_eq!(group.replicas[&3].group().leader, 0);
+    group.start(1);
+    group.pass(5_000);
+    assert_eq!(group.put(2, 2), Some(Ok(())));
+    assert_eq!(group.voters(2), [1, 2, 3]);
 }
 
 #[test]
-fn a_voter_whose_disk_was_set_back_is_sent_what_it_lacks() {
-    let mut hall = Hall::default();
+fn a_voter_whose_disk_was_rolled_back_gets_the_missing_entries() {
+    let mut group = TestGroup::default();
     for node in 1..=3 {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    let old = hall.disks[&2].clone();
-    assert_eq!(hall.put(1, 1), Some(Ok(())));
-    hall.disks.insert(2, old);
-    hall.start(2);
-    hall.pass(1_000);
-    assert_eq!(hall.replicas[&2].store().revision(), hall.replicas[&1].store().revision());
+    group.pass(5_000);
+    let old = group.disks[&2].clone();
+    assert_eq!(group.put(1, 1), Some(Ok(())));
+    group.disks.insert(2, old);
+    group.start(2);
+    group.pass(1_000);
+    assert_eq!(group.replicas[&2].store().revision(), group.replicas[&1].store().revision());
 }
 
 #[test]
-fn whoever_leads_goes_on_when_one_of_two_is_too_many() {
-    let mut hall = Hall::default();
+fn the_leader_stays_when_two_voters_shrink_to_one() {
+    let mut group = TestGroup::default();
     for node in 1..=3 {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    hall.replicas.remove(&3);
-    hall.news.insert(3, Standing::Departed);
-    hall.pass(5_000);
-    assert_eq!((hall.voters(1), hall.replicas[&1].group().leader), (vec![1], 1));
+    group.pass(5_000);
+    group.replicas.remove(&3);
+    group.gossip.insert(3, PeerStatus::Departed);
+    group.pass(5_000);
+    assert_eq!((group.voters(1), group.replicas[&1].group().leader), (vec![1], 1));
 }
 
 #[test]
-fn whoever_learns_notices_that_the_only_voter_is_gone() {
-    let mut hall = Hall::default();
+fn a_learner_notices_that_the_only_voter_is_gone() {
+    let mut group = TestGroup::default();
     for node in 1..=2 {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    assert_eq!((hall.voters(2), hall.replicas[&2].group().leader), (vec![1], 1));
-    hall.replicas.remove(&1);
-    hall.pass(1_000);
-    assert_eq!((hall.voters(2), hall.replicas[&2].group().leader), (vec![1], 0));
+    group.pass(5_000);
+    assert_eq!((group.voters(2), group.replicas[&2].group().leader), (vec![1], 1));
+    group.replicas.remove(&1);
+    group.pass(1_000);
+    assert_eq!((group.voters(2), group.replicas[&2].group().leader), (vec![1], 0));
 }
 
 #[test]
 fn the_only_voter_hands_over_before_it_leaves() {
-    let mut hall = Hall::default();
+    let mut group = TestGroup::default();
     for node in 1..=2 {
-        hall.start(node);
+        group.start(node);
     }
-    hall.pass(5_000);
-    assert_eq!(hall.put(1, 1), Some(Ok(())));
-    assert_eq!(hall.voters(1), [1]);
-    hall.news.insert(1, Standing::Draining(5_000));
-    hall.pass(5_000);
-    assert_eq!(hall.voters(2), [2]);
-    hall.replicas.remove(&1);
-    assert_eq!(hall.put(2, 2), Some(Ok(())));
+    group.pass(5_000);
+    assert_eq!(group.put(1, 1), Some(Ok(())));
+    assert_eq!(group.voters(1), [1]);
+    group.gossip.insert(1, PeerStatus::Draining(5_000));
+    group.pass(5_000);
+    assert_eq!(group.voters(2), [2]);
+    group.replicas.remove(&1);
+    assert_eq!(group.put(2, 2), Some(Ok(())));
 }

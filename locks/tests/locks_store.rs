@@ -1,10 +1,10 @@
-//! The store by itself: what each operation does, and that replicas stay the same.
+//! Tests the store alone: the effect of each operation, atomicity and snapshots.
 
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use rialto_locks::kv::{
-    Answer, By, Compare, Delete, Found, KeyValue, Op, Order, Put, Range, Refusal, Relation, Span, Target, Txn,
+    By, Compare, Delete, Found, KeyValue, Op, OpResult, Order, Put, Range, Relation, RequestError, Span, Target, Txn,
     VALUE_BYTES_MAX,
 };
 use rialto_locks::store::{CHANGES_MAX, EPOCH_STRIDE, HISTORY_BYTES_MAX, KEY_OVERHEAD_BYTES, Store};
@@ -26,7 +26,7 @@ fn delete(key: &str) -> Op {
 }
 
 fn found(store: &Store, range: &Range) -> Found {
-    let Answer::Range(found) = store.range(range).unwrap().answer else { panic!("no range") };
+    let OpResult::Range(found) = store.range(range).unwrap().answer else { panic!("no range") };
     found
 }
 
@@ -44,12 +44,12 @@ fn with(ops: &[Op]) -> Store {
 }
 
 #[test]
-fn a_key_counts_its_versions_and_begins_anew_when_it_was_deleted() {
+fn a_key_counts_its_versions_and_restarts_after_deletion() {
     let store = with(&[put("a", "1"), put("b", "1"), put("a", "2"), delete("a"), put("a", "3")]);
     let a = &found(&store, &Range::of(Span::one("a"))).keys[0];
     assert_eq!((a.create_revision, a.mod_revision, a.version), (6, 6, 1));
     assert_eq!(store.revision(), 6);
-    // Deleting what is not there is no change.
+    // Deleting a missing key creates no revision.
     let mut store = store;
     assert_eq!(store.apply(&delete("nothing")).unwrap().revision, 6);
 }
@@ -69,11 +69,11 @@ fn the_past_can_be_read_until_it_is_compacted() {
     store.apply(&Op::Compact { revision: 4 }).unwrap();
     assert_eq!(all(&store, 4), "a=2 b=1");
     let range = |revision| Range { revision, ..Range::of(Span::one("a")) };
-    assert_eq!(store.range(&range(3)), Err(Refusal::Compacted));
-    assert_eq!(store.range(&range(6)), Err(Refusal::FutureRevision));
-    assert_eq!(store.apply(&Op::Compact { revision: 4 }), Err(Refusal::Compacted));
-    // As etcd has it: who watches from the revision itself is told of everything since.
-    assert_eq!(store.changes(3, 10), Err(Refusal::Compacted));
+    assert_eq!(store.range(&range(3)), Err(RequestError::Compacted));
+    assert_eq!(store.range(&range(6)), Err(RequestError::FutureRevision));
+    assert_eq!(store.apply(&Op::Compact { revision: 4 }), Err(RequestError::Compacted));
+    // As in etcd, a watch from the compaction revision gets all changes from there on.
+    assert_eq!(store.changes(3, 10), Err(RequestError::Compacted));
     let told: Vec<i64> = store.changes(4, 10).unwrap().iter().map(|change| change.revision).collect();
     assert_eq!(told, [4, 5]);
 }
@@ -96,56 +96,56 @@ fn spans_and_orders() {
 }
 
 #[test]
-fn a_transaction_is_whole_and_has_one_revision() {
+fn a_transaction_is_atomic_and_has_one_revision() {
     let mut store = with(&[put("a", "1")]);
     let is_new = |key: &str| Compare { span: Span::one(key), relation: Relation::Equal, target: Target::Created(0) };
     let txn = |compare, success, failure| Op::Txn(Txn { compare, success, failure });
     let done = store.apply(&txn(vec![is_new("b")], vec![put("b", "1"), put("c", "1")], vec![])).unwrap();
-    assert!(matches!(done.answer, Answer::Txn { succeeded: true, .. }));
+    assert!(matches!(done.answer, OpResult::Txn { succeeded: true, .. }));
     assert_eq!((done.revision, store.revision()), (3, 3));
     let other = store.apply(&txn(vec![is_new("b")], vec![put("b", "2")], vec![Op::Range(Range::of(Span::one("b")))]));
-    let Answer::Txn { succeeded: false, answers } = other.unwrap().answer else { panic!("it must fail") };
-    assert!(matches!(&answers[0], Answer::Range(found) if found.keys[0].value == b"1"));
+    let OpResult::Txn { succeeded: false, answers } = other.unwrap().answer else { panic!("it must fail") };
+    assert!(matches!(&answers[0], OpResult::Range(found) if found.keys[0].value == b"1"));
     assert_eq!(store.revision(), 3, "reading changes nothing");
-    // A transaction within another sees what was done before it, and fails with it.
+    // A nested transaction sees earlier operations, and its failure aborts the outer one.
     let inner = txn(vec![], vec![put("d", "1"), put_on("e", 99)], vec![]);
-    assert_eq!(store.apply(&txn(vec![], vec![put("x", "1"), inner], vec![])), Err(Refusal::LeaseNotFound));
+    assert_eq!(store.apply(&txn(vec![], vec![put("x", "1"), inner], vec![])), Err(RequestError::LeaseNotFound));
     assert_eq!(names(&store, &Range::of(Span { key: vec![0], end: vec![0] })), ["a", "b", "c"]);
     for (ops, why) in [
-        (vec![put("x", "1"), put("x", "2")], Refusal::DuplicateKey),
-        (vec![put("x", "1"), delete("x")], Refusal::DuplicateKey),
-        (vec![put("", "1")], Refusal::EmptyKey),
-        (vec![put("x", &"v".repeat(VALUE_BYTES_MAX + 1))], Refusal::TooLarge),
-        (vec![put("x", "1"); 200], Refusal::TooManyOps),
-        (vec![Op::Put(Put { key: "new".into(), keep_value: true, ..Put::default() })], Refusal::KeyNotFound),
-        (vec![Op::Grant { id: 1, ttl_seconds: 1 }], Refusal::TooManyOps),
+        (vec![put("x", "1"), put("x", "2")], RequestError::DuplicateKey),
+        (vec![put("x", "1"), delete("x")], RequestError::DuplicateKey),
+        (vec![put("", "1")], RequestError::EmptyKey),
+        (vec![put("x", &"v".repeat(VALUE_BYTES_MAX + 1))], RequestError::TooLarge),
+        (vec![put("x", "1"); 200], RequestError::TooManyOps),
+        (vec![Op::Put(Put { key: "new".into(), keep_value: true, ..Put::default() })], RequestError::KeyNotFound),
+        (vec![Op::Grant { id: 1, ttl_seconds: 1 }], RequestError::TooManyOps),
     ] {
         assert_eq!(store.apply(&txn(vec![], ops, vec![])), Err(why));
     }
 }
 
 #[test]
-fn a_lease_takes_its_keys_along() {
+fn revoking_a_lease_deletes_its_keys() {
     let grant = Op::Grant { id: 7, ttl_seconds: 5 };
     let mut store =
         with(&[grant.clone(), put_on("a", 7), put_on("b", 7), put_on("c", 7), put("c", "free"), delete("b")]);
     assert_eq!(store.lease(7).unwrap().keys().collect::<Vec<_>>(), [b"a"]);
-    assert_eq!(store.apply(&grant), Err(Refusal::LeaseExists));
+    assert_eq!(store.apply(&grant), Err(RequestError::LeaseExists));
     let before = store.revision();
     store.apply(&Op::Revoke { id: 7, expired: true }).unwrap();
     assert_eq!(store.revision(), before + 1);
     assert_eq!(names(&store, &Range::of(Span { key: vec![0], end: vec![0] })), ["c"]);
-    assert_eq!(store.apply(&Op::Revoke { id: 7, expired: false }), Err(Refusal::LeaseNotFound));
-    assert_eq!(store.apply(&put_on("a", 7)), Err(Refusal::LeaseNotFound));
+    assert_eq!(store.apply(&Op::Revoke { id: 7, expired: false }), Err(RequestError::LeaseNotFound));
+    assert_eq!(store.apply(&put_on("a", 7)), Err(RequestError::LeaseNotFound));
 }
 
 #[test]
-fn what_is_kept_is_bounded() {
+fn the_store_and_its_history_are_bounded() {
     let mut store = Store::default();
     let value = "v".repeat(VALUE_BYTES_MAX);
     let full = (0..100).find_map(|n| store.apply(&put(&format!("k{n}"), &value)).err().map(|why| (n, why)));
-    assert_eq!(full, Some((63, Refusal::NoSpace)));
-    // What is there can still be written over, and deleted.
+    assert_eq!(full, Some((63, RequestError::NoSpace)));
+    // Existing keys can still be overwritten and deleted.
     store.apply(&put("k0", &value)).unwrap();
     store.apply(&delete("k0")).unwrap();
     store.apply(&put("k99", "small")).unwrap();
@@ -159,26 +159,26 @@ fn what_is_kept_is_bounded() {
 }
 
 #[test]
-fn who_has_seen_everything_sees_the_largest_change_too() {
+fn an_up_to_date_watcher_sees_a_revision_larger_than_the_history() {
     let keys = |n: usize| format!("k{n:05}");
     let mut store = with(&(0..CHANGES_MAX + 50).map(|n| put(&keys(n), "x")).collect::<Vec<_>>());
     let seen = store.revision();
     let span = Span { key: vec![0], end: vec![0] };
     store.apply(&Op::Delete(Delete { span, want_previous: false })).unwrap();
     assert_eq!(store.changes(seen + 1, usize::MAX).unwrap().len(), CHANGES_MAX + 50);
-    assert_eq!(store.changes(seen, usize::MAX), Err(Refusal::Compacted));
+    assert_eq!(store.changes(seen, usize::MAX), Err(RequestError::Compacted));
     store.apply(&put("a", "1")).unwrap();
     assert_eq!(store.changes(seen + 2, usize::MAX).unwrap().len(), 1);
 }
 
 #[test]
-fn a_store_that_is_made_anew_goes_on_far_above() {
+fn a_forced_new_group_starts_at_a_much_higher_revision() {
     let store = with(&[put("a", "1")]).reborn();
     assert!(store.revision() >= EPOCH_STRIDE);
     let again = store.clone().reborn();
     assert!(again.revision() > store.revision());
     assert_eq!(names(&again, &Range::of(Span::one("a"))), ["a"]);
-    assert_eq!(again.changes(2, 10), Err(Refusal::Compacted));
+    assert_eq!(again.changes(2, 10), Err(RequestError::Compacted));
 }
 
 fn any_op() -> impl Strategy<Value = Op> {
@@ -206,9 +206,9 @@ fn any_op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    /// A refused operation leaves no trace; what is counted is what is there; a snapshot is the same store.
+    /// A failed operation changes nothing, the size accounting is exact, and a snapshot restores the same store.
     #[test]
-    fn whole_or_not_at_all(ops in prop::collection::vec(any_op(), 0..40)) {
+    fn operations_are_atomic(ops in prop::collection::vec(any_op(), 0..40)) {
         let mut store = Store::default();
         let mut past = vec![];
         for op in &ops {

@@ -1,4 +1,4 @@
-//! The task that a replica lives on: it takes in what has come, lets the replica work it off, and does what that says.
+//! The async task that drives a replica: it passes jobs, ticks and disk acknowledgements in, and performs the outputs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,73 +6,73 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use rialto_locks::consensus::TICK_MS;
-use rialto_locks::kv::{Applied, Refusal};
+use rialto_locks::kv::{Applied, RequestError};
 use rialto_locks::{Config, Input, Output, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::log::{Log, LogError, Order};
-use crate::{Carry, Group, INBOX_MAX, Job, Settings, Told};
+use crate::log::{Log, LogCommand, LogError};
+use crate::{Group, GroupStatus, INBOX_MAX, Job, Settings, Transport};
 
-/// The most that is taken in before the replica works it off.
+/// The maximum number of jobs that the replica handles between two flushes.
 const ROUND_MAX: usize = 512;
-/// A log that could not be written is tried again after this.
-const AGAIN: Duration = Duration::from_secs(1);
+/// The delay between attempts to reopen a log that could not be written.
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
-type Answer = oneshot::Sender<Result<Applied, Refusal>>;
+type Reply = oneshot::Sender<Result<Applied, RequestError>>;
 
-/// Starts this node's replica; it ends with `closing`.
-pub fn start(settings: Settings, carry: Arc<dyn Carry>, closing: CancellationToken) -> Result<Group, LogError> {
-    let (replica, orders, written) = restore(&settings)?;
+/// Opens the log and starts this node's replica. The replica stops when `closing` is cancelled.
+pub fn start(settings: Settings, carry: Arc<dyn Transport>, closing: CancellationToken) -> Result<Group, LogError> {
+    let (replica, commands, written) = restore(&settings)?;
     let (jobs, inbox) = mpsc::channel(INBOX_MAX);
-    let (tell, told) = watch::channel(Told::default());
+    let (publish, told) = watch::channel(GroupStatus::default());
     let (revise, revisions) = watch::channel(0);
     let group = Group { jobs, told, revisions, carry: carry.clone() };
     let mut driver = Driver {
         settings,
         replica,
-        orders,
+        commands,
         carry,
-        tell,
+        publish,
         revise,
         waiting: HashMap::new(),
         last_ticket: 0,
         began: Instant::now(),
         lost: Vec::new(),
     };
-    driver.tell();
+    driver.publish();
     tokio::spawn(driver.live(inbox, written, closing));
     Ok(group)
 }
 
-/// What of the log is on the disk: its highest number, and its epoch.
+/// Acknowledgements from the log thread: the epoch and the number of the last write that is on disk.
 type Written = mpsc::UnboundedReceiver<(u64, u64)>;
 
-/// The replica as its log has it, and the log's thread.
-fn restore(settings: &Settings) -> Result<(Replica, Sender<Order>, Written), LogError> {
+/// Restores the replica from its log and starts the log thread.
+fn restore(settings: &Settings) -> Result<(Replica, Sender<LogCommand>, Written), LogError> {
     let (log, epoch, saved) = Log::open(&settings.folder)?;
     let config = Config { node: settings.node, epoch, seed: settings.seed };
     let damaged = |error: rialto_locks::consensus::Damaged| LogError::Damaged(error.to_string());
     let replica = Replica::restore(config, &saved).map_err(damaged)?;
-    let (orders, to_write) = std::sync::mpsc::channel();
+    let (commands, to_write) = std::sync::mpsc::channel();
     let (done, written) = mpsc::unbounded_channel();
     log.start(to_write, done);
-    Ok((replica, orders, written))
+    Ok((replica, commands, written))
 }
 
 struct Driver {
     settings: Settings,
     replica: Replica,
-    orders: Sender<Order>,
-    carry: Arc<dyn Carry>,
-    tell: watch::Sender<Told>,
+    commands: Sender<LogCommand>,
+    carry: Arc<dyn Transport>,
+    publish: watch::Sender<GroupStatus>,
     revise: watch::Sender<i64>,
-    /// Who waits for which answer.
-    waiting: HashMap<u64, Answer>,
+    /// The response channels of pending requests, by ticket.
+    waiting: HashMap<u64, Reply>,
     last_ticket: u64,
     began: Instant,
-    /// Nodes that something could not be sent to.
+    /// Nodes for which the transport dropped a message.
     lost: Vec<u64>,
 }
 
@@ -90,7 +90,7 @@ impl Driver {
         }
     }
 
-    /// Lives until the disk fails.
+    /// Runs until a write to the log fails.
     async fn run(&mut self, inbox: &mut mpsc::Receiver<Job>, written: &mut Written) {
         let mut ticks = interval(Duration::from_millis(TICK_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -104,43 +104,43 @@ impl Driver {
                 _ = inbox.recv_many(&mut jobs, ROUND_MAX), if !inbox.is_closed() => {
                     jobs.drain(..).for_each(|job| self.perform(job));
                 }
-                // Who has no part in the group has nothing to wait for.
+                // A node outside the group with no pending request needs no ticks.
                 _ = ticks.tick(), if self.takes_part() => self.input(Input::Tick),
             }
             self.flush();
         }
     }
 
-    /// Waits until the log can be written again, and begins anew with what is in it, as after a crash. Until then this node
-    /// has no part in the group, and says so: clients go to others.
+    /// Waits until the log is writable again, then restores the replica from it, as after a crash. Meanwhile the node
+    /// reports that it is not in the group, so that clients use other nodes.
     async fn recover(&mut self, inbox: &mut mpsc::Receiver<Job>) -> Written {
-        self.tell.send_replace(Told::default());
+        self.publish.send_replace(GroupStatus::default());
         self.waiting.clear();
         loop {
-            let pause = sleep(AGAIN);
+            let pause = sleep(REOPEN_DELAY);
             tokio::pin!(pause);
-            // Whoever asks is told at once that nobody leads here.
+            // Requests fail at once with `NoLeader`.
             loop {
                 match tokio::select! { () = &mut pause => break, Some(job) = inbox.recv() => job } {
-                    Job::Ask(_, answer) | Job::Read(_, answer) => drop(answer.send(Err(Refusal::NoLeader))),
+                    Job::Ask(_, answer) | Job::Read(_, answer) => drop(answer.send(Err(RequestError::NoLeader))),
                     Job::Input(_) | Job::Look(_) => {}
                 }
             }
             self.settings.seed = self.settings.seed.wrapping_add(1);
             let settings = self.settings.clone();
-            let restored = move || Log::try_out(&settings.folder).and_then(|()| restore(&settings));
+            let restored = move || Log::check_writable(&settings.folder).and_then(|()| restore(&settings));
             let restored = tokio::task::spawn_blocking(restored).await;
-            if let Ok(Ok((replica, orders, written))) = restored {
-                (self.replica, self.orders) = (replica, orders);
-                self.tell();
-                tracing::info!("the lock group's log can be written again");
+            if let Ok(Ok((replica, commands, written))) = restored {
+                (self.replica, self.commands) = (replica, commands);
+                self.publish();
+                tracing::info!("the lock group's log is writable again");
                 return written;
             }
         }
     }
 
     fn takes_part(&self) -> bool {
-        !self.tell.borrow().voters.is_empty() || !self.waiting.is_empty()
+        !self.publish.borrow().voters.is_empty() || !self.waiting.is_empty()
     }
 
     fn now_ms(&self) -> u64 {
@@ -167,7 +167,7 @@ impl Driver {
         }
     }
 
-    fn ticket(&mut self, answer: Answer) -> u64 {
+    fn ticket(&mut self, answer: Reply) -> u64 {
         self.last_ticket += 1;
         self.waiting.insert(self.last_ticket, answer);
         self.last_ticket
@@ -183,9 +183,9 @@ impl Driver {
                             self.lost.push(to);
                         }
                     }
-                    // The thread has ended only where its end is noticed by the task, too.
-                    Output::Write(writes) => drop(self.orders.send(Order::Write(writes))),
-                    Output::Replace { epoch, saved } => drop(self.orders.send(Order::Replace(epoch, saved))),
+                    // If the log thread has exited, `run` notices through the closed acknowledgement channel.
+                    Output::Write(writes) => drop(self.commands.send(LogCommand::Write(writes))),
+                    Output::Replace { epoch, saved } => drop(self.commands.send(LogCommand::Replace(epoch, saved))),
                     Output::Answer { ticket, answer } => {
                         if let Some(waiting) = self.waiting.remove(&ticket) {
                             let _ = waiting.send(answer);
@@ -202,15 +202,15 @@ impl Driver {
                 self.input(Input::Unreachable(node));
             }
         }
-        self.tell();
+        self.publish();
     }
 
-    /// Tells how things stand, if they have changed.
-    fn tell(&mut self) {
+    /// Publishes the revision and the group status, if they changed.
+    fn publish(&mut self) {
         let revision = self.replica.store().revision();
         self.revise.send_if_modified(|known| std::mem::replace(known, revision) != revision);
         let group = self.replica.group();
-        let told = Told {
+        let told = GroupStatus {
             cluster: self.settings.cluster,
             node: self.settings.node,
             epoch: self.replica.epoch(),
@@ -220,7 +220,7 @@ impl Driver {
             learners: group.learners.into_iter().collect(),
             revision,
         };
-        self.tell.send_if_modified(|known| {
+        self.publish.send_if_modified(|known| {
             let is_new = *known != told;
             *known = told;
             is_new

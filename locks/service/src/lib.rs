@@ -1,7 +1,13 @@
-//! The lock group at work: a replica on a task of its own, its log in redb on a thread of its own, and etcd's API.
+//! Runs a lock group replica on a real machine and serves the etcd v3 API.
 //!
-//! How replicas reach each other is the caller's: it hands in a [`Carry`], and brings what arrives by
-//! [`Group::deliver`].
+//! [`start`] runs the replica on its own task and its log on its own thread, and returns a [`Group`] handle. The caller
+//! provides the network: a [`Transport`] sends messages, and [`Group::deliver`] receives them.
+//!
+//! - [`etcd`]: the gRPC and JSON API.
+//! - [`queue`]: leases, locks and elections.
+//! - [`once`]: claims that succeed for only one holder.
+//! - `driver`: the replica's task.
+//! - `log`: the Raft log, stored in redb.
 
 mod driver;
 pub mod etcd;
@@ -12,33 +18,33 @@ pub mod queue;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rialto_locks::kv::{Applied, Range, Refusal, Span};
+use rialto_locks::kv::{Applied, Range, RequestError, Span};
 use rialto_locks::voters::Candidate;
-use rialto_locks::wire::Ask;
+use rialto_locks::wire::Request;
 use rialto_locks::{Input, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use driver::start;
-pub use log::{FILE, LogError, found};
+pub use log::{FILE, LogError, bootstrap};
 
-/// The most things that wait for the replica.
+/// The capacity of the replica's job queue.
 const INBOX_MAX: usize = 4096;
 
-/// Carries messages to other replicas. Best effort: what is lost is sent again.
-pub trait Carry: Send + Sync + 'static {
-    /// False: it was dropped, since nobody is there to take it.
+/// Sends messages to other replicas. Delivery is best effort, because Raft retransmits.
+pub trait Transport: Send + Sync + 'static {
+    /// Sends a message to node `to`. Returns `false` if it was dropped because the node is unreachable.
     fn carry(&self, to: u64, bytes: Vec<u8>) -> bool;
 
-    /// A member's name, and where its clients find it.
+    /// Returns a member's name and its client URLs.
     fn directory(&self, node: u64) -> (String, Vec<String>);
 }
 
-/// For tests of one replica alone.
+/// A transport that drops everything, for tests of a single replica.
 #[cfg(test)]
-struct Nowhere;
+struct NullTransport;
 
 #[cfg(test)]
-impl Carry for Nowhere {
+impl Transport for NullTransport {
     fn carry(&self, _: u64, _: Vec<u8>) -> bool {
         false
     }
@@ -48,125 +54,125 @@ impl Carry for Nowhere {
     }
 }
 
-/// What a replica has to know at its start.
+/// The parameters for starting a replica.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub node: u64,
-    /// What clients are told that the group is called.
+    /// The cluster ID that is reported to etcd clients.
     pub cluster: u64,
-    /// The folder of the log.
+    /// The directory that holds the log.
     pub folder: PathBuf,
-    /// Another at each start.
+    /// The random seed. It must differ at each start.
     pub seed: u64,
 }
 
-/// How the group is, as far as this replica knows; at any moment, and without asking it.
+/// The status of the group, as this replica last published it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct GroupStatus {
     pub cluster: u64,
     pub node: u64,
     pub epoch: u64,
     pub term: u64,
-    /// 0: nobody is known to.
+    /// The leader's node ID, or 0 if none is known.
     pub leader: u64,
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
     pub revision: i64,
 }
 
-impl Told {
-    /// Whether this node serves clients itself.
+impl GroupStatus {
+    /// Whether this node is a voter, and therefore serves clients itself.
     pub fn votes(&self) -> bool {
         self.voters.contains(&self.node)
     }
 }
 
-/// A look at the replica as it stands.
-type Look = Box<dyn FnOnce(&Replica) + Send>;
+/// A function that reads the replica's current state.
+type Inspector = Box<dyn FnOnce(&Replica) + Send>;
 
 enum Job {
     Input(Input),
-    Ask(Ask, oneshot::Sender<Result<Applied, Refusal>>),
-    Read(Range, oneshot::Sender<Result<Applied, Refusal>>),
-    Look(Look),
+    Ask(Request, oneshot::Sender<Result<Applied, RequestError>>),
+    Read(Range, oneshot::Sender<Result<Applied, RequestError>>),
+    Look(Inspector),
 }
 
-/// A cheap, cloneable door to the replica.
+/// A handle to the replica. It is cheap to clone.
 #[derive(Clone)]
 pub struct Group {
     jobs: mpsc::Sender<Job>,
-    told: watch::Receiver<Told>,
+    told: watch::Receiver<GroupStatus>,
     revisions: watch::Receiver<i64>,
-    carry: Arc<dyn Carry>,
+    carry: Arc<dyn Transport>,
 }
 
 impl Group {
-    /// Something that only the leader can do.
-    pub async fn ask(&self, ask: Ask) -> Result<Applied, Refusal> {
+    /// Sends a request to the leader and waits for the result.
+    pub async fn ask(&self, ask: Request) -> Result<Applied, RequestError> {
         let (answer, answered) = oneshot::channel();
         self.put(Job::Ask(ask, answer)).await?;
-        answered.await.unwrap_or(Err(Refusal::Unknown))
+        answered.await.unwrap_or(Err(RequestError::Unknown))
     }
 
-    /// Reads what is certain to be no older than the question.
-    pub async fn read(&self, range: Range) -> Result<Applied, Refusal> {
+    /// Performs a linearizable read.
+    pub async fn read(&self, range: Range) -> Result<Applied, RequestError> {
         let (answer, answered) = oneshot::channel();
         self.put(Job::Read(range, answer)).await?;
-        answered.await.unwrap_or(Err(Refusal::NoLeader))
+        answered.await.unwrap_or(Err(RequestError::NoLeader))
     }
 
-    /// Waits until this replica has everything that was done before the question.
-    pub async fn fresh(&self) -> Result<(), Refusal> {
+    /// Waits until this replica has applied every write that completed before the call.
+    pub async fn fresh(&self) -> Result<(), RequestError> {
         let nothing = Range { count_only: true, ..Range::of(Span::one([0])) };
         self.read(nothing).await.map(drop)
     }
 
-    /// Looks at the replica as it stands: what it has may be old.
+    /// Runs a function on the replica's local state, which may be stale.
     pub async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Replica) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, RequestError> {
         let (answer, answered) = oneshot::channel();
         self.put(Job::Look(Box::new(move |replica| drop(answer.send(look(replica)))))).await?;
-        answered.await.map_err(|_| Refusal::NoLeader)
+        answered.await.map_err(|_| RequestError::NoLeader)
     }
 
-    async fn put(&self, job: Job) -> Result<(), Refusal> {
-        self.jobs.send(job).await.map_err(|_| Refusal::NoLeader)
+    async fn put(&self, job: Job) -> Result<(), RequestError> {
+        self.jobs.send(job).await.map_err(|_| RequestError::NoLeader)
     }
 
-    /// A message from another replica has arrived.
+    /// Passes a message from another replica to this one.
     pub async fn deliver(&self, from: u64, bytes: Vec<u8>) {
-        // It fails only when everything ends.
+        // Sending fails only at shutdown.
         let _ = self.jobs.send(Job::Input(Input::Parcel { from, bytes })).await;
     }
 
-    /// What was carried to a node was lost.
+    /// Reports that a message to `node` was lost.
     pub async fn unreachable(&self, node: u64) {
         let _ = self.jobs.send(Job::Input(Input::Unreachable(node))).await;
     }
 
-    /// What news say of all peers.
+    /// Updates the list of peers, from which the leader chooses voters.
     pub async fn candidates(&self, candidates: Vec<Candidate>) {
         let _ = self.jobs.send(Job::Input(Input::Candidates(candidates))).await;
     }
 
-    /// Makes the group anew, with this node as its only voter, from what this replica has. What the old group granted
-    /// and this replica has not seen is lost. A replica that has no part in the group does nothing.
-    pub async fn force_new(&self) -> Result<(), Refusal> {
+    /// Creates a new group from this replica's state, with this node as the only voter. Writes of the old group that
+    /// this replica has not applied are lost. Does nothing on a replica that is not in the group.
+    pub async fn force_new(&self) -> Result<(), RequestError> {
         self.put(Job::Input(Input::ForceNew)).await
     }
 
-    pub fn told(&self) -> Told {
+    pub fn told(&self) -> GroupStatus {
         self.told.borrow().clone()
     }
 
-    /// Tells of each change of [`Group::told`].
-    pub fn changes(&self) -> watch::Receiver<Told> {
+    /// Subscribes to changes of [`Group::told`].
+    pub fn changes(&self) -> watch::Receiver<GroupStatus> {
         self.told.clone()
     }
 
-    /// Tells when keys have changed here.
+    /// Subscribes to the revision of the local store.
     pub fn revisions(&self) -> watch::Receiver<i64> {
         self.revisions.clone()
     }
@@ -175,10 +181,18 @@ impl Group {
         self.carry.directory(node)
     }
 
-    /// 63 random bits, not all of them zero.
+    /// Returns a random positive 63-bit number.
     pub(crate) fn random(&self) -> i64 {
         use std::hash::{BuildHasher, RandomState};
         let bits = RandomState::new().hash_one(self.told().revision);
         ((bits >> 1) as i64).max(1)
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use GroupStatus as Told;
+#[doc(hidden)]
+pub use Transport as Carry;
+#[doc(hidden)]
+pub use log::bootstrap as found;

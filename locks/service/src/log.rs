@@ -1,4 +1,4 @@
-//! The log's disk: redb, on a thread of its own that writes at once whatever has come meanwhile.
+//! The Raft log on disk. A dedicated thread commits all queued writes in one redb transaction.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -11,7 +11,7 @@ use rialto_locks::consensus::{Saved, Writes};
 use rialto_locks::{Replica, Store};
 use tokio::sync::mpsc::UnboundedSender;
 
-/// The file's name in its folder.
+/// The name of the log file.
 pub const FILE: &str = "locks.redb";
 
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
@@ -19,36 +19,36 @@ const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
 const HARD: &str = "hard";
 const SNAPSHOT: &str = "snapshot";
 const EPOCH: &str = "epoch";
-/// The epoch of the first group, and of whoever knows of none.
+/// The epoch of a cluster's first group, and of a node that knows no group yet.
 const FIRST_EPOCH: u64 = 1;
-/// Pages that redb keeps in memory, bytes: everything is read once.
+/// The size of redb's page cache. It is small because the log is read only once, at startup.
 const CACHE_BYTES: usize = 1 << 20;
-/// For its owner alone: values that apps keep are in it.
+/// Only the owner may read the file, because it holds the values that apps store.
 const MODE: u32 = 0o600;
-/// The most writes of one transaction.
+/// The maximum number of writes per transaction.
 const GROUP_MAX: usize = 1024;
 
-/// Why the log could not be read or written.
+/// An error from reading or writing the log.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("the lock group's log {path} cannot be opened: {reason}")]
+    #[error("cannot open the lock group's log {path}: {reason}")]
     Open { path: PathBuf, reason: String },
-    #[error("the lock group's log cannot be written: {0}")]
+    #[error("cannot write the lock group's log: {0}")]
     Write(String),
     #[error("the lock group's log is damaged: {0}")]
     Damaged(String),
 }
 
-pub enum Order {
+pub enum LogCommand {
     Write(Writes),
-    /// Everything is replaced by this.
+    /// Replaces the whole log with this epoch and state.
     Replace(u64, Saved),
 }
 
-/// The open file.
+/// The open log file.
 pub struct Log {
     database: Database,
-    /// Of what is written now.
+    /// The epoch of the current writes.
     epoch: u64,
 }
 
@@ -56,12 +56,12 @@ fn failed(error: impl std::fmt::Display) -> LogError {
     LogError::Write(error.to_string())
 }
 
-/// Founds a group in a folder: its log, of which this node is the first voter, takes the place of any other.
-pub fn found(folder: &Path, node: u64) -> Result<(), LogError> {
-    make(&folder.join(FILE), Some(Replica::founding(node, &Store::default())))
+/// Creates the log of a new group in `dir`, with `node` as the first voter. Replaces any existing log.
+pub fn bootstrap(dir: &Path, node: u64) -> Result<(), LogError> {
+    make(&dir.join(FILE), Some(Replica::founding(node, &Store::default())))
 }
 
-/// Makes a log under another name first: whatever happens meanwhile, a file that cannot be opened never has the log's.
+/// Creates a log under a temporary name and then renames it, so that a crash never leaves a partial log file.
 fn make(path: &Path, saved: Option<Saved>) -> Result<(), LogError> {
     let making = path.with_extension("making");
     let open_failed = |error: std::io::Error| LogError::Open { path: path.into(), reason: error.to_string() };
@@ -71,23 +71,23 @@ fn make(path: &Path, saved: Option<Saved>) -> Result<(), LogError> {
     }
     File::options().write(true).create_new(true).mode(MODE).open(&making).map_err(open_failed)?;
     let mut log = Log { database: Builder::new().create(&making).map_err(failed)?, epoch: FIRST_EPOCH };
-    log.commit(&[Order::Replace(FIRST_EPOCH, saved.unwrap_or_default())])?;
+    log.commit(&[LogCommand::Replace(FIRST_EPOCH, saved.unwrap_or_default())])?;
     drop(log);
-    let folder = path.parent().unwrap_or(path);
-    fs::rename(&making, path).and_then(|()| File::open(folder)?.sync_all()).map_err(open_failed)
+    let dir = path.parent().unwrap_or(path);
+    fs::rename(&making, path).and_then(|()| File::open(dir)?.sync_all()).map_err(open_failed)
 }
 
 impl Log {
-    /// Opens the file, making it where there is none; what it has, and of which epoch.
-    pub fn open(folder: &Path) -> Result<(Self, u64, Saved), LogError> {
-        let path = folder.join(FILE);
-        // Where nobody can tell, none takes the place of what may be there.
+    /// Opens the log, creating it if it is missing. Also returns its epoch and contents.
+    pub fn open(dir: &Path) -> Result<(Self, u64, Saved), LogError> {
+        let path = dir.join(FILE);
+        // If the check fails, a log may exist and must not be overwritten.
         if matches!(path.try_exists(), Ok(false)) {
             make(&path, None)?;
         }
-        // One that was there before may be open to others.
+        // An existing file may have wider permissions.
         if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(MODE)) {
-            tracing::warn!(path = %path.display(), %error, "other users of this machine may read the lock group's log");
+            tracing::warn!(path = %path.display(), %error, "cannot restrict the permissions of the lock group's log; other local users may be able to read it");
         }
         let opened = Builder::new().set_cache_size(CACHE_BYTES).open(&path);
         let database = opened.map_err(|error| LogError::Open { path, reason: error.to_string() })?;
@@ -95,51 +95,51 @@ impl Log {
         Ok((Self { database, epoch }, epoch, saved))
     }
 
-    /// Whether it can be written again: only writing tells.
-    pub fn try_out(folder: &Path) -> Result<(), LogError> {
-        let (mut log, ..) = Self::open(folder)?;
-        log.commit(&[Order::Write(Writes { must_sync: true, ..Writes::default() })])
+    /// Checks that the log is writable by committing an empty transaction.
+    pub fn check_writable(dir: &Path) -> Result<(), LogError> {
+        let (mut log, ..) = Self::open(dir)?;
+        log.commit(&[LogCommand::Write(Writes { must_sync: true, ..Writes::default() })])
     }
 
-    /// Starts the thread. The highest number of what is on the disk, and its epoch, come out of `done`; nothing more comes
-    /// when the disk fails: a replica that cannot write promises nothing.
-    pub fn start(mut self, orders: mpsc::Receiver<Order>, done: UnboundedSender<(u64, u64)>) {
+    /// Starts the writer thread. After each commit, it sends the epoch and the highest write number to `done`. It exits
+    /// when a commit fails, because a replica must not acknowledge data that it cannot store.
+    pub fn start(mut self, commands: mpsc::Receiver<LogCommand>, done: UnboundedSender<(u64, u64)>) {
         let write = move || {
-            while let Ok(first) = orders.recv() {
+            while let Ok(first) = commands.recv() {
                 let mut group = vec![first];
-                group.extend(orders.try_iter().take(GROUP_MAX));
+                group.extend(commands.try_iter().take(GROUP_MAX));
                 if let Err(error) = self.commit(&group) {
-                    tracing::error!(%error, "this peer has no part in the lock group until its log can be written again");
+                    tracing::error!(%error, "this peer is out of the lock group until its log is writable again; check the disk of the \
+                         data directory");
                     return;
                 }
-                // Numbers begin anew with what was replaced.
-                let number = group.iter().fold(0, |highest, order| match order {
-                    Order::Write(writes) => writes.number.max(highest),
-                    Order::Replace(..) => 0,
+                // Write numbers restart after a replacement.
+                let number = group.iter().fold(0, |highest, command| match command {
+                    LogCommand::Write(writes) => writes.number.max(highest),
+                    LogCommand::Replace(..) => 0,
                 });
                 if done.send((self.epoch, number)).is_err() {
                     return;
                 }
             }
         };
-        std::thread::Builder::new().name("locks-log".into()).spawn(write).expect("a thread can be had at the start");
+        std::thread::Builder::new().name("locks-log".into()).spawn(write).expect("cannot spawn the lock log thread");
     }
 
-    fn commit(&mut self, group: &[Order]) -> Result<(), LogError> {
+    fn commit(&mut self, group: &[LogCommand]) -> Result<(), LogError> {
         let mut transaction = self.database.begin_write().map_err(failed)?;
-        let is_lazy =
-            |order: &Order| matches!(order, Order::Write(writes) if !writes.must_sync && writes.snapshot.is_none());
+        let is_lazy = |command: &LogCommand| matches!(command, LogCommand::Write(writes) if !writes.must_sync && writes.snapshot.is_none());
         if group.iter().all(is_lazy) {
-            // It goes to the disk with the next that has to.
+            // The next durable commit also syncs this one.
             transaction.set_durability(Durability::None).map_err(failed)?;
         }
         {
             let mut meta = transaction.open_table(META).map_err(failed)?;
             let mut entries = transaction.open_table(ENTRIES).map_err(failed)?;
-            for order in group {
-                let writes = match order {
-                    Order::Write(writes) => writes,
-                    Order::Replace(epoch, saved) => {
+            for command in group {
+                let writes = match command {
+                    LogCommand::Write(writes) => writes,
+                    LogCommand::Replace(epoch, saved) => {
                         meta.retain(|_, _| false).map_err(failed)?;
                         meta.insert(EPOCH, epoch.to_be_bytes().as_slice()).map_err(failed)?;
                         self.epoch = *epoch;

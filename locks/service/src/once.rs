@@ -1,30 +1,30 @@
-//! What is done once: a key is made by whoever comes first, and never again.
+//! Claims that succeed only once: the first holder creates a key for the run, and later holders find it taken.
 //!
-//! Keys of runs that have an order are forgotten when much later ones are claimed; a mark says up to where, and what lies
-//! at or below it counts as taken.
+//! The keys of ordered runs are deleted when much later runs are claimed. A floor key records how far the deletion
+//! went, and every run at or below the floor counts as taken.
 
-use rialto_locks::kv::{Answer, Compare, Delete, Op, Put, Range, Refusal, Relation, Span, Target, Txn};
+use rialto_locks::kv::{Compare, Delete, Op, OpResult, Put, Range, Relation, RequestError, Span, Target, Txn};
 
 use crate::Group;
 
-/// What came of a claim.
+/// The outcome of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claimed {
-    /// It is the asker's, now or since it asked before: the revision at which it was made.
+    /// The caller holds the run, from this call or an earlier one. The value is the key's creation revision.
     Mine(i64),
-    /// By whom, as far as that is known.
+    /// Another holder has the run. The value names that holder, if it is still known.
     Taken(String),
 }
 
 impl Group {
-    /// Claims a run. `floor`: runs up to this one, by their names, need not be remembered any more.
+    /// Claims `run` for `holder`. Keys of runs whose names sort below `floor` may be deleted.
     pub async fn claim_once(
         &self,
         name: &str,
         run: &str,
         floor: Option<&str>,
         holder: &str,
-    ) -> Result<Claimed, Refusal> {
+    ) -> Result<Claimed, RequestError> {
         let applied = self.write(Op::Txn(claiming(name, run, floor, holder))).await?;
         claimed(applied.answer, holder)
     }
@@ -64,13 +64,13 @@ fn claiming(name: &str, run: &str, floor: Option<&str>, holder: &str) -> Txn {
     Txn { compare: vec![is_new(&key)], success: vec![make, get.clone()], failure: vec![get] }
 }
 
-fn claimed(answer: Answer, holder: &str) -> Result<Claimed, Refusal> {
-    let Answer::Txn { answers, .. } = answer else { return Err(Refusal::Unknown) };
-    let Some(Answer::Range(found)) = answers.last() else { return Err(Refusal::Unknown) };
+fn claimed(answer: OpResult, holder: &str) -> Result<Claimed, RequestError> {
+    let OpResult::Txn { answers, .. } = answer else { return Err(RequestError::Unknown) };
+    let Some(OpResult::Range(found)) = answers.last() else { return Err(RequestError::Unknown) };
     Ok(match found.keys.first() {
         Some(key) if key.value == holder.as_bytes() => Claimed::Mine(key.create_revision),
         Some(key) => Claimed::Taken(String::from_utf8_lossy(&key.value).into_owned()),
-        None => Claimed::Taken("nobody knows any more: it is long ago".into()),
+        None => Claimed::Taken("an unknown holder (the record has been deleted)".into()),
     })
 }
 
@@ -85,19 +85,19 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_first_has_it_and_what_is_long_ago_nobody() {
+    fn the_first_claim_wins_and_runs_below_the_floor_stay_taken() {
         let mut store = Store::default();
-        let Claimed::Mine(first) = claim(&mut store, "0500", Some("0400"), "a") else { panic!("it was free") };
-        assert_eq!(claim(&mut store, "0500", Some("0400"), "a"), Claimed::Mine(first), "asked again");
+        let Claimed::Mine(first) = claim(&mut store, "0500", Some("0400"), "a") else { panic!("the run was free") };
+        assert_eq!(claim(&mut store, "0500", Some("0400"), "a"), Claimed::Mine(first), "a repeated claim");
         assert_eq!(claim(&mut store, "0500", Some("0400"), "b"), Claimed::Taken("a".into()));
-        // An earlier one that is not too long ago, and one without an order.
+        // An earlier run above the floor, and an unordered run.
         assert!(matches!(claim(&mut store, "0450", Some("0350"), "b"), Claimed::Mine(_)));
         assert!(matches!(claim(&mut store, "r1234567", None, "b"), Claimed::Mine(_)));
         assert!(matches!(claim(&mut store, "0300", Some("0200"), "b"), Claimed::Taken(_)));
-        // A much later one, and what was is forgotten and still taken.
-        let Claimed::Mine(later) = claim(&mut store, "0900", Some("0800"), "b") else { panic!("it was free") };
+        // A much later run raises the floor. Older runs are deleted but stay taken.
+        let Claimed::Mine(later) = claim(&mut store, "0900", Some("0800"), "b") else { panic!("the run was free") };
         assert!(later > first);
-        assert_eq!(store.size().0, 3, "the mark, the run and the one without an order");
+        assert_eq!(store.size().0, 3, "the floor, the run and the unordered run");
         assert!(matches!(claim(&mut store, "0500", Some("0400"), "c"), Claimed::Taken(_)));
         assert!(matches!(claim(&mut store, "0450", Some("0350"), "b"), Claimed::Taken(_)));
         assert_eq!(claim(&mut store, "r1234567", None, "c"), Claimed::Taken("b".into()));

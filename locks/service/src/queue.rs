@@ -1,31 +1,32 @@
-//! Queues: what locks and elections are made of. Everybody who waits has a key of his own under the name, on his own lease:
-//! `NAME/` and the lease's number in hexadecimal digits, as etcd's clients have it. Whose key is the oldest holds the
-//! lock, or leads; the revision at which it was made is the fencing token.
+//! Wait queues, the basis of locks and elections.
+//!
+//! As with etcd's clients, each waiter creates the key `NAME/<lease ID in hex>`, attached to its own lease. The owner
+//! of the oldest key holds the lock or leads. That key's creation revision is the fencing token.
 
 use std::collections::BTreeMap;
 
 use rialto_locks::Store;
 use rialto_locks::kv::{
-    Answer, Applied, By, Compare, Delete, KeyValue, LeaseState, Op, Order, Put, Range, Refusal, Relation, Span, Target,
-    Txn,
+    Applied, By, Compare, Delete, KeyValue, LeaseState, Op, OpResult, Order, Put, Range, Relation, RequestError, Span,
+    Target, Txn,
 };
-use rialto_locks::wire::Ask;
+use rialto_locks::wire::Request;
 
 use crate::Group;
 
-/// A place in a queue.
+/// A waiter's position in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct QueuePosition {
     pub name: Vec<u8>,
     pub key: Vec<u8>,
-    /// The revision at which it was made: the fencing token.
+    /// The key's creation revision, which is the fencing token.
     pub token: i64,
-    /// The revision at which it was last taken. Whoever took it before has no say in it any more.
+    /// The revision of the last `enqueue` for this key. A position from an earlier call can no longer delete the key.
     pub taken: i64,
 }
 
-impl Place {
-    /// The place of a lease, as it was told before.
+impl QueuePosition {
+    /// Rebuilds the position of `lease` from a token that was returned earlier.
     pub fn of(name: &[u8], lease: i64, token: i64) -> Self {
         Self { name: name.to_vec(), key: key_of(name, lease), token, taken: token }
     }
@@ -35,90 +36,94 @@ fn key_of(name: &[u8], lease: i64) -> Vec<u8> {
     [prefix_of(name).as_slice(), format!("{lease:x}").as_bytes()].concat()
 }
 
-/// Whoever holds a place, as the store tells.
+/// A holder or waiter, as recorded in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct QueueEntry {
     pub lease: i64,
     pub token: i64,
     pub value: Vec<u8>,
-    /// What the lease was granted for, seconds; 0: the key hangs on none.
+    /// The lease's granted TTL in seconds, or 0 if the key has no lease.
     pub ttl_seconds: i64,
 }
 
-/// The keys of a queue begin so.
+/// Returns the key prefix of the queue `name`.
 pub fn prefix_of(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
 impl Group {
-    /// Grants a lease of that many seconds: its number, and for how long it is.
-    pub async fn grant(&self, ttl_seconds: i64) -> Result<(i64, i64), Refusal> {
+    /// Grants a lease with a random ID. Returns the ID and the granted TTL in seconds.
+    pub async fn grant(&self, ttl_seconds: i64) -> Result<(i64, i64), RequestError> {
         match self.write(Op::Grant { id: self.random(), ttl_seconds }).await?.answer {
-            Answer::Granted { id, ttl_seconds } => Ok((id, ttl_seconds)),
-            _ => Err(Refusal::Unknown),
+            OpResult::Granted { id, ttl_seconds } => Ok((id, ttl_seconds)),
+            _ => Err(RequestError::Unknown),
         }
     }
 
-    /// Grants a lease that is called so.
+    /// Grants a lease with the given ID. Returns the granted TTL in seconds.
     ///
     /// # Errors
     ///
-    /// [`Refusal::LeaseExists`] where it was granted before.
-    pub async fn grant_as(&self, id: i64, ttl_seconds: i64) -> Result<i64, Refusal> {
+    /// [`RequestError::LeaseExists`] if the ID is in use.
+    pub async fn grant_as(&self, id: i64, ttl_seconds: i64) -> Result<i64, RequestError> {
         match self.write(Op::Grant { id, ttl_seconds }).await?.answer {
-            Answer::Granted { ttl_seconds, .. } => Ok(ttl_seconds),
-            _ => Err(Refusal::Unknown),
+            OpResult::Granted { ttl_seconds, .. } => Ok(ttl_seconds),
+            _ => Err(RequestError::Unknown),
         }
     }
 
-    /// Gives a lease its whole time anew.
-    pub async fn renew(&self, lease: i64) -> Result<LeaseState, Refusal> {
-        state_of(self.ask(Ask::Renew(lease)).await?)
+    /// Resets a lease to its full TTL.
+    pub async fn renew(&self, lease: i64) -> Result<LeaseState, RequestError> {
+        state_of(self.ask(Request::Renew(lease)).await?)
     }
 
-    /// What is left of a lease.
-    pub async fn look_at_lease(&self, lease: i64) -> Result<LeaseState, Refusal> {
-        state_of(self.ask(Ask::Look(lease)).await?)
+    /// Returns a lease's remaining time and its keys.
+    pub async fn look_at_lease(&self, lease: i64) -> Result<LeaseState, RequestError> {
+        state_of(self.ask(Request::Look(lease)).await?)
     }
 
-    /// Ends a lease, and what hangs on it.
-    pub async fn revoke(&self, lease: i64) -> Result<(), Refusal> {
+    /// Revokes a lease and deletes its keys.
+    pub async fn revoke(&self, lease: i64) -> Result<(), RequestError> {
         self.write(Op::Revoke { id: lease, expired: false }).await.map(drop)
     }
 
-    /// Puts an operation into the log.
-    pub(crate) async fn write(&self, op: Op) -> Result<Applied, Refusal> {
-        self.ask(Ask::Write(op)).await
+    /// Commits an operation through the log.
+    pub(crate) async fn write(&self, op: Op) -> Result<Applied, RequestError> {
+        self.ask(Request::Write(op)).await
     }
 
-    /// Takes a place, or takes anew the one that this lease has already: it stays where it is, with the new value.
-    pub async fn enqueue(&self, name: &[u8], lease: i64, value: Vec<u8>) -> Result<Place, Refusal> {
+    /// Joins a queue. If the lease is already queued, it keeps its position and gets the new value.
+    pub async fn enqueue(&self, name: &[u8], lease: i64, value: Vec<u8>) -> Result<QueuePosition, RequestError> {
         let answer = self.write(Op::Txn(taking(name, lease, value))).await?.answer;
         taken(name, answer)
     }
 
-    /// Waits until nobody is before this place: the revision at which that was seen. `told` hears how many are before it,
-    /// whenever that has changed. Whoever drops the future leaves the queue.
+    /// Waits until `place` is at the head of its queue, and returns the revision at which that was confirmed.
+    /// `on_progress` receives the number of waiters ahead whenever it changes. Dropping the future leaves the queue.
     ///
-    /// That nobody is before stays so, as long as the place does: nothing is ever made with a lower revision. So what is
-    /// here may be looked at while it waits, however old, and only the end needs to be certain.
+    /// A key at the head stays there as long as it exists, because new keys have higher revisions. The wait can
+    /// therefore use stale local state, and only the final check is a linearizable read.
     ///
     /// # Errors
     ///
-    /// [`Refusal::LeaseNotFound`] where the place is gone, and with it its lease.
-    pub async fn wait_at(&self, place: &Place, told: impl FnMut(usize)) -> Result<i64, Refusal> {
+    /// [`RequestError::LeaseNotFound`] if the key no longer exists, as when its lease has expired.
+    pub async fn wait_at(&self, place: &QueuePosition, on_progress: impl FnMut(usize)) -> Result<i64, RequestError> {
         let abandon = Abandon { group: self.clone(), place: Some(place.clone()) };
-        let revision = self.until_first(place, told).await?;
+        let revision = self.until_first(place, on_progress).await?;
         abandon.keep();
         Ok(revision)
     }
 
-    /// The same; but whoever drops the future stays in the queue, and may wait again.
+    /// Like [`Group::wait_at`], but dropping the future keeps the position, so the caller can wait again.
     ///
     /// # Errors
     ///
-    /// As above.
-    pub async fn until_first(&self, place: &Place, mut told: impl FnMut(usize)) -> Result<i64, Refusal> {
+    /// The same as for [`Group::wait_at`].
+    pub async fn until_first(
+        &self,
+        place: &QueuePosition,
+        mut on_progress: impl FnMut(usize),
+    ) -> Result<i64, RequestError> {
         let mut revisions = self.revisions();
         let mut last = 0;
         loop {
@@ -126,44 +131,44 @@ impl Group {
             let (prefix, token) = (prefix_of(&place.name), place.token);
             let look = self.look(move |replica| before(replica.store(), prefix, token)).await??;
             let Some(before) = look else {
-                revisions.changed().await.map_err(|_| Refusal::NoLeader)?;
+                revisions.changed().await.map_err(|_| RequestError::NoLeader)?;
                 continue;
             };
             if before > 0 {
                 if std::mem::replace(&mut last, before) != before {
-                    told(before);
+                    on_progress(before);
                 }
-                revisions.changed().await.map_err(|_| Refusal::NoLeader)?;
+                revisions.changed().await.map_err(|_| RequestError::NoLeader)?;
                 continue;
             }
             let Applied { revision, answer } = self.read(Range::of(Span::one(place.key.clone()))).await?;
             let is_mine = |key: &KeyValue| key.create_revision == place.token;
-            if !matches!(&answer, Answer::Range(found) if found.keys.iter().any(|key| is_mine(key))) {
-                return Err(Refusal::LeaseNotFound);
+            if !matches!(&answer, OpResult::Range(found) if found.keys.iter().any(|key| is_mine(key))) {
+                return Err(RequestError::LeaseNotFound);
             }
             return Ok(revision);
         }
     }
 
-    /// Gives a place up, unless it was taken anew.
-    pub async fn leave(&self, place: &Place) -> Result<(), Refusal> {
+    /// Leaves the queue, unless a later `enqueue` has taken over the position.
+    pub async fn leave(&self, place: &QueuePosition) -> Result<(), RequestError> {
         self.write(Op::Txn(leaving(place))).await.map(drop)
     }
 
-    /// Takes a place from whoever has it, whatever was put there since; false: it was gone already.
-    pub async fn take_away(&self, key: &[u8], token: i64) -> Result<bool, Refusal> {
+    /// Deletes the queue key with this token, even if it was overwritten since. Returns `false` if it was already gone.
+    pub async fn take_away(&self, key: &[u8], token: i64) -> Result<bool, RequestError> {
         match self.write(Op::Txn(deleting(key, Target::Created(token)))).await?.answer {
-            Answer::Txn { succeeded, .. } => Ok(succeeded),
-            _ => Err(Refusal::Unknown),
+            OpResult::Txn { succeeded, .. } => Ok(succeeded),
+            _ => Err(RequestError::Unknown),
         }
     }
 
-    /// Whoever holds, or leads; and the revision at which that was so.
-    pub async fn oldest(&self, name: &[u8]) -> Result<(i64, Option<KeyValue>), Refusal> {
+    /// Returns the revision of a linearizable read and the key at the head of the queue: the holder or leader.
+    pub async fn oldest(&self, name: &[u8]) -> Result<(i64, Option<KeyValue>), RequestError> {
         let span = Span::prefix(prefix_of(name));
         let range = Range { limit: 1, by: By::Created, order: Order::Ascending, ..Range::of(span) };
         let Applied { revision, answer } = self.read(range).await?;
-        let Answer::Range(found) = answer else { return Err(Refusal::Unknown) };
+        let OpResult::Range(found) = answer else { return Err(RequestError::Unknown) };
         Ok((revision, found.keys.first().map(|key| key.as_ref().clone())))
     }
 }
@@ -175,18 +180,18 @@ fn taking(name: &[u8], lease: i64, value: Vec<u8>) -> Txn {
     Txn { success: vec![put, get], ..Txn::default() }
 }
 
-fn taken(name: &[u8], answer: Answer) -> Result<Place, Refusal> {
-    let Answer::Txn { answers, .. } = answer else { return Err(Refusal::Unknown) };
-    let Some(Answer::Range(found)) = answers.last() else { return Err(Refusal::Unknown) };
-    let key = found.keys.first().ok_or(Refusal::Unknown)?;
-    Ok(Place { name: name.to_vec(), key: key.key.clone(), token: key.create_revision, taken: key.mod_revision })
+fn taken(name: &[u8], answer: OpResult) -> Result<QueuePosition, RequestError> {
+    let OpResult::Txn { answers, .. } = answer else { return Err(RequestError::Unknown) };
+    let Some(OpResult::Range(found)) = answers.last() else { return Err(RequestError::Unknown) };
+    let key = found.keys.first().ok_or(RequestError::Unknown)?;
+    Ok(QueuePosition { name: name.to_vec(), key: key.key.clone(), token: key.create_revision, taken: key.mod_revision })
 }
 
-fn leaving(place: &Place) -> Txn {
+fn leaving(place: &QueuePosition) -> Txn {
     deleting(&place.key, Target::Modified(place.taken))
 }
 
-/// Deletes a key, if it is still the one that is meant.
+/// Builds a transaction that deletes `key` only if it still matches `target`.
 fn deleting(key: &[u8], target: Target) -> Txn {
     let span = Span::one(key);
     let is_meant = Compare { span: span.clone(), relation: Relation::Equal, target };
@@ -194,30 +199,30 @@ fn deleting(key: &[u8], target: Target) -> Txn {
     Txn { compare: vec![is_meant], success: vec![delete], failure: Vec::new() }
 }
 
-fn state_of(applied: Applied) -> Result<LeaseState, Refusal> {
+fn state_of(applied: Applied) -> Result<LeaseState, RequestError> {
     match applied.answer {
-        Answer::Lease(state) => Ok(state),
-        _ => Err(Refusal::Unknown),
+        OpResult::Lease(state) => Ok(state),
+        _ => Err(RequestError::Unknown),
     }
 }
 
-/// How many are before a place; none: the store does not know of the place yet.
-fn before(store: &Store, prefix: Vec<u8>, token: i64) -> Result<Option<usize>, Refusal> {
+/// Counts the waiters ahead of `token`. Returns `None` if the store has not reached that revision yet.
+fn before(store: &Store, prefix: Vec<u8>, token: i64) -> Result<Option<usize>, RequestError> {
     if store.revision() < token {
         return Ok(None);
     }
     let range = Range { created_max: token - 1, keys_only: true, ..Range::of(Span::prefix(prefix)) };
     match store.range(&range)?.answer {
-        Answer::Range(found) => Ok(Some(found.keys.len())),
-        _ => Err(Refusal::Unknown),
+        OpResult::Range(found) => Ok(Some(found.keys.len())),
+        _ => Err(RequestError::Unknown),
     }
 }
 
-/// Everybody in a queue, whoever holds first.
-pub fn queue(store: &Store, name: &[u8]) -> Vec<Taken> {
+/// Lists the entries of a queue in order, starting with the holder.
+pub fn queue(store: &Store, name: &[u8]) -> Vec<QueueEntry> {
     let range = Range { by: By::Created, order: Order::Ascending, ..Range::of(Span::prefix(prefix_of(name))) };
-    let Ok(Applied { answer: Answer::Range(found), .. }) = store.range(&range) else { return Vec::new() };
-    let taken = found.keys.iter().map(|key| Taken {
+    let Ok(Applied { answer: OpResult::Range(found), .. }) = store.range(&range) else { return Vec::new() };
+    let taken = found.keys.iter().map(|key| QueueEntry {
         lease: key.lease,
         token: key.create_revision,
         value: key.value.clone(),
@@ -226,7 +231,7 @@ pub fn queue(store: &Store, name: &[u8]) -> Vec<Taken> {
     taken.collect()
 }
 
-/// The names of all queues: of keys that are called as a place is, after the lease that they hang on.
+/// Lists the names of all queues. A key belongs to a queue if it ends with the ID of its own lease.
 pub fn names(store: &Store) -> Vec<Vec<u8>> {
     let mut names = BTreeMap::new();
     for (id, lease) in store.leases() {
@@ -238,10 +243,10 @@ pub fn names(store: &Store) -> Vec<Vec<u8>> {
     names.into_keys().collect()
 }
 
-/// Whoever stops waiting leaves the queue.
+/// A guard that leaves the queue when it is dropped.
 struct Abandon {
     group: Group,
-    place: Option<Place>,
+    place: Option<QueuePosition>,
 }
 
 impl Abandon {
@@ -254,11 +259,17 @@ impl Drop for Abandon {
     fn drop(&mut self) {
         if let Some(place) = self.place.take() {
             let group = self.group.clone();
-            // What is not deleted ends with its lease.
+            // If the deletion fails, the key expires with its lease.
             tokio::spawn(async move { drop(group.leave(&place).await) });
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use QueueEntry as Taken;
+#[doc(hidden)]
+pub use QueuePosition as Place;
 
 #[cfg(test)]
 mod tests {
@@ -270,14 +281,14 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_in_the_order_of_making_and_has_a_name() {
+    fn a_queue_has_a_name_and_is_ordered_by_creation() {
         let mut store = Store::default();
         for id in [0x2f, 0x1a, 7] {
             store.apply(&Op::Grant { id, ttl_seconds: 9 }).unwrap();
         }
         put(&mut store, "db/backup/2f", 0x2f);
         put(&mut store, "db/backup/1a", 0x1a);
-        // No places: no lease, another lease's number, and no number at all.
+        // Not queue keys: no lease, another lease's ID, and no ID.
         put(&mut store, "db/note", 0);
         put(&mut store, "db/1a", 7);
         put(&mut store, "leader", 7);
@@ -287,11 +298,15 @@ mod tests {
         assert!(queue[0].token < queue[1].token && queue[0].ttl_seconds == 9);
         let second = queue[1].token;
         assert_eq!(before(&store, prefix_of(b"db/backup"), second), Ok(Some(1)));
-        assert_eq!(before(&store, prefix_of(b"db/backup"), store.revision() + 1), Ok(None), "not yet known here");
+        assert_eq!(
+            before(&store, prefix_of(b"db/backup"), store.revision() + 1),
+            Ok(None),
+            "the revision is not applied yet"
+        );
     }
 
     #[test]
-    fn whoever_gives_up_does_not_take_the_place_from_whoever_took_it_anew() {
+    fn leaving_does_not_delete_a_position_that_was_enqueued_again() {
         let mut store = Store::default();
         store.apply(&Op::Grant { id: 7, ttl_seconds: 9 }).unwrap();
         let take = |store: &mut Store, value: &[u8]| {
@@ -308,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_taken_away_whatever_was_put_there_since() {
+    fn take_away_deletes_a_key_that_was_overwritten() {
         let mut store = Store::default();
         put(&mut store, "db/x", 0);
         let token = queue(&store, b"db")[0].token;
         put(&mut store, "db/x", 0);
         for (token, succeeds) in [(token + 1, false), (token, true), (token, false)] {
             let answer = store.apply(&Op::Txn(deleting(b"db/x", Target::Created(token)))).unwrap().answer;
-            assert!(matches!(answer, Answer::Txn { succeeded, .. } if succeeded == succeeds), "{answer:?}");
+            assert!(matches!(answer, OpResult::Txn { succeeded, .. } if succeeded == succeeds), "{answer:?}");
         }
     }
 }

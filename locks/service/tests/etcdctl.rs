@@ -1,4 +1,4 @@
-//! Debian's etcdctl, and curl, against three replicas on loopback: whatever they say of etcd must hold of this.
+//! Tests etcd compatibility by running Debian's etcdctl and curl against three replicas on loopback.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -7,8 +7,8 @@ use std::process::{ChildStdout, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use rialto_locks::voters::{Candidate, Standing};
-use rialto_locks_service::{Carry, Group, Settings, etcd, found, start};
+use rialto_locks::voters::{Candidate, PeerStatus};
+use rialto_locks_service::{Group, Settings, Transport, bootstrap, etcd, start};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ struct Wire {
     wires: Wires,
 }
 
-impl Carry for Wire {
+impl Transport for Wire {
     fn carry(&self, to: u64, bytes: Vec<u8>) -> bool {
         let Some(group) = self.wires.lock().unwrap().get(&to).cloned() else { return false };
         let from = self.from;
@@ -33,30 +33,30 @@ impl Carry for Wire {
     }
 }
 
-/// Three voters, each with a door for clients.
-struct Town {
+/// Three voters, each with a client listener.
+struct TestCluster {
     wires: Wires,
-    doors: Vec<SocketAddr>,
+    listeners: Vec<SocketAddr>,
     stops: Vec<CancellationToken>,
-    _folders: Vec<tempfile::TempDir>,
+    _dirs: Vec<tempfile::TempDir>,
 }
 
-impl Town {
+impl TestCluster {
     async fn new() -> Self {
         let wires = Wires::default();
-        let (mut doors, mut stops, mut folders) = (vec![], vec![], vec![]);
+        let (mut listeners, mut stops, mut dirs) = (vec![], vec![], vec![]);
         for node in 1..=3u64 {
             let folder = tempfile::tempdir().unwrap();
             let stop = CancellationToken::new();
             if node == 1 {
-                found(folder.path(), node).unwrap();
+                bootstrap(folder.path(), node).unwrap();
             }
             let settings = Settings { node, cluster: 7, folder: folder.path().into(), seed: 100 + node };
             let wire = Wire { from: node, wires: wires.clone() };
             let group = start(settings, Arc::new(wire), stop.clone()).unwrap();
             wires.lock().unwrap().insert(node, group.clone());
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            doors.push(listener.local_addr().unwrap());
+            listeners.push(listener.local_addr().unwrap());
             let closing = stop.clone();
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
@@ -65,13 +65,13 @@ impl Town {
                 }
             });
             stops.push(stop);
-            folders.push(folder);
+            dirs.push(folder);
         }
-        let town = Self { wires, doors, stops, _folders: folders };
+        let cluster = Self { wires, listeners, stops, _dirs: dirs };
         let peers =
-            (1..=3).map(|node| Candidate { node, standing: Standing::Alive(5_000), since_ms: node, rack: None });
+            (1..=3).map(|node| Candidate { node, standing: PeerStatus::Alive(5_000), since_ms: node, rack: None });
         let peers: Vec<Candidate> = peers.collect();
-        let groups: Vec<Group> = town.wires.lock().unwrap().values().cloned().collect();
+        let groups: Vec<Group> = cluster.wires.lock().unwrap().values().cloned().collect();
         for group in &groups {
             group.candidates(peers.clone()).await;
         }
@@ -80,12 +80,12 @@ impl Town {
             let voted = told.wait_for(|told| told.voters.len() == 3 && told.leader != 0);
             tokio::time::timeout(Duration::from_secs(10), voted).await.expect("three voters in time").unwrap();
         }
-        town
+        cluster
     }
 
     fn ctl(&self, at: usize, arguments: &[&str]) -> Command {
         let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").arg("--endpoints").arg(self.doors[at].to_string()).args(arguments);
+        command.env("ETCDCTL_API", "3").arg("--endpoints").arg(self.listeners[at].to_string()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -95,16 +95,16 @@ impl Town {
         tokio::task::spawn_blocking(move || command.output().expect("etcdctl")).await.unwrap()
     }
 
-    async fn says(&self, at: usize, arguments: &[&str]) -> String {
+    async fn stdout_of(&self, at: usize, arguments: &[&str]) -> String {
         let output = self.run(at, arguments).await;
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// What a path answers to some JSON: the status, and the values of the body.
+    /// Posts JSON to a path. Returns the HTTP status and the JSON values in the body.
     async fn posts(&self, at: usize, path: &str, json: &str) -> (u16, Vec<Value>) {
         let mut command = Command::new("curl");
-        let url = format!("http://{}{path}", self.doors[at]);
+        let url = format!("http://{}{path}", self.listeners[at]);
         command.args(["-s", "-m", "2", "-w", "\n%{http_code}", "-d", json, &url]);
         let output = tokio::task::spawn_blocking(move || command.output().expect("curl")).await.unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -113,7 +113,7 @@ impl Town {
         (status.parse().unwrap(), values.unwrap_or_else(|error| panic!("{path}: {error}: {body}")))
     }
 
-    /// The node that leads.
+    /// Returns the index of the leader.
     fn leader(&self) -> usize {
         let leaders: Vec<u64> = self.wires.lock().unwrap().values().map(|group| group.told().leader).collect();
         *leaders.iter().max().unwrap() as usize - 1
@@ -138,29 +138,32 @@ async fn keys_leases_transactions_and_watches() {
     if !has_etcdctl() {
         return;
     }
-    let town = Town::new().await;
-    assert_eq!(town.says(0, &["put", "a", "1"]).await, "OK\n");
-    assert_eq!(town.says(1, &["get", "a"]).await, "a\n1\n");
-    assert_eq!(town.says(2, &["put", "a", "2", "--prev-kv"]).await, "OK\na\n1\n");
-    assert_eq!(town.says(0, &["put", "ab", "3"]).await, "OK\n");
-    assert_eq!(town.says(1, &["get", "a", "--prefix", "--print-value-only"]).await, "2\n3\n");
-    assert_eq!(town.says(1, &["get", "a", "--rev", "2"]).await, "a\n1\n");
-    assert_eq!(town.says(1, &["get", "", "--prefix", "--keys-only", "--order", "DESCEND"]).await, "ab\n\na\n\n");
-    assert_eq!(town.says(2, &["del", "ab"]).await, "1\n");
-    assert!(town.says(2, &["watch", "a", "--rev", "2", "--prefix", "-h"]).await.contains("watch"));
+    let cluster = TestCluster::new().await;
+    assert_eq!(cluster.stdout_of(0, &["put", "a", "1"]).await, "OK\n");
+    assert_eq!(cluster.stdout_of(1, &["get", "a"]).await, "a\n1\n");
+    assert_eq!(cluster.stdout_of(2, &["put", "a", "2", "--prev-kv"]).await, "OK\na\n1\n");
+    assert_eq!(cluster.stdout_of(0, &["put", "ab", "3"]).await, "OK\n");
+    assert_eq!(cluster.stdout_of(1, &["get", "a", "--prefix", "--print-value-only"]).await, "2\n3\n");
+    assert_eq!(cluster.stdout_of(1, &["get", "a", "--rev", "2"]).await, "a\n1\n");
+    assert_eq!(
+        cluster.stdout_of(1, &["get", "", "--prefix", "--keys-only", "--order", "DESCEND"]).await,
+        "ab\n\na\n\n"
+    );
+    assert_eq!(cluster.stdout_of(2, &["del", "ab"]).await, "1\n");
+    assert!(cluster.stdout_of(2, &["watch", "a", "--rev", "2", "--prefix", "-h"]).await.contains("watch"));
 
-    let granted = town.says(0, &["lease", "grant", "60"]).await;
+    let granted = cluster.stdout_of(0, &["lease", "grant", "60"]).await;
     let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
-    assert_eq!(town.says(1, &["put", "leased", "x", "--lease", &lease]).await, "OK\n");
-    assert!(town.says(2, &["lease", "timetolive", &lease, "--keys"]).await.contains("leased"));
-    assert!(town.says(2, &["lease", "keep-alive", "--once", &lease]).await.contains("TTL(60)"));
-    assert!(town.says(2, &["lease", "list"]).await.contains(&lease));
-    assert!(town.says(0, &["lease", "revoke", &lease]).await.contains("revoked"));
-    assert_eq!(town.says(0, &["get", "leased"]).await, "");
+    assert_eq!(cluster.stdout_of(1, &["put", "leased", "x", "--lease", &lease]).await, "OK\n");
+    assert!(cluster.stdout_of(2, &["lease", "timetolive", &lease, "--keys"]).await.contains("leased"));
+    assert!(cluster.stdout_of(2, &["lease", "keep-alive", "--once", &lease]).await.contains("TTL(60)"));
+    assert!(cluster.stdout_of(2, &["lease", "list"]).await.contains(&lease));
+    assert!(cluster.stdout_of(0, &["lease", "revoke", &lease]).await.contains("revoked"));
+    assert_eq!(cluster.stdout_of(0, &["get", "leased"]).await, "");
 
-    let mut watching = town.ctl(1, &["watch", "w", "--rev", "1", "--prev-kv"]).spawn().unwrap();
-    town.says(0, &["put", "w", "1"]).await;
-    town.says(0, &["del", "w"]).await;
+    let mut watching = cluster.ctl(1, &["watch", "w", "--rev", "1", "--prev-kv"]).spawn().unwrap();
+    cluster.stdout_of(0, &["put", "w", "1"]).await;
+    cluster.stdout_of(0, &["del", "w"]).await;
     let mut out = watching.stdout.take().unwrap();
     let read = tokio::task::spawn_blocking(move || {
         let mut seen = String::new();
@@ -170,57 +173,61 @@ async fn keys_leases_transactions_and_watches() {
         }
         seen
     });
-    let seen = tokio::time::timeout(Duration::from_secs(10), read).await.expect("what was watched").unwrap();
+    let seen = tokio::time::timeout(Duration::from_secs(10), read).await.expect("the watched events").unwrap();
     assert_eq!(seen, "PUT\nw\n1\nDELETE\nw\n1\nw\n\n");
     watching.kill().unwrap();
     watching.wait().unwrap();
 
-    let refused = town.run(0, &["get", "a", "--rev", "99999"]).await;
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("future revision"), "{refused:?}");
-    let refused = town.run(0, &["member", "remove", "1"]).await;
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("chosen by the group itself"), "{refused:?}");
-    assert_eq!(town.says(0, &["member", "list"]).await.lines().count(), 3);
-    assert!(town.says(0, &["endpoint", "status"]).await.contains("3.4.0"));
-    assert!(town.run(0, &["endpoint", "health"]).await.status.success());
+    let to_status = cluster.run(0, &["get", "a", "--rev", "99999"]).await;
+    assert!(String::from_utf8_lossy(&to_status.stderr).contains("future revision"), "{to_status:?}");
+    let to_status = cluster.run(0, &["member", "remove", "1"]).await;
+    assert!(String::from_utf8_lossy(&to_status.stderr).contains("chosen by the group itself"), "{to_status:?}");
+    assert_eq!(cluster.stdout_of(0, &["member", "list"]).await.lines().count(), 3);
+    assert!(cluster.stdout_of(0, &["endpoint", "status"]).await.contains("3.4.0"));
+    assert!(cluster.run(0, &["endpoint", "health"]).await.status.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_goes_round_and_outlives_its_leader() {
+async fn a_lock_is_handed_over_and_survives_leader_loss() {
     if !has_etcdctl() {
         return;
     }
-    let town = Town::new().await;
+    let cluster = TestCluster::new().await;
     let began = Instant::now();
     for _ in 0..10 {
-        town.says(0, &["lock", "l", "true"]).await;
+        cluster.stdout_of(0, &["lock", "l", "true"]).await;
     }
     println!("etcdctl lock + unlock: {:.1} ms each", began.elapsed().as_secs_f64() * 100.0);
-    // One holds; another waits until it goes.
-    let mut holder = town.ctl(1, &["lock", "l", "sleep", "1"]).spawn().unwrap();
+    // One client holds the lock, and another waits for its release.
+    let mut holder = cluster.ctl(1, &["lock", "l", "sleep", "1"]).spawn().unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     let asked = Instant::now();
-    town.says(2, &["lock", "l", "true"]).await;
-    assert!(asked.elapsed() > Duration::from_millis(400), "it waited for its turn: {:?}", asked.elapsed());
+    cluster.stdout_of(2, &["lock", "l", "true"]).await;
+    assert!(
+        asked.elapsed() > Duration::from_millis(400),
+        "the second client waited for the lock: {:?}",
+        asked.elapsed()
+    );
     holder.wait().unwrap();
 
-    let leader = town.leader();
-    town.kill(leader);
+    let leader = cluster.leader();
+    cluster.kill(leader);
     let killed = Instant::now();
     let other = (leader + 1) % 3;
     loop {
-        let output = town.run(other, &["--command-timeout=300ms", "put", "after", "1"]).await;
+        let output = cluster.run(other, &["--command-timeout=300ms", "put", "after", "1"]).await;
         if output.status.success() {
             break;
         }
-        assert!(killed.elapsed() < Duration::from_secs(5), "nobody took over: {output:?}");
+        assert!(killed.elapsed() < Duration::from_secs(5), "no new leader was elected: {output:?}");
     }
     println!("leader killed -> next write: {:?}", killed.elapsed());
-    town.says(other, &["lock", "l", "true"]).await;
-    // Without a quorum nothing is granted, and whoever asks is told in time.
-    town.kill(other);
+    cluster.stdout_of(other, &["lock", "l", "true"]).await;
+    // Without a quorum, a write fails within the timeout.
+    cluster.kill(other);
     let last = 3 - leader - other;
     let asked = Instant::now();
-    let output = town.run(last, &["--command-timeout=9s", "put", "never", "1"]).await;
+    let output = cluster.run(last, &["--command-timeout=9s", "put", "never", "1"]).await;
     assert!(!output.status.success() && asked.elapsed() < Duration::from_secs(6), "{:?} {output:?}", asked.elapsed());
 }
 
@@ -232,7 +239,7 @@ fn has_curl() -> bool {
     there
 }
 
-/// Reads up to some bytes; false: it ended before them.
+/// Reads until `bytes` appear. The flag is `false` if the output ended first.
 async fn reads(mut out: ChildStdout, bytes: &'static [u8]) -> (ChildStdout, bool) {
     let read = move || {
         let (mut seen, mut byte) = (vec![], [0]);
@@ -245,70 +252,70 @@ async fn reads(mut out: ChildStdout, bytes: &'static [u8]) -> (ChildStdout, bool
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_goes_on_when_its_client_has_no_more_to_ask_and_ends_when_nobody_leads() {
+async fn a_watch_outlives_its_request_stream_and_ends_without_a_leader() {
     if !has_curl() {
         return;
     }
-    let town = Town::new().await;
+    let cluster = TestCluster::new().await;
     let mut command = Command::new("curl");
     command.args(["-s", "-N", "-m", "20", "--http2-prior-knowledge", "--data-binary", "@-"]);
     command.args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-H", "hasleader: true"]);
-    command.arg(format!("http://{}/etcdserverpb.Watch/Watch", town.doors[0]));
+    command.arg(format!("http://{}/etcdserverpb.Watch/Watch", cluster.listeners[0]));
     let mut watching = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    // A frame with {"create_request": {"key": "foo"}}, and the end of the questions.
+    // One frame with {"create_request": {"key": "foo"}}, then the end of the request stream.
     watching.stdin.take().unwrap().write_all(b"\0\0\0\0\x07\x0a\x05\x0a\x03foo").unwrap();
     let (out, created) = reads(watching.stdout.take().unwrap(), b"\x18\x01").await;
     assert!(created);
-    assert_eq!(town.posts(1, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await.0, 200);
+    assert_eq!(cluster.posts(1, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await.0, 200);
     let (_out, told) = reads(out, b"bar").await;
-    assert!(told, "it ended with the questions");
+    assert!(told, "the watch ended with the request stream");
 
-    town.kill(1);
-    town.kill(2);
+    cluster.kill(1);
+    cluster.kill(2);
     let ended = tokio::task::spawn_blocking(move || watching.wait().unwrap()).await.unwrap();
-    assert!(ended.success(), "it was not ended for want of a leader: {ended:?}");
+    assert!(ended.success(), "the watch did not end when the leader was lost: {ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn json_is_spoken_at_the_same_port() {
+async fn json_is_served_on_the_same_port() {
     if !has_curl() {
         return;
     }
-    let town = Town::new().await;
-    // foo = bar, by three prefixes; bytes are base64, numbers text, zeros left out.
+    let cluster = TestCluster::new().await;
+    // Put foo = bar through all three prefixes. Bytes are base64, numbers are strings, and zeros are omitted.
     for (at, prefix) in ["/v3", "/v3beta", "/v3alpha"].into_iter().enumerate() {
-        let (status, put) = town.posts(at, &format!("{prefix}/kv/put"), r#"{"key":"Zm9v","value":"YmFy"}"#).await;
+        let (status, put) = cluster.posts(at, &format!("{prefix}/kv/put"), r#"{"key":"Zm9v","value":"YmFy"}"#).await;
         assert!(status == 200 && put[0]["header"]["revision"].is_string(), "{put:?}");
-        let (status, got) = town.posts(at, &format!("{prefix}/kv/range"), r#"{"key":"Zm9v"}"#).await;
+        let (status, got) = cluster.posts(at, &format!("{prefix}/kv/range"), r#"{"key":"Zm9v"}"#).await;
         assert_eq!((status, &got[0]["count"], &got[0]["kvs"][0]["value"]), (200, &json!("1"), &json!("YmFy")));
         assert_eq!(got[0]["kvs"][0]["version"], json!((at + 1).to_string()));
         assert!(got[0]["kvs"][0].get("lease").is_none() && got[0].get("more").is_none(), "{got:?}");
     }
     let txn = r#"{"compare":[{"target":"VERSION","key":"Zm9v","version":"3"}],
                   "success":[{"requestDeleteRange":{"key":"Zm9v"}}],"failure":[{"requestRange":{"key":"Zm9v"}}]}"#;
-    let (_, done) = town.posts(1, "/v3/kv/txn", txn).await;
+    let (_, done) = cluster.posts(1, "/v3/kv/txn", txn).await;
     assert_eq!(done[0]["succeeded"], json!(true));
     assert_eq!(done[0]["responses"][0]["response_delete_range"]["deleted"], json!("1"));
 
-    assert_eq!(town.posts(0, "/v3/lease/grant", r#"{"TTL":60,"ID":"77"}"#).await.0, 200);
-    let (_, lease) = town.posts(1, "/v3/kv/lease/timetolive", r#"{"ID":77}"#).await;
+    assert_eq!(cluster.posts(0, "/v3/lease/grant", r#"{"TTL":60,"ID":"77"}"#).await.0, 200);
+    let (_, lease) = cluster.posts(1, "/v3/kv/lease/timetolive", r#"{"ID":77}"#).await;
     assert_eq!((&lease[0]["ID"], &lease[0]["grantedTTL"]), (&json!("77"), &json!("60")));
-    let (_, kept) = town.posts(2, "/v3/lease/keepalive", r#"{"ID":"77"}"#).await;
+    let (_, kept) = cluster.posts(2, "/v3/lease/keepalive", r#"{"ID":"77"}"#).await;
     assert_eq!(kept[0]["result"]["TTL"], json!("60"));
-    let (status, lock) = town.posts(2, "/v3/lock/lock", r#"{"name":"bA==","lease":77}"#).await;
+    let (status, lock) = cluster.posts(2, "/v3/lock/lock", r#"{"name":"bA==","lease":77}"#).await;
     assert_eq!((status, &lock[0]["key"]), (200, &json!("bC80ZA==")), "l/4d");
 
-    // A watch goes on as long as it is read: curl ends it.
+    // A watch stays open until curl times out.
     let watch = r#"{"create_request":{"key":"Zm9v","start_revision":"1"}}"#;
-    let (_, watched) = town.posts(0, "/v3/watch", watch).await;
+    let (_, watched) = cluster.posts(0, "/v3/watch", watch).await;
     assert_eq!(watched[0]["result"]["created"], json!(true));
     let events: Vec<&Value> =
         watched[1..].iter().flat_map(|line| line["result"]["events"].as_array().unwrap()).collect();
     assert_eq!((events.len(), &events[3]["type"]), (4, &json!("DELETE")));
 
     let words = "etcdserver: key is not provided";
-    let refused = town.posts(0, "/v3/kv/range", "{}").await;
-    assert_eq!(refused, (400, vec![json!({"error": words, "message": words, "code": 3})]));
+    let to_status = cluster.posts(0, "/v3/kv/range", "{}").await;
+    assert_eq!(to_status, (400, vec![json!({"error": words, "message": words, "code": 3})]));
     for (path, asked, status) in [
         ("/v3/kv/range", r#"{"quay":"Zm9v"}"#, 400),
         ("/v3/kv/range", "nonsense", 400),
@@ -319,15 +326,15 @@ async fn json_is_spoken_at_the_same_port() {
         ("/v3/nothing", "{}", 404),
         ("/nothing", "{}", 404),
     ] {
-        let got = town.posts(0, path, asked).await;
+        let got = cluster.posts(0, path, asked).await;
         assert!(got.0 == status && got.1[0]["error"].is_string(), "{path}: {got:?}");
     }
     let version = json!({"etcdserver": "3.4.0", "etcdcluster": "3.4.0"});
-    assert_eq!(town.posts(0, "/version", "").await, (200, vec![version]));
-    let (_, members) = town.posts(0, "/v3/cluster/member/list", "{}").await;
+    assert_eq!(cluster.posts(0, "/version", "").await, (200, vec![version]));
+    let (_, members) = cluster.posts(0, "/v3/cluster/member/list", "{}").await;
     let urls: Vec<&Value> =
         members[0]["members"].as_array().unwrap().iter().flat_map(|one| one.get("clientURLs")).collect();
-    assert_eq!(urls, [&json!([format!("http://{}", town.doors[0])])]);
-    let (_, status) = town.posts(0, "/v3/maintenance/status", "{}").await;
+    assert_eq!(urls, [&json!([format!("http://{}", cluster.listeners[0])])]);
+    let (_, status) = cluster.posts(0, "/v3/maintenance/status", "{}").await;
     assert!(status[0]["version"] == "3.4.0" && status[0]["raftTerm"].is_string(), "{status:?}");
 }

@@ -1,22 +1,22 @@
-//! The disk of a replica's log is full for a while: it has no part in the group meanwhile, and goes on by itself with
-//! everything that it promised. Needs root, for a small disk of its own.
+//! Tests a replica whose disk fills up. It drops out of the group, then recovers by itself with every acknowledged
+//! write. The test needs root to mount a small tmpfs.
 
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_locks::kv::{Answer, Op, Put, Range, Span};
-use rialto_locks::wire::Ask;
-use rialto_locks_service::{Carry, Group, Settings, found, start};
+use rialto_locks::kv::{Op, OpResult, Put, Range, Span};
+use rialto_locks::wire::Request;
+use rialto_locks_service::{Group, Settings, Transport, bootstrap, start};
 use tokio_util::sync::CancellationToken;
 
 const DISK_KIB: usize = 4096;
 
-/// Nobody else is there.
+/// A transport with no other replicas.
 struct Alone;
 
-impl Carry for Alone {
+impl Transport for Alone {
     fn carry(&self, _: u64, _: Vec<u8>) -> bool {
         false
     }
@@ -26,7 +26,7 @@ impl Carry for Alone {
     }
 }
 
-/// A small disk, until it is dropped.
+/// A small tmpfs that is unmounted on drop.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
@@ -38,7 +38,7 @@ impl Disk {
         disk
     }
 
-    /// Leaves no room.
+    /// Uses up all free space.
     fn fill(&self) {
         let (mut file, block) = (std::fs::File::create(self.0.path().join("filler")).unwrap(), [1; 4096]);
         while std::io::Write::write_all(&mut file, &block).is_ok() {}
@@ -54,19 +54,22 @@ impl Drop for Disk {
 async fn votes(group: &Group, wanted: bool) {
     let mut told = group.changes();
     let is_so = told.wait_for(|told| (told.votes() && told.leader != 0) == wanted);
-    tokio::time::timeout(Duration::from_secs(20), is_so).await.expect("in time").expect("it lives");
+    tokio::time::timeout(Duration::from_secs(20), is_so)
+        .await
+        .expect("the status changes in time")
+        .expect("the replica is running");
 }
 
 async fn put(group: &Group, key: &str) -> bool {
     let put = Put { key: key.into(), value: vec![1; 100_000], ..Put::default() };
-    group.ask(Ask::Write(Op::Put(put))).await.is_ok()
+    group.ask(Request::Write(Op::Put(put))).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_takes_the_vote_for_as_long_as_it_is_full() {
+async fn a_replica_stops_voting_while_its_disk_is_full() {
     let (disk, stop) = (Disk::new(), CancellationToken::new());
     let folder: &Path = disk.0.path();
-    found(folder, 1).unwrap();
+    bootstrap(folder, 1).unwrap();
     let settings = Settings { node: 1, cluster: 7, folder: folder.into(), seed: 1 };
     let group = start(settings, Arc::new(Alone), stop.clone()).unwrap();
     votes(&group, true).await;
@@ -85,7 +88,7 @@ async fn a_full_disk_takes_the_vote_for_as_long_as_it_is_full() {
     assert!(put(&group, "after").await);
     for key in (0..number).map(|number| format!("meanwhile{number}")).chain(["before".into(), "after".into()]) {
         let found = group.read(Range::of(Span::one(key.as_bytes()))).await.unwrap();
-        assert!(matches!(found.answer, Answer::Range(found) if found.keys.len() == 1), "{key}");
+        assert!(matches!(found.answer, OpResult::Range(found) if found.keys.len() == 1), "{key}");
     }
     stop.cancel();
 }

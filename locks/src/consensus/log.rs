@@ -1,4 +1,4 @@
-//! The log in memory, as the library reads it.
+//! The in-memory Raft log, which implements the library's `Storage` trait.
 
 use std::collections::VecDeque;
 
@@ -10,18 +10,18 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::{Damaged, Saved};
 
-/// Entries that are kept behind a snapshot, for voters that lag a little.
+/// The number of entries kept before a snapshot, so that a slightly lagging voter can catch up without it.
 const ENTRIES_KEPT: u64 = 1024;
 const ENTRIES_KEPT_BYTES: usize = 8 << 20;
 
-/// The log in memory: what Raft reads. What is on the disk is at most behind it.
+/// The log that Raft reads. The copy on disk may lag behind it.
 #[derive(Default)]
 pub struct Log {
     pub hard: HardState,
     pub snapshot: Snapshot,
-    /// Behind `trimmed`, without gaps.
+    /// The contiguous entries after `trimmed`.
     entries: VecDeque<Entry>,
-    /// Index and term of the last entry that is not here any more.
+    /// The index and term of the last discarded entry.
     trimmed: (u64, u64),
 }
 
@@ -42,7 +42,7 @@ impl Log {
             let entry = Entry::decode(bytes.as_slice()).map_err(damaged)?;
             let expected = log.entries.back().map(|last| last.index + 1);
             if entry.index != *at || expected.is_some_and(|expected| expected != *at) {
-                return Err(Damaged(format!("entry {at} is not where it belongs")));
+                return Err(Damaged(format!("entry {at} is out of sequence")));
             }
             log.entries.push_back(entry);
         }
@@ -51,7 +51,7 @@ impl Log {
             return Err(Damaged(format!("entries {} to {} are missing", index + 1, first - 1)));
         }
         if first <= index {
-            // Those up to the snapshot are kept for others; the first of them tells the term of what went before.
+            // Entries up to the snapshot are kept for lagging voters. The first one only supplies the preceding term.
             let term = log.entries.pop_front().map_or(0, |entry| entry.term);
             log.trimmed = (first, term);
         }
@@ -75,7 +75,7 @@ impl Log {
         self.entries.extend(entries);
     }
 
-    /// The last entry that nobody needs who lags but a little.
+    /// Returns the last index that can be discarded while keeping enough entries for slightly lagging voters.
     pub fn keep_from(&self, applied: u64) -> u64 {
         let behind = self.entries.iter().rev().skip_while(|entry| entry.index > applied);
         let mut bytes = 0;

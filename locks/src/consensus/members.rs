@@ -1,4 +1,4 @@
-//! Who votes and who learns, as far as the library has to be told: one step after the other, each through the log.
+//! Membership changes: moves the Raft configuration toward the desired voters and learners, one log entry at a time.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,12 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 
 use super::Consensus;
 
-/// A voter that lacks more entries than these is not ready to vote.
+/// A node that lags by this many entries is not ready to vote.
 const LAG_MAX: u64 = 512;
 
 impl Consensus {
-    /// Proposes that these vote and those learn, if this node leads and no change is under way. Who is to vote has to
-    /// learn first.
+    /// Proposes the next step toward these voters and learners, if this node leads and no change is in progress. A new
+    /// voter must catch up as a learner first.
     pub fn change(&mut self, voters: &BTreeSet<u64>, learners: &BTreeSet<u64>) {
         let group = self.group();
         if !group.is_leader || group.changing {
@@ -22,20 +22,20 @@ impl Consensus {
         if !voters.contains(&me) && !group.voters.is_disjoint(voters) {
             return self.hand_over(group.voters.intersection(voters));
         }
-        // Where nobody votes yet of those who are to, they are let in first: the next look finds an heir.
+        // If none of the desired voters votes yet, add them first. A later call then finds a successor.
         let voters = &(voters | &BTreeSet::from([me]));
-        let newcomers: BTreeSet<u64> = voters.difference(&group.voters).copied().collect();
-        let ready = newcomers.iter().all(|node| group.learners.contains(node) && self.keeps_up(*node));
+        let new_voters: BTreeSet<u64> = voters.difference(&group.voters).copied().collect();
+        let ready = new_voters.iter().all(|node| group.learners.contains(node) && self.keeps_up(*node));
         let mut changes = Vec::new();
         let mut change = |node: &u64, kind: ConfChangeType| {
             let mut single = ConfChangeSingle { node_id: *node, ..ConfChangeSingle::default() };
             single.set_change_type(kind);
             changes.push(single);
         };
-        let learning = newcomers.iter().chain(learners).filter(|node| !group.voters.contains(node));
+        let learning = new_voters.iter().chain(learners).filter(|node| !group.voters.contains(node));
         let learning: BTreeSet<u64> = learning.copied().collect();
         if ready {
-            newcomers.iter().for_each(|node| change(node, ConfChangeType::AddNode));
+            new_voters.iter().for_each(|node| change(node, ConfChangeType::AddNode));
             group.voters.difference(voters).for_each(|node| change(node, ConfChangeType::RemoveNode));
         }
         learning.difference(&group.learners).for_each(|node| change(node, ConfChangeType::AddLearnerNode));
@@ -46,29 +46,29 @@ impl Consensus {
         }
         let mut all = ConfChangeV2 { changes, ..ConfChangeV2::default() };
         all.set_transition(ConfChangeTransition::Auto);
-        // Refused only while another change is under way: the next look asks again.
+        // This fails only while another change is in progress. The next call retries.
         let _ = self.raw.propose_conf_change(Vec::new(), all);
     }
 
-    /// Whoever is to go has another lead first: the library does not bear a leader that is no voter.
-    fn hand_over<'a>(&mut self, heirs: impl Iterator<Item = &'a u64>) {
-        let heirs = heirs.copied().filter(|node| self.keeps_up(*node));
+    /// Transfers leadership before this node is removed. The library does not support a leader that is not a voter.
+    fn hand_over<'a>(&mut self, successors: impl Iterator<Item = &'a u64>) {
+        let successors = successors.copied().filter(|node| self.keeps_up(*node));
         let progress = |node: &u64| self.raw.raft.prs().get(*node).map(|there| there.matched);
-        if let Some(heir) = heirs.max_by_key(progress).filter(|_| self.raw.raft.lead_transferee.is_none()) {
-            self.raw.transfer_leader(heir);
+        if let Some(successor) = successors.max_by_key(progress).filter(|_| self.raw.raft.lead_transferee.is_none()) {
+            self.raw.transfer_leader(successor);
         }
     }
 
-    /// Whether a node is there and has nearly all of the log. The library counts a newcomer as active until it finds
-    /// out: only what it has taken shows that it is there.
+    /// Whether a node is reachable and has nearly the whole log. The library presumes a new node to be active, so only
+    /// an acknowledged entry proves that it is reachable.
     fn keeps_up(&self, node: u64) -> bool {
         let raft = &self.raw.raft;
         let there = raft.prs().get(node).filter(|there| there.recent_active && there.matched > 0);
         there.is_some_and(|there| there.matched + LAG_MAX > raft.raft_log.last_index())
     }
 
-    /// All others of the group, and whether the leader finds them doing their part: who votes answers, and who learns
-    /// keeps up.
+    /// Lists the other members and whether the leader finds each healthy: a voter must respond, and a learner must keep
+    /// up.
     pub fn others(&self) -> Vec<(u64, bool)> {
         let raft = &self.raw.raft;
         let learners = raft.prs().conf().learners();
@@ -77,7 +77,7 @@ impl Consensus {
         others.map(|(node, there)| (*node, does(*node, there.recent_active))).collect()
     }
 
-    /// A leader whose predecessor went in the middle of a change ends it.
+    /// Completes a joint configuration change that the previous leader left unfinished.
     pub(super) fn leave_joint(&mut self) {
         let raft = &self.raw.raft;
         let is_joint = !raft.prs().conf().to_conf_state().voters_outgoing.is_empty();

@@ -1,20 +1,20 @@
-//! A group that is made anew, by a person, when most of its voters are gone for good.
+//! Disaster recovery: an operator creates a new group from one replica after most voters are permanently lost.
 
 use std::cmp::Ordering;
 
 use super::{Origin, Output, Replica};
 use crate::consensus::{Consensus, Saved};
-use crate::kv::Refusal;
+use crate::kv::RequestError;
 use crate::lessor::Lessor;
 use crate::pending::Pending;
 use crate::store::Store;
 use crate::wire::Body;
 
-/// An epoch counts, in its upper half, how often the group was made anew.
+/// The upper half of an epoch counts how often a new group was forced.
 const COUNT_SHIFT: u32 = 32;
 
 impl Replica {
-    /// Makes the group anew from what is here, with this replica as its only voter.
+    /// Creates a new group from the local store, with this replica as the only voter.
     pub(super) fn force_new(&mut self) {
         if self.consensus.is_blank() {
             return;
@@ -22,13 +22,13 @@ impl Replica {
         let count = (self.config.epoch >> COUNT_SHIFT).saturating_add(1).min(u64::from(u32::MAX));
         let chance = self.config.seed & u64::from(u32::MAX);
         let saved = Self::founding(self.config.node, &self.store.clone().reborn());
-        self.begin_anew(count << COUNT_SHIFT | chance, saved);
+        self.restart_in_epoch(count << COUNT_SHIFT | chance, saved);
     }
 
-    /// Somebody speaks for a group of another epoch. True: this replica belongs to that one from now on.
+    /// Handles a message from another epoch. Returns `true` if this replica now belongs to that epoch.
     ///
-    /// Only a later group is followed: by whoever has a part in none, and by others if it is a voter of their own group
-    /// that calls them. What they have is lost then, as the person was told who asked for it.
+    /// A replica only moves to a later epoch, and only if it is in no group or the sender is a voter of its current
+    /// group. It then discards its state. The operator who forced the new group was warned of that.
     pub(super) fn follows(&mut self, epoch: u64, from: u64) -> bool {
         let follows = match epoch.cmp(&self.config.epoch) {
             Ordering::Greater => self.consensus.is_blank() || self.consensus.group().voters.contains(&from),
@@ -39,14 +39,14 @@ impl Replica {
             Ordering::Equal => true,
         };
         if follows {
-            self.begin_anew(epoch, Saved::default());
+            self.restart_in_epoch(epoch, Saved::default());
         }
         follows && !self.damaged
     }
 
-    /// Forgets the group that this replica had a part in, and begins with this.
-    fn begin_anew(&mut self, epoch: u64, saved: Saved) {
-        self.give_all_up();
+    /// Discards the current group's state and restarts from `saved`.
+    fn restart_in_epoch(&mut self, epoch: u64, saved: Saved) {
+        self.fail_all_pending();
         let (consensus, state) = match Consensus::restore(self.config.node, self.config.seed ^ epoch, &saved) {
             Ok(restored) => restored,
             Err(_) => return self.damaged = true,
@@ -65,8 +65,8 @@ impl Replica {
         self.out.push(Output::Replace { epoch, saved });
     }
 
-    /// Nobody learns any more what has come of what was under way.
-    fn give_all_up(&mut self) {
+    /// Fails all pending requests, because their outcome can no longer be learned.
+    fn fail_all_pending(&mut self) {
         let pending = std::mem::take(&mut self.pending);
         let Pending { batch, proposed, fresh, reads, forwarded, leaderless } = pending;
         let done = proposed.into_values().flat_map(|proposed| proposed.origins);
@@ -77,10 +77,10 @@ impl Replica {
         let not_done = batch.into_iter().map(|(origin, _)| origin);
         let not_done: Vec<_> = not_done.chain(waits.map(|(wait, _)| wait.origin())).chain(asked).collect();
         for origin in unknown {
-            self.answer(origin, Err(Refusal::Unknown));
+            self.answer(origin, Err(RequestError::Unknown));
         }
         for origin in not_done {
-            self.answer(origin, Err(Refusal::NoLeader));
+            self.answer(origin, Err(RequestError::NoLeader));
         }
     }
 }

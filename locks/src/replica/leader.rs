@@ -1,32 +1,32 @@
-//! What only the leader does, and what changes when another leads.
+//! The leader's duties, and the handling of leader changes.
 
 use super::Replica;
-use crate::injected_bug::Plant;
-use crate::kv::{Op, Refusal};
+use crate::injected_bug::InjectedBug;
+use crate::kv::{Op, RequestError};
 use crate::pending::{Forwarded, Origin, Wait};
-use crate::unresponsive::Silence;
+use crate::unresponsive::Unresponsive;
 use crate::voters;
-use crate::wire::Ask;
+use crate::wire::Request;
 
-/// The most leases that are ended with one tick.
+/// The maximum number of leases that expire per tick.
 const ENDS_MAX: usize = 256;
 
 impl Replica {
-    /// Does what only a leader can, or says that this replica is none.
-    pub(super) fn lead(&mut self, origin: Origin, ask: Ask) {
+    /// Queues a request that needs the leader, or fails it with `NotLeader`.
+    pub(super) fn lead(&mut self, origin: Origin, ask: Request) {
         if !self.consensus.is_leader() {
-            return self.answer(origin, Err(Refusal::NotLeader));
+            return self.answer(origin, Err(RequestError::NotLeader));
         }
-        let until_ms = self.now_ms + super::ANSWER_MS_MAX;
+        let until_ms = self.now_ms + super::RESPONSE_TIMEOUT_MS;
         match ask {
-            Ask::Write(op) => self.pending.batch.push((origin, op)),
-            Ask::Renew(lease) if self.plant == Some(Plant::BlindRenewal) => self.renew(origin, lease),
-            Ask::Renew(lease) => self.pending.fresh.push((Wait::Renew { origin, lease }, until_ms)),
-            Ask::Look(lease) => self.pending.fresh.push((Wait::Look { origin, lease }, until_ms)),
+            Request::Write(op) => self.pending.batch.push((origin, op)),
+            Request::Renew(lease) if self.plant == Some(InjectedBug::BlindRenewal) => self.renew(origin, lease),
+            Request::Renew(lease) => self.pending.fresh.push((Wait::Renew { origin, lease }, until_ms)),
+            Request::Look(lease) => self.pending.fresh.push((Wait::Look { origin, lease }, until_ms)),
         }
     }
 
-    /// Notices who leads now.
+    /// Detects a leader change and reacts to it.
     pub(super) fn follow_leader(&mut self) {
         let leads = self.consensus.is_leader().then(|| self.consensus.term());
         if leads != self.leads {
@@ -38,23 +38,23 @@ impl Replica {
                 let now_ms = self.now_ms;
                 self.lessor.begin(&self.store, now_ms);
                 self.halve_leases();
-                self.silence = Silence::default();
+                self.unresponsive = Unresponsive::default();
             }
         }
         let leader = self.consensus.leader();
         self.gone &= leader == 0;
         if leader != 0 && leader != self.leader {
             self.leader = leader;
-            self.ask_the_new_one(leader);
+            self.resend_to_new_leader(leader);
         }
     }
 
-    /// Entries that this replica proposed may be another's to commit, or nobody's.
+    /// Handles the loss of leadership. The next leader may or may not commit the entries that this replica proposed.
     fn stop_leading(&mut self) {
         self.lessor.end();
         for proposed in std::mem::take(&mut self.pending.proposed).into_values() {
             for origin in proposed.origins {
-                self.answer(origin, Err(Refusal::Unknown));
+                self.answer(origin, Err(RequestError::Unknown));
             }
         }
         let rounds = std::mem::take(&mut self.pending.reads).into_values().flat_map(|reads| reads.waits);
@@ -62,37 +62,38 @@ impl Replica {
         for (wait, until_ms) in waits {
             match wait {
                 Wait::Read { .. } => self.pending.fresh.push((wait, until_ms)),
-                Wait::Renew { origin, lease } => self.elsewhere(origin, Ask::Renew(lease), until_ms),
-                Wait::Look { origin, lease } => self.elsewhere(origin, Ask::Look(lease), until_ms),
+                Wait::Renew { origin, lease } => self.elsewhere(origin, Request::Renew(lease), until_ms),
+                Wait::Look { origin, lease } => self.elsewhere(origin, Request::Look(lease), until_ms),
             }
         }
     }
 
-    /// Another has to do it.
-    fn elsewhere(&mut self, origin: Origin, ask: Ask, until_ms: u64) {
+    /// Keeps a local request for the next leader, or fails a forwarded one.
+    fn elsewhere(&mut self, origin: Origin, ask: Request, until_ms: u64) {
         match origin {
             Origin::Here(ticket) => self.pending.leaderless.push_back((ticket, ask, until_ms)),
-            origin => self.answer(origin, Err(Refusal::NotLeader)),
+            origin => self.answer(origin, Err(RequestError::NotLeader)),
         }
     }
 
-    /// What waited for a leader goes to it. What the one before was asked to write it may have written, or not.
-    fn ask_the_new_one(&mut self, leader: u64) {
+    /// Sends pending requests to a new leader. A write that was sent to the previous leader fails with an unknown
+    /// outcome.
+    fn resend_to_new_leader(&mut self, leader: u64) {
         for (id, forwarded) in std::mem::take(&mut self.pending.forwarded) {
             let Forwarded { ticket, ask, to, until_ms } = forwarded;
             match ask {
                 ask if to == leader => {
                     self.pending.forwarded.insert(id, Forwarded { ticket, ask, to, until_ms });
                 }
-                Ask::Write(_) => self.answer(Origin::Here(ticket), Err(Refusal::Unknown)),
+                Request::Write(_) => self.answer(Origin::Here(ticket), Err(RequestError::Unknown)),
                 ask => self.pending.leaderless.push_back((ticket, ask, until_ms)),
             }
         }
-        self.ask_leader();
+        self.route_leaderless();
     }
 
-    /// Whoever waits for a leader is brought to it, if there is one.
-    fn ask_leader(&mut self) {
+    /// Routes the requests that wait for a leader, if one is known.
+    fn route_leaderless(&mut self) {
         if self.consensus.leader() == 0 {
             return;
         }
@@ -101,48 +102,49 @@ impl Replica {
         }
     }
 
-    /// With every tick: ends leases whose time is over, and sees to it that the right ones vote.
-    pub(super) fn lead_on(&mut self) {
-        self.ask_leader();
+    /// Runs on every tick. On the leader, it revokes expired leases and adjusts the membership.
+    pub(super) fn leader_tick(&mut self) {
+        self.route_leaderless();
         if self.leads.is_none() {
             return;
         }
-        for id in self.lessor.take_over(self.now_ms, ENDS_MAX) {
+        for id in self.lessor.take_expired(self.now_ms, ENDS_MAX) {
             self.pending.batch.push((Origin::Lessor(id), Op::Revoke { id, expired: true }));
         }
-        self.silence.listen(self.consensus.others(), self.now_ms);
+        self.unresponsive.observe(self.consensus.others(), self.now_ms);
         if self.candidates.is_empty() {
             return;
         }
-        self.silence.tell_of(&mut self.candidates);
-        // News differ a little from peer to peer: where each took itself for the newest, two would lead by turns.
+        self.unresponsive.mark_down(&mut self.candidates);
+        // The leader ranks itself oldest. Gossip differs slightly between peers, and two peers that each ranked
+        // themselves newest would pass leadership back and forth.
         let me = self.candidates.iter_mut().filter(|one| one.node == self.config.node);
         me.for_each(|one| one.since_ms = 0);
         let group = self.consensus.group();
-        let wanted = voters::wanted(&group.voters, &self.candidates);
-        let learners = voters::learners(&wanted, &group.learners, &self.candidates);
-        self.consensus.change(&wanted, &learners);
+        let desired = voters::desired(&group.voters, &self.candidates);
+        let learners = voters::learners(&desired, &group.learners, &self.candidates);
+        self.consensus.change(&desired, &learners);
     }
 
-    /// Refuses what has waited for too long.
-    pub(super) fn give_up(&mut self) {
-        // Whoever belongs to the group no more waits in vain.
+    /// Fails the requests whose deadline has passed.
+    pub(super) fn expire_requests(&mut self) {
+        // A replica that was removed from the group fails all requests at once.
         let now_ms = if self.gone { u64::MAX } else { self.now_ms };
         let mut late = Vec::new();
         self.pending.leaderless.retain(|(ticket, _, until_ms)| {
             let waits = *until_ms > now_ms;
-            late.extend((!waits).then_some((Origin::Here(*ticket), Refusal::NoLeader)));
+            late.extend((!waits).then_some((Origin::Here(*ticket), RequestError::NoLeader)));
             waits
         });
         self.pending.forwarded.retain(|_, forwarded| {
             let waits = forwarded.until_ms > now_ms;
-            late.extend((!waits).then_some((Origin::Here(forwarded.ticket), Refusal::Unknown)));
+            late.extend((!waits).then_some((Origin::Here(forwarded.ticket), RequestError::Unknown)));
             waits
         });
         self.pending.proposed.retain(|_, proposed| {
             let waits = proposed.until_ms > now_ms;
             if !waits {
-                late.extend(proposed.origins.iter().map(|origin| (*origin, Refusal::Unknown)));
+                late.extend(proposed.origins.iter().map(|origin| (*origin, RequestError::Unknown)));
             }
             waits
         });
@@ -150,13 +152,13 @@ impl Replica {
         for waits in rounds.chain([&mut self.pending.fresh]) {
             waits.retain(|(wait, until_ms)| {
                 let waits = *until_ms > now_ms;
-                late.extend((!waits).then(|| (wait.origin(), Refusal::NoLeader)));
+                late.extend((!waits).then(|| (wait.origin(), RequestError::NoLeader)));
                 waits
             });
         }
         self.pending.reads.retain(|_, reads| !reads.waits.is_empty());
-        for (origin, refusal) in late {
-            self.answer(origin, Err(refusal));
+        for (origin, error) in late {
+            self.answer(origin, Err(error));
         }
     }
 
@@ -167,9 +169,9 @@ impl Replica {
         renewed
     }
 
-    /// Only for [`Plant::DoubleGrant`].
+    /// Only for [`InjectedBug::DoubleGrant`].
     fn halve_leases(&mut self) {
-        if self.plant == Some(Plant::DoubleGrant) {
+        if self.plant == Some(InjectedBug::DoubleGrant) {
             self.lessor.halve(self.now_ms);
         }
     }

@@ -1,45 +1,45 @@
-//! What is answered from the state, when it is certain to be no older than the question: reads, and looks at leases.
+//! Linearizable reads, lease renewals and lease inspections. Each waits for a read index, then uses the local state.
 
 use super::Replica;
-use crate::injected_bug::Plant;
-use crate::kv::{Answer, Applied, Bytes, LeaseState, Range, Refusal};
+use crate::injected_bug::InjectedBug;
+use crate::kv::{Applied, Bytes, LeaseState, OpResult, Range, RequestError};
 use crate::pending::{Origin, Reads, Wait};
-use crate::replica::{ANSWER_MS_MAX, PENDING_MAX, Ticket};
+use crate::replica::{PENDING_MAX, RESPONSE_TIMEOUT_MS, Ticket};
 
-/// Whoever leads is asked again after so long, ms: the question or its answer was lost, or it has only begun to lead.
-const ASK_AGAIN_MS: u64 = 150;
+/// The retry interval for a read index request, in ms. The request or response may be lost, or the leader may be new.
+const READ_RETRY_MS: u64 = 150;
 
 impl Replica {
     pub(super) fn read(&mut self, ticket: Ticket, range: Range) {
-        if self.plant == Some(Plant::StaleRead) {
+        if self.plant == Some(InjectedBug::StaleRead) {
             let answer = self.store.range(&range);
             return self.answer(Origin::Here(ticket), answer);
         }
         if self.pending.len() >= PENDING_MAX {
-            return self.answer(Origin::Here(ticket), Err(Refusal::Busy));
+            return self.answer(Origin::Here(ticket), Err(RequestError::Busy));
         }
-        self.pending.fresh.push((Wait::Read { ticket, range }, self.now_ms + ANSWER_MS_MAX));
+        self.pending.fresh.push((Wait::Read { ticket, range }, self.now_ms + RESPONSE_TIMEOUT_MS));
     }
 
-    /// One round for all that have come since the last.
-    pub(super) fn ask_for_reads(&mut self) {
+    /// Requests one read index for all reads that arrived since the previous request.
+    pub(super) fn request_read_index(&mut self) {
         if self.pending.fresh.is_empty() || self.consensus.leader() == 0 {
             return;
         }
         let waits = std::mem::take(&mut self.pending.fresh);
-        self.ask_round(waits);
+        self.request_read_batch(waits);
     }
 
-    fn ask_round(&mut self, waits: Vec<(Wait, u64)>) {
+    fn request_read_batch(&mut self, waits: Vec<(Wait, u64)>) {
         let number = self.number();
         self.pending.reads.insert(number, Reads { asked_ms: self.now_ms, index: None, waits });
-        // Of another start of this replica no answer may count.
+        // The seed in the context excludes responses that were meant for an earlier run of this replica.
         self.consensus.read([self.config.seed.to_be_bytes(), number.to_be_bytes()].concat());
     }
 
-    /// Rounds that nothing was heard of are asked for anew.
-    pub(super) fn ask_again(&mut self) {
-        let is_lost = |reads: &Reads| reads.index.is_none() && reads.asked_ms + ASK_AGAIN_MS <= self.now_ms;
+    /// Queues the batches whose read index did not arrive for another attempt.
+    pub(super) fn retry_reads(&mut self) {
+        let is_lost = |reads: &Reads| reads.index.is_none() && reads.asked_ms + READ_RETRY_MS <= self.now_ms;
         let lost: Vec<u64> =
             self.pending.reads.iter().filter(|(_, reads)| is_lost(reads)).map(|(number, _)| *number).collect();
         for number in lost {
@@ -49,7 +49,7 @@ impl Replica {
         }
     }
 
-    /// The group has said how far a round has to wait.
+    /// Records the read indexes that have arrived.
     pub(super) fn learn_indexes(&mut self, reads: Vec<(Vec<u8>, u64)>) {
         for (context, index) in reads {
             let number = context.get(8..16).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
@@ -60,8 +60,8 @@ impl Replica {
         }
     }
 
-    /// Answers rounds whose state has been reached.
-    pub(super) fn answer_reads(&mut self) {
+    /// Serves the batches whose read index has been applied.
+    pub(super) fn serve_reads(&mut self) {
         let applied = self.consensus.applied();
         let is_due = |reads: &Reads| reads.index.is_some_and(|index| index <= applied);
         let due: Vec<u64> = self.pending.reads.iter().filter(|(_, reads)| is_due(reads)).map(|(at, _)| *at).collect();
@@ -83,28 +83,28 @@ impl Replica {
         }
     }
 
-    /// Gives a lease its whole time anew. It has been confirmed since the question that this replica leads.
+    /// Resets a lease to its full TTL. Leadership must have been confirmed after the request arrived.
     pub(super) fn renew(&mut self, origin: Origin, lease: i64) {
         if self.leads.is_none() {
-            return self.answer(origin, Err(Refusal::NotLeader));
+            return self.answer(origin, Err(RequestError::NotLeader));
         }
         let ttl_seconds = self.store.lease(lease).map(|lease| lease.ttl_seconds);
-        // What is ending has ended, for its owner.
+        // A lease that is being revoked counts as expired.
         let answer = match ttl_seconds.filter(|ttl_seconds| self.start_lease(lease, *ttl_seconds)) {
             Some(_) => self.look(lease),
-            None => Err(Refusal::LeaseNotFound),
+            None => Err(RequestError::LeaseNotFound),
         };
         self.answer(origin, answer);
     }
 
-    fn look(&self, id: i64) -> Result<Applied, Refusal> {
+    fn look(&self, id: i64) -> Result<Applied, RequestError> {
         if self.leads.is_none() {
-            return Err(Refusal::NotLeader);
+            return Err(RequestError::NotLeader);
         }
-        let lease = self.store.lease(id).ok_or(Refusal::LeaseNotFound)?;
+        let lease = self.store.lease(id).ok_or(RequestError::LeaseNotFound)?;
         let left_ms = self.lessor.left_ms(id, self.now_ms).map_or(-1, |left| i64::try_from(left).unwrap_or(i64::MAX));
         let keys = lease.keys().map(|key| Bytes(key.to_vec())).collect();
         let state = LeaseState { id, granted_seconds: lease.ttl_seconds, left_ms, keys };
-        Ok(Applied { revision: self.store.revision(), answer: Answer::Lease(state) })
+        Ok(Applied { revision: self.store.revision(), answer: OpResult::Lease(state) })
     }
 }

@@ -1,17 +1,17 @@
-//! What may be done: everything is checked before anything changes, so that a transaction is done whole or not at all.
+//! Validation of operations. All checks run before any change, which makes transactions atomic.
 
 use std::collections::BTreeSet;
 
 use super::{KEY_OVERHEAD_BYTES, Store, cost};
 use crate::kv::{
-    Compare, Delete, KEY_BYTES_MAX, KeyValue, LIVE_BYTES_MAX, Op, Put, Range, Refusal, Relation, Span, TXN_DEPTH_MAX,
-    TXN_OPS_MAX, Target, Txn, VALUE_BYTES_MAX,
+    Compare, Delete, KEY_BYTES_MAX, KeyValue, LIVE_BYTES_MAX, Op, Put, Range, Relation, RequestError, Span,
+    TXN_DEPTH_MAX, TXN_OPS_MAX, Target, Txn, VALUE_BYTES_MAX,
 };
 
-/// What a check has met so far.
+/// The state that is collected while an operation is validated.
 #[derive(Default)]
 struct Seen<'a> {
-    /// Which way each transaction goes, in the order in which they are met.
+    /// For each transaction, in traversal order, whether its comparisons hold.
     branches: Vec<bool>,
     puts: BTreeSet<&'a [u8]>,
     deletes: Vec<&'a Span>,
@@ -20,23 +20,23 @@ struct Seen<'a> {
 }
 
 impl Store {
-    /// Whether an operation on keys can be done; which way its transactions go.
-    pub(super) fn check(&self, op: &Op) -> Result<Vec<bool>, Refusal> {
+    /// Validates an operation on keys. Returns the branch that each of its transactions takes.
+    pub(super) fn check(&self, op: &Op) -> Result<Vec<bool>, RequestError> {
         let mut seen = Seen::default();
         self.check_op(op, &mut seen, 0)?;
         if seen.deletes.iter().any(|span| seen.puts.iter().any(|key| span.contains(key))) {
-            return Err(Refusal::DuplicateKey);
+            return Err(RequestError::DuplicateKey);
         }
         if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > LIVE_BYTES_MAX as i64 {
-            return Err(Refusal::NoSpace);
+            return Err(RequestError::NoSpace);
         }
         Ok(seen.branches)
     }
 
-    fn check_op<'a>(&self, op: &'a Op, seen: &mut Seen<'a>, depth: usize) -> Result<(), Refusal> {
+    fn check_op<'a>(&self, op: &'a Op, seen: &mut Seen<'a>, depth: usize) -> Result<(), RequestError> {
         seen.ops += 1;
         if seen.ops > TXN_OPS_MAX + 1 || depth > TXN_DEPTH_MAX {
-            return Err(Refusal::TooManyOps);
+            return Err(RequestError::TooManyOps);
         }
         match op {
             Op::Range(range) => self.check_range(range),
@@ -47,13 +47,13 @@ impl Store {
                 Ok(())
             }
             Op::Txn(txn) => self.check_txn(txn, seen, depth),
-            Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => Err(Refusal::TooManyOps),
+            Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => Err(RequestError::TooManyOps),
         }
     }
 
-    fn check_txn<'a>(&self, txn: &'a Txn, seen: &mut Seen<'a>, depth: usize) -> Result<(), Refusal> {
+    fn check_txn<'a>(&self, txn: &'a Txn, seen: &mut Seen<'a>, depth: usize) -> Result<(), RequestError> {
         if txn.compare.len().max(txn.success.len()).max(txn.failure.len()) > TXN_OPS_MAX {
-            return Err(Refusal::TooManyOps);
+            return Err(RequestError::TooManyOps);
         }
         for compare in &txn.compare {
             check_span(&compare.span)?;
@@ -66,37 +66,37 @@ impl Store {
         Ok(())
     }
 
-    pub(super) fn check_range(&self, range: &Range) -> Result<(), Refusal> {
+    pub(super) fn check_range(&self, range: &Range) -> Result<(), RequestError> {
         check_span(&range.span)?;
         match range.revision {
-            revision if revision > self.revision => Err(Refusal::FutureRevision),
-            revision if revision > 0 && revision < self.history.compacted() => Err(Refusal::Compacted),
+            revision if revision > self.revision => Err(RequestError::FutureRevision),
+            revision if revision > 0 && revision < self.history.compacted() => Err(RequestError::Compacted),
             _ => Ok(()),
         }
     }
 
-    fn check_put<'a>(&self, put: &'a Put, seen: &mut Seen<'a>) -> Result<(), Refusal> {
+    fn check_put<'a>(&self, put: &'a Put, seen: &mut Seen<'a>) -> Result<(), RequestError> {
         if put.key.is_empty() {
-            return Err(Refusal::EmptyKey);
+            return Err(RequestError::EmptyKey);
         }
         if put.key.len() > KEY_BYTES_MAX || put.value.len() > VALUE_BYTES_MAX {
-            return Err(Refusal::TooLarge);
+            return Err(RequestError::TooLarge);
         }
         if put.keep_value && !put.value.is_empty() {
-            return Err(Refusal::ValueProvided);
+            return Err(RequestError::ValueProvided);
         }
         if put.keep_lease && put.lease != 0 {
-            return Err(Refusal::LeaseProvided);
+            return Err(RequestError::LeaseProvided);
         }
         let there = self.keys.get(put.key.as_slice());
         if there.is_none() && (put.keep_value || put.keep_lease) {
-            return Err(Refusal::KeyNotFound);
+            return Err(RequestError::KeyNotFound);
         }
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
-            return Err(Refusal::LeaseNotFound);
+            return Err(RequestError::LeaseNotFound);
         }
         if !seen.puts.insert(&put.key) {
-            return Err(Refusal::DuplicateKey);
+            return Err(RequestError::DuplicateKey);
         }
         let after = match there {
             Some(there) if put.keep_value => cost(there),
@@ -109,7 +109,7 @@ impl Store {
     fn holds(&self, compare: &Compare) -> bool {
         let mut keys = self.within(&compare.span).peekable();
         if keys.peek().is_none() {
-            // What is not there has no value that anything could be compared with; all else of it is zero.
+            // A missing key fails every value comparison. Its other fields count as zero.
             return !matches!(compare.target, Target::Value(_)) && compare_with(&KeyValue::default(), compare);
         }
         keys.all(|key| compare_with(key, compare))
@@ -132,10 +132,10 @@ fn compare_with(key: &KeyValue, compare: &Compare) -> bool {
     }
 }
 
-fn check_span(span: &Span) -> Result<(), Refusal> {
+fn check_span(span: &Span) -> Result<(), RequestError> {
     match (span.key.is_empty(), span.key.len().max(span.end.len()) > KEY_BYTES_MAX) {
-        (true, _) => Err(Refusal::EmptyKey),
-        (_, true) => Err(Refusal::TooLarge),
+        (true, _) => Err(RequestError::EmptyKey),
+        (_, true) => Err(RequestError::TooLarge),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! What keys were before: for watchers that come late, and reads of the past. It is bounded, and forgets the oldest.
+//! The bounded change history, for watchers and for reads at past revisions. The oldest changes are discarded first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,20 +6,20 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::cost;
-use crate::kv::{KeyValue, Refusal};
+use crate::kv::{KeyValue, RequestError};
 
-/// The most changes that are remembered.
+/// The maximum number of changes in the history.
 pub const CHANGES_MAX: usize = 10_000;
-/// What they may come to, bytes.
+/// The maximum size of the history, in bytes.
 pub const HISTORY_BYTES_MAX: usize = 16 << 20;
 
-/// One key was written, or deleted.
+/// A write or deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     pub revision: i64,
-    /// What was written; none: it was deleted.
+    /// The new version, or `None` for a deletion.
     pub key: Option<Arc<KeyValue>>,
-    /// What it was before; none: it was not there.
+    /// The previous version, or `None` if the key did not exist.
     pub previous: Option<Arc<KeyValue>>,
 }
 
@@ -38,7 +38,7 @@ impl Change {
 pub(super) struct History {
     changes: VecDeque<Change>,
     bytes: usize,
-    /// Changes before this revision are forgotten.
+    /// Changes before this revision have been discarded.
     compacted: i64,
 }
 
@@ -56,8 +56,8 @@ impl History {
         self.changes.push_back(change);
     }
 
-    /// Forgets changes before this revision.
-    pub fn forget_to(&mut self, revision: i64) {
+    /// Discards the changes before this revision.
+    pub fn discard_before(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
         while let Some(oldest) = self.changes.front().filter(|oldest| oldest.revision < revision) {
             self.bytes -= oldest.cost();
@@ -65,21 +65,21 @@ impl History {
         }
     }
 
-    /// Keeps the bounds; a revision is remembered whole or not at all, and the newest always is: who has seen everything
-    /// before it is to see it, too, however much it changed.
+    /// Enforces the size limits by discarding whole revisions. The newest revision is kept whatever its size, so that a
+    /// watcher that is up to date never misses it.
     pub fn trim(&mut self) {
         while self.changes.len() > CHANGES_MAX || self.bytes > HISTORY_BYTES_MAX {
             let Some(oldest) = self.changes.front().map(|oldest| oldest.revision) else { return };
             let Some(next) = self.changes.iter().map(|change| change.revision).find(|one| *one > oldest) else {
                 return;
             };
-            self.forget_to(next);
+            self.discard_before(next);
         }
     }
 
-    pub fn since(&self, from: i64, at_most: usize) -> Result<Vec<Change>, Refusal> {
+    pub fn since(&self, from: i64, at_most: usize) -> Result<Vec<Change>, RequestError> {
         if from < self.compacted {
-            return Err(Refusal::Compacted);
+            return Err(RequestError::Compacted);
         }
         let first = self.changes.partition_point(|change| change.revision < from);
         let mut found: Vec<Change> = Vec::new();
@@ -97,7 +97,7 @@ impl History {
         self.bytes
     }
 
-    /// The changes behind this revision, the newest first.
+    /// Iterates over the changes after this revision, newest first.
     pub fn back_to(&self, revision: i64) -> impl Iterator<Item = &Change> {
         self.changes.iter().rev().take_while(move |change| change.revision > revision)
     }

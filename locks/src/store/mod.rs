@@ -1,5 +1,9 @@
-//! The store that the log makes: keys with revisions, and leases. Two replicas that have applied the same entries hold
-//! the same bytes.
+//! The replicated state machine: keys with revisions, and leases. Replicas that have applied the same entries hold
+//! identical bytes.
+//!
+//! - `check`: validates an operation before it is applied.
+//! - `read`: range reads.
+//! - `history`: past changes.
 
 mod check;
 mod history;
@@ -11,17 +15,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, Unreadable};
-use crate::kv::{Answer, Applied, Bytes, Delete, KeyValue, LEASES_MAX, Op, Put, Refusal, TTL_SECONDS_MAX, Txn};
+use crate::kv::{Applied, Bytes, Delete, KeyValue, LEASES_MAX, Op, OpResult, Put, RequestError, TTL_SECONDS_MAX, Txn};
 use history::History;
 pub use history::{CHANGES_MAX, Change, HISTORY_BYTES_MAX};
 
-/// What a key costs beside its bytes.
+/// The fixed size that each key adds to the quota, in addition to its name and value.
 pub const KEY_OVERHEAD_BYTES: usize = 64;
-/// A new group's revisions begin so far above those of the group that it was made from: tokens go on rising, though
-/// the last of the old group's may be lost.
+/// A forced new group starts its revisions at the next multiple of this value. Fencing tokens therefore keep growing,
+/// even if the old group's last writes are lost.
 pub const EPOCH_STRIDE: i64 = 1 << 40;
 
-/// A lease, as far as the log decides it. When it ends is the leader's to find, see [`crate::lessor`].
+/// The replicated part of a lease. Only the leader tracks its deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub ttl_seconds: i64,
@@ -29,16 +33,16 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The keys that end with it.
+    /// The keys that are deleted with the lease.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(|key| key.0.as_slice())
     }
 }
 
-/// Keys, leases, and what keys were before.
+/// The keys, the leases and the change history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
-    /// That of the last change. An empty store has 1, as etcd's has.
+    /// The revision of the last change. As in etcd, an empty store has revision 1.
     revision: i64,
     keys: BTreeMap<Bytes, Arc<KeyValue>>,
     leases: BTreeMap<i64, Lease>,
@@ -59,17 +63,17 @@ impl Store {
         self.revision
     }
 
-    /// What keys were before the change behind this one is not known any more.
+    /// The compaction revision. Changes before it have been discarded.
     pub fn compacted(&self) -> i64 {
         self.history.compacted()
     }
 
-    /// How many keys there are, and what they come to in bytes.
+    /// The number of keys and their total size in bytes.
     pub fn size(&self) -> (usize, usize) {
         (self.keys.len(), self.live_bytes)
     }
 
-    /// What is remembered of before, in bytes.
+    /// The size of the history, in bytes.
     pub fn history_bytes(&self) -> usize {
         self.history.bytes()
     }
@@ -82,7 +86,7 @@ impl Store {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
-    /// Everything, to be taken elsewhere.
+    /// Encodes the whole store as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         cbor::encode(self)
     }
@@ -91,16 +95,16 @@ impl Store {
         cbor::decode(bytes)
     }
 
-    /// The store of a group that is made anew from what one replica has: what was known before a change is forgotten,
-    /// and revisions go on far above any that the old group can have given out.
+    /// Prepares the store for a forced new group. Discards the history and raises the revision far above any that the
+    /// old group can have issued.
     pub fn reborn(mut self) -> Self {
         self.revision = (self.revision / EPOCH_STRIDE + 1) * EPOCH_STRIDE;
-        self.history.forget_to(self.revision);
+        self.history.discard_before(self.revision);
         self
     }
 
-    /// Does one operation, whole or not at all.
-    pub fn apply(&mut self, op: &Op) -> Result<Applied, Refusal> {
+    /// Applies one operation atomically.
+    pub fn apply(&mut self, op: &Op) -> Result<Applied, RequestError> {
         let answer = match op {
             Op::Grant { id, ttl_seconds } => self.grant(*id, *ttl_seconds)?,
             Op::Revoke { id, .. } => self.revoke(*id)?,
@@ -119,24 +123,24 @@ impl Store {
         Ok(Applied { revision: self.revision, answer })
     }
 
-    /// Does what was checked. `branches` has, in the order in which they are met, which way each transaction goes.
-    fn perform(&mut self, op: &Op, branches: &mut std::vec::IntoIter<bool>, revision: i64) -> Answer {
+    /// Performs a validated operation. `branches` holds the branch of each transaction, in traversal order.
+    fn perform(&mut self, op: &Op, branches: &mut std::vec::IntoIter<bool>, revision: i64) -> OpResult {
         match op {
-            Op::Range(range) => Answer::Range(self.find(range, revision)),
+            Op::Range(range) => OpResult::Range(self.find(range, revision)),
             Op::Put(put) => self.put(put, revision),
             Op::Delete(delete) => self.delete(delete, revision),
             Op::Txn(Txn { success, failure, .. }) => {
                 let succeeded = branches.next().unwrap_or(false);
                 let ops = if succeeded { success } else { failure };
                 let answers = ops.iter().map(|op| self.perform(op, branches, revision)).collect();
-                Answer::Txn { succeeded, answers }
+                OpResult::Txn { succeeded, answers }
             }
-            // `check` has refused them.
-            Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => Answer::Compacted,
+            // Unreachable: `check` rejects these.
+            Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => OpResult::Compacted,
         }
     }
 
-    fn put(&mut self, put: &Put, revision: i64) -> Answer {
+    fn put(&mut self, put: &Put, revision: i64) -> OpResult {
         let previous = self.keys.get(put.key.as_slice()).cloned();
         let kept = previous.as_deref();
         let value = if put.keep_value { kept.map(|kept| kept.value.clone()) } else { Some(put.value.clone()) };
@@ -150,7 +154,7 @@ impl Store {
             lease,
         };
         if let Some(old) = kept {
-            self.unhang(old);
+            self.detach(old);
         }
         if let Some(lease) = self.leases.get_mut(&lease) {
             lease.keys.insert(Bytes(put.key.clone()));
@@ -160,49 +164,49 @@ impl Store {
         self.live_bytes -= previous.as_deref().map_or(0, cost);
         self.keys.insert(Bytes(put.key.clone()), key.clone());
         self.history.push(Change { revision, key: Some(key), previous: previous.clone() });
-        Answer::Put { previous: previous.filter(|_| put.want_previous) }
+        OpResult::Put { previous: previous.filter(|_| put.want_previous) }
     }
 
-    fn delete(&mut self, delete: &Delete, revision: i64) -> Answer {
+    fn delete(&mut self, delete: &Delete, revision: i64) -> OpResult {
         let found: Vec<Arc<KeyValue>> = self.within(&delete.span).cloned().collect();
         for key in &found {
             self.remove(key, revision);
         }
         let deleted = found.len() as i64;
-        Answer::Delete { deleted, previous: if delete.want_previous { found } else { Vec::new() } }
+        OpResult::Delete { deleted, previous: if delete.want_previous { found } else { Vec::new() } }
     }
 
     fn remove(&mut self, key: &Arc<KeyValue>, revision: i64) {
         self.keys.remove(key.key.as_slice());
         self.live_bytes -= cost(key);
-        self.unhang(key);
+        self.detach(key);
         self.history.push(Change { revision, key: None, previous: Some(key.clone()) });
     }
 
-    /// A key is not on its lease any more.
-    fn unhang(&mut self, key: &KeyValue) {
+    /// Detaches a key from its lease.
+    fn detach(&mut self, key: &KeyValue) {
         if let Some(lease) = self.leases.get_mut(&key.lease) {
             lease.keys.remove(key.key.as_slice());
         }
     }
 
-    fn grant(&mut self, id: i64, ttl_seconds: i64) -> Result<Answer, Refusal> {
+    fn grant(&mut self, id: i64, ttl_seconds: i64) -> Result<OpResult, RequestError> {
         if ttl_seconds > TTL_SECONDS_MAX {
-            return Err(Refusal::TtlTooLarge);
+            return Err(RequestError::TtlTooLarge);
         }
         if id == 0 || self.leases.contains_key(&id) {
-            return Err(Refusal::LeaseExists);
+            return Err(RequestError::LeaseExists);
         }
         if self.leases.len() >= LEASES_MAX {
-            return Err(Refusal::NoSpace);
+            return Err(RequestError::NoSpace);
         }
         let ttl_seconds = ttl_seconds.max(1);
         self.leases.insert(id, Lease { ttl_seconds, keys: BTreeSet::new() });
-        Ok(Answer::Granted { id, ttl_seconds })
+        Ok(OpResult::Granted { id, ttl_seconds })
     }
 
-    fn revoke(&mut self, id: i64) -> Result<Answer, Refusal> {
-        let lease = self.leases.remove(&id).ok_or(Refusal::LeaseNotFound)?;
+    fn revoke(&mut self, id: i64) -> Result<OpResult, RequestError> {
+        let lease = self.leases.remove(&id).ok_or(RequestError::LeaseNotFound)?;
         let revision = self.revision + 1;
         for key in &lease.keys {
             if let Some(key) = self.keys.get(key.0.as_slice()).cloned() {
@@ -210,26 +214,27 @@ impl Store {
                 self.revision = revision;
             }
         }
-        Ok(Answer::Revoked)
+        Ok(OpResult::Revoked)
     }
 
-    fn compact(&mut self, revision: i64) -> Result<Answer, Refusal> {
+    fn compact(&mut self, revision: i64) -> Result<OpResult, RequestError> {
         if revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(RequestError::FutureRevision);
         }
         if revision <= self.history.compacted() {
-            return Err(Refusal::Compacted);
+            return Err(RequestError::Compacted);
         }
-        self.history.forget_to(revision);
-        Ok(Answer::Compacted)
+        self.history.discard_before(revision);
+        Ok(OpResult::Compacted)
     }
 
-    /// What changed at this revision and later, in order; at most so many, but whole revisions.
+    /// Returns the changes from revision `from` on, in order. Stops after `at_most` changes, but never splits a
+    /// revision.
     ///
     /// # Errors
     ///
-    /// Some of it is forgotten.
-    pub fn changes(&self, from: i64, at_most: usize) -> Result<Vec<Change>, Refusal> {
+    /// [`RequestError::Compacted`] if some of the changes have been discarded.
+    pub fn changes(&self, from: i64, at_most: usize) -> Result<Vec<Change>, RequestError> {
         self.history.since(from, at_most)
     }
 }

@@ -1,4 +1,4 @@
-//! Reading, now and in the past.
+//! Range reads, at the latest or a past revision.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -6,28 +6,28 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::Store;
-use crate::kv::{Answer, Applied, By, Found, KeyValue, Order, Range, Refusal, Span};
+use crate::kv::{Applied, By, Found, KeyValue, OpResult, Order, Range, RequestError, Span};
 
 impl Store {
-    /// Reads keys.
-    pub fn range(&self, range: &Range) -> Result<Applied, Refusal> {
+    /// Reads a range of keys.
+    pub fn range(&self, range: &Range) -> Result<Applied, RequestError> {
         self.check_range(range)?;
-        Ok(Applied { revision: self.revision, answer: Answer::Range(self.find(range, self.revision)) })
+        Ok(Applied { revision: self.revision, answer: OpResult::Range(self.find(range, self.revision)) })
     }
 
-    /// The keys of a span, in order.
+    /// Iterates over the keys of a span, in order.
     pub(super) fn within<'a>(&'a self, span: &'a Span) -> impl Iterator<Item = &'a Arc<KeyValue>> {
         let key = span.key.as_slice();
         let end = match span.end.as_slice() {
             [] => Bound::Included(key),
             [0] => Bound::Unbounded,
-            // An end before its beginning holds nothing.
+            // A span that ends before its start is empty.
             end => Bound::Excluded(end.max(key)),
         };
         self.keys.range::<[u8], _>((Bound::Included(key), end)).map(|(_, key)| key)
     }
 
-    /// What a range that was checked finds; `now`: the revision that a transaction works at, whose changes it sees.
+    /// Evaluates a validated range. Inside a transaction, `now` is the new revision, whose changes are visible.
     pub(super) fn find(&self, range: &Range, now: i64) -> Found {
         let all: Vec<Arc<KeyValue>> = if range.revision > 0 && range.revision < now {
             self.within_at(&range.span, range.revision)
@@ -56,7 +56,7 @@ impl Store {
         Found { keys, count, more }
     }
 
-    /// The keys of a span as they were: what has changed since is undone, the newest first.
+    /// Returns the keys of a span at a past revision, by undoing later changes, newest first.
     fn within_at(&self, span: &Span, revision: i64) -> Vec<Arc<KeyValue>> {
         let mut keys: BTreeMap<Cow<'_, [u8]>, Arc<KeyValue>> =
             self.within(span).map(|key| (Cow::Borrowed(key.key.as_slice()), key.clone())).collect();

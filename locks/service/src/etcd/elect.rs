@@ -1,9 +1,9 @@
-//! Locks and elections, for clients that leave the queueing to the server.
+//! etcd's Lock and Election services, in which the server manages the queue for the client.
 
 use std::pin::pin;
 use std::time::Duration;
 
-use rialto_locks::kv::{Answer, Applied, Compare, Delete, Op, Put, Relation, Span, Target, Txn};
+use rialto_locks::kv::{Applied, Compare, Delete, Op, OpResult, Put, Relation, Span, Target, Txn};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,62 +13,62 @@ use super::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest, LockResponse, OnlyHeader,
     ProclaimRequest, ResignRequest, UnlockRequest,
 };
-use super::{Answers, header, kv, refused, stopped};
+use super::{ResponseStream, header, kv, stopped, to_status};
 use crate::Group;
-use crate::queue::Place;
+use crate::queue::QueuePosition;
 
-/// The lease of whoever names none, as etcd has it.
+/// The TTL of the lease that is granted to a client that names none. It equals etcd's default.
 const TTL_SECONDS: i64 = 60;
 const RENEW_EVERY: Duration = Duration::from_secs(20);
 
-pub async fn lock(group: Group, asked: LockRequest) -> Result<LockResponse, Status> {
-    let (place, _, revision) = wait(&group, &asked.name, asked.lease, Vec::new()).await?;
+pub async fn lock(group: Group, params: LockRequest) -> Result<LockResponse, Status> {
+    let (place, _, revision) = wait(&group, &params.name, params.lease, Vec::new()).await?;
     Ok(LockResponse { header: header(&group, revision), key: place.key })
 }
 
-pub async fn unlock(group: Group, asked: UnlockRequest) -> Result<OnlyHeader, Status> {
-    let delete = Delete { span: Span::one(asked.key), want_previous: false };
+pub async fn unlock(group: Group, params: UnlockRequest) -> Result<OnlyHeader, Status> {
+    let delete = Delete { span: Span::one(params.key), want_previous: false };
     let Applied { revision, .. } = kv::write(&group, Op::Delete(delete)).await?;
     Ok(OnlyHeader { header: header(&group, revision) })
 }
 
-pub async fn campaign(group: Group, asked: CampaignRequest) -> Result<CampaignResponse, Status> {
-    let (place, lease, revision) = wait(&group, &asked.name, asked.lease, asked.value).await?;
-    let leader = LeaderKey { name: asked.name, key: place.key, rev: place.token, lease };
+pub async fn campaign(group: Group, params: CampaignRequest) -> Result<CampaignResponse, Status> {
+    let (place, lease, revision) = wait(&group, &params.name, params.lease, params.value).await?;
+    let leader = LeaderKey { name: params.name, key: place.key, rev: place.token, lease };
     Ok(CampaignResponse { header: header(&group, revision), leader: Some(leader) })
 }
 
-/// Takes a place and waits there: the place, its lease, and the revision at which it was had. Whoever names no lease gets
-/// one, as from etcd, which is kept alive while it waits and not longer.
-async fn wait(group: &Group, name: &[u8], lease: i64, value: Vec<u8>) -> Result<(Place, i64, i64), Status> {
+/// Joins the queue and waits to reach its head. Returns the position, its lease and the revision at which it reached
+/// the head. As in etcd, a client that names no lease gets one, which is renewed only while the client waits.
+async fn wait(group: &Group, name: &[u8], lease: i64, value: Vec<u8>) -> Result<(QueuePosition, i64, i64), Status> {
     if lease != 0 {
-        let place = group.enqueue(name, lease, value).await.map_err(refused)?;
-        let revision = group.wait_at(&place, |_| ()).await.map_err(refused)?;
+        let place = group.enqueue(name, lease, value).await.map_err(to_status)?;
+        let revision = group.wait_at(&place, |_| ()).await.map_err(to_status)?;
         return Ok((place, lease, revision));
     }
-    let (lease, _) = group.grant(TTL_SECONDS).await.map_err(refused)?;
-    let place = group.enqueue(name, lease, value).await.map_err(refused)?;
+    let (lease, _) = group.grant(TTL_SECONDS).await.map_err(to_status)?;
+    let place = group.enqueue(name, lease, value).await.map_err(to_status)?;
     let mut waiting = pin!(group.wait_at(&place, |_| ()));
     loop {
         tokio::select! {
-            had = &mut waiting => return had.map(|revision| (place.clone(), lease, revision)).map_err(refused),
-            // A lease that is gone ends the waiting.
+            had = &mut waiting => return had.map(|revision| (place.clone(), lease, revision)).map_err(to_status),
+            // If the lease has expired, the wait itself fails.
             () = sleep(RENEW_EVERY) => drop(group.renew(lease).await),
         }
     }
 }
 
-pub async fn proclaim(group: Group, asked: ProclaimRequest) -> Result<OnlyHeader, Status> {
-    let leader = asked.leader.ok_or_else(no_leader)?;
-    let put = Put { key: leader.key.clone(), value: asked.value, lease: leader.lease, ..Put::default() };
+pub async fn proclaim(group: Group, params: ProclaimRequest) -> Result<OnlyHeader, Status> {
+    let leader = params.leader.ok_or_else(no_leader)?;
+    let put = Put { key: leader.key.clone(), value: params.value, lease: leader.lease, ..Put::default() };
     while_leading(&group, &leader, Op::Put(put)).await
 }
 
-pub async fn resign(group: Group, asked: ResignRequest) -> Result<OnlyHeader, Status> {
-    let leader = asked.leader.ok_or_else(no_leader)?;
+pub async fn resign(group: Group, params: ResignRequest) -> Result<OnlyHeader, Status> {
+    let leader = params.leader.ok_or_else(no_leader)?;
     let delete = Delete { span: Span::one(leader.key.clone()), want_previous: false };
     match while_leading(&group, &leader, Op::Delete(delete)).await {
-        // It had ended before.
+        // The leadership had already ended.
         Err(status) if status.code() == tonic::Code::FailedPrecondition => {
             Ok(OnlyHeader { header: header(&group, group.told().revision) })
         }
@@ -76,21 +76,21 @@ pub async fn resign(group: Group, asked: ResignRequest) -> Result<OnlyHeader, St
     }
 }
 
-pub async fn leader(group: Group, asked: LeaderRequest) -> Result<LeaderResponse, Status> {
-    let (revision, leading) = group.oldest(&asked.name).await.map_err(refused)?;
+pub async fn leader(group: Group, params: LeaderRequest) -> Result<LeaderResponse, Status> {
+    let (revision, leading) = group.oldest(&params.name).await.map_err(to_status)?;
     let kv = leading.ok_or_else(no_leader)?;
     Ok(LeaderResponse { header: header(&group, revision), kv: Some(kv::key_of(&kv)) })
 }
 
-/// Tells who leads, and whoever does after that.
-pub fn observe(group: Group, asked: LeaderRequest) -> Answers<LeaderResponse> {
+/// Streams the current leader of an election and every later one.
+pub fn observe(group: Group, params: LeaderRequest) -> ResponseStream<LeaderResponse> {
     let (answers, answered) = mpsc::channel(16);
     tokio::spawn(async move {
         let mut revisions = group.revisions();
         let mut last = None;
         loop {
             revisions.borrow_and_update();
-            let answer = match group.oldest(&asked.name).await {
+            let answer = match group.oldest(&params.name).await {
                 Ok((revision, Some(leading))) if last.as_ref() != Some(&leading) => {
                     let kv = Some(kv::key_of(&leading));
                     last = Some(leading);
@@ -106,7 +106,7 @@ pub fn observe(group: Group, asked: LeaderRequest) -> Answers<LeaderResponse> {
                     }
                     continue;
                 }
-                Err(refusal) => Err(refused(refusal)),
+                Err(error) => Err(to_status(error)),
             };
             let ends = answer.is_err();
             if answers.send(answer).await.is_err() || ends {
@@ -114,7 +114,7 @@ pub fn observe(group: Group, asked: LeaderRequest) -> Answers<LeaderResponse> {
             }
         }
     });
-    Answers::of(ReceiverStream::new(answered))
+    ResponseStream::of(ReceiverStream::new(answered))
 }
 
 async fn while_leading(group: &Group, leader: &LeaderKey, op: Op) -> Result<OnlyHeader, Status> {
@@ -123,7 +123,7 @@ async fn while_leading(group: &Group, leader: &LeaderKey, op: Op) -> Result<Only
     let txn = Txn { compare: vec![is_leader], success: vec![op], failure: Vec::new() };
     let Applied { revision, answer } = kv::write(group, Op::Txn(txn)).await?;
     match answer {
-        Answer::Txn { succeeded: true, .. } => Ok(OnlyHeader { header: header(group, revision) }),
+        OpResult::Txn { succeeded: true, .. } => Ok(OnlyHeader { header: header(group, revision) }),
         _ => Err(Status::failed_precondition("election: session expired")),
     }
 }

@@ -1,5 +1,5 @@
-//! The same in JSON, by HTTP/1.1 at the same port, for clients that speak no gRPC: `POST /v3/kv/range` and its like. What
-//! is streamed comes a line each. Names, encodings and refusals are those of etcd's gateway.
+//! etcd's JSON gateway, for clients without gRPC: `POST /v3/kv/range` and similar, over HTTP/1.1 on the same port. A
+//! streamed response has one JSON object per line. Names, encodings and errors match etcd's gateway.
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
@@ -11,85 +11,90 @@ use tonic::{Code, Status};
 
 use super::json::Json;
 use super::messages::*;
-use super::{Answers, Body, REQUEST_BYTES_MAX, door_of, elect, kv, lease, status, unsupported, watch};
+use super::{Body, REQUEST_BYTES_MAX, ResponseStream, client_url, elect, kv, lease, status, unsupported, watch};
 use crate::Group;
 
-/// How older and newer clients begin their paths.
+/// The path prefixes that the different versions of etcd clients use.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
-/// The most requests of one stream, all of which come before the first answer.
+/// The maximum number of requests in one streaming call. All are read before the first response is sent.
 const REQUESTS_MAX: usize = 1024;
 
 pub async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/version" => {
-            return said(StatusCode::OK, &json!({"etcdserver": status::VERSION, "etcdcluster": status::VERSION}));
+            return json_response(
+                StatusCode::OK,
+                &json!({"etcdserver": status::VERSION, "etcdcluster": status::VERSION}),
+            );
         }
         "/health" => return health(group).await,
         _ => {}
     }
     let Some(method) = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)) else {
-        return refused(&Status::not_found("Not Found"));
+        return error_response(&Status::not_found("Not Found"));
     };
     if request.method() != Method::POST {
         let words =
             json!({"error": "Method Not Allowed", "message": "Method Not Allowed", "code": Code::Unimplemented as i32});
-        return said(StatusCode::METHOD_NOT_ALLOWED, &words);
+        return json_response(StatusCode::METHOD_NOT_ALLOWED, &words);
     }
-    let door = door_of(&request);
-    let asked = match body_of(request.into_body()).await {
-        Ok(asked) => asked,
-        Err(status) => return refused(&status),
+    let endpoint = client_url(&request);
+    let params = match body_of(request.into_body()).await {
+        Ok(params) => params,
+        Err(status) => return error_response(&status),
     };
-    // `kv/lease/…` is what these were called first.
+    // `kv/lease/…` is the older form of the lease paths.
     match method.strip_prefix("kv/").filter(|rest| rest.starts_with("lease/")).unwrap_or(method) {
-        "kv/range" => once(&asked, |range| kv::range(group, range)).await,
-        "kv/put" => once(&asked, |put| kv::put(group, put)).await,
-        "kv/deleterange" => once(&asked, |delete| kv::delete(group, delete)).await,
-        "kv/txn" => once(&asked, |txn| kv::txn(group, txn)).await,
-        "kv/compaction" => once(&asked, |compaction| kv::compact(group, compaction)).await,
-        "watch" => streamed(&asked, |asked| watch::watch(group, asked.chain(stream::pending()), true)),
-        "lease/grant" => once(&asked, |grant| lease::grant(group, grant)).await,
-        "lease/revoke" => once(&asked, |lease| lease::revoke(group, lease)).await,
-        "lease/keepalive" => streamed(&asked, |asked| lease::keep_alive(group, asked)),
-        "lease/timetolive" => once(&asked, |lease| lease::time_to_live(group, lease)).await,
-        "lease/leases" => once(&asked, |_: Empty| lease::leases(group)).await,
-        "cluster/member/list" => once(&asked, |_: Empty| status::members(group, door)).await,
-        "maintenance/status" => once(&asked, |_: Empty| status::status(group)).await,
-        "lock/lock" => once(&asked, |lock| elect::lock(group, lock)).await,
-        "lock/unlock" => once(&asked, |unlock| elect::unlock(group, unlock)).await,
-        "election/campaign" => once(&asked, |campaign| elect::campaign(group, campaign)).await,
-        "election/proclaim" => once(&asked, |proclaim| elect::proclaim(group, proclaim)).await,
-        "election/leader" => once(&asked, |leader| elect::leader(group, leader)).await,
-        "election/resign" => once(&asked, |resign| elect::resign(group, resign)).await,
-        "election/observe" => match read::<LeaderRequest>(&asked) {
+        "kv/range" => once(&params, |range| kv::range(group, range)).await,
+        "kv/put" => once(&params, |put| kv::put(group, put)).await,
+        "kv/deleterange" => once(&params, |delete| kv::delete(group, delete)).await,
+        "kv/txn" => once(&params, |txn| kv::txn(group, txn)).await,
+        "kv/compaction" => once(&params, |compaction| kv::compact(group, compaction)).await,
+        "watch" => streamed(&params, |params| watch::watch(group, params.chain(stream::pending()), true)),
+        "lease/grant" => once(&params, |grant| lease::grant(group, grant)).await,
+        "lease/revoke" => once(&params, |lease| lease::revoke(group, lease)).await,
+        "lease/keepalive" => streamed(&params, |params| lease::keep_alive(group, params)),
+        "lease/timetolive" => once(&params, |lease| lease::time_to_live(group, lease)).await,
+        "lease/leases" => once(&params, |_: Empty| lease::leases(group)).await,
+        "cluster/member/list" => once(&params, |_: Empty| status::members(group, endpoint)).await,
+        "maintenance/status" => once(&params, |_: Empty| status::status(group)).await,
+        "lock/lock" => once(&params, |lock| elect::lock(group, lock)).await,
+        "lock/unlock" => once(&params, |unlock| elect::unlock(group, unlock)).await,
+        "election/campaign" => once(&params, |campaign| elect::campaign(group, campaign)).await,
+        "election/proclaim" => once(&params, |proclaim| elect::proclaim(group, proclaim)).await,
+        "election/leader" => once(&params, |leader| elect::leader(group, leader)).await,
+        "election/resign" => once(&params, |resign| elect::resign(group, resign)).await,
+        "election/observe" => match read::<LeaderRequest>(&params) {
             Ok(leader) => lines(elect::observe(group, leader)),
-            Err(status) => refused(&status),
+            Err(status) => error_response(&status),
         },
         other => match other.split('/').next() {
-            Some("auth") => refused(&unsupported("/etcdserverpb.Auth/")),
-            Some("cluster") => refused(&unsupported("/etcdserverpb.Cluster/")),
-            Some("maintenance") => refused(&unsupported("/etcdserverpb.Maintenance/")),
-            _ => refused(&Status::not_found("Not Found")),
+            Some("auth") => error_response(&unsupported("/etcdserverpb.Auth/")),
+            Some("cluster") => error_response(&unsupported("/etcdserverpb.Cluster/")),
+            Some("maintenance") => error_response(&unsupported("/etcdserverpb.Maintenance/")),
+            _ => error_response(&Status::not_found("Not Found")),
         },
     }
 }
 
-/// What a web page is told.
-pub fn no_pages() -> Response<Body> {
-    refused(&Status::permission_denied("web pages may not ask for anything here"))
+/// The response to a request that a browser sent for a web page.
+pub fn reject_web_page() -> Response<Body> {
+    error_response(&Status::permission_denied(
+        "requests from web pages are not allowed; send the request without an Origin header",
+    ))
 }
 
-/// Whether it would be served.
+/// Reports whether this node can serve a linearizable read.
 async fn health(group: Group) -> Response<Body> {
     match group.fresh().await {
-        Ok(()) => said(StatusCode::OK, &json!({"health": "true"})),
-        Err(_) => said(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false"})),
+        Ok(()) => json_response(StatusCode::OK, &json!({"health": "true"})),
+        Err(_) => json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false"})),
     }
 }
 
 async fn body_of(body: Incoming) -> Result<Bytes, Status> {
-    // What is read into memory is bounded by what is said of it, and by what comes.
+    // Both the declared length and the received length are limited.
     let too_long = || Status::resource_exhausted("etcdserver: request is too large");
     if body.size_hint().lower() > REQUEST_BYTES_MAX as u64 {
         return Err(too_long());
@@ -97,64 +102,64 @@ async fn body_of(body: Incoming) -> Result<Bytes, Status> {
     match Limited::new(body, REQUEST_BYTES_MAX).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(too_long()),
-        Err(error) => Err(Status::invalid_argument(format!("the body broke off: {error}"))),
+        Err(error) => Err(Status::invalid_argument(format!("cannot read the request body: {error}"))),
     }
 }
 
-/// A request; an empty body is one that says nothing.
-fn read<Q: Json>(asked: &[u8]) -> Result<Q, Status> {
+/// Parses a request. An empty body counts as `{}`.
+fn read<Q: Json>(params: &[u8]) -> Result<Q, Status> {
     let invalid = |why: String| Status::invalid_argument(why);
-    if asked.trim_ascii().is_empty() {
+    if params.trim_ascii().is_empty() {
         return Q::of("the request", json!({})).map_err(invalid);
     }
-    let value: Value = serde_json::from_slice(asked).map_err(|error| invalid(error.to_string()))?;
+    let value: Value = serde_json::from_slice(params).map_err(|error| invalid(error.to_string()))?;
     Q::of("the request", value).map_err(invalid)
 }
 
-async fn once<Q, A, F, T>(asked: &[u8], answer: F) -> Response<Body>
+async fn once<Q, A, F, T>(params: &[u8], answer: F) -> Response<Body>
 where
     Q: Json,
     A: Json,
     F: FnOnce(Q) -> T,
     T: Future<Output = Result<A, Status>>,
 {
-    let answered = match read(asked) {
+    let answered = match read(params) {
         Ok(question) => answer(question).await,
         Err(status) => Err(status),
     };
     match answered {
-        Ok(answer) => said(StatusCode::OK, &answer.json("")),
-        Err(status) => refused(&status),
+        Ok(answer) => json_response(StatusCode::OK, &answer.json("")),
+        Err(status) => error_response(&status),
     }
 }
 
-/// What asks again and again may do so once, or with several objects one behind the other.
-fn streamed<Q, A, F>(asked: &[u8], answer: F) -> Response<Body>
+/// Serves a streaming method. The body holds one request or several concatenated JSON objects.
+fn streamed<Q, A, F>(params: &[u8], answer: F) -> Response<Body>
 where
     Q: Json + Send + 'static,
     A: Json + Send + 'static,
-    F: FnOnce(stream::Iter<std::vec::IntoIter<Result<Q, Status>>>) -> Answers<A>,
+    F: FnOnce(stream::Iter<std::vec::IntoIter<Result<Q, Status>>>) -> ResponseStream<A>,
 {
-    let values = serde_json::Deserializer::from_slice(asked).into_iter::<Value>().take(REQUESTS_MAX);
+    let values = serde_json::Deserializer::from_slice(params).into_iter::<Value>().take(REQUESTS_MAX);
     let questions = values.map(|value| {
         let value = value.map_err(|error| Status::invalid_argument(error.to_string()))?;
         Q::of("the request", value).map_err(Status::invalid_argument)
     });
     match questions.collect::<Result<Vec<Q>, Status>>() {
-        Ok(questions) if questions.is_empty() => refused(&Status::invalid_argument("EOF")),
+        Ok(questions) if questions.is_empty() => error_response(&Status::invalid_argument("EOF")),
         Ok(questions) => lines(answer(stream::iter(questions.into_iter().map(Ok).collect::<Vec<_>>()))),
-        Err(status) => refused(&status),
+        Err(status) => error_response(&status),
     }
 }
 
-/// Answers, a line each.
-fn lines<A: Json + Send + 'static>(answers: Answers<A>) -> Response<Body> {
+/// Builds a response with one JSON object per line.
+fn lines<A: Json + Send + 'static>(answers: ResponseStream<A>) -> Response<Body> {
     let mut response = Response::new(Body::new(StreamBody::new(frames(answers))));
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
     response
 }
 
-fn frames<A: Json + Send + 'static>(answers: Answers<A>) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
+fn frames<A: Json + Send + 'static>(answers: ResponseStream<A>) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
     answers.map(|answer| {
         let line = match answer {
             Ok(answer) => json!({"result": answer.json("")}),
@@ -169,19 +174,19 @@ fn frames<A: Json + Send + 'static>(answers: Answers<A>) -> impl Stream<Item = R
     })
 }
 
-fn refused(status: &Status) -> Response<Body> {
+fn error_response(status: &Status) -> Response<Body> {
     let words = status.message();
-    said(http_of(status.code()), &json!({"error": words, "message": words, "code": status.code() as i32}))
+    json_response(http_of(status.code()), &json!({"error": words, "message": words, "code": status.code() as i32}))
 }
 
-fn said(status: StatusCode, value: &Value) -> Response<Body> {
+fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(Bytes::from(value.to_string()))));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
     response
 }
 
-/// The status that etcd's gateway has for a code.
+/// Maps a gRPC code to the HTTP status that etcd's gateway uses.
 fn http_of(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -209,13 +214,14 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::{Nowhere, Told};
+    use crate::{GroupStatus, NullTransport};
 
     #[tokio::test]
-    async fn what_a_web_page_asks_is_refused() {
-        // Its replica has ended.
-        let (jobs, told, revisions) = (mpsc::channel(1).0, watch::channel(Told::default()).1, watch::channel(0).1);
-        let group = Group { jobs, told, revisions, carry: Arc::new(Nowhere) };
+    async fn requests_from_web_pages_are_rejected() {
+        // The replica has stopped.
+        let (jobs, told, revisions) =
+            (mpsc::channel(1).0, watch::channel(GroupStatus::default()).1, watch::channel(0).1);
+        let group = Group { jobs, told, revisions, carry: Arc::new(NullTransport) };
         for (kind, origin, status) in [
             ("text/plain", "", 503),
             ("text/plain", "Origin: null\r\n", 403),

@@ -1,5 +1,5 @@
-//! Messages as JSON, in the way that etcd's gateway has them (the mapping of proto3, with the names of the definitions):
-//! bytes in base64, numbers of 64 bits as text, nothing that is zero or empty. What is read may be in lower camel case too.
+//! The JSON encoding of etcd's gateway: the proto3 mapping with the original field names. Bytes are base64, 64-bit
+//! numbers are strings, and zero or empty fields are omitted. The parser also accepts lowerCamelCase names.
 
 use base64::Engine;
 use base64::alphabet::{STANDARD, URL_SAFE};
@@ -11,24 +11,26 @@ pub type Object = Map<String, Value>;
 const LENIENT: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
 
-/// A value that stands for itself: a number, a text, some bytes, a message.
+/// A type with a JSON form: a number, a string, bytes or a message.
 pub trait Json: Sized {
+    /// Parses the value of the field `name`.
+    ///
     /// # Errors
     ///
-    /// What is wrong, in words.
+    /// Returns a message that describes the invalid value.
     fn of(name: &str, value: Value) -> Result<Self, String>;
     fn json(&self, name: &str) -> Value;
 }
 
-/// A field of a message: it may be left out.
+/// An optional field of a message.
 pub trait Field {
-    /// Takes its value out of the object.
+    /// Removes the field from the object and parses it.
     fn read_from(&mut self, name: &str, object: &mut Object) -> Result<(), String>;
-    /// Puts its value into the object, unless it is the one that is left out.
+    /// Inserts the field into the object, unless it has its default value.
     fn write_to(&self, name: &str, object: &mut Object);
 }
 
-/// What a field is called in JSON. etcd's definitions are not of one mind.
+/// Returns a field's JSON name. etcd's definitions mix several naming styles.
 pub fn name_of(message: &str, field: &'static str) -> &'static str {
     match (message, field) {
         (_, "r#type") => "type",
@@ -47,7 +49,7 @@ pub fn name_of(message: &str, field: &'static str) -> &'static str {
     }
 }
 
-/// The names of an enumeration's numbers, by the field that has them.
+/// Returns the value names of the enumeration in the field `name`, in numeric order.
 fn numbers(name: &str) -> &'static [&'static str] {
     match name {
         "sort_order" => &["NONE", "ASCEND", "DESCEND"],
@@ -60,8 +62,8 @@ fn numbers(name: &str) -> &'static [&'static str] {
     }
 }
 
-/// Takes out what goes by a name, in either way of writing it.
-pub fn taken(name: &str, object: &mut Object) -> Option<Value> {
+/// Removes and returns the field `name`, in snake case or camel case. A null counts as absent.
+pub fn take_field(name: &str, object: &mut Object) -> Option<Value> {
     let found = object.remove(name).or_else(|| object.remove(&camel(name)));
     found.filter(|value| !value.is_null())
 }
@@ -75,20 +77,20 @@ fn camel(name: &str) -> String {
     })
 }
 
-/// An object, or what is wrong with it.
+/// Returns the value as an object, or an error message if it has another type.
 pub fn object_of(name: &str, value: Value) -> Result<Object, String> {
     match value {
         Value::Object(object) => Ok(object),
-        other => Err(wrong(name, "an object", &other)),
+        other => Err(type_error(name, "an object", &other)),
     }
 }
 
-fn wrong(name: &str, wanted: &str, got: &Value) -> String {
+fn type_error(name: &str, wanted: &str, got: &Value) -> String {
     let mut got = got.to_string();
     if got.len() > 40 {
         got = got.chars().take(40).collect::<String>() + "…";
     }
-    format!("{name}: {wanted} is expected, not {got}")
+    format!("{name}: expected {wanted}, found {got}")
 }
 
 macro_rules! numbers_as_text {
@@ -100,7 +102,7 @@ macro_rules! numbers_as_text {
                     Value::Number(number) => number.to_string().parse().ok(),
                     _ => None,
                 };
-                read.ok_or_else(|| wrong(name, "a number", &value))
+                read.ok_or_else(|| type_error(name, "a number", &value))
             }
 
             fn json(&self, _: &str) -> Value {
@@ -119,7 +121,7 @@ impl Json for i32 {
             Value::Number(number) => number.to_string().parse().ok(),
             _ => None,
         };
-        read.ok_or_else(|| wrong(name, "one of its names, or a number,", &value))
+        read.ok_or_else(|| type_error(name, "an enum name or a number", &value))
     }
 
     fn json(&self, name: &str) -> Value {
@@ -130,7 +132,7 @@ impl Json for i32 {
 
 impl Json for bool {
     fn of(name: &str, value: Value) -> Result<Self, String> {
-        value.as_bool().ok_or_else(|| wrong(name, "true or false", &value))
+        value.as_bool().ok_or_else(|| type_error(name, "true or false", &value))
     }
 
     fn json(&self, _: &str) -> Value {
@@ -142,7 +144,7 @@ impl Json for String {
     fn of(name: &str, value: Value) -> Result<Self, String> {
         match value {
             Value::String(text) => Ok(text),
-            other => Err(wrong(name, "text", &other)),
+            other => Err(type_error(name, "text", &other)),
         }
     }
 
@@ -157,7 +159,7 @@ impl Json for Vec<u8> {
             let alphabet = if text.contains(['-', '_']) { &URL_SAFE } else { &STANDARD };
             GeneralPurpose::new(alphabet, LENIENT).decode(text).ok()
         });
-        decoded.ok_or_else(|| wrong(name, "base64", &value))
+        decoded.ok_or_else(|| type_error(name, "base64", &value))
     }
 
     fn json(&self, _: &str) -> Value {
@@ -169,7 +171,7 @@ macro_rules! fields {
     ($($kind:ty),*) => { $(
         impl Field for $kind {
             fn read_from(&mut self, name: &str, object: &mut Object) -> Result<(), String> {
-                if let Some(value) = taken(name, object) {
+                if let Some(value) = take_field(name, object) {
                     *self = Json::of(name, value)?;
                 }
                 Ok(())
@@ -188,7 +190,7 @@ fields!(i64, u64, i32, bool, String, Vec<u8>);
 
 impl<T: Json> Field for Option<T> {
     fn read_from(&mut self, name: &str, object: &mut Object) -> Result<(), String> {
-        *self = taken(name, object).map(|value| T::of(name, value)).transpose()?;
+        *self = take_field(name, object).map(|value| T::of(name, value)).transpose()?;
         Ok(())
     }
 
@@ -201,12 +203,12 @@ impl<T: Json> Field for Option<T> {
 
 impl<T: Json> Field for Vec<T> {
     fn read_from(&mut self, name: &str, object: &mut Object) -> Result<(), String> {
-        *self = match taken(name, object) {
+        *self = match take_field(name, object) {
             None => Vec::new(),
             Some(Value::Array(values)) => {
                 values.into_iter().map(|value| T::of(name, value)).collect::<Result<_, _>>()?
             }
-            Some(other) => return Err(wrong(name, "a list", &other)),
+            Some(other) => return Err(type_error(name, "a list", &other)),
         };
         Ok(())
     }
@@ -218,13 +220,13 @@ impl<T: Json> Field for Vec<T> {
     }
 }
 
-/// One of several fields: they stand in the object that the others are in.
+/// Implements [`Field`] for a protobuf `oneof`, whose alternatives are fields of the enclosing object.
 macro_rules! one_of {
     ($kind:ident { $($name:literal: $variant:ident),* $(,)? }) => {
         impl $crate::etcd::json::Field for Option<$kind> {
             fn read_from(&mut self, _: &str, object: &mut $crate::etcd::json::Object) -> Result<(), String> {
                 $(
-                    if let Some(value) = $crate::etcd::json::taken($name, object) {
+                    if let Some(value) = $crate::etcd::json::take_field($name, object) {
                         *self = Some($kind::$variant($crate::etcd::json::Json::of($name, value)?));
                     }
                 )*
@@ -252,13 +254,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_is_read_in_either_way_of_writing_it() {
-        let told = json!({
+    fn a_transaction_is_parsed_in_snake_case_and_camel_case() {
+        let value = json!({
             "compare": [{"result": "EQUAL", "target": "CREATE", "key": "Zm9v", "create_revision": "0"}],
             "success": [{"requestPut": {"key": "Zm9v", "value": "YmFy", "lease": 7}}],
             "failure": [{"request_range": {"key": "Zm9v", "rangeEnd": "Zm9w", "sort_order": "DESCEND", "limit": "2"}}],
         });
-        let txn = TxnRequest::of("txn", told).unwrap();
+        let txn = TxnRequest::of("txn", value).unwrap();
         let compare = &txn.compare[0];
         assert_eq!(
             (compare.result, compare.target, compare.with.clone()),
@@ -271,33 +273,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        for (told, words) in [
-            (json!({"key": "***"}), "key: base64"),
-            (json!({"key": 7}), "key: base64"),
-            (json!({"limit": "x"}), "limit: a number"),
-            (json!({"limit": 1e300}), "limit: a number"),
-            (json!({"sort_order": "UP"}), "sort_order: one of its names"),
-            (json!({"keys_only": "yes"}), "keys_only: true or false"),
+    fn errors_name_the_invalid_field() {
+        for (value, words) in [
+            (json!({"key": "***"}), "key: expected base64"),
+            (json!({"key": 7}), "key: expected base64"),
+            (json!({"limit": "x"}), "limit: expected a number"),
+            (json!({"limit": 1e300}), "limit: expected a number"),
+            (json!({"sort_order": "UP"}), "sort_order: expected an enum name"),
+            (json!({"keys_only": "yes"}), "keys_only: expected true or false"),
             (json!({"quay": "Zm9v"}), "unknown field \"quay\""),
-            (json!([]), "an object is expected"),
+            (json!([]), "expected an object"),
         ] {
-            let error = RangeRequest::of("the request", told.clone()).unwrap_err();
-            assert!(error.contains(words), "{told}: {error}");
+            let error = RangeRequest::of("the request", value.clone()).unwrap_err();
+            assert!(error.contains(words), "{value}: {error}");
         }
     }
 
     #[test]
-    fn an_answer_has_no_zeros_and_etcds_names() {
+    fn a_response_omits_zeros_and_uses_etcd_names() {
         let header = Some(ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: 3, raft_term: 2 });
         let kv = KeyValue { key: b"foo".to_vec(), mod_revision: 3, ..KeyValue::default() };
         let event = Event { r#type: 1, kv: Some(kv), prev_kv: None };
-        let told = WatchResponse { header, events: vec![event], ..WatchResponse::default() }.json("");
+        let value = WatchResponse { header, events: vec![event], ..WatchResponse::default() }.json("");
         let expected = json!({
             "header": {"cluster_id": "18446744073709551615", "member_id": "1", "revision": "3", "raft_term": "2"},
             "events": [{"type": "DELETE", "kv": {"key": "Zm9v", "mod_revision": "3"}}],
         });
-        assert_eq!(told, expected);
+        assert_eq!(value, expected);
         let lease = LeaseGrantResponse { header: None, id: 5, ttl: 60, error: String::new() };
         assert_eq!(lease.json(""), json!({"ID": "5", "TTL": "60"}));
         let status = StatusResponse { raft_term: 4, db_size: 9, ..StatusResponse::default() };

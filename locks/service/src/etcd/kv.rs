@@ -1,44 +1,44 @@
-//! Reading and writing keys.
+//! etcd's KV service: converts requests to store operations, and results to responses.
 
 use std::sync::Arc;
 
-use rialto_locks::kv::{self, Answer, Applied, By, Op, Order, Range, Relation, Span, Target};
-use rialto_locks::wire::Ask;
+use rialto_locks::kv::{self, Applied, By, Op, OpResult, Order, Range, Relation, Span, Target};
+use rialto_locks::wire::Request;
 use tonic::Status;
 
 use super::messages::*;
-use super::{header, refused};
+use super::{header, to_status};
 use crate::Group;
 
-pub async fn range(group: Group, asked: RangeRequest) -> Result<RangeResponse, Status> {
-    let serializable = asked.serializable;
-    let range = range_of(asked)?;
+pub async fn range(group: Group, params: RangeRequest) -> Result<RangeResponse, Status> {
+    let serializable = params.serializable;
+    let range = range_of(params)?;
     let applied = match serializable {
-        // Whoever asks so takes what is here.
+        // A serializable read accepts this replica's state, which may be stale.
         true => group.look(move |replica| replica.store().range(&range)).await.flatten(),
         false => group.read(range).await,
     };
-    let Applied { revision, answer } = applied.map_err(refused)?;
+    let Applied { revision, answer } = applied.map_err(to_status)?;
     match answer {
-        Answer::Range(found) => Ok(RangeResponse { header: header(&group, revision), ..found_of(found) }),
+        OpResult::Range(found) => Ok(RangeResponse { header: header(&group, revision), ..found_of(found) }),
         _ => Err(other()),
     }
 }
 
-pub async fn put(group: Group, asked: PutRequest) -> Result<PutResponse, Status> {
-    let Applied { revision, answer } = write(&group, Op::Put(put_of(asked))).await?;
+pub async fn put(group: Group, params: PutRequest) -> Result<PutResponse, Status> {
+    let Applied { revision, answer } = write(&group, Op::Put(put_of(params))).await?;
     match answer {
-        Answer::Put { previous } => {
+        OpResult::Put { previous } => {
             Ok(PutResponse { header: header(&group, revision), prev_kv: previous.as_deref().map(key_of) })
         }
         _ => Err(other()),
     }
 }
 
-pub async fn delete(group: Group, asked: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
-    let Applied { revision, answer } = write(&group, Op::Delete(delete_of(asked))).await?;
+pub async fn delete(group: Group, params: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+    let Applied { revision, answer } = write(&group, Op::Delete(delete_of(params))).await?;
     match answer {
-        Answer::Delete { deleted, previous } => {
+        OpResult::Delete { deleted, previous } => {
             let prev_kvs = previous.iter().map(|key| key_of(key)).collect();
             Ok(DeleteRangeResponse { header: header(&group, revision), deleted, prev_kvs })
         }
@@ -46,11 +46,11 @@ pub async fn delete(group: Group, asked: DeleteRangeRequest) -> Result<DeleteRan
     }
 }
 
-pub async fn txn(group: Group, asked: TxnRequest) -> Result<TxnResponse, Status> {
-    let txn = txn_of(asked, 0)?;
+pub async fn txn(group: Group, params: TxnRequest) -> Result<TxnResponse, Status> {
+    let txn = txn_of(params, 0)?;
     let Applied { revision, answer } = write(&group, Op::Txn(txn)).await?;
     match answer {
-        Answer::Txn { succeeded, answers } => {
+        OpResult::Txn { succeeded, answers } => {
             let responses = answers.into_iter().map(|answer| response_of(answer, revision)).collect();
             Ok(TxnResponse { header: header(&group, revision), succeeded, responses })
         }
@@ -58,18 +58,18 @@ pub async fn txn(group: Group, asked: TxnRequest) -> Result<TxnResponse, Status>
     }
 }
 
-pub async fn compact(group: Group, asked: CompactionRequest) -> Result<OnlyHeader, Status> {
-    let Applied { revision, .. } = write(&group, Op::Compact { revision: asked.revision }).await?;
+pub async fn compact(group: Group, params: CompactionRequest) -> Result<OnlyHeader, Status> {
+    let Applied { revision, .. } = write(&group, Op::Compact { revision: params.revision }).await?;
     Ok(OnlyHeader { header: header(&group, revision) })
 }
 
-/// Puts an operation into the log.
+/// Commits an operation through the log.
 pub(super) async fn write(group: &Group, op: Op) -> Result<Applied, Status> {
-    group.ask(Ask::Write(op)).await.map_err(refused)
+    group.ask(Request::Write(op)).await.map_err(to_status)
 }
 
 pub(super) fn other() -> Status {
-    Status::internal("the group gave another answer than was asked for")
+    Status::internal("the lock group returned a result of an unexpected type")
 }
 
 pub(super) fn key_of(key: &kv::KeyValue) -> KeyValue {
@@ -88,14 +88,14 @@ fn found_of(found: kv::Found) -> RangeResponse {
     RangeResponse { header: None, kvs, more: found.more, count: found.count }
 }
 
-fn range_of(asked: RangeRequest) -> Result<Range, Status> {
-    let order = match SortOrder::try_from(asked.sort_order) {
+fn range_of(params: RangeRequest) -> Result<Range, Status> {
+    let order = match SortOrder::try_from(params.sort_order) {
         Ok(SortOrder::None) => Order::None,
         Ok(SortOrder::Ascend) => Order::Ascending,
         Ok(SortOrder::Descend) => Order::Descending,
         Err(_) => return Err(Status::invalid_argument("etcdserver: invalid sort option")),
     };
-    let by = match SortTarget::try_from(asked.sort_target) {
+    let by = match SortTarget::try_from(params.sort_target) {
         Ok(SortTarget::Key) => By::Key,
         Ok(SortTarget::Version) => By::Version,
         Ok(SortTarget::Create) => By::Created,
@@ -104,44 +104,44 @@ fn range_of(asked: RangeRequest) -> Result<Range, Status> {
         Err(_) => return Err(Status::invalid_argument("etcdserver: invalid sort option")),
     };
     Ok(Range {
-        span: Span { key: asked.key, end: asked.range_end },
-        revision: asked.revision,
-        limit: asked.limit,
+        span: Span { key: params.key, end: params.range_end },
+        revision: params.revision,
+        limit: params.limit,
         order,
         by,
-        keys_only: asked.keys_only,
-        count_only: asked.count_only,
-        modified_min: asked.min_mod_revision,
-        modified_max: asked.max_mod_revision,
-        created_min: asked.min_create_revision,
-        created_max: asked.max_create_revision,
+        keys_only: params.keys_only,
+        count_only: params.count_only,
+        modified_min: params.min_mod_revision,
+        modified_max: params.max_mod_revision,
+        created_min: params.min_create_revision,
+        created_max: params.max_create_revision,
     })
 }
 
-fn put_of(asked: PutRequest) -> kv::Put {
+fn put_of(params: PutRequest) -> kv::Put {
     kv::Put {
-        key: asked.key,
-        value: asked.value,
-        lease: asked.lease,
-        want_previous: asked.prev_kv,
-        keep_value: asked.ignore_value,
-        keep_lease: asked.ignore_lease,
+        key: params.key,
+        value: params.value,
+        lease: params.lease,
+        want_previous: params.prev_kv,
+        keep_value: params.ignore_value,
+        keep_lease: params.ignore_lease,
     }
 }
 
-fn delete_of(asked: DeleteRangeRequest) -> kv::Delete {
-    kv::Delete { span: Span { key: asked.key, end: asked.range_end }, want_previous: asked.prev_kv }
+fn delete_of(params: DeleteRangeRequest) -> kv::Delete {
+    kv::Delete { span: Span { key: params.key, end: params.range_end }, want_previous: params.prev_kv }
 }
 
-fn txn_of(asked: TxnRequest, depth: usize) -> Result<kv::Txn, Status> {
+fn txn_of(params: TxnRequest, depth: usize) -> Result<kv::Txn, Status> {
     if depth > kv::TXN_DEPTH_MAX {
-        return Err(refused(kv::Refusal::TooManyOps));
+        return Err(to_status(kv::RequestError::TooManyOps));
     }
     let ops = |ops: Vec<RequestOp>| ops.into_iter().map(|op| op_of(op, depth)).collect::<Result<Vec<Op>, Status>>();
     Ok(kv::Txn {
-        compare: asked.compare.into_iter().map(compare_of).collect::<Result<_, _>>()?,
-        success: ops(asked.success)?,
-        failure: ops(asked.failure)?,
+        compare: params.compare.into_iter().map(compare_of).collect::<Result<_, _>>()?,
+        success: ops(params.success)?,
+        failure: ops(params.failure)?,
     })
 }
 
@@ -156,7 +156,9 @@ fn op_of(op: RequestOp, depth: usize) -> Result<Op, Status> {
 }
 
 fn compare_of(compare: Compare) -> Result<kv::Compare, Status> {
-    let invalid = || Status::invalid_argument(format!("no comparison is {}/{}", compare.result, compare.target));
+    let invalid = || {
+        Status::invalid_argument(format!("invalid comparison: result {}, target {}", compare.result, compare.target))
+    };
     let relation = match compare.result {
         0 => Relation::Equal,
         1 => Relation::Greater,
@@ -164,7 +166,7 @@ fn compare_of(compare: Compare) -> Result<kv::Compare, Status> {
         3 => Relation::NotEqual,
         _ => return Err(invalid()),
     };
-    // What is left out is zero, as ever in this encoding.
+    // In protobuf, an omitted operand is zero.
     let target = match (compare.target, compare.with.clone()) {
         (0, Some(CompareWith::Version(version))) => Target::Version(version),
         (0, None) => Target::Version(0),
@@ -181,21 +183,23 @@ fn compare_of(compare: Compare) -> Result<kv::Compare, Status> {
     Ok(kv::Compare { span: Span { key: compare.key, end: compare.range_end }, relation, target })
 }
 
-fn response_of(answer: Answer, revision: i64) -> ResponseOp {
-    // Within a transaction etcd tells the revision alone.
+fn response_of(answer: OpResult, revision: i64) -> ResponseOp {
+    // Inside a transaction, etcd's headers carry only the revision.
     let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
     let response = match answer {
-        Answer::Range(found) => AnyResponse::Range(RangeResponse { header, ..found_of(found) }),
-        Answer::Put { previous } => AnyResponse::Put(PutResponse { header, prev_kv: previous.as_deref().map(key_of) }),
-        Answer::Delete { deleted, previous } => {
+        OpResult::Range(found) => AnyResponse::Range(RangeResponse { header, ..found_of(found) }),
+        OpResult::Put { previous } => {
+            AnyResponse::Put(PutResponse { header, prev_kv: previous.as_deref().map(key_of) })
+        }
+        OpResult::Delete { deleted, previous } => {
             let prev_kvs = previous.iter().map(|key| key_of(key)).collect();
             AnyResponse::DeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
         }
-        Answer::Txn { succeeded, answers } => {
+        OpResult::Txn { succeeded, answers } => {
             let responses = answers.into_iter().map(|answer| response_of(answer, revision)).collect();
             AnyResponse::Txn(TxnResponse { header, succeeded, responses })
         }
-        Answer::Granted { .. } | Answer::Revoked | Answer::Compacted | Answer::Lease(_) => {
+        OpResult::Granted { .. } | OpResult::Revoked | OpResult::Compacted | OpResult::Lease(_) => {
             return ResponseOp { response: None };
         }
     };

@@ -1,4 +1,4 @@
-//! The messages of etcd's third API: names and numbers of fields are the public protocol's.
+//! The protobuf messages of the etcd v3 API. Field names and tags follow etcd's public definitions.
 
 #![allow(missing_docs)]
 
@@ -122,7 +122,7 @@ messages! {
         #[prost(int64, tag = "1")] revision: i64,
         #[prost(bool, tag = "2")] physical: bool,
     }
-    /// The answer that is a header and nothing else: to compactions, revocations, unlocking, resigning, proclaiming.
+    /// A response with only a header: for compact, revoke, unlock, resign and proclaim.
     OnlyHeader {
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
     }
@@ -168,7 +168,7 @@ messages! {
         #[prost(int64, tag = "3")] ttl: i64,
         #[prost(string, tag = "4")] error: String,
     }
-    /// A lease by its number: to revoke it, or to keep it alive.
+    /// A lease ID: the request of revoke and of keep-alive.
     LeaseId {
         #[prost(int64, tag = "1")] id: i64,
     }

@@ -1,5 +1,10 @@
-//! The third API of etcd, by gRPC over cleartext HTTP/2, and in JSON at the same port ([`gateway`]). Which method does what
-//! is said in [`route`]; messages are in [`messages`].
+//! The etcd v3 API, served as gRPC over cleartext HTTP/2 and as JSON on the same port.
+//!
+//! [`serve`] handles one connection, and `route` maps gRPC methods to their handlers.
+//!
+//! - [`messages`]: the protobuf messages.
+//! - `kv`, `lease`, `watch`, `elect`, `status`: the handlers, by service.
+//! - `gateway`, `json`: the JSON gateway and its encoding.
 
 mod elect;
 mod gateway;
@@ -23,7 +28,7 @@ use hyper::{Request, Response, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use prost::Message;
-use rialto_locks::Refusal;
+use rialto_locks::RequestError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService};
@@ -33,18 +38,18 @@ use tonic_prost::ProstCodec;
 use crate::Group;
 use messages::ResponseHeader;
 
-/// The most bytes of one request.
+/// The maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 3 << 20;
-/// The most streams of one connection: each watcher of a client may have one.
+/// The maximum number of streams per connection. A client may open one for each watcher.
 const STREAMS_MAX: u32 = 1024;
-/// The head of a request in JSON must be complete within this; an idle connection is closed after it.
-const HEAD_WITHIN: Duration = Duration::from_secs(60);
-/// Open answers may take so long when everything ends.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// The timeout for the headers of an HTTP/1.1 request. It also closes idle connections.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long responses in progress may take to finish at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Body = tonic::body::Body;
 
-/// Serves one client, until it goes or `closing`.
+/// Serves one connection until the client disconnects or `closing` is cancelled.
 pub async fn serve<S>(group: Group, stream: S, closing: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -54,10 +59,11 @@ where
         let answered: BoxFuture<'static, Result<Response<Body>, Infallible>> = Box::pin(async move {
             let is_grpc = request.headers().get(header::CONTENT_TYPE);
             let is_grpc = is_grpc.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-            // A browser says so for a web page, and does not ask first whether the page may: any could write here.
+            // Browsers set `Origin` for web pages and send simple requests without a preflight. Without this check, any
+            // page could write to the store.
             let is_of_page = request.headers().contains_key(header::ORIGIN);
             Ok(if is_of_page {
-                gateway::no_pages()
+                gateway::reject_web_page()
             } else if is_grpc {
                 route(group, request).await
             } else {
@@ -67,7 +73,7 @@ where
         answered
     });
     let mut http = auto::Builder::new(TokioExecutor::new());
-    http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
+    http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     http.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     http.http2().keep_alive_interval(Some(Duration::from_secs(20)));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
@@ -75,11 +81,11 @@ where
         ended = connection.as_mut() => ended,
         () = closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(FAREWELL, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(error, "a client of the lock group broke off");
+        tracing::debug!(error, "lock client connection failed");
     }
 }
 
@@ -93,9 +99,9 @@ async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
         "/etcdserverpb.KV/Compact" => unary(request, |compaction| kv::compact(group, compaction)).await,
         "/etcdserverpb.Watch/Watch" => {
             let wants_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-            let answer = move |asked: Streaming<messages::WatchRequest>| {
-                // Whoever has no more to ask goes on listening.
-                let answers = watch::watch(group.clone(), asked.chain(stream::pending()), false);
+            let answer = move |params: Streaming<messages::WatchRequest>| {
+                // A watch stays open after the client closes its request stream.
+                let answers = watch::watch(group.clone(), params.chain(stream::pending()), false);
                 if wants_leader { watch::while_led(&group, answers) } else { answers }
             };
             streaming(request, answer).await
@@ -105,40 +111,44 @@ async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
             unary(request, |lease| lease::revoke(group, lease)).await
         }
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
-            streaming(request, move |asked| lease::keep_alive(group.clone(), asked)).await
+            streaming(request, move |params| lease::keep_alive(group.clone(), params)).await
         }
         "/etcdserverpb.Lease/LeaseTimeToLive" => unary(request, |lease| lease::time_to_live(group, lease)).await,
         "/etcdserverpb.Lease/LeaseLeases" => unary(request, |_: messages::Empty| lease::leases(group)).await,
         "/etcdserverpb.Cluster/MemberList" => {
-            let door = door_of(&request);
-            unary(request, |_: messages::Empty| status::members(group, door)).await
+            let endpoint = client_url(&request);
+            unary(request, |_: messages::Empty| status::members(group, endpoint)).await
         }
         "/etcdserverpb.Maintenance/Status" => unary(request, |_: messages::Empty| status::status(group)).await,
         "/v3lockpb.Lock/Lock" => unary(request, |lock| elect::lock(group, lock)).await,
         "/v3lockpb.Lock/Unlock" => unary(request, |unlock| elect::unlock(group, unlock)).await,
         "/v3electionpb.Election/Campaign" => unary(request, |campaign| elect::campaign(group, campaign)).await,
         "/v3electionpb.Election/Proclaim" => unary(request, |proclaim| elect::proclaim(group, proclaim)).await,
-        "/v3electionpb.Election/Leader" => unary(request, |asked| elect::leader(group, asked)).await,
+        "/v3electionpb.Election/Leader" => unary(request, |params| elect::leader(group, params)).await,
         "/v3electionpb.Election/Resign" => unary(request, |resign| elect::resign(group, resign)).await,
-        "/v3electionpb.Election/Observe" => observing(request, move |asked| elect::observe(group.clone(), asked)).await,
+        "/v3electionpb.Election/Observe" => {
+            observing(request, move |params| elect::observe(group.clone(), params)).await
+        }
         other => unsupported(other).into_http(),
     }
 }
 
-/// Where the client found this, as a URL.
-fn door_of<B>(request: &Request<B>) -> Option<String> {
+/// Returns the URL at which the client reached this server.
+fn client_url<B>(request: &Request<B>) -> Option<String> {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let authority = request.uri().authority().cloned().or_else(|| host?.parse().ok())?;
     authority.port().is_some().then(|| format!("http://{authority}"))
 }
 
-/// What etcd has and this has not, with the reason.
+/// Returns the error for an etcd method that Rialto does not implement, with the reason.
 fn unsupported(path: &str) -> Status {
     let why = match path.split('/').nth(1).unwrap_or_default() {
-        "etcdserverpb.Auth" => "who may do what is decided by Rialto, not by users of etcd",
-        "etcdserverpb.Cluster" => "voters are chosen by the group itself: see 'rialto locks voters'",
-        "etcdserverpb.Maintenance" => "the group looks after its disks itself: see 'rialto locks status'",
-        _ => "no such method",
+        "etcdserverpb.Auth" => "etcd users and roles are not supported; Rialto controls access",
+        "etcdserverpb.Cluster" => "voters are chosen by the group itself; list them with 'rialto locks voters'",
+        "etcdserverpb.Maintenance" => {
+            "the lock group maintains its storage automatically; inspect it with 'rialto locks status'"
+        }
+        _ => "unknown method",
     };
     Status::unimplemented(format!("{path}: {why}"))
 }
@@ -165,7 +175,7 @@ where
                     let answered = answer(request.into_inner());
                     Box::pin(async move { answered.await.map(tonic::Response::new) })
                 }
-                None => Box::pin(async { Err(Status::internal("asked twice")) }),
+                None => Box::pin(async { Err(Status::internal("unary handler called twice")) }),
             }
         }
     }
@@ -173,16 +183,16 @@ where
     grpc.unary(Once(Some(answer)), request).await
 }
 
-/// A stream of answers.
-pub(crate) struct Answers<A>(BoxStream<'static, Result<A, Status>>);
+/// A stream of responses.
+pub(crate) struct ResponseStream<A>(BoxStream<'static, Result<A, Status>>);
 
-impl<A> Answers<A> {
+impl<A> ResponseStream<A> {
     fn of(answers: impl Stream<Item = Result<A, Status>> + Send + 'static) -> Self {
         Self(Box::pin(answers))
     }
 }
 
-impl<A> Stream for Answers<A> {
+impl<A> Stream for ResponseStream<A> {
     type Item = Result<A, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -194,17 +204,17 @@ async fn streaming<Q, A, F>(request: Request<Incoming>, answer: F) -> Response<B
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,
-    F: Fn(Streaming<Q>) -> Answers<A> + Send,
+    F: Fn(Streaming<Q>) -> ResponseStream<A> + Send,
 {
     struct Both<F>(F);
     impl<Q, A, F> StreamingService<Q> for Both<F>
     where
-        F: Fn(Streaming<Q>) -> Answers<A>,
+        F: Fn(Streaming<Q>) -> ResponseStream<A>,
         A: Send + 'static,
     {
         type Response = A;
-        type ResponseStream = Answers<A>;
-        type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<Answers<A>>, Status>> + Send>>;
+        type ResponseStream = ResponseStream<A>;
+        type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<ResponseStream<A>>, Status>> + Send>>;
 
         fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
             let answers = (self.0)(request.into_inner());
@@ -219,17 +229,17 @@ async fn observing<Q, A, F>(request: Request<Incoming>, answer: F) -> Response<B
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,
-    F: Fn(Q) -> Answers<A> + Send,
+    F: Fn(Q) -> ResponseStream<A> + Send,
 {
     struct Out<F>(F);
     impl<Q, A, F> ServerStreamingService<Q> for Out<F>
     where
-        F: Fn(Q) -> Answers<A>,
+        F: Fn(Q) -> ResponseStream<A>,
         A: Send + 'static,
     {
         type Response = A;
-        type ResponseStream = Answers<A>;
-        type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<Answers<A>>, Status>> + Send>>;
+        type ResponseStream = ResponseStream<A>;
+        type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<ResponseStream<A>>, Status>> + Send>>;
 
         fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
             let answers = (self.0)(request.into_inner());
@@ -240,25 +250,26 @@ where
     grpc.server_streaming(Out(answer), request).await
 }
 
-/// This peer goes down: clients go on elsewhere.
+/// The error for a peer that is shutting down. Clients react by switching to another endpoint.
 fn stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
 }
 
-/// etcd's code for a refusal.
-fn refused(refusal: Refusal) -> Status {
-    let code = match refusal {
-        Refusal::EmptyKey | Refusal::KeyNotFound | Refusal::ValueProvided | Refusal::LeaseProvided => {
-            Code::InvalidArgument
-        }
-        Refusal::TooManyOps | Refusal::DuplicateKey | Refusal::TooLarge => Code::InvalidArgument,
-        Refusal::Compacted | Refusal::FutureRevision | Refusal::TtlTooLarge => Code::OutOfRange,
-        Refusal::NoSpace | Refusal::Busy => Code::ResourceExhausted,
-        Refusal::LeaseNotFound => Code::NotFound,
-        Refusal::LeaseExists => Code::FailedPrecondition,
-        Refusal::NoLeader | Refusal::Unknown | Refusal::NotLeader => Code::Unavailable,
+/// Maps an error to the gRPC status that etcd uses for it.
+fn to_status(error: RequestError) -> Status {
+    let code = match error {
+        RequestError::EmptyKey
+        | RequestError::KeyNotFound
+        | RequestError::ValueProvided
+        | RequestError::LeaseProvided => Code::InvalidArgument,
+        RequestError::TooManyOps | RequestError::DuplicateKey | RequestError::TooLarge => Code::InvalidArgument,
+        RequestError::Compacted | RequestError::FutureRevision | RequestError::TtlTooLarge => Code::OutOfRange,
+        RequestError::NoSpace | RequestError::Busy => Code::ResourceExhausted,
+        RequestError::LeaseNotFound => Code::NotFound,
+        RequestError::LeaseExists => Code::FailedPrecondition,
+        RequestError::NoLeader | RequestError::Unknown | RequestError::NotLeader => Code::Unavailable,
     };
-    Status::new(code, refusal.to_string())
+    Status::new(code, error.to_string())
 }
 
 fn header(group: &Group, revision: i64) -> Option<ResponseHeader> {

@@ -1,29 +1,29 @@
-//! Who belongs to the group, and how it is.
+//! etcd's `MemberList` and `Status` methods.
 
 use tonic::Status;
 
 use super::messages::*;
-use super::{header, refused};
+use super::{header, to_status};
 use crate::Group;
 
-/// What clients take this for, who look at versions.
+/// The etcd version that is reported to clients.
 pub const VERSION: &str = "3.4.0";
 
-/// `door`: how the client came, which is all that is known of where clients find peers; it is told of the member that
-/// answers.
-pub async fn members(group: Group, door: Option<String>) -> Result<MemberListResponse, Status> {
+/// Lists the voters and learners. `endpoint` is the URL that the client used. It is reported for the responding member,
+/// because no other client URL is known here.
+pub async fn members(group: Group, endpoint: Option<String>) -> Result<MemberListResponse, Status> {
     let (voters, learners) = group
         .look(|replica| {
             let group = replica.group();
             (group.voters, group.learners)
         })
         .await
-        .map_err(refused)?;
+        .map_err(to_status)?;
     let told = group.told();
     let member = |id: u64, is_learner: bool| {
         let (name, mut client_urls) = group.directory(id);
         if id == told.node {
-            client_urls.extend(door.clone());
+            client_urls.extend(endpoint.clone());
         }
         Member { id, name, peer_urls: Vec::new(), client_urls, is_learner }
     };
@@ -36,7 +36,7 @@ pub async fn status(group: Group) -> Result<StatusResponse, Status> {
         let (_, bytes) = replica.store().size();
         (replica.group(), bytes as i64, replica.store().history_bytes() as i64)
     });
-    let (raft, bytes, history_bytes) = look.await.map_err(refused)?;
+    let (raft, bytes, history_bytes) = look.await.map_err(to_status)?;
     let told = group.told();
     let errors = if raft.leader == 0 { vec!["etcdserver: no leader".to_owned()] } else { Vec::new() };
     Ok(StatusResponse {

@@ -1,12 +1,14 @@
-//! Watching keys: each watcher has a revision up to which it has seen everything, and takes what came behind it from
-//! the store. Nothing queues for a watcher that is slow; one that is slower than the store forgets is told so.
+//! etcd's Watch service.
+//!
+//! Each watcher has a revision cursor and reads later changes from the store's history, so no events are buffered for a
+//! slow watcher. A watcher that falls behind the history is cancelled with a compaction error.
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt, stream};
-use rialto_locks::Refusal;
+use rialto_locks::RequestError;
 use rialto_locks::kv::Span;
 use rialto_locks::store::Change;
 use tokio::sync::mpsc;
@@ -17,23 +19,23 @@ use tonic::Status;
 
 use super::kv::key_of;
 use super::messages::*;
-use super::{Answers, header, refused, stopped};
-use crate::{Group, Told};
+use super::{ResponseStream, header, stopped, to_status};
+use crate::{Group, GroupStatus};
 
-/// The most changes in one answer.
+/// The maximum number of changes per response.
 const CHANGES_MAX: usize = 256;
-/// The most watchers of one stream.
+/// The maximum number of watchers per stream.
 const WATCHERS_MAX: usize = 1024;
-/// Answers that wait for the client.
-const ANSWERS_MAX: usize = 64;
-/// A watcher that asked for it is told so often that nothing has happened.
+/// The maximum number of responses that are buffered for a client.
+const RESPONSES_MAX: usize = 64;
+/// The interval of progress notifications, for idle watchers that request them.
 const PROGRESS_EVERY: Duration = Duration::from_secs(600);
-/// Whoever wants a leader is told after this that there is none; an election takes less.
+/// A stream that requires a leader fails after this long without one. An election takes less.
 const LEADERLESS_MAX: Duration = Duration::from_millis(1_500);
 
 struct Watcher {
     span: Span,
-    /// The first revision that it has not seen.
+    /// The first revision that the watcher has not seen.
     next: i64,
     wants_puts: bool,
     wants_deletes: bool,
@@ -42,35 +44,36 @@ struct Watcher {
     quiet_until: Instant,
 }
 
-/// Serves one stream of watchers. `ends`: with the first that cannot be served any more, for whoever does not read why.
-pub fn watch<S>(group: Group, asked: S, ends: bool) -> Answers<WatchResponse>
+/// Serves one stream of watchers. With `ends`, the stream closes as soon as one watcher is cancelled by compaction.
+/// That suits clients that ignore the cancel reason.
+pub fn watch<S>(group: Group, params: S, ends: bool) -> ResponseStream<WatchResponse>
 where
     S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
 {
-    let (answers, answered) = mpsc::channel(ANSWERS_MAX);
+    let (answers, answered) = mpsc::channel(RESPONSES_MAX);
     tokio::spawn(async move {
-        let mut watching = Watching { group, watchers: BTreeMap::new(), last_id: 0, answers, ends };
-        // None: the client is gone.
-        let _ = watching.run(asked).await;
+        let mut watching = WatchStream { group, watchers: BTreeMap::new(), last_id: 0, answers, ends };
+        // `None` means that the client disconnected.
+        let _ = watching.run(params).await;
     });
-    Answers::of(ReceiverStream::new(answered))
+    ResponseStream::of(ReceiverStream::new(answered))
 }
 
-/// These answers for as long as somebody leads, for clients that would rather go elsewhere than wait.
-pub fn while_led<A: Send + 'static>(group: &Group, answers: Answers<A>) -> Answers<A> {
-    let lost = leaderless(group.changes()).map(|()| refused(Refusal::NoLeader));
-    Answers::of(stream::unfold(answers.take_until(lost.boxed()), |mut answers| async move {
+/// Ends the stream with `NoLeader` when the group loses its leader, so that the client can try another endpoint.
+pub fn while_led<A: Send + 'static>(group: &Group, answers: ResponseStream<A>) -> ResponseStream<A> {
+    let lost = leaderless(group.changes()).map(|()| to_status(RequestError::NoLeader));
+    ResponseStream::of(stream::unfold(answers.take_until(lost.boxed()), |mut answers| async move {
         let answer = match answers.next().await {
             Some(answer) => answer,
-            // There is no reason to tell where they have ended by themselves.
+            // A stream that ended by itself gets no extra error.
             None => Err(answers.take_result()?),
         };
         Some((answer, answers))
     }))
 }
 
-/// Returns when nobody has led for too long.
-async fn leaderless(mut told: Receiver<Told>) {
+/// Returns once the group has had no leader for `LEADERLESS_MAX`.
+async fn leaderless(mut told: Receiver<GroupStatus>) {
     while told.wait_for(|told| told.leader == 0).await.is_ok() {
         match timeout(LEADERLESS_MAX, told.wait_for(|told| told.leader != 0)).await {
             Ok(Ok(_)) => {}
@@ -78,11 +81,11 @@ async fn leaderless(mut told: Receiver<Told>) {
             Err(_) => return,
         }
     }
-    // The replica has ended, and the answers say so themselves.
+    // The replica has stopped. The response stream reports that itself.
     pending().await
 }
 
-struct Watching {
+struct WatchStream {
     group: Group,
     watchers: BTreeMap<i64, Watcher>,
     last_id: i64,
@@ -90,8 +93,8 @@ struct Watching {
     ends: bool,
 }
 
-impl Watching {
-    async fn run<S>(&mut self, mut asked: S) -> Option<()>
+impl WatchStream {
+    async fn run<S>(&mut self, mut params: S) -> Option<()>
     where
         S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin,
     {
@@ -100,50 +103,50 @@ impl Watching {
             let quiet = self.watchers.values().filter(|watcher| watcher.wants_progress);
             let quiet = quiet.map(|watcher| watcher.quiet_until).min();
             tokio::select! {
-                request = asked.next() => self.hear(request?.ok()?).await?,
+                request = params.next() => self.handle_request(request?.ok()?).await?,
                 changed = revisions.changed() => {
                     if changed.is_err() {
-                        // A stream that just ends is over for its client; this one begins anew elsewhere.
+                        // A client treats a clean end as final. An error makes it reconnect to another endpoint.
                         let _ = self.answers.send(Err(stopped())).await;
                         return None;
                     }
                     revisions.borrow_and_update();
                     self.catch_up().await?;
                 }
-                () = sleep_until(quiet.unwrap_or_else(Instant::now)), if quiet.is_some() => self.tell_progress().await?,
+                () = sleep_until(quiet.unwrap_or_else(Instant::now)), if quiet.is_some() => self.send_progress().await?,
                 () = self.answers.closed() => return None,
             }
         }
     }
 
-    async fn hear(&mut self, request: WatchRequest) -> Option<()> {
+    async fn handle_request(&mut self, request: WatchRequest) -> Option<()> {
         match request.request? {
             AnyWatch::Create(create) => self.create(create).await,
             AnyWatch::Cancel(WatchCancelRequest { watch_id }) => {
                 if self.watchers.remove(&watch_id).is_some() {
-                    self.tell(WatchResponse { watch_id, canceled: true, ..self.plain() }).await?;
+                    self.send(WatchResponse { watch_id, canceled: true, ..self.plain() }).await?;
                 }
                 Some(())
             }
             AnyWatch::Progress(_) => {
                 self.catch_up().await?;
-                // To the stream as a whole.
-                self.tell(self.progress(-1, self.watchers.values())).await
+                // Watch ID -1 addresses the whole stream.
+                self.send(self.progress(-1, self.watchers.values())).await
             }
         }
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Option<()> {
         let taken = self.watchers.contains_key(&create.watch_id);
-        let refusal = match create.watch_id {
+        let error = match create.watch_id {
             _ if self.watchers.len() >= WATCHERS_MAX => Some("too many watchers on one stream"),
             id if id != 0 && taken => Some("etcdserver: duplicate watch ID"),
             _ if create.key.is_empty() && create.range_end.is_empty() => Some("etcdserver: key is not provided"),
             _ => None,
         };
-        if let Some(reason) = refusal {
+        if let Some(reason) = error {
             let answer = WatchResponse { watch_id: -1, created: true, canceled: true, ..self.plain() };
-            return self.tell(WatchResponse { cancel_reason: reason.into(), ..answer }).await;
+            return self.send(WatchResponse { cancel_reason: reason.into(), ..answer }).await;
         }
         let watch_id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
         let now = self.group.look(|replica| replica.store().revision()).await.ok()?;
@@ -157,7 +160,7 @@ impl Watching {
             quiet_until: Instant::now() + PROGRESS_EVERY,
         };
         self.watchers.insert(watch_id, watcher);
-        self.tell(WatchResponse { watch_id, created: true, header: header(&self.group, now), ..Default::default() })
+        self.send(WatchResponse { watch_id, created: true, header: header(&self.group, now), ..Default::default() })
             .await?;
         self.catch_up_one(watch_id).await
     }
@@ -173,18 +176,18 @@ impl Watching {
         WatchResponse { header: header(&self.group, self.group.told().revision), ..WatchResponse::default() }
     }
 
-    /// Nothing more has happened up to a revision that all of these have been told of.
+    /// Builds a progress notification with the highest revision that all of `watchers` have received.
     fn progress<'a>(&self, watch_id: i64, watchers: impl IntoIterator<Item = &'a Watcher>) -> WatchResponse {
         let now = self.group.told().revision;
         let seen = watchers.into_iter().map(|watcher| watcher.next - 1).fold(now, i64::min);
         WatchResponse { watch_id, header: header(&self.group, seen), ..WatchResponse::default() }
     }
 
-    async fn tell(&self, answer: WatchResponse) -> Option<()> {
+    async fn send(&self, answer: WatchResponse) -> Option<()> {
         self.answers.send(Ok(answer)).await.ok()
     }
 
-    async fn tell_progress(&mut self) -> Option<()> {
+    async fn send_progress(&mut self) -> Option<()> {
         let now = Instant::now();
         let due: Vec<i64> = self
             .watchers
@@ -193,7 +196,7 @@ impl Watching {
             .map(|(id, _)| *id)
             .collect();
         for watch_id in due {
-            self.tell(self.progress(watch_id, self.watchers.get(&watch_id))).await?;
+            self.send(self.progress(watch_id, self.watchers.get(&watch_id))).await?;
             if let Some(watcher) = self.watchers.get_mut(&watch_id) {
                 watcher.quiet_until = now + PROGRESS_EVERY;
             }
@@ -208,7 +211,7 @@ impl Watching {
         Some(())
     }
 
-    /// Tells one watcher everything that has happened since it was last told.
+    /// Sends one watcher all changes after its cursor.
     async fn catch_up_one(&mut self, watch_id: i64) -> Option<()> {
         loop {
             let Some(watcher) = self.watchers.get_mut(&watch_id) else { return Some(()) };
@@ -220,12 +223,12 @@ impl Watching {
             let (changes, compacted, revision) = look.await.ok()?;
             let changes = match changes {
                 Ok(changes) => changes,
-                Err(Refusal::Compacted) => {
+                Err(RequestError::Compacted) => {
                     self.watchers.remove(&watch_id);
-                    let reason = Refusal::Compacted.to_string();
+                    let reason = RequestError::Compacted.to_string();
                     let answer = WatchResponse { watch_id, canceled: true, ..self.plain() };
                     let answer = WatchResponse { compact_revision: compacted, cancel_reason: reason, ..answer };
-                    return self.tell(answer).await.filter(|()| !self.ends);
+                    return self.send(answer).await.filter(|()| !self.ends);
                 }
                 Err(_) => return None,
             };
@@ -238,13 +241,13 @@ impl Watching {
             if !events.is_empty() {
                 watcher.quiet_until = Instant::now() + PROGRESS_EVERY;
                 let header = header(&self.group, last);
-                self.tell(WatchResponse { header, watch_id, events, ..WatchResponse::default() }).await?;
+                self.send(WatchResponse { header, watch_id, events, ..WatchResponse::default() }).await?;
             }
         }
     }
 }
 
-/// What a watcher is told of a change.
+/// Converts a change to an event, if the watcher's range and filters match it.
 fn event(watcher: &Watcher, change: &Change) -> Option<Event> {
     const PUT: i32 = 0;
     const DELETE: i32 = 1;
@@ -268,26 +271,28 @@ mod tests {
     use tokio::sync::watch::channel;
 
     use super::*;
-    use crate::Nowhere;
+    use crate::NullTransport;
 
     #[tokio::test]
-    async fn answers_that_end_by_themselves_end_with_their_own_last_word() {
-        // The replica lives, and has a leader; it has ended, and had one, or none.
+    async fn a_stream_that_ends_by_itself_keeps_its_own_error() {
+        // A running replica with a leader, then a stopped replica with and without one.
         for (lives, leader) in [(true, 1), (false, 1), (false, 0)] {
-            let (tell, told) = channel(Told { leader, ..Told::default() });
-            let _tell = lives.then_some(tell);
-            let group = Group { jobs: mpsc::channel(1).0, told, revisions: channel(0).1, carry: Arc::new(Nowhere) };
-            let answers = Answers::of(stream::iter([Ok(1), Err(stopped())]));
-            let heard = while_led(&group, answers).collect::<Vec<_>>().now_or_never().expect("it has ended");
-            let words: Vec<_> = heard.iter().map(|one| one.as_ref().map_err(Status::message)).collect();
+            let (send, told) = channel(GroupStatus { leader, ..GroupStatus::default() });
+            let _tell = lives.then_some(send);
+            let group =
+                Group { jobs: mpsc::channel(1).0, told, revisions: channel(0).1, carry: Arc::new(NullTransport) };
+            let answers = ResponseStream::of(stream::iter([Ok(1), Err(stopped())]));
+            let heartbeat_seen =
+                while_led(&group, answers).collect::<Vec<_>>().now_or_never().expect("the stream has ended");
+            let words: Vec<_> = heartbeat_seen.iter().map(|one| one.as_ref().map_err(Status::message)).collect();
             assert_eq!(words, [Ok(&1), Err(stopped().message())], "{lives} {leader}");
         }
     }
 
     #[test]
-    fn a_notice_does_not_run_ahead_of_what_was_told() {
-        let (told, revisions) = (channel(Told { revision: 9, ..Told::default() }).1, channel(9).1);
-        let group = Group { jobs: mpsc::channel(1).0, told, revisions, carry: Arc::new(Nowhere) };
+    fn progress_does_not_run_ahead_of_delivered_events() {
+        let (told, revisions) = (channel(GroupStatus { revision: 9, ..GroupStatus::default() }).1, channel(9).1);
+        let group = Group { jobs: mpsc::channel(1).0, told, revisions, carry: Arc::new(NullTransport) };
         let watcher = |next| Watcher {
             span: Span::one("a"),
             next,
@@ -298,7 +303,7 @@ mod tests {
             quiet_until: Instant::now(),
         };
         let watchers = BTreeMap::from([(1, watcher(8)), (2, watcher(10)), (3, watcher(99))]);
-        let watching = Watching { group, watchers, last_id: 0, answers: mpsc::channel(1).0, ends: false };
+        let watching = WatchStream { group, watchers, last_id: 0, answers: mpsc::channel(1).0, ends: false };
         let seen = |answer: WatchResponse| answer.header.unwrap().revision;
         assert_eq!(seen(watching.progress(-1, watching.watchers.values())), 7);
         for (id, expected) in [(1, 7), (2, 9), (3, 9)] {
