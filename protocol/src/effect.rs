@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::ids::{AppId, ClaimId, PeerId};
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::lease::Need;
-use crate::ledger::record::RecordKey;
 use crate::ledger::record::{Draft, Stored};
 use crate::model::{TaskSpec, Vitals, Volume};
 use crate::wire::Message;
@@ -49,30 +48,6 @@ pub enum Effect {
     Note { note: Note },
     /// This identity must write no more: its records were written by a later life of it.
     Retire { reason: String },
-}
-
-/// One change to what a peer holds of others.
-#[derive(Clone, Debug)]
-pub enum StoreOp {
-    Put(Arc<Stored>),
-    Delete {
-        owner: PeerId,
-        key: RecordKey,
-    },
-    /// Everything through `complete` is held; everything forgotten lies at or below `floor`.
-    Owner {
-        owner: PeerId,
-        complete: u64,
-        floor: u64,
-    },
-    Local(Local),
-}
-
-/// What a brain keeps on disk for itself alone: not in the ledger, never sent. `None` deletes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Local {
-    pub key: String,
-    pub value: Option<Vec<u8>>,
 }
 
 /// A request that was granted.
@@ -151,3 +126,7 @@ pub struct Note {
     pub subject: String,
     pub text: String,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use crate::ledger::store_op::{Local, StoreOp};

@@ -1,20 +1,11 @@
 //! Everything that can happen to a brain.
 
-use crate::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
+use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
 use crate::lease::Word;
 use crate::ledger::record::Signature;
 use crate::model::secret::{Seal, Secret};
 use crate::model::{AppSpec, Executor, Health, OrderWord, Range, Resources};
 use crate::wire::Message;
-
-/// The time, as the driver reads it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Now {
-    /// A monotonic clock, ms; its zero means nothing.
-    pub ms: u64,
-    /// The wall clock, ms since 1970: stamps and ages only.
-    pub wall: u64,
-}
 
 /// One thing that happened.
 #[derive(Clone, Debug)]
@@ -147,3 +138,7 @@ pub struct Description {
     /// Of whose addresses its tasks get theirs; `None`: they use the machine's network.
     pub network: Option<Range>,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use crate::base::time::Now;

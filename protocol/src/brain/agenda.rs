@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::AppId;
+use crate::base::ids::AppId;
 
 /// Times by app, and apps by time: a peer that stewards thousands finds the few that are due.
 #[derive(Debug, Default)]

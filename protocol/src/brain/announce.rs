@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rand_chacha::rand_core::RngCore;
 
 use super::Brain;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 use crate::wire::{Have, Message};
 
 /// What is announced and not here is asked for after this, ms, and under load after that: by then an eager link has

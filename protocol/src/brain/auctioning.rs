@@ -8,22 +8,22 @@ use rand_chacha::rand_core::RngCore;
 use super::machine::HOST_IMAGE;
 use super::stewarding::Waiting;
 use super::{Brain, vitals};
+use crate::base::ids::{AppId, BidId, PeerId};
 use crate::effect::Effect;
-use crate::ids::{AppId, BidId, PeerId};
 use crate::market::auction::{
     ASKED_MAX, AWARD_RETRY_MS, Auction, BIDS_MS, Candidate, Outstanding, choose, cost_by, decide, summary, wanted,
     wanted_for_all,
 };
-use crate::market::crowd::Crowd;
-use crate::market::rank::Rank;
 use crate::market::reasons::PassedOver;
-use crate::market::score::Ask;
-use crate::market::victims::is_prey;
-use crate::market::wire::{Award, Bid, Decline, DeclineReason, NackReason, Release, Slot, Solicit, Verdict};
 use crate::membership::{Loss, State};
 use crate::model::app::SERVICE_LOST_AFTER_MS;
+use crate::model::rank::Rank;
 use crate::model::{ClaimState, Mode, Other, Resources, ServiceSpec};
+use crate::placement::preemption::is_prey;
+use crate::placement::score::Ask;
+use crate::placement::spread::Crowd;
 use crate::wire::Message;
+use crate::wire::market::{Award, Bid, Decline, DeclineReason, NackReason, Release, Slot, Solicit, Verdict};
 
 /// What does not fit is tried again after this at the latest, ms.
 const RETRY_MAX_MS: u64 = 10_000;

@@ -9,12 +9,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use serde::{Deserialize, Serialize};
-
 use super::Brain;
-use crate::event::Now;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
+use crate::base::time::Now;
 use crate::membership::State;
+use crate::wire::Stamp;
 
 /// The best of so many samples counts.
 const SAMPLES: usize = 8;
@@ -26,17 +25,6 @@ const SILENT_MS: u64 = 10_000;
 pub(super) const ALIKE_WITHIN_MS: u64 = 10_000;
 /// What most clocks show, where it differs by less than this, is what one's own shows, ms.
 const ALIKE_MS: u64 = 1_000;
-
-/// The clocks of a heartbeat's sender when it was sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp(
-    /// Its wall clock, ms since 1970.
-    pub u64,
-    /// Its monotonic clock, ms: means something to itself alone.
-    pub u64,
-    /// The receiver's own monotonic clock as it came last, and for how long that was kept, ms.
-    pub Option<(u64, u64)>,
-);
 
 /// What is known of one neighbour's clock.
 #[derive(Debug, Default)]
@@ -157,11 +145,11 @@ mod tests {
     use super::*;
     use crate::brain::auctioning::tests::founder;
     use crate::effect::Effect;
-    use crate::ledger::readings::Heard;
+    use crate::ledger::index::Heard;
     use crate::ledger::record::Signature;
+    use crate::ledger::vitals::SignedVitals;
     use crate::membership::Member;
     use crate::model::Resources;
-    use crate::wire::SignedVitals;
 
     const ONE: PeerId = PeerId([1; 32]);
     const OTHER: PeerId = PeerId([2; 32]);

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand_chacha::rand_core::RngCore;
 
 use super::Brain;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::Plant;
 use crate::ledger::replica::EXCHANGE_BYTES_MAX;
+use crate::ledger::sync::{Mark, Records, Stand};
 use crate::membership::State;
-use crate::plant::Plant;
-use crate::wire::{Mark, Message, Records, Stand};
+use crate::wire::Message;
 
 /// The most messages of one answer: what waits for a peer has room for some hundreds more.
 const PARTS_MAX: usize = 256;
@@ -290,11 +291,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::base::codec::{MESSAGE_BYTES_MAX, encode};
     use crate::brain::auctioning::tests::founder;
     use crate::effect::Effect;
     use crate::ledger::Ledger;
     use crate::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature};
-    use crate::wire::{MESSAGE_BYTES_MAX, encode};
 
     /// What a brain wants said.
     fn said(brain: &mut Brain) -> Vec<Message> {

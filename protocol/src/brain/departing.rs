@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::Brain;
 use super::writer::Urgency;
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{ChangeId, PeerId};
 use crate::effect::{Refusal, Reply};
-use crate::ids::{ChangeId, PeerId};
 use crate::ledger::ChangeValue;
-use crate::ledger::readings::{Admission, Departure};
+use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
 use crate::membership::State;
-use crate::wire::{decode, encode};
 
 impl Brain {
     /// Takes a machine out for good. `last`: its key was stolen, and what it wrote after that number counts for nobody.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Brain;
-use crate::event::Now;
-use crate::ids::{AppId, PeerId, rendezvous};
+use crate::base::ids::{AppId, PeerId, rendezvous};
+use crate::base::time::Now;
 use crate::model::Machine;
 
 /// A life younger than this stewards nothing while there are older ones, ms.

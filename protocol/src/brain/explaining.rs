@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 
 use super::Brain;
 use super::stewarding::Waiting;
-use crate::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, PeerId};
 use crate::market::auction::Auction;
-use crate::market::constraint;
 use crate::market::reasons::{Answers, PassedOver};
-use crate::market::wire::DeclineReason;
 use crate::membership::State;
 use crate::model::container::unallowed;
-use crate::model::{AppSpec, Executor, Machine, ServiceSpec};
+use crate::model::{AppSpec, Executor, Machine, ServiceSpec, constraint};
 use crate::steward::reconcile::Plan;
+use crate::wire::market::DeclineReason;
 
 /// What a peer is at with one service.
 #[derive(Debug)]

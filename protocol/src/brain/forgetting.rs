@@ -14,13 +14,14 @@ use std::sync::Arc;
 use super::Brain;
 use super::agenda::Agenda;
 use super::writer::Urgency;
-use crate::ids::{AppId, ClaimId, PeerId};
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::injected_bug::Plant;
 use crate::ledger::forgotten::Forgotten;
-use crate::ledger::readings::Slots;
+use crate::ledger::index::Slots;
 use crate::ledger::record::{Kind, Stored};
 use crate::ledger::{ChangeValue, Document};
-use crate::plant::Plant;
-use crate::wire::{PROTOCOL_FORGETS, StopReason, decode, encode};
+use crate::wire::{PROTOCOL_FORGETS, StopReason};
 
 /// How long what is left of a removed app is kept, ms.
 pub const FORGET_AFTER_MS: u64 = 30 * 86_400_000;

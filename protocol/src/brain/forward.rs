@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 use crate::ledger::record::Frame;
 
 /// With more frames than this in a second there is load.

@@ -1,7 +1,7 @@
 //! A machine that hears no other. It stops nothing by default; a service may want its tasks ended then.
 
 use super::Brain;
-use crate::ids::ClaimId;
+use crate::base::ids::ClaimId;
 use crate::model::ClaimState;
 use crate::wire::StopReason;
 

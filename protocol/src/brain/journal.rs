@@ -6,20 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::Brain;
 use super::writer::Urgency;
-use crate::api::AppEvent;
+use crate::base::codec::encode;
+use crate::base::ids::PeerId;
 use crate::effect::Note;
-use crate::ids::PeerId;
 use crate::ledger::record::Kind;
-use crate::rfc3339::rfc3339;
-use crate::view::View;
-use crate::wire::encode;
+use crate::model::event_log::{EVENTS_MAX, Happening};
 
-/// The most events of one app that one peer keeps.
-pub const EVENTS_MAX: u64 = 100;
 /// Events that may be written at once, and how many more each second.
 const BURST: u64 = 100;
 const PER_SECOND: u64 = 5;
@@ -27,22 +21,6 @@ const PER_SECOND: u64 = 5;
 const GONE_MS: u64 = 86_400_000;
 /// and those of others.
 const OLD_MS: u64 = 30 * 86_400_000;
-
-/// The value of an `event` record; its key is the app and the place in the ring.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Happening {
-    pub app: String,
-    /// Counts this owner's events of the app, from 1.
-    pub number: u64,
-    /// The time by the clocks of most of the owner's neighbours, ms.
-    pub at: u64,
-    pub what: String,
-    pub subject: String,
-    pub text: String,
-}
-
-/// By app, everything that is known to have happened to it: by owner and place in its ring.
-pub(crate) type Happenings = BTreeMap<String, BTreeMap<(PeerId, u64), Arc<Happening>>>;
 
 /// What one owner saw happen to an app.
 fn of_owner(
@@ -141,25 +119,6 @@ impl Brain {
             self.read_own(Kind::EVENT, &id, None);
             self.write(Kind::EVENT, &id, None, Urgency::Ordinary);
         }
-    }
-}
-
-impl View<'_> {
-    /// What happened to an app, the oldest first by the clocks of most. What of it is new to somebody a
-    /// [`crate::cursor::Cursor`] tells.
-    pub fn events(&self, app: &str) -> Vec<AppEvent> {
-        let mut all: Vec<_> = self.brain.readings.happenings.get(app).into_iter().flatten().collect();
-        all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
-        let row = |((owner, _), one): (&(PeerId, u64), &Arc<Happening>)| AppEvent {
-            id: format!("{:013}-{}-{:08}", one.at, &owner.hex()[..8], one.number),
-            at: rfc3339(one.at),
-            machine: self.brain.machine_name(owner),
-            what: one.what.clone(),
-            subject: one.subject.clone(),
-            text: one.text.clone(),
-            next: None,
-        };
-        all.into_iter().map(row).collect()
     }
 }
 

@@ -27,9 +27,9 @@ pub(super) fn new_record(kind: Kind, id: &str) -> RecordKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::PeerId;
-    use crate::ledger::readings::Verdict;
-    use crate::wire::{decode, encode};
+    use crate::base::codec::{decode, encode};
+    use crate::base::ids::PeerId;
+    use crate::ledger::index::Verdict;
 
     #[test]
     fn a_new_field_is_passed_over() {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::Brain;
 use super::writer::Urgency;
+use crate::base::ids::ClaimId;
 use crate::effect::Effect;
-use crate::ids::ClaimId;
 use crate::lease::{Need, Word};
 use crate::model::singleton::Guard;
 use crate::model::volume::{Content, FileMount};

@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Brain;
 use super::planning::revision_of;
 use super::writer::Urgency;
-use crate::effect::{Effect, Local};
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::injected_bug::Plant;
+use crate::effect::Effect;
 use crate::event::TaskReport;
-use crate::ids::{AppId, ClaimId, PeerId};
-use crate::ledger::readings::ClaimEntry;
+use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::Kind;
-use crate::market::wire::DeclineReason;
+use crate::ledger::store_op::Local;
 use crate::model::{Claim, ClaimState, Executor, Health, Machine, Range, TaskSpec};
-use crate::plant::Plant;
 use crate::steward::array;
-use crate::wire::{Message, StopReason, decode, encode};
+use crate::wire::market::DeclineReason;
+use crate::wire::{Message, StopReason};
 
 /// The name of the image that is the machine itself.
 pub const HOST_IMAGE: &str = "host";

@@ -3,12 +3,14 @@
 use super::Brain;
 use super::shutdown::Awaited;
 use super::writer::Urgency;
-use crate::effect::{Effect, Local};
-use crate::ids::PeerId;
-use crate::ledger::readings::Verdict;
+use crate::base::codec::encode;
+use crate::base::ids::PeerId;
+use crate::effect::Effect;
+use crate::ledger::index::Verdict;
 use crate::ledger::record::{Kind, RecordKey};
+use crate::ledger::store_op::Local;
 use crate::membership::{Member, Order, State};
-use crate::wire::{Message, encode};
+use crate::wire::Message;
 
 /// Where membership keeps its reference on disk.
 pub(super) const REMEMBERED: &str = "membership";

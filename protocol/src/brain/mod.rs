@@ -15,7 +15,7 @@ mod explaining;
 mod forgetting;
 mod forward;
 mod isolation;
-pub(crate) mod journal;
+mod journal;
 mod later;
 mod leasing;
 mod machine;
@@ -46,24 +46,24 @@ use std::sync::Arc;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-use crate::effect::{Bad, Effect, Note, StoreOp};
-use crate::event::{Event, Now};
-use crate::ids::{AppId, ClusterId, PeerId};
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ClusterId, PeerId};
+use crate::base::injected_bug::Plant;
+use crate::base::table::Table;
+use crate::base::time::Now;
+use crate::effect::{Bad, Effect, Note};
+use crate::event::Event;
 use crate::ledger::document::DocumentError;
-use crate::ledger::readings::Readings;
+use crate::ledger::index::Readings;
 use crate::ledger::record::{Edition, Kind, RECORD_BYTES, RecordKey, Stored, VALUE_BYTES_MAX};
+use crate::ledger::store_op::StoreOp;
 use crate::ledger::{ChangeValue, Document, Ledger};
 use crate::market::bidder::Bidder;
 use crate::membership::{Membership, Tuning};
 use crate::model::Machine;
-use crate::plant::Plant;
-use crate::table::Table;
-use crate::view::View;
-use crate::wire::{Message, PROTOCOL_MIN, decode, encode};
-pub use clocks::Stamp;
+use crate::wire::{Message, PROTOCOL_MIN};
 pub(crate) use explaining::Efforts;
 pub use forgetting::FORGET_AFTER_MS;
-pub use requests::NAMESPACE;
 use writer::{Urgency, Writer};
 
 /// Who a brain is, and the only randomness it will ever have.
@@ -356,11 +356,6 @@ impl Brain {
         self.planted.contains(&plant)
     }
 
-    /// What this peer believes, for people and for DNS.
-    pub fn view(&self, now: Now) -> View<'_> {
-        View { brain: self, now }
-    }
-
     fn turn(&mut self) {
         self.members_turn();
         self.spread_turn();
@@ -507,3 +502,9 @@ impl Brain {
         self.readings.machines.get(peer).map_or_else(|| peer.to_string(), |machine| machine.name.clone())
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use crate::model::app::NAMESPACE;
+#[doc(hidden)]
+pub use crate::wire::Stamp;

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Brain;
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::event::Relocation;
-use crate::ids::{AppId, ClaimId, PeerId};
 use crate::market::auction::{Auction, BIDS_MS};
-use crate::market::wire::{Slot, Solicit};
 use crate::model::{AppSpec, ClaimState, Machine, ServiceSpec};
 use crate::wire::Message;
+use crate::wire::market::{Slot, Solicit};
 
 /// The most orders for one app that wait for their turn.
 const ORDERS_MAX: usize = 128;

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use rand_chacha::rand_core::RngCore;
 
 use super::Brain;
-use crate::ids::{AppId, PeerId};
-use crate::ledger::readings::Queued;
+use crate::base::ids::{AppId, PeerId};
+use crate::base::injected_bug::Plant;
+use crate::ledger::index::Queued;
 use crate::market::bidder::Answer;
-use crate::market::rank::Rank;
-use crate::market::wire::{Offer, Release, Solicit};
 use crate::membership::State;
+use crate::model::rank::Rank;
 use crate::model::{Machine, Mode, Other, ServiceSpec};
-use crate::plant::Plant;
 use crate::wire::Message;
+use crate::wire::market::{Offer, Release, Solicit};
 
 /// The most of what waits that is looked at, at once,
 const LOOKED_AT_MAX: usize = 64;
@@ -158,12 +158,12 @@ impl Brain {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::ChangeId;
     use crate::brain::auctioning::tests::{app, founder};
     use crate::brain::writer::Urgency;
     use crate::effect::Effect;
-    use crate::ids::ChangeId;
     use crate::ledger::Edit;
-    use crate::ledger::readings::{Pending, Stewardship};
+    use crate::ledger::index::{Pending, Stewardship};
     use crate::model::{AppSpec, Resources};
 
     /// Services that wait since then.

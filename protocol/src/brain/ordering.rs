@@ -1,12 +1,12 @@
 //! What people say of a service that runs: run it once more, start it anew, stop a rollout, let it go on, take it back.
 
 use super::Brain;
+use crate::base::ids::{AppId, ChangeId};
 use crate::effect::Refusal;
-use crate::ids::{AppId, ChangeId};
 use crate::ledger::Edit;
+use crate::model::rollout::{Phase, Progress};
 use crate::model::{Asked, OrderWord, RolloutOrder};
 use crate::steward::array::run_name;
-use crate::steward::rollout::{Phase, Progress};
 
 impl Brain {
     /// A service runs once, now, beside what it does by itself.

@@ -9,16 +9,17 @@ use serde::de::DeserializeOwned;
 use super::stewarding::SETTLE_MS;
 use super::writer::Urgency;
 use super::{Brain, Restored};
-use crate::effect::{Bad, StoreOp};
-use crate::history::rolled_back;
-use crate::ids::{AppId, ChangeId, ClaimId, ClusterId, PeerId};
+use crate::api::plan;
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, PeerId};
+use crate::base::table::Table;
+use crate::effect::Bad;
 use crate::ledger::document::{DocumentError, Hand};
-use crate::ledger::readings::{Admission, Departure, Image, Reading, Stewardship, Verdict};
+use crate::ledger::index::{Admission, Departure, Image, Reading, Stewardship, Verdict};
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
+use crate::ledger::store_op::StoreOp;
 use crate::ledger::{ChangeValue, Document, Edit};
-use crate::plan;
-use crate::table::Table;
-use crate::wire::{decode, encode};
+use crate::model::app::rolled_back;
 
 /// What a record says, as it is read: nothing any more, the bytes that this peer is about to write, or
 /// a record with its reading.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::Brain;
 use super::writer::Urgency;
-use crate::history::STEWARD;
-use crate::ids::{AppId, ChangeId, PeerId};
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::ledger::Edit;
-use crate::ledger::readings::{Pending, Stewardship};
+use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
-use crate::market::wire::Award;
+use crate::model::app::STEWARD;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
-use crate::wire::encode;
+use crate::wire::market::Award;
 
 /// The most outcomes in one change.
 const OUTCOMES_MAX: usize = 500;
@@ -60,7 +60,7 @@ impl Brain {
             for (service, outcome) in some {
                 outcomes.entry(service.clone()).or_default().push(outcome.clone());
             }
-            let batch = crate::ids::hex(&self.draw16()[..8]);
+            let batch = crate::base::ids::hex(&self.draw16()[..8]);
             let change = ChangeId(self.draw16());
             let edit = Edit::Outcomes { batch, by: by.clone(), outcomes, cursors: std::mem::take(&mut cursors) };
             self.edit(app, &edit, STEWARD, change, Urgency::Ordinary);

@@ -10,18 +10,20 @@ use rand_chacha::rand_core::RngCore;
 use self::admitting::Admitting;
 use super::Brain;
 use super::writer::Urgency;
+use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
+use crate::base::ids::{AppId, ChangeId, PeerId};
+use crate::base::injected_bug::Plant;
 use crate::effect::{Effect, Refusal, Reply};
 use crate::event::{Description, Request};
-use crate::ids::{AppId, ChangeId, PeerId};
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
 use crate::ledger::document::{ChangeValue, Hand};
-use crate::ledger::readings::Image;
+use crate::ledger::index::Image;
 use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
 use crate::membership::State;
+use crate::model::app::NAMESPACE;
 use crate::model::{AppSpec, Machine, Mode, ServiceSpec};
-use crate::plant::Plant;
-use crate::wire::{MESSAGE_BYTES_MAX, Message, PROTOCOL, decode, encode};
+use crate::wire::{Message, PROTOCOL};
 
 /// How long an answer waits for copies, ms.
 const COPIES_MS: u64 = 1_000;
@@ -33,8 +35,6 @@ const COPY_BYTES_MAX: usize = 512 << 10;
 const CHANGE_BYTES: usize = 4 << 10;
 /// The most changes that wait for copies; one more is refused.
 const WAITING_MAX: usize = 4_096;
-/// The namespace of every app, until there are others.
-pub const NAMESPACE: &str = "default";
 
 /// A change on its way to its copies.
 #[derive(Debug)]

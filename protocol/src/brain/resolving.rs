@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Brain;
 use super::machine::HOST_IMAGE;
-use crate::ids::AppId;
+use crate::base::ids::AppId;
 use crate::model::app::registry_of;
 use crate::model::{AppSpec, PullPolicy, ServiceSpec};
 
@@ -102,8 +102,8 @@ fn is_anew(service: &ServiceSpec, anew: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::PeerId;
     use crate::brain::auctioning::tests::{app, founder};
-    use crate::ids::PeerId;
     use crate::ledger::document::Hand;
     use crate::ledger::{Document, Edit};
 

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use super::Brain;
 use super::writer::Urgency;
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{KeyId, PeerId};
 use crate::effect::{Bad, Refusal, Reply};
-use crate::ids::{KeyId, PeerId};
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::secret::{Duty, SEALED_TO_MAX, Seal, Secret};
 use crate::model::volume::STAMP_MS_MAX;
-use crate::wire::{decode, encode};
 
 /// The most secrets.
 const SECRETS_MAX: usize = 4_096;

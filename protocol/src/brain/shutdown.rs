@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Brain;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 use crate::membership::State;
 use crate::model::Machine;
 use crate::wire::StopReason;

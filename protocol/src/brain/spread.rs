@@ -13,16 +13,18 @@ use super::forward::Forwarding;
 use super::reading::Value;
 use super::tree::Tree;
 use super::vitals::Spreading;
-use crate::effect::{Bad, Effect, StoreOp};
-use crate::event::Now;
-use crate::history::STEWARD;
-use crate::ids::PeerId;
-use crate::ledger::Teller;
+use crate::base::codec::decode;
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::Plant;
+use crate::base::time::Now;
+use crate::effect::{Bad, Effect};
 use crate::ledger::record::{Entry, Frame, Hash, Kind, Record, RecordKey, Stored, VALUE_BYTES_MAX};
 use crate::ledger::replica::Taken;
-use crate::ledger::{Budgets, ChangeValue};
-use crate::plant::Plant;
-use crate::wire::{Mark, Message, Records, decode};
+use crate::ledger::store_op::StoreOp;
+use crate::ledger::sync::{Mark, Records};
+use crate::ledger::{Budgets, ChangeValue, Teller};
+use crate::model::app::STEWARD;
+use crate::wire::Message;
 
 /// A peer that starts writes nothing before another has compared with it, or this has passed, ms.
 pub(super) const DOUBT_MS: u64 = 3_000;

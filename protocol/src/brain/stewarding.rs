@@ -12,20 +12,21 @@ use super::electing::{DOUBT_MS, Electorate};
 use super::moving::Order;
 use super::planning::Mind;
 use super::writer::Urgency;
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::base::injected_bug::Plant;
+use crate::base::time::Now;
 use crate::effect::Effect;
-use crate::event::Now;
-use crate::ids::{AppId, BidId, ClaimId, PeerId};
-use crate::ledger::readings::{Slots, Stewardship};
+use crate::ledger::index::{Slots, Stewardship};
 use crate::ledger::record::{Kind, RecordKey};
 use crate::market::auction::{Auction, Outstanding};
-use crate::market::rank::Rank;
 use crate::market::reasons::Answers;
-use crate::market::wire::Release;
 use crate::membership::Loss;
+use crate::model::rank::Rank;
 use crate::model::{AppSpec, Claim};
-use crate::plant::Plant;
 use crate::steward::reconcile::{Plan, Sight};
-use crate::wire::{Message, StopReason, encode};
+use crate::wire::market::Release;
+use crate::wire::{Message, StopReason};
 
 /// Whoever becomes steward of an app that others may have placed waits so long: longer than a
 /// reservation lives, ms.

@@ -2,11 +2,11 @@
 
 use super::Brain;
 use super::writer::Urgency;
+use crate::base::ids::{ClaimId, PeerId};
+use crate::base::injected_bug::Plant;
 use crate::effect::{Bad, Effect, Refusal, Reply};
-use crate::ids::{ClaimId, PeerId};
 use crate::market::bidder::Mine;
 use crate::model::{ClaimState, ServiceSpec};
-use crate::plant::Plant;
 use crate::wire::StopReason;
 
 impl Brain {
@@ -152,8 +152,8 @@ impl Brain {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::{ChangeId, TaskId};
     use crate::brain::auctioning::tests::{app, founder};
-    use crate::ids::{ChangeId, TaskId};
     use crate::ledger::Edit;
     use crate::model::{AppSpec, Claim, Restart};
 

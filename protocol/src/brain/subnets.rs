@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::Brain;
-use crate::ids::{AppId, ClaimId, PeerId};
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::injected_bug::Plant;
 use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
-use crate::plant::Plant;
 use crate::wire::StopReason;
 
 impl Brain {
@@ -193,7 +193,7 @@ fn number(context: &str, bytes: &[u8]) -> u64 {
     u64::from_le_bytes(first)
 }
 
-impl crate::ledger::readings::Readings {
+impl crate::ledger::index::Readings {
     /// Whose a subnet is: of all members that say so the one that was admitted first.
     pub fn owner_of(&self, subnet: Subnet) -> Option<PeerId> {
         let admitted = |peer: &PeerId| self.admissions.get(peer).map_or(u64::MAX, |(_, admission)| admission.at);
@@ -207,14 +207,14 @@ mod tests {
 
     use super::*;
     use crate::Restored;
+    use crate::base::codec::encode;
+    use crate::base::ids::TaskId;
     use crate::brain::auctioning::tests::{app, founder};
     use crate::event::{Description, Event, Request};
-    use crate::ids::TaskId;
     use crate::ledger::document::Hand;
     use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
     use crate::ledger::{Document, Edit};
     use crate::model::{Claim, ClaimState, PortMode, PortSpec, Resources, ServiceSpec};
-    use crate::wire::encode;
 
     fn describe(brain: &mut Brain, network: Option<Range>) {
         let description = Description {

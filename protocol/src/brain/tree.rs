@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 
 /// Links are judged when they have brought so many frames in all,
 const JUDGED: u32 = 64;

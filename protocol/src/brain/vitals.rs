@@ -9,13 +9,14 @@ use rand_chacha::rand_core::RngCore;
 use super::Brain;
 use super::electing::{CLOCKS_MS, maturity_ms};
 use super::spread::gather_ms;
+use crate::base::ids::{PeerId, PeerIx};
+use crate::base::time::Now;
 use crate::effect::{Bad, Effect};
-use crate::event::Now;
-use crate::ids::{PeerId, PeerIx};
-use crate::ledger::readings::Heard;
+use crate::ledger::index::Heard;
 use crate::ledger::record::Signature;
+use crate::ledger::vitals::SignedVitals;
 use crate::model::Vitals;
-use crate::wire::{Have, Message, SignedVitals};
+use crate::wire::{Have, Message};
 
 /// Vitals are made this often, ms; in large clusters less, see [`VITALS_MS_PER_PEER`].
 const VITALS_MS: u64 = 10_000;

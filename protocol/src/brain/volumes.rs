@@ -9,16 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Brain;
 use super::writer::Urgency;
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ClaimId, PeerId, VolumeId};
+use crate::base::injected_bug::Plant;
 use crate::effect::{Bad, Refusal, Reply};
-use crate::ids::{AppId, ClaimId, PeerId, VolumeId};
 use crate::ledger::record::Kind;
 use crate::market::bidder::Mine;
-use crate::market::wire::{DeclineReason, Slot};
 use crate::membership::State;
 use crate::model::volume::{Released, whole_name_fault};
 use crate::model::{AppSpec, Claim, Container, ServiceSpec, Volume};
-use crate::plant::Plant;
-use crate::wire::{StopReason, decode, encode};
+use crate::wire::StopReason;
+use crate::wire::market::{DeclineReason, Slot};
 
 /// The most volumes of one machine: every peer keeps word of all.
 pub const VOLUMES_MAX: usize = 4_096;

@@ -11,18 +11,20 @@ use super::machine::{GANG_HOLD_MS, HOST_IMAGE, spec_key};
 use super::planning::revision_of;
 use super::volumes::VOLUMES_MAX;
 use super::writer::Urgency;
-use crate::effect::{Effect, Local};
-use crate::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
+use crate::base::injected_bug::Plant;
+use crate::base::time::rfc3339;
+use crate::effect::Effect;
+use crate::ledger::store_op::Local;
 use crate::market::bidder::{Answer, Doors, Images, Mine, Reservation, Waiting};
-use crate::market::wire::{Award, Decline, DeclineReason, NackReason, Release, Slot, Solicit, Verdict};
 use crate::model::app::registry_of;
 use crate::model::container::unallowed;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
-use crate::plant::Plant;
-use crate::rfc3339::rfc3339;
 use crate::steward::{array, cron};
-use crate::wire::{Message, StopReason, encode};
+use crate::wire::market::{Award, Decline, DeclineReason, NackReason, Release, Slot, Solicit, Verdict};
+use crate::wire::{Message, StopReason};
 
 /// No steward waits longer than this for a bid, ms.
 const DEADLINE_MS_MAX: u64 = 1_000;
@@ -380,8 +382,8 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+    use crate::base::ids::ChangeId;
     use crate::brain::auctioning::tests::{app, founder};
-    use crate::ids::ChangeId;
     use crate::ledger::Edit;
     use crate::model::{AppSpec, Container, Volume};
 

@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::effect::{Effect, Local};
-use crate::event::Now;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
+use crate::base::time::Now;
+use crate::effect::Effect;
 use crate::ledger::record::{Draft, Frame, Record, RecordKey, SCHEMA, Signature, Stored};
-use crate::wire::Mark;
+use crate::ledger::store_op::Local;
+use crate::ledger::sync::Mark;
 
 /// A flush leaves at once when the last is older than this.
 const QUIET_MS: u64 = 50;

@@ -3,8 +3,9 @@
 use super::extension::duration;
 use super::parse::{Reader, join};
 use super::quantity::shown;
+use super::support;
 use super::tree::Entry;
-use super::{REPLICAS_MAX, support};
+use crate::model::limits::REPLICAS_MAX;
 use crate::model::{Mode, Restart, ServiceSpec};
 
 use std::collections::BTreeMap;

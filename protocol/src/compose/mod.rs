@@ -48,19 +48,10 @@ pub use parse::{label_like, load_files, named_files, parse};
 pub use ports::port;
 pub use quantity::{cpus, cpus_limit, memory, memory_limit};
 pub use secrets::ToSet;
-pub use service::is_image_name;
 pub use surroundings::{Nothing, Options, Source, Surroundings, Unread};
 
 /// The longest file that is read, in bytes.
 pub const FILE_BYTES_MAX: usize = 256 << 10;
-/// The most replicas that one service, and tasks that one app, can ask for.
-pub const REPLICAS_MAX: u32 = 100_000;
-/// The most services of one app.
-pub const SERVICES_MAX: usize = 1_000;
-/// The most ports of one service.
-pub const PORTS_MAX: usize = 100;
-/// The most constraints of one service.
-pub const CONSTRAINTS_MAX: usize = 32;
 /// The most entries of `devices` and of `generic_resources`.
 pub const RESOURCES_MAX: usize = 32;
 /// The most mistakes that are told of at once.
@@ -116,6 +107,10 @@ impl fmt::Display for Problem {
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use crate::model::limits::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
 
 #[cfg(test)]
 mod tests;

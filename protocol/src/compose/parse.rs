@@ -7,11 +7,10 @@ use super::quantity::shown;
 use super::secrets::ToSet;
 use super::surroundings::{Nothing, Options, Scope, Source, Surroundings};
 use super::tree::{Entry, Node, Place, Value};
-use super::{
-    AppFile, PROBLEMS_MAX, Problem, REPLICAS_MAX, SERVICES_MAX, depends, load, networks, secrets, service, volumes,
-};
+use super::{AppFile, PROBLEMS_MAX, Problem, depends, load, networks, secrets, service, volumes};
 use crate::model::app::is_dns_label;
 use crate::model::container::OPTIONS_MAX;
+use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::volume::{Content, Named};
 use crate::model::{AppSpec, ServiceSpec};
 

@@ -1,11 +1,12 @@
 //! Where tasks may run: `deploy.placement`.
 
+use super::keys;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::Node;
-use super::{CONSTRAINTS_MAX, REPLICAS_MAX, keys};
-use crate::market::constraint::Constraint;
 use crate::model::ServiceSpec;
+use crate::model::constraint::Constraint;
+use crate::model::limits::{CONSTRAINTS_MAX, REPLICAS_MAX};
 use crate::model::placement::ENTRIES_MAX;
 
 const LABELS: &str = "node.labels.";

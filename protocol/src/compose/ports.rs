@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use super::keys;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Value};
-use super::{PORTS_MAX, keys};
 use crate::model::app::is_dns_label;
+use crate::model::limits::PORTS_MAX;
 use crate::model::{PortMode, PortSpec};
 
 /// Reads the ports of a service.

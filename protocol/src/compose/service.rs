@@ -6,10 +6,11 @@ use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::{Entry, Node, Place, Value};
 use super::{
-    PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, container, depends, devices, environment, extension, keys, kinds, networks,
-    placement, ports, rollout, support, words,
+    container, depends, devices, environment, extension, keys, kinds, networks, placement, ports, rollout, support,
+    words,
 };
 use crate::model::container::OPTIONS_MAX;
+use crate::model::limits::{PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use crate::model::{NetworkMode, PortSpec, PullPolicy, Resources, Restart, ServiceSpec};
 
@@ -201,13 +202,6 @@ fn image(reader: &mut Reader, node: &Node, path: &str) -> Option<String> {
         true => Ok(name.to_string()),
         false => Err(format!("'{}' cannot be the name of an image", shown(name))),
     })
-}
-
-/// Whether `name` can name an image: nothing in it means anything to a path or a shell.
-pub fn is_image_name(name: &str) -> bool {
-    let sound = |c: char| c.is_ascii_alphanumeric() || "._-/:@+".contains(c);
-    let parts_sound = name.split('/').all(|part| !part.is_empty() && part != "." && part != "..");
-    name.len() <= 255 && name.chars().all(sound) && parts_sound && !name.starts_with('-')
 }
 
 /// A command: words, or a line that is split as a shell would.

@@ -1,7 +1,7 @@
 //! The keeper of one task's lease.
 
 use super::{Answer, Ask, Need, RENEW_MS, RETRY_MS, TTL_SECONDS, Word, lease_of, until};
-use crate::ids::ClaimId;
+use crate::base::ids::ClaimId;
 use crate::model::singleton::Guard;
 
 /// A lease with less of its time left than this is renewed before anything is started under it, ms.
@@ -224,7 +224,7 @@ impl Keeper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{AppId, TaskId};
+    use crate::base::ids::{AppId, TaskId};
 
     fn need(guard: Guard, fence: Option<u64>) -> Need {
         let app = AppId { namespace: "default".into(), name: "shop".into(), generation: 1 };

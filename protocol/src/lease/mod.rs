@@ -12,7 +12,7 @@ pub use keeper::{Act, Keeper};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AppId, ClaimId, TaskId};
+use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::model::schedule::slot_of;
 use crate::model::singleton::Guard;
 use crate::steward::array;

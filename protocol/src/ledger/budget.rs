@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 
 /// What an owner that was quiet may write at once, bytes.
 pub const BURST_BYTES: u64 = 32 << 20;

@@ -21,8 +21,8 @@ use serde_json::Value as Json;
 
 pub use self::edit::Edit;
 use self::edit::write;
-use crate::compose::{REPLICAS_MAX, SERVICES_MAX};
-use crate::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, PeerId};
+use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::{AppSpec, Asked, Outcome, RolloutOrder, ServiceSpec};
 
 /// The value of a `change` record; its key is the client's id for the change.

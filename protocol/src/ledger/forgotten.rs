@@ -88,10 +88,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::ids::PeerId;
+    use crate::base::codec::encode;
+    use crate::base::ids::PeerId;
     use crate::ledger::record::{Draft, Frame, SCHEMA, Signature};
     use crate::ledger::{Ledger, Teller};
-    use crate::wire::encode;
 
     const OWNER: PeerId = PeerId([1; 32]);
 

@@ -5,12 +5,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::forgotten::Forgotten;
-use super::readings::Reading;
+use super::index::Reading;
 use super::record::{Frame, Kind, RecordKey, Stored};
 use super::replica::{ANSWER_BYTES_MAX, Taken};
-use crate::effect::StoreOp;
-use crate::ids::{PeerId, rendezvous};
-use crate::wire::{Records, Stand};
+use crate::base::ids::{PeerId, rendezvous};
+use crate::ledger::store_op::StoreOp;
+use crate::ledger::sync::{Records, Stand};
 
 /// What is held of one owner.
 #[derive(Clone, Debug, PartialEq)]

@@ -11,12 +11,12 @@ use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use serde::{Deserialize, Serialize};
 
 use super::document::Document;
+use super::index::{Posting, Reading};
 use super::memo::Memo;
-use super::readings::{Posting, Reading};
 use super::replica::Step;
-use crate::effect::StoreOp;
-use crate::ids::PeerId;
-use crate::wire;
+use crate::base::codec;
+use crate::base::ids::PeerId;
+use crate::ledger::store_op::StoreOp;
 
 /// The most bytes of records in one frame.
 pub const FRAME_BYTES_MAX: usize = 16 << 10;
@@ -118,7 +118,7 @@ impl Record {
     pub fn hash(&self) -> Hash {
         let mut hash = blake3::Hasher::new();
         hash.update(&[0]);
-        hash.update(&wire::encode(self));
+        hash.update(&codec::encode(self));
         Hash(*hash.finalize().as_bytes())
     }
 

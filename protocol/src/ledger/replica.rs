@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::digest::Sums;
 use super::owner::{Owner, Teller, places};
 use super::record::{Frame, RecordKey, Stored};
-use super::sums::Sums;
-use crate::chunks::Chunks;
-use crate::effect::StoreOp;
-use crate::ids::{PeerId, PeerIx};
-use crate::wire::{Mark, Records, Stand};
+use crate::base::chunks::Chunks;
+use crate::base::ids::{PeerId, PeerIx};
+use crate::ledger::store_op::StoreOp;
+use crate::ledger::sync::{Mark, Records, Stand};
 
 /// The most bytes of records in one answer to a pull.
 pub const ANSWER_BYTES_MAX: usize = 128 << 10;

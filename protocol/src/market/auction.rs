@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::crowd::Crowd;
-use super::mix::Mix;
-use super::score::{Ask, Room, place};
-use super::wire::{Award, Bid, DeclineReason, Slot, Solicit};
-use crate::ids::{AppId, BidId, ClaimId, PeerId};
-use crate::ledger::readings::Readings;
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::ledger::index::Readings;
 use crate::model::{Resources, ServiceSpec};
+use crate::placement::mix::Mix;
+use crate::placement::score::{Ask, Room, place};
+use crate::placement::spread::Crowd;
+use crate::wire::market::{Award, Bid, DeclineReason, Slot, Solicit};
 
 /// How long a steward waits for bids, ms.
 pub const BIDS_MS: u64 = 150;
@@ -341,8 +341,8 @@ pub fn free_share(capacity: &Resources, used: &Resources) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::market::wire::Cost;
     use crate::model::Placement;
+    use crate::placement::preemption::Cost;
 
     fn bid(n: u8, count: u32, score: i64) -> (PeerId, Bid) {
         (PeerId([n; 32]), Bid { auction: 1, bid: BidId([n; 16]), count, score, ..Bid::default() })
@@ -471,7 +471,7 @@ mod tests {
     fn others_are_asked_where_too_little_is_offered() {
         let solicit = Solicit {
             auction: 1,
-            app: crate::ids::AppId { namespace: "default".into(), name: "shop".into(), generation: 1 },
+            app: crate::base::ids::AppId { namespace: "default".into(), name: "shop".into(), generation: 1 },
             service: "web".into(),
             count: 1,
             deadline_ms: BIDS_MS,

@@ -2,9 +2,9 @@
 //! a bid leaves, a claim is durable before an award is acknowledged, and the room of a claim is
 //! free only when its container is gone.
 
+mod capacity;
 mod claims;
-mod doors;
-mod room;
+mod ports;
 #[cfg(test)]
 mod tests;
 
@@ -14,12 +14,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub use self::claims::Mine;
-pub use self::doors::{Doors, PORTS};
-use super::mix::Mix;
-use super::wire::{Bid, Cost, Decline, DeclineReason, Solicit};
-use crate::event::Now;
-use crate::ids::{AppId, BidId, ClaimId, PeerId};
+pub use self::ports::{Doors, PORTS};
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::base::time::Now;
 use crate::model::{Machine, Resources, Subnet};
+use crate::placement::mix::Mix;
+use crate::placement::preemption::Cost;
+use crate::wire::market::{Bid, Decline, DeclineReason, Solicit};
 
 /// How long a reservation lives, ms.
 pub const RESERVATION_MS: u64 = 3_000;

@@ -3,12 +3,12 @@
 
 pub mod auction;
 pub mod bidder;
-pub mod constraint;
-pub mod crowd;
-pub mod mix;
-pub mod rank;
 pub mod reasons;
-pub mod rebalance;
-pub mod score;
-pub mod victims;
-pub mod wire;
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use crate::model::{constraint, rank};
+#[doc(hidden)]
+pub use crate::placement::{mix, preemption as victims, rebalance, score, spread as crowd};
+#[doc(hidden)]
+pub use crate::wire::market as wire;

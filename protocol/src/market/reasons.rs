@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::auction::Auction;
-use super::wire::DeclineReason;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
+use crate::wire::market::DeclineReason;
 
 /// Why a steward does not ask a machine for a bid.
 #[derive(Clone, Debug, PartialEq, Eq)]

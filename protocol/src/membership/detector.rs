@@ -1,7 +1,7 @@
 //! When silence is an accusation, and when it is rather this peer's own doing.
 
 use super::{Membership, Order, State};
-use crate::event::Now;
+use crate::base::time::Now;
 use crate::membership::peer::Accusation;
 
 /// The most that patience is ever multiplied by.

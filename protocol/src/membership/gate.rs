@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Loss, Tuning};
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 
 /// A great loss is one of over a fifth of at least this many.
 const GREAT_FROM: u32 = 10;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::gate::Sight;
 use super::peer::Peer;
 use super::{Membership, Order, State};
-use crate::event::Now;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
+use crate::base::time::Now;
 
 impl Membership {
     /// How long the accused have to refute.

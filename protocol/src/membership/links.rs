@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::{Membership, Order};
-use crate::event::Now;
-use crate::ids::{PeerId, rendezvous};
+use crate::base::ids::{PeerId, rendezvous};
+use crate::base::time::Now;
 
 /// How many down members are tried at a time.
 const PROBES: usize = 3;

@@ -39,9 +39,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::chunks::Chunks;
-use crate::event::Now;
-use crate::ids::PeerId;
+use crate::base::chunks::Chunks;
+use crate::base::ids::PeerId;
+use crate::base::time::Now;
 use detector::Health;
 use gate::{Gate, Remembered};
 pub use gate::{Held, Pace};
@@ -210,7 +210,8 @@ impl Membership {
     /// A peer that knows of itself alone. `remembered`: the bytes of the last [`Order::Remember`];
     /// what does not read is passed over.
     pub fn new(me: PeerId, tuning: Tuning, remembered: Option<&[u8]>, now: Now) -> Self {
-        let remembered: Remembered = remembered.and_then(|bytes| crate::wire::decode(bytes).ok()).unwrap_or_default();
+        let remembered: Remembered =
+            remembered.and_then(|bytes| crate::base::codec::decode(bytes).ok()).unwrap_or_default();
         let mut new = Self {
             tuning,
             me: 0,
@@ -425,7 +426,7 @@ impl Membership {
     /// What [`Order::Remember`] would keep now.
     pub fn remembered(&self) -> Vec<u8> {
         let down = self.down.iter().map(|(id, life)| (*id, *life)).collect();
-        crate::wire::encode(&Remembered { reference: self.gate.reference().cloned(), down })
+        crate::base::codec::encode(&Remembered { reference: self.gate.reference().cloned(), down })
     }
 
     /// The highest life that a peer is known to have, by record or by heartbeat; 0 of one unknown.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::ids::rendezvous;
+use crate::base::ids::rendezvous;
 
 /// The place in a list that nobody has.
 const NOBODY: u32 = u32::MAX;
@@ -195,7 +195,7 @@ impl Draw {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::PeerId;
+    use crate::base::ids::PeerId;
 
     /// The definition, without a short cut.
     fn expected(draw: &Draw, of: u32) -> BTreeSet<u32> {

@@ -1,7 +1,7 @@
 //! One row: what is known of one peer, and how it is judged from that alone.
 
 use super::State;
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 
 /// The most that doubt about one link multiplies patience by, as a power of two.
 const DOUBT_MAX: u32 = 3;

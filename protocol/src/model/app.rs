@@ -13,7 +13,17 @@ use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
 use super::rollout::RolloutPolicy;
 use super::schedule::Schedule;
 use super::singleton::Singleton;
-use crate::market::constraint::Constraint;
+use crate::model::constraint::Constraint;
+
+/// The namespace of every app, until there are others.
+pub const NAMESPACE: &str = "default";
+/// The author of what stewards write down: finished work, failed changes taken back, and the end of old runs.
+pub const STEWARD: &str = "steward";
+
+/// What the history says of a service that is again what it was.
+pub(crate) fn rolled_back(service: &str) -> String {
+    format!("roll {service} back")
+}
 
 /// How long after a machine was seen down a service's tasks are replaced, ms.
 pub const SERVICE_LOST_AFTER_MS: u64 = 2_000;
@@ -250,7 +260,7 @@ impl ServiceSpec {
             ..self.clone()
         };
         let mut first = [0; 8];
-        first.copy_from_slice(&blake3::hash(&crate::wire::encode(&running)).as_bytes()[..8]);
+        first.copy_from_slice(&blake3::hash(&crate::base::codec::encode(&running)).as_bytes()[..8]);
         u64::from_le_bytes(first)
     }
 

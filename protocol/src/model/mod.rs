@@ -1,12 +1,16 @@
 //! The plain nouns: what an app, a task, a machine and their resources are.
 
 pub mod app;
+pub mod constraint;
 pub mod container;
+pub mod event_log;
 pub mod health;
 pub mod kind;
+pub mod limits;
 pub mod machine;
 pub mod network;
 pub mod placement;
+pub mod rank;
 pub mod resources;
 pub mod rollout;
 pub mod schedule;

@@ -216,7 +216,7 @@ written_as_text!(Range, Subnet);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{decode, encode};
+    use crate::base::codec::{decode, encode};
 
     #[test]
     fn a_range_is_machines_below_and_services_above() {

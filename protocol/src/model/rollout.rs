@@ -154,3 +154,59 @@ impl OrderWord {
         }
     }
 }
+
+/// How a rollout stands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    #[default]
+    Going,
+    /// Its canaries run, and somebody is to say that the others follow.
+    Canary,
+    /// Somebody has stopped it.
+    Paused,
+    /// Too many of its tasks failed, or it made no headway: somebody is to look.
+    Failed,
+    /// Too many failed, and what was before is brought back.
+    Reverting,
+    Done,
+}
+
+impl Phase {
+    pub fn word(self) -> &'static str {
+        match self {
+            Phase::Going => "going",
+            Phase::Canary => "canary",
+            Phase::Paused => "paused",
+            Phase::Failed => "failed",
+            Phase::Reverting => "reverting",
+            Phase::Done => "done",
+        }
+    }
+}
+
+/// One service's rollout: carried by the stewardship record, from steward to steward.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The revision that most tasks had when it began; what a rollback brings back.
+    pub from: u64,
+    pub to: u64,
+    pub phase: Phase,
+    /// When it began, by the clocks of the most, wall clock, ms; 0: not known.
+    #[serde(default)]
+    pub began: u64,
+    /// It brings back what was before.
+    #[serde(default)]
+    pub back: bool,
+    /// By which word it goes on beyond its canaries, or whatever has failed: a pause takes nothing of that back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub word: Option<OrderWord>,
+    /// Slots that the new revision holds, of how many; and in how many it failed while it was watched.
+    pub updated: u32,
+    pub total: u32,
+    pub failed: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Rises with each step: of what two stewards wrote the higher is the later.
+    pub turn: u64,
+}

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{KeyId, PeerId};
+use crate::base::ids::{KeyId, PeerId};
 use crate::model::volume::{SECRET_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
 
 /// The most bytes of a sealed secret,

@@ -10,7 +10,7 @@ use super::container::Container;
 use super::health::Health;
 use super::resources::Resources;
 use super::singleton::Guard;
-use crate::ids::{BidId, ClaimId, PeerId, TaskId, VolumeId};
+use crate::base::ids::{BidId, ClaimId, PeerId, TaskId, VolumeId};
 
 /// How a claim fares. A claim ends, and its room is free, only when its container is gone.
 /// "Lost" is a conclusion of others, never a state.

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
-use crate::ids::{AppId, PeerId, VolumeId};
+use crate::base::ids::{AppId, PeerId, VolumeId};
 
 /// The longest name of a volume, a config or a secret, without its app's, bytes.
 pub const NAME_BYTES_MAX: usize = 63;

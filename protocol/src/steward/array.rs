@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::ChangeId;
-use crate::ledger::readings::ClaimEntry;
+use crate::base::ids::ChangeId;
+use crate::ledger::index::ClaimEntry;
 use crate::model::schedule::instant_of;
 use crate::model::{ClaimState, Restart, ServiceSpec};
 

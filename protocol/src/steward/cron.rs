@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::event::Now;
-use crate::ids::PeerId;
-use crate::ledger::readings::{ClaimEntry, Slots};
+use crate::base::ids::PeerId;
+use crate::base::time::Now;
+use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::schedule::slot_of;
 use crate::model::{CatchUp, Overlap, Schedule, ServiceSpec};
 
@@ -262,9 +262,9 @@ fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId)
 }
 
 /// The identity of a run: the same for whoever starts it, and a key for what must not be done twice.
-pub fn run_id(app: &crate::ids::AppId, service: &str, run: &str) -> String {
+pub fn run_id(app: &crate::base::ids::AppId, service: &str, run: &str) -> String {
     let name = format!("rialto run 1 {app}/{service}/{run}");
-    crate::ids::hex(&blake3::hash(name.as_bytes()).as_bytes()[..16])
+    crate::base::ids::hex(&blake3::hash(name.as_bytes()).as_bytes()[..16])
 }
 
 #[cfg(test)]
@@ -272,7 +272,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::ids::{AppId, ClaimId, TaskId};
+    use crate::base::ids::{AppId, ClaimId, TaskId};
     use crate::model::schedule::Instants;
     use crate::model::{Claim, ClaimState, Restart};
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::{ClaimId, PeerId};
-use crate::ledger::readings::{ClaimEntry, Slots};
+use crate::base::ids::{ClaimId, PeerId};
+use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
 use crate::model::{ClaimState, ServiceSpec};
 use crate::wire::StopReason;
@@ -84,8 +84,8 @@ pub(super) fn gather(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::market::wire::Slot;
     use crate::model::Claim;
+    use crate::wire::market::Slot;
 
     #[test]
     fn a_gang_that_was_stopped_is_not_begun_by_what_a_lost_machine_ran() {

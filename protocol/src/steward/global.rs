@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::PeerId;
+use crate::base::ids::PeerId;
 
 /// The slot of each machine. Of several machines of one name all but one carry the beginning of their identity. Whoever
 /// runs a task, or has finished it, by `runs`, keeps its slot: a namesake that comes or goes must not end it.

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::PeerId;
-use crate::ledger::readings::{ClaimEntry, Slots};
+use crate::base::ids::PeerId;
+use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::{ClaimState, Condition, Outcome, ServiceSpec};
 
 use super::array;

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{self, Due};
-use super::rollout::{self, Progress, Scene, Watch};
+use super::rollout::{self, Scene, Watch};
 use super::slot::{Lens, Outdated, Seen, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
 use super::{array, gang};
-use crate::event::Now;
-use crate::ids::{ClaimId, PeerId};
-use crate::ledger::readings::{ClaimEntry, Slots};
-use crate::market::wire::Slot;
+use crate::base::ids::{ClaimId, PeerId};
+use crate::base::time::Now;
+use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
+use crate::model::rollout::Progress;
 use crate::model::{Asked, Claim, ClaimState, Mode, Outcome, RolloutOrder, ServiceSpec};
 use crate::wire::StopReason;
+use crate::wire::market::Slot;
 
 /// So often in a row a task is started before what is new is held for bad though nothing else is left: with the waits between,
 /// that takes some 25 s.

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
-use crate::event::Now;
-use crate::ids::{ClaimId, PeerId};
-use crate::ledger::readings::{ClaimEntry, Slots};
-use crate::market::wire::Slot;
+use crate::base::ids::{ClaimId, PeerId};
+use crate::base::time::Now;
+use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
 use crate::model::{Claim, ClaimState, Guard, Health, OnHeal, OnLost, Outcome, Restart, ServiceSpec};
 use crate::wire::StopReason;
+use crate::wire::market::Slot;
 
 use super::array;
 use super::reconcile::{Plan, Sight, Wait};

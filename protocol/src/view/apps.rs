@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::View;
 use crate::api::{App, ImageRow, conflict_remark};
-use crate::explain::{amount, of};
-use crate::ids::{AppId, ChangeId};
+use crate::base::ids::{AppId, ChangeId};
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::{AppSpec, Executor};
+use crate::view::explain::{amount, of};
 
 impl View<'_> {
     /// Every app that lives.

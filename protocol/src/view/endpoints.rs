@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::View;
-use crate::ids::PeerId;
-use crate::ledger::readings::ClaimEntry;
+use crate::base::ids::PeerId;
+use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, PortBinding, PortSpec};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
-use crate::ids::{PeerId, rendezvous};
+use crate::base::ids::{PeerId, rendezvous};
 use crate::membership::State;
 use crate::model::AppSpec;
 

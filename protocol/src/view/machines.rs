@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::View;
 use crate::api::{MachineRow, ResourceRow, Status};
-use crate::ids::PeerId;
-use crate::ledger::readings::ClaimEntry;
+use crate::base::ids::PeerId;
+use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
 use crate::model::{ClaimState, Executor, Resources};

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use super::View;
 use crate::api::{PortRow, TaskRow};
-use crate::brain::NAMESPACE;
+use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
+use crate::base::time::rfc3339;
 use crate::brain::planning::revision_of;
-use crate::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::ledger::Document;
-use crate::ledger::readings::ClaimEntry;
+use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
+use crate::model::app::NAMESPACE;
 use crate::model::{ClaimState, Outcome};
-use crate::rfc3339::rfc3339;
 use crate::steward::array;
 
 /// How many finished tasks are shown unless all are asked for.

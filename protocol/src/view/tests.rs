@@ -1,17 +1,17 @@
 use super::*;
 use crate::api::ServiceExplained;
-use crate::brain::Stamp;
+use crate::base::codec::encode;
+use crate::base::ids::{ChangeId, ClaimId, ClusterId, TaskId};
 use crate::event::{Event, Request};
-use crate::explain::Subject;
-use crate::history::STEWARD;
-use crate::ids::{ChangeId, ClaimId, ClusterId, TaskId};
 use crate::ledger::document::Hand;
 use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
 use crate::ledger::{ChangeValue, Edit};
 use crate::membership::Member;
+use crate::model::app::STEWARD;
 use crate::model::volume::{Named, VolumeMount};
 use crate::model::{AppSpec, Asked, Claim, OrderWord, Outcome, Restart, RolloutOrder, Schedule, ServiceSpec};
-use crate::wire::encode;
+use crate::view::explain::Subject;
+use crate::wire::Stamp;
 use crate::{Config, FORGET_AFTER_MS, Restored};
 
 const ME: PeerId = PeerId([1; 32]);

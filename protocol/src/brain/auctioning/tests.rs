@@ -1,12 +1,12 @@
 use super::*;
+use crate::base::ids::{ChangeId, ClaimId, ClusterId, TaskId};
+use crate::base::time::Now;
 use crate::brain::stewarding::Tended;
 use crate::brain::writer::Urgency;
-use crate::event::Now;
-use crate::ids::{ChangeId, ClaimId, ClusterId, TaskId};
 use crate::ledger::Edit;
-use crate::market::wire::Cost;
 use crate::membership::Member;
 use crate::model::{AppSpec, Claim, Executor, Machine, Placement, Restart};
+use crate::placement::preemption::Cost;
 use crate::{Config, FORGET_AFTER_MS, Restored};
 
 /// The first peer of a cluster, alone.

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{ClusterId, InvitationId, PeerId};
 use crate::brain::Brain;
 use crate::brain::writer::Urgency;
-use crate::effect::{Effect, Local, Refusal, Reply};
-use crate::ids::{ClusterId, InvitationId, PeerId};
-use crate::ledger::readings::Admission;
+use crate::effect::{Effect, Refusal, Reply};
+use crate::ledger::index::Admission;
 use crate::ledger::record::{Kind, RecordKey, Stored};
-use crate::wire::{decode, encode};
+use crate::ledger::store_op::Local;
 
 /// The most invitations that are kept.
 const INVITATIONS_MAX: usize = 1_000;

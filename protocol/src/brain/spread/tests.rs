@@ -1,10 +1,10 @@
 use super::*;
 use crate::Restored;
+use crate::base::codec::encode;
+use crate::base::ids::ClusterId;
 use crate::brain::auctioning::tests::founder;
-use crate::ids::ClusterId;
-use crate::ledger::readings::Admission;
+use crate::ledger::index::Admission;
 use crate::ledger::record::{Draft, SCHEMA, Signature};
-use crate::wire::encode;
 
 const MEMBER: PeerId = PeerId([2; 32]);
 const OTHER: PeerId = PeerId([3; 32]);

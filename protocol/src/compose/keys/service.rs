@@ -10,7 +10,7 @@ use super::mounts::{FILE, MOUNT, SECRET_FILE};
 use super::resources::DEVICE;
 use super::top::NETWORKS_OF_SERVICE;
 use super::{Level, honoured, only, refused, warned};
-use crate::compose::REPLICAS_MAX;
+use crate::model::limits::REPLICAS_MAX;
 use crate::model::placement::PRIORITY_MAX;
 
 pub const SERVICE: Level = Level {

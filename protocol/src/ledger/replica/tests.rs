@@ -326,20 +326,6 @@ fn the_last_tombstone_stays_for_it_proves_the_last_number() {
 }
 
 #[test]
-fn an_exchange_of_a_thousand_owners_is_small() {
-    let mut ledger = Ledger::default();
-    for n in 0..1000u64 {
-        ledger.restore_owner(PeerId(*blake3::hash(&n.to_le_bytes()).as_bytes()), 1_000_000 + n, 0);
-    }
-    let sums = ledger.sums();
-    let compare = crate::wire::Message::Compare { sums: sums.clone(), yours: Mark::default() };
-    assert!(crate::wire::encode(&compare).len() < 1_024, "{}", crate::wire::encode(&compare).len());
-    assert!(ledger.differing(&sums).is_empty(), "nothing is said of what is equal");
-    let owners = ledger.digest(&[3], sums.len() as u16);
-    assert!((4..40).contains(&owners.len()), "one range is a few owners: {}", owners.len());
-}
-
-#[test]
 fn a_copy_shares_what_neither_changes() {
     let frames = frames(&[(0, true), (1, true)]);
     let mut one = Ledger::default();

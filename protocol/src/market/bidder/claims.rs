@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Bidder;
-use crate::event::Now;
-use crate::ids::ClaimId;
-use crate::market::wire::Award;
+use crate::base::ids::ClaimId;
+use crate::base::time::Now;
 use crate::model::{Claim, ClaimState, OnLost, Resources, TaskSpec};
 use crate::wire::StopReason;
+use crate::wire::market::Award;
 
 /// One of this machine's own claims.
 #[derive(Clone, Debug)]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::ids::AppId;
+use crate::base::ids::AppId;
 use crate::model::{Claim, ClaimState, NetworkMode, PortSpec, TaskSpec};
 use crate::wire::StopReason;
 

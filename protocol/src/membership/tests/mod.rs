@@ -20,7 +20,7 @@ fn settled(count: usize, seed: u64) -> World {
 fn found_within(rounds: u64, count: usize, survivors: usize, seed: u64) {
     let mut world = settled(count, seed);
     let mut order: Vec<usize> = (0..count).collect();
-    order.sort_by_key(|n| crate::ids::rendezvous(seed, *n as u64));
+    order.sort_by_key(|n| crate::base::ids::rendezvous(seed, *n as u64));
     for n in &order[survivors..] {
         world.kill(*n);
     }

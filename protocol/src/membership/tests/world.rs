@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::{Loss, Member, Membership, Order, State, Tuning};
-use crate::event::Now;
-use crate::ids::{PeerId, rendezvous};
+use crate::base::ids::{PeerId, rendezvous};
+use crate::base::time::Now;
 
 /// How long a step is, ms.
 const STEP: u64 = 10;

@@ -1,6 +1,6 @@
 use super::*;
+use crate::model::rollout::Phase;
 use crate::model::{Batch, Restart};
-use crate::steward::rollout::Phase;
 
 /// All machines are there, and stay.
 struct Calm;

@@ -1,0 +1,203 @@
+//! Room for what a steward asks for: whether it may be here at all, what is set aside for it, and whom it displaces.
+
+use std::collections::BTreeSet;
+
+use super::{Bidder, COUNT_MAX, GANG_RESERVATION_MS, Images, Mine, RESERVATION_MS, Reservation};
+use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::time::Now;
+use crate::model::container::unallowed;
+use crate::model::resources::CPU_MILLIS;
+use crate::model::{Claim, ClaimState, Other, Resources, constraint};
+use crate::placement::preemption::{self, is_prey, victims};
+use crate::placement::score::{Ask, Room, place};
+use crate::wire::market::{DeclineReason, Solicit};
+
+impl Bidder {
+    /// How many copies may be here at most, whatever room there is; or why none may.
+    pub(super) fn suits(&self, solicit: &Solicit, images: Images<'_>) -> Result<u32, DeclineReason> {
+        if let Some(reason) = &self.closed {
+            return Err(reason.clone());
+        }
+        if solicit.stop_when_isolated_ms.is_some_and(|most_ms| most_ms <= self.isolated_ms) {
+            return Err(DeclineReason::Isolated);
+        }
+        if solicit.need.has_gpus() {
+            return Err(DeclineReason::Unsupported("a GPU that is asked for by its number".into()));
+        }
+        if let Some(unmet) = constraint::unmet(&solicit.constraints, &self.name, &self.labels) {
+            return Err(DeclineReason::Constraint(unmet.to_string()));
+        }
+        if let Some(ask) = unallowed(&solicit.asks, &self.allows) {
+            return Err(DeclineReason::Forbidden(ask.into()));
+        }
+        if let Some(other) = solicit.apart_from.iter().find(|other| self.tasks_of(&solicit.app.namespace, other) > 0) {
+            return Err(DeclineReason::Apart(other.to_string()));
+        }
+        let count = solicit.count.min(COUNT_MAX);
+        let most = match solicit.max_per_machine {
+            0 => count,
+            most => {
+                let own = Other { app: solicit.app.name.clone(), service: solicit.service.clone() };
+                count.min(most.saturating_sub(self.tasks_of(&solicit.app.namespace, &own)))
+            }
+        };
+        let addresses = self.addresses_free();
+        if addresses == 0 {
+            return Err(DeclineReason::Full("addresses".into()));
+        }
+        let most = most.min(addresses);
+        if most == 0 {
+            return Err(DeclineReason::Crowded(solicit.max_per_machine));
+        }
+        let most = most.min(self.ports_free(&solicit.ports)?);
+        if !images.known {
+            return Err(DeclineReason::NoImage(solicit.image.clone()));
+        }
+        match self.capacity.lacks(&Resources::default(), &solicit.need) {
+            Some(dimension) => Err(DeclineReason::TooSmall(dimension)),
+            None => Ok(most),
+        }
+    }
+
+    /// Tasks of a service that are here or have room reserved here.
+    pub fn tasks_of(&self, namespace: &str, other: &Other) -> u32 {
+        let is = |app: &AppId, service: &str| {
+            app.namespace == namespace && app.name == other.app && service == other.service
+        };
+        let live = self.claims.values().filter(|mine| !mine.claim.state.has_ended());
+        let held = live.filter(|mine| is(&mine.claim.task.app, &mine.claim.task.service)).count() as u32;
+        let reserved = self.reservations.values().filter(|one| is(&one.app, &one.service)).map(|one| one.count);
+        held.saturating_add(reserved.sum())
+    }
+
+    /// Room for `count` copies, or as many as can be bound to GPUs; `None` where that is none.
+    pub(super) fn reserve(
+        &self,
+        now: Now,
+        steward: PeerId,
+        solicit: &Solicit,
+        count: u32,
+        taken: &Resources,
+        images: Images<'_>,
+    ) -> Option<Reservation> {
+        let life_ms = if solicit.gang { GANG_RESERVATION_MS } else { RESERVATION_MS };
+        let bonus = if images.present { 1000 } else { 0 };
+        let mut reservation = Reservation {
+            steward,
+            auction: solicit.auction,
+            app: solicit.app.clone(),
+            service: solicit.service.clone(),
+            need: solicit.need.clone(),
+            gpus: Vec::new(),
+            victims: Vec::new(),
+            cost: None,
+            held: Resources::default(),
+            count,
+            score: bonus,
+            expires_ms: now.ms + life_ms,
+        };
+        if !self.capacity.has_gpus() {
+            reservation.score += self.score(&solicit.need);
+        } else {
+            let ask = Ask::of(&solicit.need);
+            let names: Vec<&str> = self.capacity.gpus(taken).map(|(name, _)| name).collect();
+            let mut room = Room::of(&self.capacity, taken);
+            let first = place(&room, &ask, &self.mix)?;
+            reservation.score -= first.cost;
+            let mut next = Some(first).filter(|_| ask.wants_gpus());
+            while let Some(placement) = next {
+                let bound = placement.gpus.iter();
+                let bound = bound.filter_map(|(gpu, taken)| Some((names.get(*gpu)?.to_string(), *taken)));
+                reservation.gpus.push(Resources(bound.collect()));
+                room.take(&ask, &placement);
+                let more = reservation.gpus.len() < count as usize;
+                next = if more { place(&room, &ask, &self.mix) } else { None };
+            }
+            if ask.wants_gpus() {
+                (reservation.need, reservation.count) = (solicit.need.without_gpus(), reservation.gpus.len() as u32);
+            }
+        }
+        reservation.held = reservation.need_of_all(reservation.count as usize);
+        Some(reservation)
+    }
+
+    /// Room that others have to leave: of a lower priority, and not yet on their way out. As many copies as that makes
+    /// room for, each with victims of its own.
+    pub(super) fn reserve_over_others(
+        &self,
+        now: Now,
+        steward: PeerId,
+        solicit: &Solicit,
+        most: u32,
+        taken: &Resources,
+        images: Images<'_>,
+    ) -> Option<Reservation> {
+        let spoken_for: BTreeSet<ClaimId> =
+            self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied().collect();
+        let heirs = self.claims.values().filter(|mine| !mine.claim.state.has_ended());
+        let spoken_for: BTreeSet<ClaimId> =
+            heirs.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
+        let prey = |mine: &&Mine| {
+            let claim = &mine.claim;
+            // One that waits for its own victims has no room of its own yet to leave.
+            let has_room = !self.heirs.contains(&claim.id) && !spoken_for.contains(&claim.id);
+            claim.state < ClaimState::Stopping && !mine.once && is_prey(claim, solicit.priority) && has_room
+        };
+        let mut prey: Vec<&Claim> = self.claims.values().filter(prey).map(|mine| &mine.claim).collect();
+        let mut whole: Option<Reservation> = None;
+        let mut left = taken.clone();
+        let mut ended: Vec<&Claim> = Vec::new();
+        while whole.as_ref().is_none_or(|whole| whole.count < most) && !prey.is_empty() {
+            let Some(chosen) = victims(&self.capacity, &left, &solicit.need, prey.iter().copied()) else { break };
+            let mut without = left.clone();
+            chosen.iter().for_each(|claim| without.sub(&claim.need));
+            let Some(one) = self.reserve(now, steward, solicit, 1, &without, images) else { break };
+            without.add(&one.held);
+            // What its victims leave beside it is free only when they are gone, and no other copy would wait for that.
+            left = left.most(&without);
+            prey.retain(|claim| !chosen.iter().any(|other| other.id == claim.id));
+            let whole = whole.get_or_insert_with(|| Reservation { count: 0, gpus: Vec::new(), ..one.clone() });
+            whole.count += 1;
+            whole.gpus.extend(one.gpus);
+            whole.victims.push(preemption::names(&chosen));
+            ended.extend(chosen);
+        }
+        let mut whole = whole?;
+        whole.cost = preemption::cost(ended.iter().copied(), now.wall);
+        whole.held = left;
+        whole.held.sub(taken);
+        Some(whole)
+    }
+
+    /// Whether what an award takes of its reservation is still there: a victim that ended by itself has left its room to
+    /// everybody.
+    pub fn still_fits(&self, reservation: &Reservation, slots: usize) -> bool {
+        if reservation.victims.is_empty() {
+            return true;
+        }
+        let mut taken = self.taken();
+        taken.sub(&reservation.held);
+        let live = |id: &&ClaimId| self.claims.get(id).is_some_and(|mine| mine.claim.state < ClaimState::Stopping);
+        reservation.victims.iter().take(slots).enumerate().all(|(copy, victims)| {
+            let mut need = reservation.need_of(copy);
+            victims.iter().filter(live).for_each(|victim| need.sub(&self.claims[victim].claim.need));
+            let fits = self.capacity.lacks(&taken, &need).is_none();
+            taken.add(&need);
+            fits
+        })
+    }
+
+    /// What a machine without GPUs knows, in thousandths: the share of its scarcest dimension that stays
+    /// free after one more task.
+    fn score(&self, need: &Resources) -> i64 {
+        let used = self.used();
+        let share = |name: &String| {
+            let capacity = self.capacity.get(name).max(1);
+            // What runs may take more than was set aside for it, and not all that runs is a task.
+            let load = if name == CPU_MILLIS { self.load_millis } else { 0 };
+            let free = self.capacity.free(&used, name).min(capacity.saturating_sub(load));
+            (free.saturating_sub(need.get(name)).saturating_mul(1000) / capacity) as i64
+        };
+        self.capacity.0.keys().map(share).min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,82 @@
+//! What `rialto rebalance` would do, as one peer sees it.
+
+use std::collections::BTreeMap;
+
+use crate::api::{EvennessRow, MoveRow, Rebalance};
+use crate::base::ids::PeerId;
+use crate::event::Relocation;
+use crate::membership::State;
+use crate::model::{ClaimState, Executor, Mode, Other, ServiceSpec};
+use crate::placement::rebalance::{Evenness, Movable, Place, evenness, plan};
+use crate::view::View;
+
+impl View<'_> {
+    /// The moves that would pay, in words and as orders. Only what may run beside its replacement for a while moves.
+    pub fn rebalance(&self) -> (Rebalance, Vec<Relocation>) {
+        let brain = self.brain;
+        let mut places: BTreeMap<PeerId, Place> = BTreeMap::new();
+        for (peer, machine) in brain.readings.machines.iter() {
+            let runs = !matches!(machine.executor, Executor::None(_)) && !machine.draining;
+            if runs && brain.members.state(peer) == State::Alive {
+                let (capacity, used) = (machine.capacity.clone(), brain.readings.used(peer).clone());
+                places.insert(*peer, Place { capacity, used, services: BTreeMap::new() });
+            }
+        }
+        let mut tasks = Vec::new();
+        for entry in brain.readings.all_claims().filter(|entry| !entry.claim.state.has_ended()) {
+            let claim = &entry.claim;
+            let Some(place) = places.get_mut(&entry.owner) else { continue };
+            *place.services.entry((claim.task.app.name.clone(), claim.task.service.clone())).or_default() += 1;
+            let Some(service) = self.service_of(&claim.task) else { continue };
+            if claim.state == ClaimState::Running
+                && service.may_overlap()
+                && service.mode != Mode::Global
+                && !self.is_outdated(entry)
+            {
+                let (need, takes) = (service.need(), claim.need.clone());
+                tasks.push(Movable { owner: entry.owner, claim: claim.id, task: claim.task.clone(), need, takes });
+            }
+        }
+        let mix = brain.readings.mix_now();
+        let before = evenness(&places, &mix);
+        let may = |task: &Movable, to: &PeerId, place: &Place| self.may_go(task, to, place).unwrap_or(false);
+        let moves = plan(&mut places, tasks, &mix, may);
+        let row = |evenness: Evenness| EvennessRow {
+            fullest_permille: evenness.fullest,
+            emptiest_permille: evenness.emptiest,
+            stranded_gpu_milli: evenness.stranded,
+        };
+        let told = moves.iter().map(|one| MoveRow {
+            task: one.task.to_string(),
+            from: brain.machine_name(&one.from),
+            to: brain.machine_name(&one.to),
+            pays: one.pays,
+        });
+        let told =
+            Rebalance { before: row(before), after: row(evenness(&places, &mix)), moves: told.collect(), begun: false };
+        let orders = moves.iter().map(|one| Relocation { app: one.task.app.clone(), claim: one.claim, to: one.to });
+        (told, orders.collect())
+    }
+
+    /// Whether a machine would be asked to take a task, as things stand there, and is as good a place for it: what is
+    /// spread over labels stays where it is counted.
+    fn may_go(&self, task: &Movable, to: &PeerId, place: &Place) -> Option<bool> {
+        let (brain, app, service) = (self.brain, &task.task.app, self.service_of(&task.task)?);
+        let (here, there) = (brain.readings.machines.get(&task.owner)?, brain.readings.machines.get(to)?);
+        let count = |app: &str, service: &str| {
+            place.services.get(&(app.to_string(), service.to_string())).copied().unwrap_or(0)
+        };
+        let is_apart = |other: &Other| count(&other.app, &other.service) == 0;
+        let has = count(&app.name, &task.task.service);
+        Some(
+            service.placement.spread.iter().all(|label| here.labels.get(label) == there.labels.get(label))
+                && brain.passed_over(app, to, there, service, has).is_none()
+                && brain.apart_from(app, &task.task.service, service).iter().all(is_apart),
+        )
+    }
+
+    fn service_of(&self, task: &crate::base::ids::TaskId) -> Option<&ServiceSpec> {
+        let document = self.brain.documents.get(&task.app).filter(|document| !document.deleted)?;
+        document.spec.services.get(&task.service)
+    }
+}
