@@ -1,7 +1,6 @@
-//! Breaks Rialto on purpose, with the real programs.
+//! Fault injection and benchmarks with the real binaries.
 //!
-//! The lab ([`netns`]) starts them, each on a machine of its own in network namespaces, with real
-//! containers, and cuts their wires. The virtual world is a crate of its own, `rialto-sim`: it needs
-//! the protocol alone, and `rialto foresee` runs it too.
+//! The lab ([`netns`]) runs each peer in its own network namespace, with real containers, and injects network and
+//! machine faults. The simulator is the separate crate `rialto-sim`, which depends only on `rialto-protocol`.
 
 pub mod netns;

@@ -1,15 +1,15 @@
-//! How well the market packs GPUs, at a glance: 80 machines and 600 tasks of the trace that `make openb`
-//! replays whole (cluster-trace-gpu-v2023, Apache-2.0). `openb` itself fails where a machine gives away
-//! more than it has, or other than was asked.
+//! A quick check of GPU packing on 80 machines and 600 tasks of the trace that `make openb` replays in full
+//! (cluster-trace-gpu-v2023, Apache-2.0). `openb` itself fails if a machine is overcommitted or allocates other
+//! resources than requested.
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
-/// Percent of all GPUs, a little below what was measured.
+/// The minimum allocated percentage of all GPUs, slightly below the measured value.
 const FRESH_MIN: f64 = 93.3;
 const LAGGING_MIN: f64 = 93.3;
 
-/// The figures of the last line.
+/// Runs `openb` and parses its summary line.
 fn openb(extra: &[&str]) -> BTreeMap<String, f64> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/openb");
     let (machines, tasks) = (format!("{folder}/machines.csv"), format!("{folder}/tasks.csv"));
@@ -24,7 +24,7 @@ fn openb(extra: &[&str]) -> BTreeMap<String, f64> {
 }
 
 #[test]
-fn gpus_are_packed_as_well_as_they_were() {
+fn gpu_packing_does_not_regress() {
     let fresh = openb(&["--lag", "0"]);
     let lagging = openb(&["--lag", "60"]);
     assert!(fresh["gpu_allocated_percent_mean"] > FRESH_MIN, "{fresh:?}");
@@ -34,7 +34,7 @@ fn gpus_are_packed_as_well_as_they_were() {
 }
 
 #[test]
-fn a_view_that_is_never_right_costs_askings_not_capacity() {
+fn a_stale_ledger_costs_solicitations_but_not_capacity() {
     let blind = openb(&["--lag", "100000", "--bids", "3"]);
     assert!(blind["gpu_allocated_percent_mean"] > 80.0, "{blind:?}");
 }

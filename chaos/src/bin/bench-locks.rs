@@ -1,6 +1,6 @@
-//! `make bench-locks`: etcd of Debian, three members on loopback, and three Rialto peers beside it, in one run, by the same
-//! clients: puts, lock and unlock by `etcdctl`, and many clients with a lock each; memory; and how long there is no service
-//! after the leader's `kill -9`.
+//! `make bench-locks`: compares three Rialto peers with three etcd members on loopback, in one run and with the same
+//! clients. It measures puts, lock and unlock through `etcdctl`, many concurrent lock clients, memory, and the outage
+//! after the leader is killed.
 
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
@@ -14,69 +14,69 @@ use rialto_chaos::netns::{Lab, clear_on_interrupt};
 use rialto_protocol::api::Locks;
 use tokio::task::JoinSet;
 
-/// The third of the members answers on this port and those above it.
+/// The first port of the etcd members. Each member uses two consecutive ports.
 const ETCD_PORT: u16 = 23_790;
-/// What does not come about in this time does not come about.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Whoever asks while nobody leads asks anew after this: what was asked before may never be answered.
+/// The timeout for startup and failover.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout of one attempt during failover. A request sent without a leader may never get a response.
 const ATTEMPT: Duration = Duration::from_millis(250);
-/// A lease that outlives every part.
+/// A lease TTL that outlasts every part of the benchmark.
 const TTL_SECONDS: i64 = 120;
 
-/// Measures locks beside etcd's.
+/// Compares Rialto's locks with etcd's.
 #[derive(Parser)]
 struct Arguments {
-    /// A fifth of the samples: to see that it works, not to quote.
+    /// Take a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Clients at once, each with a lock of its own.
+    /// The number of concurrent clients, each with its own lock.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Deaths of a leader.
+    /// The number of times the leader is killed.
     #[arg(long, default_value_t = 5)]
     deaths: usize,
 }
 
-/// Three members of whichever kind.
-trait Town {
+/// A three-member cluster of etcd or Rialto.
+trait Cluster {
     fn name(&self) -> &'static str;
-    /// Where each serves clients.
-    fn doors(&self) -> Vec<String>;
-    /// Resident bytes of each.
+    /// The client endpoint of each member.
+    fn endpoints(&self) -> Vec<String>;
+    /// The resident memory of each member, in bytes.
     fn memory(&self) -> Vec<u64>;
-    /// Kills the leader as `kill -9` does; which it was.
+    /// Kills the leader with SIGKILL and returns its index.
     fn kill_leader(&mut self, runtime: &tokio::runtime::Runtime) -> Result<usize>;
-    /// Starts again whoever was killed.
+    /// Restarts a killed member.
     fn revive(&mut self, index: usize) -> Result<()>;
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    ensure!(Command::new("etcd").arg("--version").output().is_ok(), "etcd is not installed: scripts/setup");
+    ensure!(Command::new("etcd").arg("--version").output().is_ok(), "etcd is not installed; run scripts/setup");
     clear_on_interrupt()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let share = if arguments.quick { 5 } else { 1 };
-    let mut towns: [Box<dyn Town>; 2] = [Box::new(Etcd::new(&runtime)?), Box::new(Rialto::new()?)];
-    println!("medians and 99 of 100; etcd's data and Rialto's are on the same disk\n");
-    for town in &towns {
-        put(&runtime, town.as_ref(), 2_000 / share)?;
+    let mut clusters: [Box<dyn Cluster>; 2] = [Box::new(Etcd::new(&runtime)?), Box::new(Rialto::new()?)];
+    println!("medians and 99th percentiles; etcd and Rialto store their data on the same disk\n");
+    for cluster in &clusters {
+        put(&runtime, cluster.as_ref(), 2_000 / share)?;
     }
-    // In turn, so that whatever else the machine does hits both.
-    lock_by_etcdctl(&towns, 100 / share)?;
-    for town in &towns {
-        crowd(&runtime, town.as_ref(), arguments.clients, 6_400 / share)?;
+    // The two clusters alternate, so that background load affects both equally.
+    lock_by_etcdctl(&clusters, 100 / share)?;
+    for cluster in &clusters {
+        concurrent_locks(&runtime, cluster.as_ref(), arguments.clients, 6_400 / share)?;
     }
-    for town in &towns {
-        let memory: Vec<String> = town.memory().iter().map(|bytes| format!("{:.1}", *bytes as f64 / 1e6)).collect();
-        println!("{:8} memory, MB resident: {}", town.name(), memory.join(" "));
+    for cluster in &clusters {
+        let memory: Vec<String> = cluster.memory().iter().map(|bytes| format!("{:.1}", *bytes as f64 / 1e6)).collect();
+        println!("{:8} memory, MB resident: {}", cluster.name(), memory.join(" "));
     }
-    for town in &mut towns {
-        deaths(&runtime, town.as_mut(), arguments.deaths)?;
+    for cluster in &mut clusters {
+        deaths(&runtime, cluster.as_mut(), arguments.deaths)?;
     }
     Ok(())
 }
 
-/// How long each of many things took.
+/// The latencies of many operations.
 struct Times(Vec<Duration>);
 
 impl Times {
@@ -86,18 +86,18 @@ impl Times {
         self.0[at].as_secs_f64() * 1000.0
     }
 
-    fn tell(mut self, town: &str, what: &str, wall: Duration) {
+    fn print(mut self, cluster: &str, what: &str, wall: Duration) {
         let rate = self.0.len() as f64 / wall.as_secs_f64();
         let (median, last) = (self.at(0.5), self.at(0.99));
-        println!("{town:8} {what:36} {rate:7.0} /s   p50 {median:7.2} ms   p99 {last:7.2} ms   n {}", self.0.len());
+        println!("{cluster:8} {what:36} {rate:7.0} /s   p50 {median:7.2} ms   p99 {last:7.2} ms   n {}", self.0.len());
     }
 }
 
-/// One client that puts, one after the other, at the first member.
-fn put(runtime: &tokio::runtime::Runtime, town: &dyn Town, count: usize) -> Result<()> {
-    let door = town.doors().remove(0);
+/// Measures sequential puts from one client to the first member.
+fn put(runtime: &tokio::runtime::Runtime, cluster: &dyn Cluster, count: usize) -> Result<()> {
+    let endpoint = cluster.endpoints().remove(0);
     let (times, wall) = runtime.block_on(async {
-        let mut client = Client::connect([door], None).await?;
+        let mut client = Client::connect([endpoint], None).await?;
         for _ in 0..20 {
             client.put("warm", "up", None).await?;
         }
@@ -109,42 +109,47 @@ fn put(runtime: &tokio::runtime::Runtime, town: &dyn Town, count: usize) -> Resu
         }
         anyhow::Ok((Times(times), began.elapsed()))
     })?;
-    times.tell(town.name(), "put, one client", wall);
+    times.print(cluster.name(), "put, one client", wall);
     Ok(())
 }
 
-/// `etcdctl lock NAME true`, whole: process, session, lock, unlock.
-fn lock_by_etcdctl(towns: &[Box<dyn Town>; 2], count: usize) -> Result<()> {
+/// Measures `etcdctl lock NAME true` end to end: process start, session, lock and unlock.
+fn lock_by_etcdctl(clusters: &[Box<dyn Cluster>; 2], count: usize) -> Result<()> {
     let mut times = [Vec::new(), Vec::new()];
     for _ in 0..count {
-        for (town, times) in towns.iter().zip(&mut times) {
-            let door = town.doors().remove(0);
+        for (cluster, times) in clusters.iter().zip(&mut times) {
+            let endpoint = cluster.endpoints().remove(0);
             let mut command = Command::new("etcdctl");
-            command.env("ETCDCTL_API", "3").args(["--endpoints", &door, "lock", "bench", "true"]);
+            command.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint, "lock", "bench", "true"]);
             let asked = Instant::now();
             let output = command.output()?;
-            ensure!(output.status.success(), "{}: {output:?}", town.name());
+            ensure!(output.status.success(), "{}: {output:?}", cluster.name());
             times.push(asked.elapsed());
         }
     }
-    for (town, times) in towns.iter().zip(times) {
+    for (cluster, times) in clusters.iter().zip(times) {
         let wall = times.iter().sum();
-        Times(times).tell(town.name(), "etcdctl lock + unlock", wall);
+        Times(times).print(cluster.name(), "etcdctl lock + unlock", wall);
     }
     Ok(())
 }
 
-/// Many clients, spread over the members, each of which locks and unlocks a lock of its own again and again.
-fn crowd(runtime: &tokio::runtime::Runtime, town: &dyn Town, clients: usize, count: usize) -> Result<()> {
-    let doors = town.doors();
+/// Measures many clients, spread over the members. Each repeatedly locks and unlocks its own lock.
+fn concurrent_locks(
+    runtime: &tokio::runtime::Runtime,
+    cluster: &dyn Cluster,
+    clients: usize,
+    count: usize,
+) -> Result<()> {
+    let endpoints = cluster.endpoints();
     let each = count.div_ceil(clients);
     let start = Arc::new(tokio::sync::Barrier::new(clients + 1));
     let (times, wall) = runtime.block_on(async {
-        let mut crowd = JoinSet::new();
+        let mut concurrent_locks = JoinSet::new();
         for number in 0..clients {
-            let (door, start) = (doors[number % doors.len()].clone(), start.clone());
-            crowd.spawn(async move {
-                let mut client = Client::connect([door], None).await?;
+            let (endpoint, start) = (endpoints[number % endpoints.len()].clone(), start.clone());
+            concurrent_locks.spawn(async move {
+                let mut client = Client::connect([endpoint], None).await?;
                 let lease = client.lease_grant(TTL_SECONDS, None).await?.id();
                 start.wait().await;
                 let mut times = Vec::with_capacity(each);
@@ -162,40 +167,40 @@ fn crowd(runtime: &tokio::runtime::Runtime, town: &dyn Town, clients: usize, cou
         start.wait().await;
         let began = Instant::now();
         let mut all = Vec::with_capacity(count);
-        while let Some(times) = crowd.join_next().await {
+        while let Some(times) = concurrent_locks.join_next().await {
             all.extend(times??);
         }
         anyhow::Ok((Times(all), began.elapsed()))
     })?;
-    times.tell(town.name(), &format!("{clients} clients, lock + unlock each"), wall);
+    times.print(cluster.name(), &format!("{clients} clients, lock + unlock each"), wall);
     Ok(())
 }
 
-/// From the leader's death until another member grants a lock.
-fn deaths(runtime: &tokio::runtime::Runtime, town: &mut dyn Town, count: usize) -> Result<()> {
+/// Measures the time from killing the leader until another member grants a lock.
+fn deaths(runtime: &tokio::runtime::Runtime, cluster: &mut dyn Cluster, count: usize) -> Result<()> {
     let mut times = Vec::new();
     for _ in 0..count {
-        let doors = town.doors();
-        let killed = town.kill_leader(runtime)?;
+        let endpoints = cluster.endpoints();
+        let killed = cluster.kill_leader(runtime)?;
         let began = Instant::now();
-        let door = doors[(killed + 1) % doors.len()].clone();
+        let endpoint = endpoints[(killed + 1) % endpoints.len()].clone();
         runtime.block_on(async {
-            let mut client = Client::connect([door], None).await?;
+            let mut client = Client::connect([endpoint], None).await?;
             loop {
                 match tokio::time::timeout(ATTEMPT, grant(&mut client)).await {
                     Ok(Ok(())) => break,
-                    _ if began.elapsed() > PATIENCE => bail!("nobody took over within {PATIENCE:?}"),
+                    _ if began.elapsed() > TIMEOUT => bail!("no new leader within {TIMEOUT:?}"),
                     _ => {}
                 }
             }
             Ok(())
         })?;
         times.push(began.elapsed());
-        town.revive(killed)?;
+        cluster.revive(killed)?;
     }
     let mut times = Times(times);
     let (least, median, most) = (times.at(0.0), times.at(0.5), times.at(1.0));
-    println!("{:8} leader killed -> next grant: {median:.0} ms ({least:.0} … {most:.0}, n {count})", town.name());
+    println!("{:8} leader killed -> next grant: {median:.0} ms ({least:.0} … {most:.0}, n {count})", cluster.name());
     Ok(())
 }
 
@@ -206,7 +211,7 @@ async fn grant(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Members of etcd.
+/// Three etcd members.
 struct Etcd {
     folder: tempfile::TempDir,
     members: Vec<Option<Child>>,
@@ -242,12 +247,12 @@ impl Etcd {
 
     async fn healthy(&self) -> Result<()> {
         let began = Instant::now();
-        for door in self.doors() {
+        for endpoint in self.endpoints() {
             loop {
-                let asked = async { Client::connect([&door], None).await?.get("healthy", None).await };
+                let asked = async { Client::connect([&endpoint], None).await?.get("healthy", None).await };
                 match tokio::time::timeout(Duration::from_secs(1), asked).await {
                     Ok(Ok(_)) => break,
-                    _ if began.elapsed() > PATIENCE => bail!("{door} does not serve"),
+                    _ if began.elapsed() > TIMEOUT => bail!("{endpoint} does not respond"),
                     _ => tokio::time::sleep(Duration::from_millis(50)).await,
                 }
             }
@@ -256,12 +261,12 @@ impl Etcd {
     }
 }
 
-impl Town for Etcd {
+impl Cluster for Etcd {
     fn name(&self) -> &'static str {
         "etcd"
     }
 
-    fn doors(&self) -> Vec<String> {
+    fn endpoints(&self) -> Vec<String> {
         (0..3).map(|index| format!("127.0.0.1:{}", ETCD_PORT + 2 * index)).collect()
     }
 
@@ -270,10 +275,10 @@ impl Town for Etcd {
     }
 
     fn kill_leader(&mut self, runtime: &tokio::runtime::Runtime) -> Result<usize> {
-        let doors = self.doors();
+        let endpoints = self.endpoints();
         let leader = runtime.block_on(async {
-            for (index, door) in doors.iter().enumerate() {
-                let status = Client::connect([door], None).await?.status().await?;
+            for (index, endpoint) in endpoints.iter().enumerate() {
+                let status = Client::connect([endpoint], None).await?.status().await?;
                 if status.header().is_some_and(|header| header.member_id() == status.leader()) {
                     return Ok(index);
                 }
@@ -303,7 +308,7 @@ impl Drop for Etcd {
     }
 }
 
-/// Rialto's peers.
+/// Three Rialto peers.
 struct Rialto {
     lab: Lab,
 }
@@ -312,8 +317,8 @@ impl Rialto {
     fn new() -> Result<Self> {
         let mut lab = Lab::on_loopback(3)?;
         for index in 0..3 {
-            let door = door(lab.machine(index).address());
-            lab.machine_mut(index).set_flags(&["--etcd", &door]);
+            let endpoint = endpoint(lab.machine(index).address());
+            lab.machine_mut(index).set_flags(&["--etcd", &endpoint]);
         }
         lab.found()?;
         let rialto = Self { lab };
@@ -323,24 +328,24 @@ impl Rialto {
 
     fn voting(&self) -> Result<Locks> {
         let votes = || match self.lab.machine(0).api::<rialto_protocol::api::Answer<Locks>>("/v1/locks") {
-            Ok(told) if told.data.voters.len() == 3 && told.data.quorum => Ok(told.data),
+            Ok(locks) if locks.data.voters.len() == 3 && locks.data.quorum => Ok(locks.data),
             other => Err(format!("{other:?}")),
         };
-        Ok(rialto_chaos::netns::until("three voters", PATIENCE, votes)?.0)
+        Ok(rialto_chaos::netns::until("three voters", TIMEOUT, votes)?.0)
     }
 }
 
-fn door(address: Ipv4Addr) -> String {
+fn endpoint(address: Ipv4Addr) -> String {
     format!("{address}:2379")
 }
 
-impl Town for Rialto {
+impl Cluster for Rialto {
     fn name(&self) -> &'static str {
         "rialto"
     }
 
-    fn doors(&self) -> Vec<String> {
-        self.lab.machines().iter().map(|machine| door(machine.address())).collect()
+    fn endpoints(&self) -> Vec<String> {
+        self.lab.machines().iter().map(|machine| endpoint(machine.address())).collect()
     }
 
     fn memory(&self) -> Vec<u64> {
@@ -348,8 +353,8 @@ impl Town for Rialto {
     }
 
     fn kill_leader(&mut self, _: &tokio::runtime::Runtime) -> Result<usize> {
-        let leader = self.voting()?.leader.context("nobody leads")?;
-        let leader = self.lab.index_of(&leader).context("the leader is no machine of the lab")?;
+        let leader = self.voting()?.leader.context("the lock group has no leader")?;
+        let leader = self.lab.index_of(&leader).context("the leader is not a machine of the lab")?;
         self.lab.machine_mut(leader).kill_peer();
         Ok(leader)
     }
@@ -357,7 +362,7 @@ impl Town for Rialto {
     fn revive(&mut self, index: usize) -> Result<()> {
         self.lab.machine_mut(index).start(&[])?;
         for machine in self.lab.machines() {
-            machine.sees(3, PATIENCE)?;
+            machine.sees(3, TIMEOUT)?;
         }
         self.voting().map(drop)
     }

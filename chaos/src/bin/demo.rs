@@ -1,6 +1,6 @@
-//! `make demo`: three machines, no master, one app; then one of the machines dies.
+//! `make demo`: deploys an app on three machines, kills one machine and shows the replacement.
 //!
-//! Everything shown is what the programs themselves print; everything timed is measured here and now.
+//! The demo prints the programs' real output and measures every time that it shows.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -10,15 +10,18 @@ use clap::Parser;
 use comfy_table::Table;
 use rialto_chaos::netns::{Lab, Machine, REPLICAS, WEB, can_build, clear_on_interrupt, example, sweep};
 
-/// Longer than any promise: a demo that fails shall say at what.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than every target, so that a slow step is reported as a missed target and not as a timeout.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MACHINES: usize = 3;
 
-/// Three machines run an app, one of them dies, and another takes its place.
+/// Run an app on three machines, kill one machine, and show the replacement.
 #[derive(Parser)]
-#[command(version, after_help = "Examples:\n  demo\n  demo --keep      then try `rialto` at any of the three")]
+#[command(
+    version,
+    after_help = "Examples:\n  demo\n  demo --keep      then use `rialto` against any of the three peers"
+)]
 struct Arguments {
-    /// Leaves the machines standing at the end, until Ctrl-C, and says how to speak to each.
+    /// Keep the machines running until Ctrl-C, and print how to connect to each.
     #[arg(long)]
     keep: bool,
 }
@@ -31,34 +34,34 @@ fn main() -> Result<()> {
     match can_build() {
         Ok(()) => play(Lab::new(MACHINES)?, on_machines, arguments.keep),
         Err(reason) => {
-            println!("Not here: machines as network namespaces, containers, and a death on the wire ({reason}).");
-            println!("Instead: three peers on loopback addresses, with the executor that runs nothing.\n");
+            println!("Cannot create network namespaces or containers: {reason}.");
+            println!("Using three peers on loopback addresses with the null executor instead.\n");
             play(Lab::on_loopback(MACHINES)?, on_loopback, arguments.keep)
         }
     }
 }
 
-/// Plays `scenes` in a lab, and shows what the peers said where that went wrong.
+/// Runs `scenes` in a lab, and prints the peers' logs if it fails.
 fn play(mut lab: Lab, scenes: fn(&mut Lab, &mut Times) -> Result<()>, keep: bool) -> Result<()> {
     let mut times = Times::default();
     if let Err(error) = scenes(&mut lab, &mut times) {
         lab.tell_logs();
         return Err(error);
     }
-    title("What it took, on this machine, just now");
+    title("Times measured in this run");
     println!("{}\n", times.table());
     if keep {
         stand(&lab);
     }
     drop(lab);
-    println!("All of it is cleared away again.");
-    ensure!(times.kept(), "a promise was not kept");
+    println!("The machines have been removed.");
+    ensure!(times.kept(), "a step missed its target time");
     Ok(())
 }
 
-/// Leaves the machines to whoever watches, until Ctrl-C.
+/// Keeps the machines running until Ctrl-C.
 fn stand(lab: &Lab) -> ! {
-    println!("They stand until Ctrl-C. In another terminal:\n");
+    println!("The machines keep running until Ctrl-C. In another terminal:\n");
     let programs = std::env::current_exe().ok().and_then(|demo| Some(demo.parent()?.display().to_string()));
     println!("    export PATH={}:$PATH", programs.unwrap_or_default());
     for machine in lab.machines() {
@@ -69,13 +72,13 @@ fn stand(lab: &Lab) -> ! {
     }
 }
 
-/// The whole of it: containers on machines with wires of their own.
+/// The full demo: containers on machines with their own network namespaces.
 fn on_machines(lab: &mut Lab, times: &mut Times) -> Result<()> {
-    step("Three machines start a peer each: m1 founds the cluster, m2 and m3 join by its invitation");
-    times.add("three peers started, joined, and seeing each other", lab.found()?, None);
+    step("Three machines each start a peer: m1 creates the cluster, and m2 and m3 join with a token");
+    times.add("three peers started and joined", lab.found()?, None);
     show(lab.machine(0), &["machine", "ls"])?;
 
-    step("An image is imported at m1, and an app deployed at m2: any verb works at any machine");
+    step("An image is imported at m1 and an app is deployed at m2: every command works at any machine");
     let folder = lab.build_web()?;
     show(lab.machine(0), &["image", "import", &folder.to_string_lossy()])?;
     let file = example("web/compose.yaml").canonicalize().context("finding examples/web")?;
@@ -83,44 +86,44 @@ fn on_machines(lab: &mut Lab, times: &mut Times) -> Result<()> {
     times.add("deploy of three containers, until all run (two fetch the image)", took, None);
     show(lab.machine(2), &["ps"])?;
 
-    step("The service is found by name, and answers, at every machine");
+    step("Every machine resolves the service by name and gets a response from each replica");
     serves(lab, &[0, 1, 2])?;
 
     let victim = (0..MACHINES).rev().find(|index| runs(lab, 0, *index)).context("no machine runs a replica")?;
     let survivors: Vec<usize> = (0..MACHINES).filter(|index| *index != victim).collect();
     let name = lab.machine(victim).name().to_owned();
-    step(&format!("{name} dies: its wire is cut, its peer and its tasks get kill -9, nothing says goodbye"));
-    let death = lab.die_and_watch(victim, WEB, REPLICAS, &survivors, PATIENCE)?;
-    println!("{:>6.1} s  its address is gone from DNS", death.gone_from_dns.as_secs_f64());
-    println!("{:>6.1} s  the replacement answers\n", death.answering.as_secs_f64());
-    times.add("death of a machine → gone from DNS", death.gone_from_dns, Some(5.0));
-    times.add("death of a machine → the replacement answers", death.answering, Some(10.0));
+    step(&format!("{name} fails: its network link goes down, then its peer and tasks are killed with SIGKILL"));
+    let death = lab.die_and_watch(victim, WEB, REPLICAS, &survivors, TIMEOUT)?;
+    println!("{:>6.1} s  its address is removed from DNS", death.gone_from_dns.as_secs_f64());
+    println!("{:>6.1} s  the replacement responds\n", death.answering.as_secs_f64());
+    times.add("machine failure → removed from DNS", death.gone_from_dns, Some(5.0));
+    times.add("machine failure → replacement responds", death.answering, Some(10.0));
     show(lab.machine(survivors[0]), &["machine", "ls"])?;
     show(lab.machine(survivors[1]), &["ps"])?;
     serves(lab, &survivors)?;
 
-    step("A program runs on some machine, and its output and exit code come back here");
-    let took = show(lab.machine(survivors[0]), &["run", "host", "--", "echo", "What news on the Rialto?"])?;
-    times.add("rialto run host echo …, as a whole", took, None);
+    step("A one-off task runs on any machine, and its output and exit code come back");
+    let took = show(lab.machine(survivors[0]), &["run", "host", "--", "echo", "Hello from Rialto"])?;
+    times.add("rialto run host echo …, end to end", took, None);
 
-    step(&format!("{name} boots again and is one of three; nothing runs twice"));
+    step(&format!("{name} boots and rejoins the cluster; no task runs twice"));
     let began = Instant::now();
     lab.revive(victim)?;
     for machine in lab.machines() {
-        machine.sees(MACHINES as u32, PATIENCE)?;
+        machine.sees(MACHINES as u32, TIMEOUT)?;
     }
-    times.add("boot of the dead machine → seen by all", began.elapsed(), None);
+    times.add("boot of the failed machine → seen by all peers", began.elapsed(), None);
     show(lab.machine(victim), &["ps"])?;
     serves(lab, &[0, 1, 2])
 }
 
-/// What is left without rights: joining, placing, naming and replacing, of tasks that do nothing.
+/// The demo without root: joining, placement and replacement with tasks that run no process.
 fn on_loopback(lab: &mut Lab, times: &mut Times) -> Result<()> {
-    step("Three peers: m1 founds the cluster, m2 and m3 join by its invitation");
-    times.add("three peers started, joined, and seeing each other", lab.found()?, None);
+    step("Three peers start: m1 creates the cluster, and m2 and m3 join with a token");
+    times.add("three peers started and joined", lab.found()?, None);
     show(lab.machine(0), &["machine", "ls"])?;
 
-    step("An app is deployed at m2, and seen at m3");
+    step("An app is deployed at m2 and listed at m3");
     let text = "name: idle\nservices:\n  nap:\n    image: host\n    command: [\"sleep\", \"3600\"]\n    deploy:\n      replicas: 3\n";
     let file = lab.folder().join("idle.yaml");
     std::fs::write(&file, text)?;
@@ -131,23 +134,23 @@ fn on_loopback(lab: &mut Lab, times: &mut Times) -> Result<()> {
     );
     show(lab.machine(2), &["ps"])?;
 
-    step("m3 dies");
+    step("m3 fails");
     let began = Instant::now();
     lab.die(2)?;
-    lab.machine(0).ps_until("three tasks on two machines", PATIENCE, |rows| {
+    lab.machine(0).ps_until("three tasks on two machines", TIMEOUT, |rows| {
         let lives =
             |row: &&rialto_protocol::api::TaskRow| row.state == "running" && row.machine.as_deref() != Some("m3");
         rows.iter().filter(lives).count() == 3
     })?;
-    times.add("death of a peer → its task is replaced", began.elapsed(), Some(10.0));
+    times.add("peer failure → its task is replaced", began.elapsed(), Some(10.0));
     show(lab.machine(0), &["ps"]).map(drop)
 }
 
-/// Resolves the example by name at these machines, and fetches a page from each address.
+/// Resolves the example service at these machines and fetches a page from each address.
 fn serves(lab: &Lab, at: &[usize]) -> Result<()> {
     for machine in at.iter().map(|index| lab.machine(*index)) {
         println!("{} $ dig tasks.{WEB} SRV, then GET of each:", machine.name());
-        for (address, page) in machine.serves(WEB, REPLICAS, PATIENCE)? {
+        for (address, page) in machine.serves(WEB, REPLICAS, TIMEOUT)? {
             println!("    {:<18} {page}", address.to_string());
         }
     }
@@ -161,7 +164,7 @@ fn runs(lab: &Lab, at: usize, index: usize) -> bool {
     lab.machine(at).ps().unwrap_or_default().iter().any(|row| row.state == "running" && row.machine.as_deref() == name)
 }
 
-/// Runs `rialto` at a machine, and shows the command and what it prints.
+/// Runs `rialto` at a machine and prints the command and its output.
 fn show(machine: &Machine, arguments: &[&str]) -> Result<Duration> {
     println!("{} $ rialto {}", machine.name(), arguments.join(" "));
     let output = machine.done(arguments)?;
@@ -184,7 +187,7 @@ fn bold(text: &str) -> String {
     if std::io::stdout().is_terminal() { format!("\x1b[1m{text}\x1b[0m") } else { text.to_owned() }
 }
 
-/// What was measured, with the limit in seconds where one is promised.
+/// The measured steps, each with an optional target in seconds.
 #[derive(Default)]
 struct Times(Vec<(&'static str, Duration, Option<f64>)>);
 
@@ -199,7 +202,7 @@ impl Times {
 
     fn table(&self) -> Table {
         let mut table = Table::new();
-        table.load_preset(comfy_table::presets::ASCII_MARKDOWN).set_header(["", "took", "promised"]);
+        table.load_preset(comfy_table::presets::ASCII_MARKDOWN).set_header(["", "time", "target"]);
         for (what, took, limit) in &self.0 {
             let took = match took.as_secs_f64() {
                 seconds if seconds < 1.0 => format!("{:.0} ms", seconds * 1000.0),

@@ -1,4 +1,4 @@
-//! The programs under test.
+//! Locates the `rialtod` and `rialto` binaries under test.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{LabError, Result, run_within};
 
-/// A first build compiles some six hundred crates.
-const BUILDING: Duration = Duration::from_secs(1800);
+/// The timeout for building the binaries, which may include all dependencies.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Where `rialtod` and `rialto` are.
+/// The paths of `rialtod` and `rialto`.
 #[derive(Clone, Debug)]
 pub struct Binaries {
     pub rialtod: PathBuf,
@@ -18,26 +18,26 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Those that were built with this program. Under `cargo test` they are brought up to date
-    /// first, so that a test never meets yesterday's peer.
+    /// Finds the binaries in this program's target directory. Under `cargo test` it rebuilds them first, so that a test
+    /// never runs a stale peer.
     pub fn find() -> Result<Self> {
-        // One at a time, and once is enough.
+        // The lock ensures that only one thread builds, and only once.
         static FOUND: Mutex<Option<Binaries>> = Mutex::new(None);
         let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
         match &*found {
             Some(binaries) => Ok(binaries.clone()),
-            None => Ok(found.insert(Self::look()?).clone()),
+            None => Ok(found.insert(Self::probe()?).clone()),
         }
     }
 
-    fn look() -> Result<Self> {
+    fn probe() -> Result<Self> {
         let me = std::env::current_exe().map_err(LabError::io("finding this program"))?;
-        let beside = me.parent().unwrap_or(Path::new("."));
-        // A test lies in a folder of its own, beneath the programs'.
-        let folder = if beside.ends_with("deps") { beside.parent().unwrap_or(beside) } else { beside };
-        // The build server has just built them, with settings that only `scripts/test` knows.
+        let parent = me.parent().unwrap_or(Path::new("."));
+        // Test executables are in `deps`, one level below the binaries.
+        let folder = if parent.ends_with("deps") { parent.parent().unwrap_or(parent) } else { parent };
+        // Selecting a test target enables the features of `cargo test`, so no crate is compiled a second time.
         if let Some(cargo) = std::env::var_os("CARGO").filter(|_| std::env::var_os("CI").is_none())
-            && beside.ends_with("deps")
+            && parent.ends_with("deps")
         {
             let mut build = Command::new(cargo);
             build.args(["build", "--quiet", "--workspace", "--bins"]).current_dir(env!("CARGO_MANIFEST_DIR"));
@@ -47,12 +47,12 @@ impl Binaries {
             if folder.ends_with("release") {
                 build.arg("--release");
             }
-            run_within(&mut build, BUILDING)?.ok()?;
+            run_within(&mut build, BUILD_TIMEOUT)?.ok()?;
         }
         let found = Self { rialtod: folder.join("rialtod"), rialto: folder.join("rialto") };
         for program in [&found.rialtod, &found.rialto] {
             if !program.is_file() {
-                let hint = "build it first: cargo build --release --workspace";
+                let hint = "run `cargo build --workspace` first";
                 return Err(LabError::Impossible(format!("{} is missing; {hint}", program.display())));
             }
         }
@@ -60,8 +60,8 @@ impl Binaries {
     }
 }
 
-/// Whether cargo has set this variable for the test that it runs. To some build scripts another value is
-/// another build: a dozen crates would be compiled anew here, and once more the next time.
+/// Whether cargo set this variable for the running test. Some build scripts rerun when it changes, which would
+/// recompile a dozen crates.
 fn is_of_this_test(name: &str) -> bool {
     let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_TARGET_TMPDIR"];
     prefixes.iter().any(|prefix| name.starts_with(prefix)) || ["OUT_DIR", "LD_LIBRARY_PATH"].contains(&name)

@@ -1,4 +1,4 @@
-//! Running programs, never for longer than they are allowed to.
+//! Runs external programs with a timeout.
 
 use std::ffi::OsStr;
 use std::io::Write;
@@ -12,33 +12,33 @@ use serde::de::DeserializeOwned;
 
 use super::{LabError, Result};
 
-/// How long a program of the system (`ip`, `nft`) may take.
-const SYSTEM_LIMIT: Duration = Duration::from_secs(20);
+/// The timeout for a system tool such as `ip` or `nft`.
+const TOOL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a program said, and how it ended.
+/// The output and exit code of a program.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The command line, for messages.
     pub command: String,
-    /// The exit code; 128 + n after signal n.
+    /// The exit code, or 128 + n after signal n.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
-    /// From the start of the process to its end, output read.
+    /// The time from the start of the process until its output was read.
     pub took: Duration,
 }
 
 impl Output {
-    /// This output, if the program succeeded.
+    /// Returns this output if the program succeeded, and an error otherwise.
     pub fn ok(self) -> Result<Self> {
         if self.code == 0 {
             return Ok(self);
         }
         let said = format!("{} {}", self.stdout.trim(), self.stderr.trim());
-        Err(LabError::Command { command: self.command, outcome: format!("ended with {}", self.code), said })
+        Err(LabError::Command { command: self.command, outcome: format!("exited with code {}", self.code), said })
     }
 
-    /// The standard output as JSON.
+    /// Parses the standard output as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_str(&self.stdout).map_err(|error| LabError::Unreadable {
             what: self.command.clone(),
@@ -48,7 +48,7 @@ impl Output {
     }
 }
 
-/// Runs `command` to its end and reads what it says; kills it after `limit`.
+/// Runs `command` and captures its output. Kills it after `limit`.
 pub fn run_within(command: &mut Command, limit: Duration) -> Result<Output> {
     let line = describe(command);
     let began = Instant::now();
@@ -60,7 +60,7 @@ pub fn run_within(command: &mut Command, limit: Duration) -> Result<Output> {
         .map_err(|error| LabError::Io { what: format!("`{line}`"), error })?;
     let pid = Pid::from_raw(child.id() as i32);
     let (ended, end) = mpsc::channel();
-    // The waiter ends with the child, and the child ends at the limit at the latest.
+    // The thread ends with the child, which is killed at the timeout.
     std::thread::spawn(move || drop(ended.send(child.wait_with_output())));
     let Ok(output) = end.recv_timeout(limit) else {
         kill(pid, Signal::SIGKILL).ok();
@@ -80,12 +80,12 @@ pub fn run_within(command: &mut Command, limit: Duration) -> Result<Output> {
     })
 }
 
-/// Runs a program of the system that must succeed.
+/// Runs a system tool and fails unless it succeeds.
 pub fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> Result<Output> {
-    run_within(Command::new(program).args(arguments), SYSTEM_LIMIT)?.ok()
+    run_within(Command::new(program).args(arguments), TOOL_TIMEOUT)?.ok()
 }
 
-/// Runs a program of the system that reads `input`, and must succeed.
+/// Runs a system tool with `input` on its standard input and fails unless it succeeds.
 pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> Result<()> {
     let line = format!("{program} {}", arguments.join(" "));
     let io = |error| LabError::Io { what: format!("`{line}`"), error };
@@ -97,7 +97,7 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> Result<()>
         .spawn()
         .map_err(io)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that refuses its input early closes the pipe; what it says follows below.
+        // A program that rejects its input may close the pipe early. Its error message is reported below.
         stdin.write_all(input.as_bytes()).ok();
     }
     let output = child.wait_with_output().map_err(io)?;
@@ -105,10 +105,10 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> Result<()>
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(LabError::Command { command: line, outcome: format!("ended with {}", exit_code(output.status)), said })
+    Err(LabError::Command { command: line, outcome: format!("exited with code {}", exit_code(output.status)), said })
 }
 
-/// The code that a shell would show.
+/// The exit code as a shell reports it.
 pub(crate) fn exit_code(status: std::process::ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))

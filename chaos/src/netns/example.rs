@@ -1,4 +1,4 @@
-//! The app of `examples/web` in a lab, as demo, bench and tests all use it.
+//! Deploys and probes `examples/web` for the demo, the benchmarks and the tests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -6,28 +6,27 @@ use std::time::{Duration, Instant};
 
 use super::{Lab, Machine, Result, run, until};
 
-/// What DNS calls the example's service.
+/// The DNS name of the example service.
 pub const WEB: &str = "web.shop.rialto.internal";
-/// The replicas that its file asks for.
+/// The replica count in the example's app file.
 pub const REPLICAS: usize = 3;
 
-/// A file of the folder `examples`.
+/// The path of a file in `examples`.
 pub fn example(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(path)
 }
 
-/// What became of the service after the death of a machine, reckoned from the moment at which its wire
-/// went. The slowest survivor counts.
+/// Recovery times after a machine failure, measured from the moment its link went down. Each is the slowest survivor's.
 #[derive(Clone, Copy, Debug)]
-pub struct Death {
-    /// The addresses of the dead machine's tasks are gone from DNS.
+pub struct Failover {
+    /// The time until DNS no longer lists the failed machine's tasks.
     pub gone_from_dns: Duration,
-    /// All replicas are found by name again, and answer.
+    /// The time until all replicas resolve and respond again.
     pub answering: Duration,
 }
 
 impl Lab {
-    /// Builds the image of `examples/web`: the folder that it lies in.
+    /// Builds the image of `examples/web` and returns its directory.
     pub fn build_web(&self) -> Result<PathBuf> {
         let folder = self.folder().join("web-image");
         if !folder.exists() {
@@ -42,14 +41,14 @@ impl Lab {
         self.machine(at).done(&["image", "import", &folder.to_string_lossy()]).map(drop)
     }
 
-    /// Deploys `examples/web` at one machine and waits until all replicas run; how long that took.
+    /// Deploys `examples/web` at one machine and returns the time until all replicas run.
     pub fn deploy_web(&self, at: usize) -> Result<Duration> {
         let file = example("web/compose.yaml");
         Ok(self.machine(at).done(&["deploy", "-f", &file.to_string_lossy()])?.took)
     }
 
-    /// Kills the machine `victim`, and watches the service `name` at all machines in `survivors`
-    /// until `replicas` of it answer there.
+    /// Kills the machine `victim`, then waits until `replicas` tasks of the service `name` respond at every machine in
+    /// `survivors`.
     pub fn die_and_watch(
         &mut self,
         victim: usize,
@@ -57,19 +56,19 @@ impl Lab {
         replicas: usize,
         survivors: &[usize],
         limit: Duration,
-    ) -> Result<Death> {
+    ) -> Result<Failover> {
         let rows = self.machine(survivors[0]).ps()?;
         let there = rows.iter().filter(|row| row.machine.as_deref() == Some(self.machine(victim).name()));
         let gone: Vec<IpAddr> = there.filter_map(|row| row.address.as_ref()?.parse().ok()).collect();
         let gone = &gone;
         let began = Instant::now();
         self.die(victim)?;
-        let mut death = Death { gone_from_dns: Duration::ZERO, answering: Duration::ZERO };
+        let mut death = Failover { gone_from_dns: Duration::ZERO, answering: Duration::ZERO };
         let watched = std::thread::scope(|scope| {
             let watch = |survivor: usize| -> Result<(Duration, Duration)> {
                 let machine = self.machine(survivor);
                 let left = || limit.saturating_sub(began.elapsed());
-                let what = format!("the dead machine gone from DNS at {}", machine.name());
+                let what = format!("the failed machine to leave DNS at {}", machine.name());
                 until(&what, left(), || match machine.resolve(name) {
                     Ok(service) if service.addresses.iter().all(|address| !gone.contains(&address.ip())) => Ok(()),
                     other => Err(format!("{other:?}")),
@@ -91,11 +90,11 @@ impl Lab {
 }
 
 impl Machine {
-    /// Waits until `name` has exactly `replicas` addresses in this machine's DNS and each of them
-    /// answers from here; the answers.
+    /// Waits until this machine resolves `name` to exactly `replicas` addresses and each responds. Returns the
+    /// responses.
     pub fn serves(&self, name: &str, replicas: usize, limit: Duration) -> Result<Vec<(SocketAddr, String)>> {
-        let what = format!("{replicas} × {name} answering at {}", self.name());
-        let look = || {
+        let what = format!("{replicas} × {name} to respond at {}", self.name());
+        let probe = || {
             let service = self.resolve(name).map_err(|error| error.to_string())?;
             if service.addresses.len() != replicas {
                 return Err(format!("{} {:?}", service.status, service.addresses));
@@ -106,6 +105,6 @@ impl Machine {
             };
             service.addresses.iter().map(fetch).collect()
         };
-        Ok(until(&what, limit, look)?.0)
+        Ok(until(&what, limit, probe)?.0)
     }
 }

@@ -1,4 +1,4 @@
-//! A task ends by itself, and another takes its place: when each machine knows, by names and by the service's address.
+//! Measures when each machine's DNS and service address reflect a task's exit and its replacement.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -8,34 +8,34 @@ use rialto_protocol::api::TaskRow;
 
 use super::{Lab, LabError, Machine, Result, WEB, http};
 
-/// Between two looks of one watcher.
-const LOOK: Duration = Duration::from_millis(5);
-/// A living task answers sooner, and a dead one never.
-const ANSWER: Duration = Duration::from_millis(50);
-/// Where the example's tasks listen.
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The request timeout. A running task responds sooner.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
+/// The port of the example's tasks.
 const PORT: u16 = 8080;
 
-/// How long it took until all machines knew, reckoned from what the tasks' own machines wrote down.
+/// The slowest machine's delays, measured from the timestamps in the tasks' claims.
 #[derive(Clone, Copy, Debug)]
 pub struct Exit {
-    /// From the end of the dead task until its address was gone from DNS.
+    /// From the old task's exit until DNS no longer lists its address.
     pub unnamed: Duration,
-    /// From the end of the dead task until the last request to its service that it spoiled was given up.
+    /// From the old task's exit until the last request routed to it timed out.
     pub avoided: Duration,
-    /// From the start of the new task until it answered at its service's address.
+    /// From the new task's start until it responded at the service address.
     pub reached: Duration,
 }
 
-/// What one machine saw.
+/// The observations of one machine.
 struct Seen {
     unnamed: Timestamp,
-    /// Requests that failed: when they began, and when they were given up.
+    /// The start and end times of failed requests.
     failures: Vec<(Timestamp, Timestamp)>,
     reached: Timestamp,
 }
 
 impl Lab {
-    /// Ends a task of the example's service from within, and watches at all machines at the same time.
+    /// Kills a task of the example service from inside its container, and observes all machines concurrently.
     pub fn exit_and_watch(&self, slot: usize, limit: Duration) -> Result<Exit> {
         let (machine, task) = (self.machine(0), format!("shop.web.{slot}"));
         let row = |what: &str, is_it: &dyn Fn(&TaskRow) -> bool| -> Result<TaskRow> {
@@ -58,7 +58,7 @@ impl Lab {
                 (names, scope.spawn(move || requests(machine, service, page, address, limit)))
             };
             let watchers: Vec<_> = self.machines().iter().map(watch).collect();
-            // The session of the command may end before it has said so: its task is gone.
+            // The exec session may end without a result, because its task is gone.
             machine.cli(&["exec", &task, "--", "kill", "1"])?;
             let seen = watchers.into_iter().map(|(names, requests)| {
                 let unnamed = names.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -74,9 +74,9 @@ impl Lab {
         let slowest = |since: Timestamp, moments: &mut dyn Iterator<Item = Timestamp>| {
             moments.map(|moment| Duration::try_from(moment.duration_since(since)).unwrap_or_default()).max()
         };
-        // What fails at once after the new task's start is its own affair: it does not listen yet.
+        // A fast failure after the new task's start does not count: that task is not listening yet.
         let spoiled = |(begun, given_up): &(Timestamp, Timestamp)| {
-            *begun < born || given_up.duration_since(*begun).unsigned_abs() >= ANSWER
+            *begun < born || given_up.duration_since(*begun).unsigned_abs() >= REQUEST_TIMEOUT
         };
         let failures = seen.iter().flat_map(|seen| &seen.failures).filter(|failure| spoiled(failure));
         Ok(Exit {
@@ -93,21 +93,21 @@ fn read<T: std::str::FromStr<Err: std::fmt::Display>>(text: Option<&str>, of: &s
     text.parse().map_err(wrong)
 }
 
-/// Looks again and again until there is something to say.
-fn look<T>(what: String, limit: Duration, mut look: impl FnMut() -> Option<T>) -> Result<T> {
+/// Polls until the probe returns a value.
+fn probe<T>(what: String, limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Result<T> {
     let begun = std::time::Instant::now();
     loop {
-        match look() {
+        match probe() {
             Some(found) => return Ok(found),
-            None if begun.elapsed() > limit => return Err(LabError::Late { what, limit, seen: "as before".into() }),
-            None => std::thread::sleep(LOOK),
+            None if begun.elapsed() > limit => return Err(LabError::Late { what, limit, seen: "no change".into() }),
+            None => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// When a machine's DNS named the service's tasks without this address.
+/// Returns the time at which a machine's DNS stopped listing this address for the service.
 fn unnamed(machine: &Machine, address: Ipv4Addr, limit: Duration) -> Result<Timestamp> {
-    // One question (RFC 1035, 4.1), for addresses. An answer that has none of these four bytes does not say this one.
+    // One query for A records (RFC 1035, section 4.1). A response that lacks the four bytes does not list the address.
     let mut question = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in format!("tasks.{WEB}").split('.') {
         question.push(label.len() as u8);
@@ -117,20 +117,20 @@ fn unnamed(machine: &Machine, address: Ipv4Addr, limit: Duration) -> Result<Time
     let open = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.connect(machine.dns())?;
-        socket.set_read_timeout(Some(ANSWER)).map(|()| socket)
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT)).map(|()| socket)
     };
-    let what = format!("{address} gone from DNS at {}", machine.name());
+    let what = format!("{address} to leave DNS at {}", machine.name());
     let socket = machine.within(open)?.map_err(LabError::io(what.clone()))?;
-    look(what, limit, || {
-        let mut answer = [0; 512];
-        let length = socket.send(&question).and_then(|_| socket.recv(&mut answer)).ok()?;
-        let has_answers = answer[3] & 15 == 0 && answer[7] > 0;
-        let names_it = answer[..length].windows(4).any(|bytes| bytes == address.octets());
+    probe(what, limit, || {
+        let mut response = [0; 512];
+        let length = socket.send(&question).and_then(|_| socket.recv(&mut response)).ok()?;
+        let has_answers = response[3] & 15 == 0 && response[7] > 0;
+        let names_it = response[..length].windows(4).any(|bytes| bytes == address.octets());
         (has_answers && !names_it).then(Timestamp::now)
     })
 }
 
-/// Asks the service for its page until it is that of a new task: which requests failed, and when the new one answered.
+/// Requests the service's page until the new task responds. Returns the failed requests and the time of that response.
 fn requests(
     machine: &Machine,
     service: SocketAddr,
@@ -140,16 +140,18 @@ fn requests(
 ) -> Result<(Vec<(Timestamp, Timestamp)>, Timestamp)> {
     let (mut failures, old) = (Vec::new(), format!("{page}{old}:"));
     let request = || {
-        let stream = TcpStream::connect_timeout(&service, ANSWER)?;
-        stream.set_read_timeout(Some(ANSWER))?;
+        let stream = TcpStream::connect_timeout(&service, REQUEST_TIMEOUT)?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         http::get(stream, "web", "/")
     };
-    let what = format!("the new task answering at {service}, asked by {}", machine.name());
+    let what = format!("the new task to respond at {service} from {}", machine.name());
     let reached = machine.within(|| {
-        look(what, limit, || {
+        probe(what, limit, || {
             let begun = Timestamp::now();
             match request() {
-                Ok(answer) if answer.body.starts_with(page) && !answer.body.starts_with(&old) => Some(Timestamp::now()),
+                Ok(response) if response.body.starts_with(page) && !response.body.starts_with(&old) => {
+                    Some(Timestamp::now())
+                }
                 Ok(_) => None,
                 Err(_) => {
                     failures.push((begun, Timestamp::now()));

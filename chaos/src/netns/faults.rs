@@ -1,9 +1,9 @@
-//! What is wrong with the wire: a pure description, and the nftables rules that make it so.
+//! Describes network faults and renders them as nftables rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// The faults in force between machines, by machine number. Each is one-way: from, to.
+/// The active faults, by machine index. Each applies in one direction: (from, to).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     cuts: BTreeSet<(usize, usize)>,
@@ -12,18 +12,18 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Nothing passes from one machine to another; the way back stays open.
+    /// Drops all packets from one machine to another. The reverse direction stays open.
     pub fn cut_one_way(&mut self, from: usize, to: usize) {
         self.cuts.insert((from, to));
     }
 
-    /// Nothing passes between two machines.
+    /// Drops all packets between two machines.
     pub fn cut(&mut self, a: usize, b: usize) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// `percent` of the packets from one machine to another are lost; 0 ends it.
+    /// Drops `percent` of the packets from one machine to another. Zero removes the fault.
     pub fn lose(&mut self, from: usize, to: usize, percent: u8) {
         match percent {
             0 => self.loss.remove(&(from, to)),
@@ -31,12 +31,12 @@ impl Faults {
         };
     }
 
-    /// What does not fit into one packet is lost, as on the way through many firewalls.
+    /// Drops IP fragments, as many firewalls do.
     pub fn lose_fragments(&mut self) {
         self.whole = true;
     }
 
-    /// The wire between two machines is whole again.
+    /// Removes the cuts and the loss between two machines.
     pub fn heal(&mut self, a: usize, b: usize) {
         for pair in [(a, b), (b, a)] {
             self.cuts.remove(&pair);
@@ -44,10 +44,9 @@ impl Faults {
         }
     }
 
-    /// The whole ruleset of the bridge, to be loaded as one transaction: there is no moment at
-    /// which half of a partition holds.
+    /// The bridge's complete ruleset. It is loaded as one transaction, so a partition never applies partly.
     pub fn rules(&self) -> String {
-        // Naming the table before deleting it makes the deletion right the first time, too.
+        // Declaring the table first lets the deletion succeed when the table does not exist yet.
         let mut rules = String::from("table bridge lab\ndelete table bridge lab\ntable bridge lab {\n");
         rules.push_str("  chain forward {\n    type filter hook forward priority 0; policy accept;\n");
         if self.whole {
@@ -65,7 +64,7 @@ impl Faults {
     }
 }
 
-/// The name of a machine's end of its wire at the bridge.
+/// The name of a machine's port on the bridge.
 pub(crate) fn port(machine: usize) -> String {
     format!("m{}", machine + 1)
 }
@@ -75,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_is_two_rules_and_healing_takes_both_away() {
+    fn a_cut_adds_two_rules_and_healing_removes_both() {
         let whole = Faults::default().rules();
         let mut faults = Faults::default();
         faults.cut(0, 2);

@@ -1,12 +1,12 @@
-//! Ctrl-C: a lab is cleared away when the program that made it is told to go.
+//! Removes this process's labs when it receives a termination signal.
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The exit code of a program that SIGINT ended.
+/// The conventional exit code after SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// From now on SIGINT, SIGTERM and SIGHUP clear away this process's labs and end it. For programs with a
-/// `main` of their own; tests are ended by their runner, and the next lab sweeps after them.
+/// Installs a handler for SIGINT, SIGTERM and SIGHUP that removes this process's labs and exits. It is meant for
+/// programs with their own `main`. After an interrupted test, the next lab cleans up.
 pub fn clear_on_interrupt() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     std::thread::spawn(move || {
@@ -22,8 +22,8 @@ pub fn clear_on_interrupt() -> std::io::Result<()> {
                 _ = terminate.recv() => {}
                 _ = hangup.recv() => {}
             }
-            eprintln!("\nclearing up …");
-            super::site::clear_own();
+            eprintln!("\ncleaning up …");
+            super::allocation::clear_own();
             std::process::exit(INTERRUPTED);
         });
     });

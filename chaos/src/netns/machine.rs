@@ -1,4 +1,4 @@
-//! One machine of the lab, and the peer on it.
+//! One machine of the lab and its peer.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -16,57 +16,57 @@ use serde::de::DeserializeOwned;
 
 use super::{Binaries, LabError, Output, Result, clock, http, processes, run_within, until};
 
-/// How long a peer may take from its start until its API answers.
-const STARTING: Duration = Duration::from_secs(20);
-/// How long one command of the CLI may take; a deploy may wait for a minute.
-const COMMAND: Duration = Duration::from_secs(90);
+/// The timeout from a peer's start until its API responds.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for one CLI command. A deploy may wait for a minute.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A machine: what it stands on, and the peer that runs on it.
+/// A machine: its namespaces, its directory and its peer.
 #[derive(Debug)]
 pub struct Machine {
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
     pub(crate) folder: PathBuf,
-    /// None where the machine is only an address on the loopback interface.
+    /// `None` if the machine is only a loopback address.
     pub(crate) netns: Option<String>,
     pub(crate) binaries: Binaries,
-    /// Flags of every start of its peer.
+    /// Flags for every start of the peer.
     pub(crate) flags: Vec<String>,
-    /// Keeps the mount namespace and the host name while no peer runs: the machine's "kernel".
+    /// A process that keeps the mount and UTS namespaces alive while no peer runs.
     holder: Option<Child>,
     peer: Option<Child>,
 }
 
 impl Machine {
     pub(crate) fn new(name: String, address: Ipv4Addr, folder: PathBuf, binaries: Binaries) -> Result<Self> {
-        std::fs::create_dir_all(&folder).map_err(LabError::io(format!("making {}", folder.display())))?;
-        // Of its own, and empty: the host may have a peer of its own, with settings.
-        std::fs::write(folder.join("rialtod.toml"), "").map_err(LabError::io("writing the settings"))?;
+        std::fs::create_dir_all(&folder).map_err(LabError::io(format!("creating {}", folder.display())))?;
+        // An empty file keeps the peer from reading the host's configuration.
+        std::fs::write(folder.join("rialtod.toml"), "").map_err(LabError::io("writing the configuration file"))?;
         let (flags, netns, holder, peer) = (Vec::new(), None, None, None);
         Ok(Self { name, address, folder, netns, binaries, flags, holder, peer })
     }
 
-    /// The name, `m1`, `m2`, …
+    /// The machine's name: `m1`, `m2` and so on.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The address, as the other machines see it.
+    /// The address at which other machines reach this one.
     pub fn address(&self) -> Ipv4Addr {
         self.address
     }
 
-    /// Where the peer's API listens.
+    /// The path of the peer's API socket.
     pub fn socket(&self) -> PathBuf {
         self.folder.join("rialto.sock")
     }
 
-    /// The peer's data folder.
+    /// The peer's data directory.
     pub fn data(&self) -> PathBuf {
         self.folder.join("data")
     }
 
-    /// What the peer wrote to its standard output and error, over all its starts.
+    /// The peer's standard output and error from all its starts.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
@@ -75,18 +75,18 @@ impl Machine {
         self.folder.join("rialtod.log")
     }
 
-    /// The process of the peer, while it has one.
+    /// The peer's process id, if it was started.
     pub fn pid(&self) -> Option<u32> {
         self.peer.as_ref().map(Child::id)
     }
 
-    /// The address of the peer's DNS server: everywhere on the machine itself alone.
+    /// The address of the peer's DNS server, as seen from this machine.
     pub fn dns(&self) -> (Ipv4Addr, u16) {
         let ip = if self.netns.is_some() { Ipv4Addr::LOCALHOST } else { self.address };
         (ip, 7453)
     }
 
-    /// Gives the machine its mount namespace, its host name and a new boot id.
+    /// Creates the machine's mount namespace, host name and a new boot id.
     pub(crate) fn power_on(&mut self, netns: String) -> Result<()> {
         let boot_id = self.folder.join("boot_id");
         let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").map_err(LabError::io("reading a uuid"))?;
@@ -110,25 +110,25 @@ impl Machine {
         if said.trim() == "on" {
             return Ok(());
         }
-        Err(LabError::Impossible("a mount namespace with a boot id of its own is not allowed".into()))
+        Err(LabError::Impossible("cannot create a mount namespace with its own boot id".into()))
     }
 
-    /// Kills everything that runs here, at once. The caller has cut the wire already.
+    /// Kills all processes of the machine. The caller has already taken its link down.
     pub(crate) fn power_off(&mut self) {
         if let Some(netns) = &self.netns {
             processes::kill_all(std::slice::from_ref(netns));
-            super::remains::remove_cgroups(&self.folder);
+            super::cleanup::remove_cgroups(&self.folder);
         }
         for child in [self.peer.take(), self.holder.take()].into_iter().flatten() {
             end(child);
         }
     }
 
-    /// A command that runs on this machine: in its namespaces, where it has any.
+    /// Builds a command that runs in this machine's namespaces.
     pub fn inside(&self, program: impl AsRef<Path>) -> Command {
         let program = program.as_ref();
         let (Some(netns), Some(holder)) = (&self.netns, &self.holder) else { return Command::new(program) };
-        // Not `ip netns exec`: it mounts /sys anew, and the cgroups would be gone.
+        // `ip netns exec` would remount /sys and hide the cgroups.
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", processes::netns_path(netns).display()));
         for (flag, kind) in [("mount", "mnt"), ("uts", "uts")] {
@@ -138,13 +138,13 @@ impl Machine {
         command
     }
 
-    /// Starts the peer and waits until its API answers. `flags` are added to the lab's own.
+    /// Starts the peer with additional `flags` and waits until its API responds.
     pub fn start(&mut self, flags: &[&str]) -> Result<Duration> {
         self.spawn(flags)?;
         self.ready()
     }
 
-    /// Starts the peer and waits for nothing.
+    /// Starts the peer without waiting for it.
     pub fn spawn(&mut self, flags: &[&str]) -> Result<()> {
         let mut command = self.peer_command()?;
         command.args(flags);
@@ -152,7 +152,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Runs a peer that is expected to give up by itself, and waits for its end.
+    /// Runs `rialtod` with flags that make it exit by itself, and returns its output.
     pub fn start_in_vain(&self, flags: &[&str], limit: Duration) -> Result<Output> {
         run_within(self.peer_command()?.args(flags), limit)
     }
@@ -162,7 +162,7 @@ impl Machine {
         let log: File = log.map_err(LabError::io("opening the peer's log"))?;
         let errors = log.try_clone().map_err(LabError::io("opening the peer's log"))?;
         let mut command = self.inside(&self.binaries.rialtod);
-        // What a person has set for peers of his own must not reach those of the lab; how much they say may.
+        // The user's `RIALTO_*` settings must not affect lab peers. The log level is passed on.
         let ours = |name: &str| name.starts_with("RIALTO_") && name != "RIALTO_LOG";
         for (name, _) in std::env::vars_os().filter(|(name, _)| ours(&name.to_string_lossy())) {
             command.env_remove(name);
@@ -184,24 +184,24 @@ impl Machine {
             .stdout(log)
             .stderr(errors);
         clock::show(&self.folder, &mut command)?;
-        // A Ctrl-C at the terminal ends the lab, and the lab ends its peers.
+        // A separate process group keeps Ctrl-C from reaching the peer. The lab stops it instead.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         Ok(command)
     }
 
-    /// Waits until the peer's API answers; how long that took.
+    /// Waits until the peer's API responds and returns the elapsed time.
     pub fn ready(&mut self) -> Result<Duration> {
         let began = Instant::now();
         loop {
             if let Ok(machines) = self.api::<Machines>("/v1/machines") {
                 let took = began.elapsed();
                 let me = machines.machines.into_iter().find(|machine| machine.this);
-                me.map_or(Ok(()), |me| super::remains::remember_peer(&self.folder, &me.id))?;
+                me.map_or(Ok(()), |me| super::cleanup::remember_peer(&self.folder, &me.id))?;
                 return Ok(took);
             }
             let ended = self.peer.as_mut().and_then(|peer| peer.try_wait().ok().flatten());
-            if ended.is_some() || began.elapsed() > STARTING {
-                let outcome = ended.map_or("does not answer".into(), |status| format!("ended: {status}"));
+            if ended.is_some() || began.elapsed() > START_TIMEOUT {
+                let outcome = ended.map_or("does not respond".into(), |status| format!("exited: {status}"));
                 return Err(LabError::Command {
                     command: format!("rialtod of {}", self.name),
                     outcome,
@@ -219,20 +219,20 @@ impl Machine {
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
-    /// Kills the peer alone: its tasks go on.
+    /// Kills the peer with SIGKILL. Its tasks keep running.
     pub fn kill_peer(&mut self) {
         if let Some(peer) = self.peer.take() {
             end(peer);
         }
     }
 
-    /// Asks the peer to go (SIGTERM) and waits until it has gone; the code it ended with.
+    /// Sends SIGTERM to the peer, waits for it to exit, and returns its exit code.
     pub fn stop(&mut self, limit: Duration) -> Result<i32> {
         let Some(mut peer) = self.peer.take() else { return Ok(0) };
         kill(Pid::from_raw(peer.id() as i32), Signal::SIGTERM).ok();
-        let ended = until("the end of the peer", limit, || match peer.try_wait() {
+        let ended = until("the peer to exit", limit, || match peer.try_wait() {
             Ok(Some(status)) => Ok(super::command::exit_code(status)),
-            _ => Err("it runs".into()),
+            _ => Err("still running".into()),
         });
         match ended {
             Ok((code, _)) => Ok(code),
@@ -243,18 +243,18 @@ impl Machine {
         }
     }
 
-    /// Sets the time of day, as the peer sees it, so many seconds ahead of the true one. A peer whose machine's clock is to
-    /// be set while it runs must be started after it was set once.
+    /// Sets the peer's wall clock ahead of the true time. To change the clock of a running peer, call this once before
+    /// starting it.
     pub fn set_clock(&self, ahead_seconds: i64) -> Result<()> {
         clock::set(&self.folder, ahead_seconds)
     }
 
-    /// The machine stands still: the peer and everything else on it.
+    /// Suspends all processes of the machine with SIGSTOP.
     pub fn pause(&self) {
         self.signal(Signal::SIGSTOP);
     }
 
-    /// The machine goes on.
+    /// Resumes all processes of the machine.
     pub fn resume(&self) {
         self.signal(Signal::SIGCONT);
     }
@@ -268,12 +268,12 @@ impl Machine {
         }
     }
 
-    /// Runs `rialto` against this peer and returns whatever comes of it.
+    /// Runs `rialto` against this peer and returns its output, whatever its exit code.
     pub fn cli(&self, arguments: &[&str]) -> Result<Output> {
-        run_within(&mut self.cli_command(arguments), COMMAND)
+        run_within(&mut self.cli_command(arguments), COMMAND_TIMEOUT)
     }
 
-    /// The same as a command, not yet run.
+    /// Builds a `rialto` command for this peer.
     pub fn cli_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binaries.rialto);
         command.arg("--socket").arg(self.socket()).args(arguments);
@@ -281,12 +281,12 @@ impl Machine {
         command
     }
 
-    /// Runs `rialto` against this peer; it must succeed.
+    /// Runs `rialto` against this peer and fails unless it succeeds.
     pub fn done(&self, arguments: &[&str]) -> Result<Output> {
         self.cli(arguments)?.ok()
     }
 
-    /// Runs `rialto -o json` against this peer and reads what it says.
+    /// Runs `rialto -o json` against this peer and parses the output.
     pub fn json<T: DeserializeOwned>(&self, arguments: &[&str]) -> Result<T> {
         self.done(&[&["-o", "json"], arguments].concat())?.json()
     }
@@ -306,13 +306,13 @@ impl Machine {
         self.json(&["status"])
     }
 
-    /// A token to join by, made here; `arguments` are those of `rialto invite`.
+    /// Creates a join token. `arguments` are passed to `rialto invite`.
     pub fn invite(&self, arguments: &[&str]) -> Result<String> {
         let invited: Invited = self.json(&[&["invite"], arguments].concat())?;
         Ok(invited.token)
     }
 
-    /// `GET PATH` of the peer's API.
+    /// Sends `GET path` to the peer's API and parses the JSON response.
     pub fn api<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let said = self.get(path)?;
         serde_json::from_str(&said).map_err(|error| LabError::Unreadable {
@@ -322,13 +322,13 @@ impl Machine {
         })
     }
 
-    /// The same as it comes.
+    /// Sends `GET path` to the peer's API and returns the body.
     fn get(&self, path: &str) -> Result<String> {
-        let answer = UnixStream::connect(self.socket()).and_then(|stream| http::get(stream, "rialto", path));
-        Ok(answer.map_err(LabError::io(format!("GET {path} at {}", self.name)))?.body)
+        let response = UnixStream::connect(self.socket()).and_then(|stream| http::get(stream, "rialto", path));
+        Ok(response.map_err(LabError::io(format!("GET {path} at {}", self.name)))?.body)
     }
 
-    /// What the peer counts: every line of `/metrics`, by its name with its labels.
+    /// The peer's metrics, keyed by name and labels.
     pub fn metrics(&self) -> Result<BTreeMap<String, f64>> {
         let text = self.get("/metrics")?;
         let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -338,23 +338,23 @@ impl Machine {
             .collect())
     }
 
-    /// The processes of this machine that run a program of this name.
+    /// The ids of this machine's processes with this command name.
     pub fn processes_named(&self, name: &str) -> Vec<i32> {
         let within = self.netns.as_deref().map(processes::within).unwrap_or_default();
         within.into_iter().filter(|pid| processes::name(*pid).is_some_and(|is| is == name)).collect()
     }
 
-    /// Flags for every later start of this peer.
+    /// Adds flags to every later start of this peer.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.flags.extend(flags.iter().map(|flag| flag.to_string()));
     }
 
-    /// The peer's memory in bytes: resident, and its proportional share.
+    /// The peer's memory in bytes: (RSS, PSS).
     pub fn memory(&self) -> Option<(u64, u64)> {
         processes::memory(self.pid()?)
     }
 
-    /// Processor time that the peer has used.
+    /// The CPU time that the peer has used.
     pub fn processor_time(&self) -> Option<Duration> {
         processes::processor_time(self.pid()?)
     }
@@ -366,7 +366,7 @@ impl Drop for Machine {
     }
 }
 
-/// Kills a child and takes note of its end.
+/// Kills and reaps a child process.
 fn end(mut child: Child) {
     child.kill().ok();
     child.wait().ok();

@@ -1,4 +1,4 @@
-//! Looking at a cluster from the outside, as its users do: DNS, HTTP, and patience.
+//! Observes a cluster as a user does: through DNS, HTTP and polling.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -7,51 +7,50 @@ use rialto_protocol::api::TaskRow;
 
 use super::{LabError, Machine, Result, http, processes, run_within};
 
-/// Between two looks. Short enough for a second's promise, long enough for a busy core.
-const LOOK: Duration = Duration::from_millis(50);
-/// How long one look may take: less than anybody's patience.
-const PROBE: Duration = Duration::from_secs(2);
+/// The polling interval. It resolves one-second targets without loading a busy host.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The timeout for one probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Looks until `look` is satisfied, or `limit` has passed; what it found, and how long that took.
-/// `look` says in words what it sees instead.
+/// Polls until `probe` returns `Ok` or `limit` passes. Returns the value and the elapsed time. The `Err` of `probe`
+/// describes the state it found, for the timeout message.
 pub fn until<T>(
     what: &str,
     limit: Duration,
-    mut look: impl FnMut() -> std::result::Result<T, String>,
+    mut probe: impl FnMut() -> std::result::Result<T, String>,
 ) -> Result<(T, Duration)> {
     let began = Instant::now();
     loop {
-        match look() {
+        match probe() {
             Ok(found) => return Ok((found, began.elapsed())),
             Err(seen) if began.elapsed() >= limit => return Err(LabError::Late { what: what.into(), limit, seen }),
-            Err(_) => std::thread::sleep(LOOK),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// A service, as DNS at one machine knows it.
+/// A service as one machine's DNS reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
-    /// `NOERROR`, `NXDOMAIN`, `REFUSED`, …
+    /// The response code, such as `NOERROR`, `NXDOMAIN` or `REFUSED`.
     pub status: String,
-    /// Where it answers, sorted.
+    /// The addresses of its tasks, sorted.
     pub addresses: Vec<SocketAddr>,
 }
 
 impl Machine {
-    /// Waits until this peer holds `machines` for alive.
+    /// Waits until this peer reports `machines` machines as alive.
     pub fn sees(&self, machines: u32, limit: Duration) -> Result<Duration> {
-        let what = format!("{} seeing {machines} machines alive", self.name());
-        let look = || match self.status() {
+        let what = format!("{} to see {machines} machines alive", self.name());
+        let probe = || match self.status() {
             Ok(status) if status.machines_alive == machines => Ok(()),
             Ok(status) => Err(format!("{} alive", status.machines_alive)),
             Err(error) => Err(error.to_string()),
         };
-        Ok(until(&what, limit, look)?.1)
+        Ok(until(&what, limit, probe)?.1)
     }
 
-    /// The tasks that this peer shows, without those on machines that it holds for down: of them it
-    /// shows what it heard last.
+    /// The tasks that this peer lists, except those on machines marked down, whose state is stale.
     pub fn tasks(&self) -> Result<Vec<TaskRow>> {
         let mut rows = self.ps()?;
         let machines = self.machines()?;
@@ -60,7 +59,7 @@ impl Machine {
         Ok(rows)
     }
 
-    /// Waits until [`Machine::tasks`] satisfy `wanted`; those tasks, and how long that took.
+    /// Waits until [`Machine::tasks`] satisfies `wanted`. Returns the tasks and the elapsed time.
     pub fn ps_until(
         &self,
         what: &str,
@@ -74,12 +73,12 @@ impl Machine {
         })
     }
 
-    /// Asks this machine's DNS. The status, and the answer section's data, sorted.
+    /// Queries this machine's DNS. Returns the response code and the sorted data of the answer section.
     pub fn dig(&self, name: &str, kind: &str, more: &[&str]) -> Result<(String, Vec<String>)> {
         let (ip, port) = self.dns();
         let mut command = self.inside("dig");
         command.args([&format!("@{ip}"), "-p", &port.to_string(), "+time=1", "+tries=1", "+noall", "+comments"]);
-        let output = run_within(command.args(["+answer", name, kind]).args(more), PROBE)?;
+        let output = run_within(command.args(["+answer", name, kind]).args(more), PROBE_TIMEOUT)?;
         let status = output.stdout.split_once("status: ").and_then(|(_, rest)| rest.split(',').next());
         let status = status.unwrap_or("no answer").to_owned();
         let answers = output.stdout.lines().filter(|line| !line.starts_with(';') && !line.is_empty());
@@ -89,7 +88,7 @@ impl Machine {
         Ok((status, data))
     }
 
-    /// Where the tasks of the service `name` answer, by their SRV records and the addresses of their targets.
+    /// Resolves the tasks of the service `name` through SRV records and the addresses of their targets.
     pub fn resolve(&self, name: &str) -> Result<Service> {
         let (status, records) = self.dig(&format!("tasks.{name}"), "SRV", &[])?;
         let mut addresses = Vec::new();
@@ -105,33 +104,33 @@ impl Machine {
         Ok(Service { status, addresses })
     }
 
-    /// Runs `work` in this machine's network: sockets that it opens are the machine's.
+    /// Runs `work` in this machine's network namespace.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         self.entrance().within(work)
     }
 
-    /// The way into this machine's network, for who has it while the machine is dealt with by others.
-    pub fn entrance(&self) -> Entrance {
-        Entrance { name: self.name().to_owned(), netns: self.netns.clone() }
+    /// A handle to this machine's network namespace that does not borrow the machine.
+    pub fn entrance(&self) -> NetworkHandle {
+        NetworkHandle { name: self.name().to_owned(), netns: self.netns.clone() }
     }
 
-    /// `GET PATH` from this machine; the body of a 200.
+    /// Sends `GET path` from this machine. Returns the body if the status is 200.
     pub fn fetch(&self, address: SocketAddr, path: &str) -> Result<String> {
         let what = format!("GET http://{address}{path} from {}", self.name());
-        let answer = self.within(|| {
-            let stream = TcpStream::connect_timeout(&address, PROBE)?;
-            stream.set_read_timeout(Some(PROBE))?;
+        let response = self.within(|| {
+            let stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+            stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
             http::get(stream, &address.to_string(), path)
         })?;
-        let answer = answer.map_err(LabError::io(what.clone()))?;
-        match answer.status {
-            200 => Ok(answer.body),
-            status => Err(LabError::Unreadable { what, error: format!("status {status}"), said: answer.body }),
+        let response = response.map_err(LabError::io(what.clone()))?;
+        match response.status {
+            200 => Ok(response.body),
+            status => Err(LabError::Unreadable { what, error: format!("status {status}"), said: response.body }),
         }
     }
 }
 
-/// Tasks in one line each, for messages.
+/// Formats tasks for an error message.
 pub(crate) fn table(rows: &[TaskRow]) -> String {
     let line = |row: &TaskRow| {
         let machine = row.machine.as_deref().unwrap_or("-");
@@ -141,22 +140,22 @@ pub(crate) fn table(rows: &[TaskRow]) -> String {
     if rows.is_empty() { "no tasks".into() } else { rows.iter().map(line).collect::<Vec<_>>().join("; ") }
 }
 
-/// The way into a machine's network.
+/// A handle to a machine's network namespace.
 #[derive(Clone, Debug)]
-pub struct Entrance {
+pub struct NetworkHandle {
     name: String,
     netns: Option<String>,
 }
 
-impl Entrance {
-    /// Runs `work` in the machine's network: sockets that it opens are the machine's.
+impl NetworkHandle {
+    /// Runs `work` in the machine's network namespace.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         let enter = || -> std::io::Result<()> {
             let Some(netns) = &self.netns else { return Ok(()) };
             let file = std::fs::File::open(processes::netns_path(netns))?;
             Ok(nix::sched::setns(file, nix::sched::CloneFlags::CLONE_NEWNET)?)
         };
-        // A namespace is entered by a thread, and the caller's has another life to lead.
+        // `setns` affects the calling thread, so a temporary thread makes the call.
         std::thread::scope(|scope| {
             let inside = scope.spawn(|| enter().map(|()| work()));
             match inside.join() {

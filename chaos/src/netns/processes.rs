@@ -1,4 +1,4 @@
-//! The processes of a machine.
+//! Finds, signals and measures the processes of a machine.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,35 +7,36 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// How long killed processes may take to be gone.
-const DYING: Duration = Duration::from_secs(10);
+/// The timeout until killed processes are gone.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The file that stands for a network namespace.
+/// The path of a named network namespace.
 pub(crate) fn netns_path(name: &str) -> PathBuf {
     Path::new("/run/netns").join(name)
 }
 
-/// Every process of the machine whose network namespace is `name`: those in it, those with its host name, and all that
-/// these have started. Tasks have network namespaces of their own.
+/// Lists the processes of the machine with the network namespace `name`. These are the processes in that namespace or
+/// in the machine's UTS namespace, and their descendants. Tasks have their own network namespaces.
 pub(crate) fn within(name: &str) -> Vec<i32> {
-    Inhabitants::of(name).look()
+    MachineNamespaces::of(name).probe()
 }
 
-/// Who belongs to a machine, by what can be known as long as one of them lives.
-struct Inhabitants {
+/// The namespaces that identify a machine's processes.
+struct MachineNamespaces {
     network: Option<PathBuf>,
-    /// The namespaces of its host name, as far as they were seen.
+    /// The UTS namespaces seen so far. The open file keeps the kernel from reusing a namespace's number for another
+    /// lab.
     hosts: BTreeSet<PathBuf>,
 }
 
-impl Inhabitants {
+impl MachineNamespaces {
     fn of(name: &str) -> Self {
         use std::os::unix::fs::MetadataExt;
         let network = std::fs::metadata(netns_path(name)).ok();
         Self { network: network.map(|file| format!("net:[{}]", file.ino()).into()), hosts: BTreeSet::new() }
     }
 
-    fn look(&mut self) -> Vec<i32> {
+    fn probe(&mut self) -> Vec<i32> {
         let link = |pid: i32, kind: &str| std::fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
         let all: Vec<(i32, Option<PathBuf>)> = pids().map(|pid| (pid, link(pid, "uts"))).collect();
         let ours = link(std::process::id() as i32, "uts");
@@ -60,7 +61,7 @@ impl Inhabitants {
     }
 }
 
-/// The process that started this one, or inherited it.
+/// The parent of a process.
 fn parent(pid: i32) -> Option<i32> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
@@ -69,39 +70,39 @@ fn parent(pid: i32) -> Option<i32> {
 /// Sends `signal` to every process of a machine.
 pub(crate) fn signal_all(name: &str, signal: Signal) {
     for pid in within(name) {
-        // One that has just gone needs no signal.
+        // The process may have exited already.
         kill(Pid::from_raw(pid), signal).ok();
     }
 }
 
-/// Kills everything in these namespaces until nothing is left, what is forked meanwhile included.
+/// Kills all processes of these machines, including any that are forked meanwhile.
 pub(crate) fn kill_all(names: &[String]) {
-    let deadline = Instant::now() + DYING;
-    let mut inhabitants: Vec<Inhabitants> = names.iter().map(|name| Inhabitants::of(name)).collect();
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    let mut machines: Vec<MachineNamespaces> = names.iter().map(|name| MachineNamespaces::of(name)).collect();
     loop {
-        let alive: Vec<i32> = inhabitants.iter_mut().flat_map(Inhabitants::look).collect();
+        let alive: Vec<i32> = machines.iter_mut().flat_map(MachineNamespaces::probe).collect();
         if alive.is_empty() || Instant::now() > deadline {
             return;
         }
         for pid in alive {
             kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
         }
-        // The kernel tells of the end of others' children to nobody; this loop is short.
+        // Only a parent can wait for a process, so this loop polls.
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// The name of the program that a process runs: of a script, the script's.
+/// The command name of a process. For a script it is the script's name.
 pub(crate) fn name(pid: i32) -> Option<String> {
     Some(std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim_end().to_owned())
 }
 
-/// Bytes of memory that a process has resident.
+/// The resident memory of a process, in bytes.
 pub fn resident_bytes(pid: u32) -> Option<u64> {
     memory(pid).map(|(resident, _)| resident)
 }
 
-/// Bytes of memory of one process: resident, and its proportional share.
+/// The memory of a process in bytes: (RSS, PSS).
 pub(crate) fn memory(pid: u32) -> Option<(u64, u64)> {
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
     let field = |name: &str| -> Option<u64> {
@@ -111,8 +112,8 @@ pub(crate) fn memory(pid: u32) -> Option<(u64, u64)> {
     Some((field("Rss:")?, field("Pss:")?))
 }
 
-/// Processor time that the threads of a process have used. In nanoseconds, as the scheduler counts: the
-/// ticks of `stat` are too coarse for a peer at rest.
+/// The CPU time of all threads of a process. It comes from `schedstat`, because the ticks in `stat` are too coarse for
+/// an idle peer.
 pub(crate) fn processor_time(pid: u32) -> Option<Duration> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let time = |thread: std::fs::DirEntry| -> Option<u64> {

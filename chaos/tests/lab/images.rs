@@ -1,4 +1,4 @@
-//! Images of real programs, made by `examples/images/build.sh` out of Debian's packages: once for all tests, and kept.
+//! Builds images of real programs from Debian packages with `examples/images/build.sh`, and caches them for all tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,8 @@ use std::time::SystemTime;
 
 use rialto_chaos::netns::{Lab, example};
 
-/// Brings images in, each at another machine; false, with the reason printed, where they cannot be had.
+/// Imports the images, each at a different machine. Reports a skip and returns false if the packages cannot be
+/// downloaded.
 pub fn import(lab: &Lab, names: &[&str]) -> bool {
     let Some(images) = images(names) else { return false };
     for (at, image) in images.iter().enumerate() {
@@ -16,7 +17,7 @@ pub fn import(lab: &Lab, names: &[&str]) -> bool {
     true
 }
 
-/// The archives of these images, made where they are not there or older than what makes them.
+/// Returns the image archives, and builds those that are missing or older than the build script.
 fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("images");
     let script = example("images/build.sh");
@@ -27,14 +28,14 @@ fn images(names: &[&str]) -> Option<Vec<PathBuf>> {
     let missing: Vec<&str> = names.iter().copied().filter(|name| !made(name)).collect();
     if !missing.is_empty() {
         let built = Command::new(script).arg(&folder).args(&missing).output().unwrap();
-        let said = String::from_utf8_lossy(&built.stderr);
+        let printed = String::from_utf8_lossy(&built.stderr);
         if built.status.code() == Some(3) {
             rialto_test_support::skip_without_external_data(format!(
-                "cannot download the packages for {missing:?}: {said}"
+                "cannot download the packages for {missing:?}: {printed}"
             ));
             return None;
         }
-        assert!(built.status.success(), "{said}");
+        assert!(built.status.success(), "{printed}");
     }
     Some(names.iter().map(archive).collect())
 }

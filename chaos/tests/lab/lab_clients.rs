@@ -1,4 +1,5 @@
-//! Clients that were written for etcd, unchanged: the crate `etcd-client`, Python's `etcd3`, and Patroni with PostgreSQL.
+//! Unmodified etcd clients against the lock group: the crate `etcd-client`, Python's `etcd3`, and Patroni with
+//! PostgreSQL.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -15,32 +16,32 @@ use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::{Answer, Locks};
 use serde_json::Value;
 
-use crate::{PATIENCE, Turn, turn};
+use crate::{Permit, TIMEOUT, permit};
 
 const PORT: &str = "2379";
-/// Patroni notices a dead leader when its lease ends, and takes a while to begin.
+/// Patroni starts slowly and detects a dead leader only when its lease expires.
 const FAILOVER: Duration = Duration::from_secs(90);
 
-/// Three peers that vote, and serve etcd's clients at every address of theirs.
-fn three_voters() -> Option<(Turn, Lab)> {
-    let turn = turn()?;
+/// Three voting peers that serve the etcd API on all their addresses.
+fn three_voters() -> Option<(Permit, Lab)> {
+    let permit = permit()?;
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--etcd", &format!("0.0.0.0:{PORT}")]);
     lab.found().unwrap();
     let votes = || match lab.machine(0).api::<Answer<Locks>>("/v1/locks") {
-        Ok(told) if told.data.voters.len() == 3 && told.data.quorum => Ok(()),
+        Ok(reported) if reported.data.voters.len() == 3 && reported.data.quorum => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    until("three voters", PATIENCE, votes).unwrap();
-    Some((turn, lab))
+    until("three voters", TIMEOUT, votes).unwrap();
+    Some((permit, lab))
 }
 
 #[test]
-fn the_crate_etcd_client_is_served() {
-    let Some((_turn, lab)) = three_voters() else { return };
+fn the_rust_etcd_client_works() {
+    let Some((_permit, lab)) = three_voters() else { return };
     let served = lab.machine(1).within(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async { tokio::time::timeout(PATIENCE, by_the_crate()).await })
+        runtime.block_on(async { tokio::time::timeout(TIMEOUT, by_the_crate()).await })
     });
     served.unwrap().expect("in time").unwrap();
 }
@@ -78,7 +79,7 @@ async fn by_the_crate() -> Result<(), etcd_client::Error> {
     keeper.keep_alive().await?;
     assert_eq!(kept.message().await?.unwrap().ttl(), 30);
     let locked = client.lock("rs/lock", Some(LockOptions::new().with_lease(lease))).await?;
-    // Another waits until it is given up.
+    // A second client waits until the lock is released.
     let mut other = client.clone();
     let waits = tokio::spawn(async move { other.lock("rs/lock", None).await });
     until_waits(&mut client).await?;
@@ -93,15 +94,15 @@ async fn by_the_crate() -> Result<(), etcd_client::Error> {
     let mut observed = client.observe("rs/elect").await?;
     assert_eq!(observed.message().await?.unwrap().kv().unwrap().value(), b"still me");
     client.resign(Some(etcd_client::ResignOptions::new().with_leader(leader))).await?;
-    assert!(client.leader("rs/elect").await.is_err(), "nobody leads");
+    assert!(client.leader("rs/elect").await.is_err(), "the election has no leader");
     client.lease_revoke(lease).await?;
     assert_eq!(client.member_list().await?.members().len(), 3);
     assert!(client.status().await?.version().starts_with("3."));
-    assert!(client.user_list().await.is_err(), "what is not there is refused");
+    assert!(client.user_list().await.is_err(), "an unsupported call returns an error");
     Ok(())
 }
 
-/// Waits until two are in the lock's queue.
+/// Waits until the lock's queue has two entries.
 async fn until_waits(client: &mut Client) -> Result<(), etcd_client::Error> {
     let options = || Some(GetOptions::new().with_prefix().with_count_only());
     while client.get("rs/lock/", options()).await?.count() < 2 {
@@ -111,22 +112,22 @@ async fn until_waits(client: &mut Client) -> Result<(), etcd_client::Error> {
 }
 
 #[test]
-fn pythons_etcd3_is_served() {
-    // Made by scripts/setup, beside what is compiled.
+fn the_python_etcd3_client_works() {
+    // scripts/setup creates this environment in the target directory.
     let target = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().to_owned();
     let python = target.join("python/bin/python");
     if !target.join("python/ready").exists() {
         return rialto_test_support::skip("Python's etcd3 is not installed (scripts/setup)");
     }
-    let Some((_turn, lab)) = three_voters() else { return };
+    let Some((_permit, lab)) = three_voters() else { return };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/clients/etcd3_client.py");
     let mut command = lab.machine(2).inside(python);
     command.arg(script).arg(PORT).env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
-    let output = rialto_chaos::netns::run_within(&mut command, PATIENCE).unwrap();
+    let output = rialto_chaos::netns::run_within(&mut command, TIMEOUT).unwrap();
     assert!(output.code == 0 && output.stdout.trim() == "ok", "{output:?}");
 }
 
-/// One database: Patroni, and the PostgreSQL that it looks after.
+/// One Patroni process and the PostgreSQL server that it manages.
 struct Database {
     patroni: Child,
 }
@@ -140,13 +141,13 @@ impl Drop for Database {
 
 fn settings(lab: &Lab, at: usize, folder: &Path, programs: &Path) -> String {
     let address = lab.machine(at).address();
-    let doors: Vec<String> = [0, 1].map(|at| format!("'{}:{PORT}'", lab.machine(at).address())).into();
+    let endpoints: Vec<String> = [0, 1].map(|at| format!("'{}:{PORT}'", lab.machine(at).address())).into();
     let (folder, programs) = (folder.display(), programs.display());
     format!(
         "scope: shop
 name: db{at}
 restapi: {{listen: '{address}:8008', connect_address: '{address}:8008'}}
-etcd3: {{hosts: [{doors}]}}
+etcd3: {{hosts: [{endpoints}]}}
 bootstrap:
   dcs: {{ttl: 20, loop_wait: 2, retry_timeout: 4, maximum_lag_on_failover: 1048576}}
   initdb: [{{encoding: UTF8}}, {{locale: C}}]
@@ -162,11 +163,11 @@ postgresql:
     superuser: {{username: postgres, password: super}}
   parameters: {{unix_socket_directories: {folder}, shared_buffers: 16MB, fsync: 'off'}}
 ",
-        doors = doors.join(", ")
+        endpoints = endpoints.join(", ")
     )
 }
 
-/// The folder of PostgreSQL's programs, the newest.
+/// The `bin` directory of the newest installed PostgreSQL.
 fn postgres_programs() -> Option<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
     let programs = versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("initdb").exists());
@@ -206,9 +207,10 @@ fn patroni_fails_over() {
     if Command::new("patroni").arg("--version").output().is_err() {
         return rialto_test_support::skip("Patroni is not installed (scripts/setup)");
     }
-    // The user of PostgreSQL may not look into the lab's own. Dropped after the lab, for until then somebody writes there.
+    // The postgres user cannot read the lab's directory. This directory is dropped after the lab, when no process
+    // writes to it.
     let folder = tempfile::tempdir().unwrap();
-    let Some((_turn, lab)) = three_voters() else { return };
+    let Some((_permit, lab)) = three_voters() else { return };
     std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let logs = || -> String {
         let read = |at| std::fs::read_to_string(folder.path().join(format!("db{at}.log"))).unwrap_or_default();
@@ -234,11 +236,11 @@ fn patroni_fails_over() {
     let roles: Vec<&Value> = cluster["members"].as_array().unwrap().iter().map(|member| &member["role"]).collect();
     assert!(roles.contains(&&Value::from("leader")) && roles.len() == 2, "{cluster}");
 
-    // The leader is gone at once, whole.
+    // Kill all processes of the leader at once.
     let victims = [vec![databases[0].patroni.id() as i32], lab.machine(0).processes_named("postgres")].concat();
     assert!(victims.len() > 2, "PostgreSQL runs: {victims:?}");
     for pid in victims {
-        // A child may have gone with its parent.
+        // A child may have exited with its parent.
         kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
     }
     let (_, took) = until("the other promotes", FAILOVER, || is_primary(1)).unwrap();

@@ -1,40 +1,40 @@
-//! Names as resolvers ask for them: tasks that come and go, ports and addresses, and what is none of the zone's.
+//! DNS with real resolvers: task churn, SRV and reverse records, and names outside the zone.
 
 use std::process::Command;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Exit, Machine, REPLICAS, WEB, run_within, until};
 
-use crate::{PATIENCE, app_file, cluster_of, exactly, live, three};
+use crate::{TIMEOUT, app_file, cluster_of, exactly, live, three};
 
-/// A task that has ended by itself is named no longer than this on any machine.
+/// Every machine's DNS drops an exited task within this time.
 const UNNAMED_WITHIN: Duration = Duration::from_millis(500);
-/// A service's address leads to its new task after this time, and to the dead one no more.
+/// A service address reaches the new task, and no longer the old one, within this time.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// What kdig has of each answer: status, flags, and the records of one section as they are written.
+/// Runs kdig. Returns the header with status and flags, and the answer records.
 fn kdig(machine: &Machine, more: &[&str]) -> (String, Vec<String>) {
     let port = machine.dns().1.to_string();
     let mut kdig = machine.inside("kdig");
     kdig.args(["@127.0.0.1", "-p", &port, "+noall", "+header", "+answer", "+retry=0", "+timeout=2"]).args(more);
-    let said = run_within(&mut kdig, PATIENCE).unwrap().stdout;
-    let head: Vec<&str> = said.lines().filter(|line| line.starts_with(";;")).collect();
-    let records = said.lines().filter(|line| !line.starts_with(';') && !line.trim().is_empty());
+    let printed = run_within(&mut kdig, TIMEOUT).unwrap().stdout;
+    let head: Vec<&str> = printed.lines().filter(|line| line.starts_with(";;")).collect();
+    let records = printed.lines().filter(|line| !line.starts_with(';') && !line.trim().is_empty());
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     (head.join(" "), records.map(words).collect())
 }
 
 #[test]
-fn ports_addresses_and_strangers_have_their_answers() {
-    let Some((_turn, lab)) = three() else { return };
+fn srv_reverse_and_foreign_queries_get_the_right_responses() {
+    let Some((_permit, lab)) = three() else { return };
     lab.import_web(0).unwrap();
     let text =
         "services:\n  web:\n    image: web\n    ports: [{name: http, target: 8080}]\n    deploy: {replicas: 2}\n";
     let file = app_file(&lab, "shop", text);
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
-    let (rows, _) = lab.machine(0).ps_until("two", PATIENCE, |rows| exactly(rows, "shop", 2)).unwrap();
+    let (rows, _) = lab.machine(0).ps_until("two", TIMEOUT, |rows| exactly(rows, "shop", 2)).unwrap();
     for machine in lab.machines() {
-        machine.serves(WEB, 2, PATIENCE).unwrap();
+        machine.serves(WEB, 2, TIMEOUT).unwrap();
         let port = format!("_http._tcp.{WEB}");
         let (head, named) = kdig(machine, &[&port, "SRV"]);
         assert!(head.contains("NOERROR") && head.contains("aa"), "{head}");
@@ -47,12 +47,12 @@ fn ports_addresses_and_strangers_have_their_answers() {
             let (_, whose) = kdig(machine, &["-x", address]);
             assert!(whose.len() == 1 && whose[0].ends_with(&format!("{}.{WEB}.", row.slot)), "{address}: {whose:?}");
         }
-        // Whoever is not of this machine's tasks is asked for nothing of the world.
+        // Clients that are not local tasks get no recursion, zone transfer or CHAOS answers.
         for stranger in [&["example.org", "A"][..], &["rialto.internal", "AXFR"], &[WEB, "A", "-c", "CH"]] {
             let (head, records) = kdig(machine, stranger);
             assert!(!head.contains("NOERROR") && records.is_empty(), "{stranger:?}: {head} {records:?}");
         }
-        // Capitals come back as they went out, over both transports, with EDNS and without.
+        // Upper-case queries work over UDP and TCP, with and without EDNS.
         let shouted = WEB.to_uppercase();
         for more in [&["+tcp"][..], &["+notcp"], &["+edns=0"], &["+noedns"], &["+bufsize=512"]] {
             let (_, records) = kdig(machine, &[&[shouted.as_str(), "A"], more].concat());
@@ -63,11 +63,11 @@ fn ports_addresses_and_strangers_have_their_answers() {
         }
         assert!(kdig(machine, &[WEB, "A", "+edns=1"]).0.contains("BADVERS"));
     }
-    // The resolvers of glibc and of musl in a container: whole names, and short ones.
+    // The glibc and musl resolvers in a container resolve full and short names.
     let text = "services:\n  ask:\n    image: host\n    command: [sleep, '600']\n";
     let file = app_file(&lab, "asker", text);
     lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "asker"]).unwrap();
-    lab.machine(2).ps_until("the asker", PATIENCE, |rows| exactly(rows, "asker", 1)).unwrap();
+    lab.machine(2).ps_until("the asker", TIMEOUT, |rows| exactly(rows, "asker", 1)).unwrap();
     let service = lab.machine(2).dig(WEB, "A", &[]).unwrap().1;
     let with_musl = lab.folder().join("ask");
     let mut resolvers = vec![vec!["getent", "ahostsv4"]];
@@ -85,7 +85,7 @@ fn ports_addresses_and_strangers_have_their_answers() {
     }
 }
 
-/// Prints the addresses of a name as the system's own resolver finds them.
+/// A C program that prints the addresses that `getaddrinfo` returns for a name.
 const ASK: &str = r#"
 #include <arpa/inet.h>
 #include <netdb.h>
@@ -102,7 +102,7 @@ int main(int count, char **words) {
 }
 "#;
 
-/// Makes the program of [`ASK`] with musl as its C library, linked when it starts; false, with the reason printed, where there is none.
+/// Compiles [`ASK`], dynamically linked with musl. Reports a skip and returns false if musl is missing.
 fn compile_for_musl(program: &std::path::Path) -> bool {
     let source = program.with_extension("c");
     std::fs::write(&source, ASK).unwrap();
@@ -121,10 +121,10 @@ fn compile_for_musl(program: &std::path::Path) -> bool {
 }
 
 #[test]
-fn a_task_finds_names_of_the_world_and_they_are_remembered() {
+fn tasks_resolve_external_names_through_the_cache() {
     const NAME: &str = "shop.example";
     const ADDRESS: &str = "192.0.2.7";
-    let Some((_turn, lab)) = cluster_of(1, 2) else { return };
+    let Some((_permit, lab)) = cluster_of(1, 2) else { return };
     let (machine, world) = (lab.machine(0), lab.machine(1));
     let server = world.address().to_string();
     let resolv = lab.folder().join("resolv.conf");
@@ -135,16 +135,20 @@ fn a_task_finds_names_of_the_world_and_they_are_remembered() {
     dnsmasq.args(["--keep-in-foreground", "--user=root", "--pid-file", "--conf-file=/dev/null", "--no-resolv"]);
     dnsmasq.args(["--no-hosts", "--bind-interfaces", "--local-ttl=600", &format!("--listen-address={server}")]);
     let mut dnsmasq = dnsmasq.arg(format!("--address=/{NAME}/{ADDRESS}")).spawn().unwrap();
-    until("the world's name server", PATIENCE, || {
+    until("the world's name server", TIMEOUT, || {
         let mut dig = machine.inside("dig");
-        let said = run_within(dig.args(["+short", "+time=1", "+tries=1", &format!("@{server}"), NAME]), PATIENCE);
-        if said.as_ref().is_ok_and(|said| said.stdout.trim() == ADDRESS) { Ok(()) } else { Err(format!("{said:?}")) }
+        let printed = run_within(dig.args(["+short", "+time=1", "+tries=1", &format!("@{server}"), NAME]), TIMEOUT);
+        if printed.as_ref().is_ok_and(|printed| printed.stdout.trim() == ADDRESS) {
+            Ok(())
+        } else {
+            Err(format!("{printed:?}"))
+        }
     })
     .unwrap();
     let ask = |name: &str| machine.cli(&["run", "host", "--", "getent", "ahostsv4", name]).unwrap();
     let found = ask(NAME);
     assert!(found.stdout.starts_with(ADDRESS), "{found:?}");
-    // Now nobody is left to be asked; another task has the answer all the same.
+    // With the upstream server gone, another task gets the answer from the cache.
     dnsmasq.kill().unwrap();
     dnsmasq.wait().unwrap();
     let found = ask(NAME);
@@ -154,21 +158,21 @@ fn a_task_finds_names_of_the_world_and_they_are_remembered() {
 }
 
 #[test]
-fn a_task_that_ends_is_named_nowhere_and_the_next_is_reached() {
-    let Some((_turn, lab)) = three() else { return };
+fn timed_dns_and_routing_follow_a_task_that_exits() {
+    let Some((_permit, lab)) = three() else { return };
     lab.import_web(0).unwrap();
     let file =
         app_file(&lab, "shop", "services:\n  web:\n    image: web\n    ports: ['8080']\n    deploy: {replicas: 3}\n");
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     for machine in lab.machines() {
-        machine.serves(WEB, REPLICAS, PATIENCE).unwrap();
+        machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
     }
-    // It ends by itself; what is started in its place has another address. A machine that does much else may hold up one.
+    // The replacement has a different address. A busy host may delay one attempt, so up to three are made.
     let in_time =
         |exit: &Exit| exit.unnamed <= UNNAMED_WITHIN && exit.avoided <= KNOWN_WITHIN && exit.reached <= KNOWN_WITHIN;
     let mut exits = Vec::new();
     while exits.len() < 3 && !exits.last().is_some_and(in_time) {
-        exits.push(lab.exit_and_watch(1, PATIENCE).unwrap());
+        exits.push(lab.exit_and_watch(1, TIMEOUT).unwrap());
     }
     println!("{exits:?}");
     assert!(exits.last().is_some_and(in_time), "{exits:?}");

@@ -1,5 +1,5 @@
-//! `examples/spark` on three real peers: a word count by two workers, checked against a count of the same text made here. An
-//! image of 600 MB and six Java machines are too much for every run of the tests: it is part of `make soak`.
+//! `examples/spark` on three peers: two workers count words, and the test checks the result against its own count. It
+//! needs a 600 MB image and six JVMs, so it runs in `make examples`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,14 +8,14 @@ use rialto_chaos::netns::{example, run_within};
 
 use crate::{images, three};
 
-/// The image is fetched by two machines and unpacked by all; then Java begins six times.
+/// Two machines fetch the image, all unpack it, and six JVMs start.
 const LIMIT: Duration = Duration::from_secs(600);
 const TEXT: &str = "/usr/share/common-licenses/GPL-3";
 
 #[test]
-#[ignore = "an image of 600 MB: make soak"]
+#[ignore = "needs a 600 MB image: make examples"]
 fn spark_counts_words() {
-    let Some((_turn, lab)) = three() else { return };
+    let Some((_permit, lab)) = three() else { return };
     let began = Instant::now();
     if !images::import(&lab, &["spark"]) {
         return;
@@ -25,10 +25,10 @@ fn spark_counts_words() {
     let limit = format!("{}s", LIMIT.as_secs());
     let begun = Instant::now();
     run_within(&mut lab.machine(1).cli_command(&["deploy", "--timeout", &limit, "-f", &file]), LIMIT)
-        .and_then(|said| said.ok())
+        .and_then(|printed| printed.ok())
         .unwrap();
     run_within(&mut lab.machine(2).cli_command(&["wait", "--timeout", &limit, "spark.count"]), LIMIT)
-        .and_then(|said| said.ok())
+        .and_then(|printed| printed.ok())
         .unwrap();
     println!("counted {:?} after the deploy was asked for", begun.elapsed());
 
@@ -42,8 +42,8 @@ fn spark_counts_words() {
     let mut wanted: Vec<String> = commonest[..10].iter().map(|(word, count)| format!("word {word} {count}")).collect();
     wanted.push(format!("words {} different {}", counts.values().sum::<usize>(), counts.len()));
     wanted.push("executors 2".into());
-    let said = lab.machine(0).done(&["logs", "spark.count"]).unwrap().stdout;
+    let printed = lab.machine(0).done(&["logs", "spark.count"]).unwrap().stdout;
     for line in wanted {
-        assert!(said.contains(&line), "no `{line}` in:\n{said}");
+        assert!(printed.contains(&line), "no `{line}` in:\n{printed}");
     }
 }

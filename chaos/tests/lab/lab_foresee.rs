@@ -1,16 +1,16 @@
-//! What is foreseen on real peers comes true on them; and every peer explains what waits.
+//! `rialto foresee` predicts the behaviour of real peers, and every peer explains pending tasks.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{PATIENCE, app_file, exactly, live, three, three_with_web};
+use crate::{TIMEOUT, app_file, exactly, live, three, three_with_web};
 
 #[test]
-fn what_is_foreseen_of_a_death_comes_true() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn the_prediction_for_a_machine_failure_is_correct() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     lab.machine(0).done(&["scale", "shop.web=6"]).unwrap();
-    let (rows, _) = lab.machine(1).ps_until("six replicas", PATIENCE, |rows| exactly(rows, "shop", 6)).unwrap();
+    let (rows, _) = lab.machine(1).ps_until("six replicas", TIMEOUT, |rows| exactly(rows, "shop", 6)).unwrap();
     let on = |machine: &str| -> BTreeSet<String> {
         live(&rows, "shop")
             .iter()
@@ -29,13 +29,13 @@ fn what_is_foreseen_of_a_death_comes_true() {
     );
     assert_eq!(outlook["waiting"], serde_json::json!([]));
     let again: Value = lab.machine(0).json(&["foresee", "--lose", &victim]).unwrap();
-    assert_eq!(again["moves"].as_array().map(Vec::len), Some(moves.len()), "a look changes nothing");
+    assert_eq!(again["moves"].as_array().map(Vec::len), Some(moves.len()), "a prediction changes nothing");
 
     lab.die(2).unwrap();
     let has_moved = |rows: &[rialto_protocol::api::TaskRow]| {
         exactly(rows, "shop", 6) && live(rows, "shop").iter().all(|row| row.machine.as_deref() != Some(&victim))
     };
-    let (after, took) = lab.machine(0).ps_until("the replacements", PATIENCE, has_moved).unwrap();
+    let (after, took) = lab.machine(0).ps_until("the replacements", TIMEOUT, has_moved).unwrap();
     let claims: BTreeSet<_> = live(&rows, "shop").iter().map(|row| (row.task.clone(), row.claim.clone())).collect();
     let live_after = live(&after, "shop");
     let replaced = live_after.iter().filter(|row| !claims.contains(&(row.task.clone(), row.claim.clone())));
@@ -51,8 +51,8 @@ fn what_is_foreseen_of_a_death_comes_true() {
 }
 
 #[test]
-fn every_peer_explains_what_waits_and_what_would_help() {
-    let Some((_turn, lab)) = three() else { return };
+fn every_peer_explains_pending_tasks() {
+    let Some((_permit, lab)) = three() else { return };
     let services = "services:\n  big:\n    image: host\n    command: sleep 1000\n    deploy:\n      replicas: 1\n";
     let file = app_file(
         &lab,
@@ -61,24 +61,26 @@ fn every_peer_explains_what_waits_and_what_would_help() {
     );
     lab.machine(0).done(&["deploy", "--detach", "-f", file.to_str().unwrap()]).unwrap();
     for machine in lab.machines() {
-        let told = || match machine.json::<Value>(&["explain", "job.big"]) {
-            Ok(told) if told["by_steward"] == true && told["services"][0]["machines"][0]["count"] == 3 => Ok(told),
+        let reported = || match machine.json::<Value>(&["explain", "job.big"]) {
+            Ok(reported) if reported["by_steward"] == true && reported["services"][0]["machines"][0]["count"] == 3 => {
+                Ok(reported)
+            }
             other => Err(format!("{other:?}")),
         };
-        let (told, _) = rialto_chaos::netns::until("the steward's reasons", PATIENCE, told).unwrap();
-        assert_eq!(told["services"][0]["machines"][0]["text"], "node.labels.zone == moon does not hold");
-        // In a cluster as young as this one another peer may become the steward, and listen first.
+        let (reported, _) = rialto_chaos::netns::until("the steward's reasons", TIMEOUT, reported).unwrap();
+        assert_eq!(reported["services"][0]["machines"][0]["text"], "node.labels.zone == moon does not hold");
+        // In a new cluster the steward may still change, and a new steward first waits for updates.
         let text = || match machine.done(&["explain", "job"]) {
             Ok(output) if output.stdout.contains("no machine takes it") => Ok(output.stdout),
             other => Err(format!("{other:?}")),
         };
-        let (text, _) = rialto_chaos::netns::until("the steward's words", PATIENCE, text).unwrap();
+        let (text, _) = rialto_chaos::netns::until("the steward's words", TIMEOUT, text).unwrap();
         assert!(text.contains("m1, m2, m3"), "{text}");
     }
     for (name, code) in [("nosuch", 3), ("job.web", 3), ("job.big.2", 3)] {
         assert_eq!(lab.machine(1).cli(&["explain", name]).unwrap().code, code, "{name}");
     }
-    // What would come of a file that was never deployed.
+    // Predict the effect of a file without deploying it.
     let fits = app_file(&lab, "fits", &format!("name: fits\n{services}"));
     let outlook: Value = lab.machine(2).json(&["foresee", "--deploy", fits.to_str().unwrap()]).unwrap();
     assert_eq!(outlook["moves"].as_array().map(Vec::len), Some(1), "{outlook:#}");

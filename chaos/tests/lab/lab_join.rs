@@ -1,4 +1,4 @@
-//! Who may join, and who may not.
+//! Joining a cluster: valid and invalid tokens, removed machines and stale data directories.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use rialto_chaos::netns::until;
 
-use crate::{PATIENCE, cluster_of, exactly, three, three_with_web};
+use crate::{TIMEOUT, cluster_of, exactly, three, three_with_web};
 
 const PEER_PORT: u16 = 7400;
 
 #[test]
-fn a_fourth_joins_by_any_peer_and_strangers_do_not() {
-    let Some((_turn, mut lab)) = cluster_of(3, 4) else { return };
+fn a_valid_token_joins_through_any_peer_and_invalid_tokens_do_not() {
+    let Some((_permit, mut lab)) = cluster_of(3, 4) else { return };
 
-    // A token that is no token ends the start with words.
+    // A malformed token stops the peer with an error message.
     let output = lab.machine(3).start_in_vain(&["--join", "rialto1.bm8"], Duration::from_secs(10)).unwrap();
     assert_ne!(output.code, 0);
     assert!(output.stderr.contains("--join") && !output.stderr.contains("panicked"), "{output:?}");
 
-    // One that ran out is refused, for as long as it is tried.
+    // An expired token is rejected on every retry.
     let stale = lab.machine(0).invite(&["--ttl", "1s"]).unwrap();
     std::thread::sleep(Duration::from_millis(1500));
     lab.machine_mut(3).spawn(&["--join", &stale]).unwrap();
@@ -27,24 +27,24 @@ fn a_fourth_joins_by_any_peer_and_strangers_do_not() {
         let refused: u64 = lab.machine(0).status().map(|status| status.refused.values().sum()).unwrap_or(0);
         if refused > 0 { Ok(()) } else { Err("nothing counted".into()) }
     };
-    until("the refusal counted", PATIENCE, refused).unwrap();
+    until("the refusal counted", TIMEOUT, refused).unwrap();
     assert_eq!(lab.machine(0).status().unwrap().machines_known, 3);
     lab.machine_mut(3).kill_peer();
 
-    // One of another cluster is refused, too: this machine founds its own meanwhile.
+    // A peer that creates its own cluster stays separate.
     std::fs::remove_dir_all(lab.machine(3).data()).unwrap();
     lab.machine_mut(3).start(&[]).unwrap();
-    lab.machine(3).sees(1, PATIENCE).unwrap();
+    lab.machine(3).sees(1, TIMEOUT).unwrap();
     lab.machine(3).done(&["run", "host", "--", "true"]).unwrap();
     assert_eq!(lab.machine(0).status().unwrap().machines_known, 3);
     lab.machine_mut(3).kill_peer();
 
-    // Noise on the wire harms nobody.
+    // Random bytes on the peer port do no harm.
     let target = SocketAddr::from((lab.machine(0).address(), PEER_PORT));
     let noise = || -> std::io::Result<()> {
         let mut stream = TcpStream::connect_timeout(&target, Duration::from_secs(2))?;
         let junk: Vec<u8> = (0..65536_u32).map(|at| (at.wrapping_mul(2654435761) >> 24) as u8).collect();
-        // The peer may well hang up before it has read all of it.
+        // The peer may close the connection before reading everything.
         stream.write_all(&junk).ok();
         Ok(())
     };
@@ -52,54 +52,54 @@ fn a_fourth_joins_by_any_peer_and_strangers_do_not() {
         lab.machine(3).within(noise).unwrap().unwrap();
     }
 
-    // A good token of any peer, with an empty folder, does it.
+    // A valid token from any peer works with an empty data directory.
     std::fs::remove_dir_all(lab.machine(3).data()).unwrap();
     let token = lab.machine(2).invite(&["--uses", "1"]).unwrap();
     lab.machine_mut(3).start(&["--join", &token]).unwrap();
     for machine in lab.machines() {
-        machine.sees(4, PATIENCE).unwrap();
+        machine.sees(4, TIMEOUT).unwrap();
     }
     assert!(!lab.machine(0).log().contains("panicked"));
 }
 
 #[test]
-fn a_start_that_fails_after_its_admission_is_made_good_without_a_token() {
-    let Some((_turn, mut lab)) = cluster_of(2, 3) else { return };
+fn a_peer_that_fails_after_admission_restarts_without_a_token() {
+    let Some((_permit, mut lab)) = cluster_of(2, 3) else { return };
     let token = lab.machine(0).invite(&["--uses", "1"]).unwrap();
-    // An address that no machine has: the newcomer is let in, and then cannot serve.
+    // No machine has this address, so the peer is admitted and then fails to bind it.
     let wrong = ["--join", &token, "--api", "203.0.113.9:7401"];
-    let output = lab.machine(2).start_in_vain(&wrong, PATIENCE).unwrap();
+    let output = lab.machine(2).start_in_vain(&wrong, TIMEOUT).unwrap();
     assert!(output.code == 1 && output.stderr.contains("--api"), "{output:?}");
     lab.machine_mut(2).start(&[]).unwrap();
     for machine in lab.machines() {
-        machine.sees(3, PATIENCE).unwrap();
+        machine.sees(3, TIMEOUT).unwrap();
     }
 }
 
 #[test]
-fn a_removed_machine_says_so_and_what_to_do() {
-    let Some((_turn, mut lab)) = three() else { return };
-    lab.machine_mut(2).stop(PATIENCE).unwrap();
+fn a_removed_machine_reports_its_removal_and_the_remedy() {
+    let Some((_permit, mut lab)) = three() else { return };
+    lab.machine_mut(2).stop(TIMEOUT).unwrap();
     lab.machine(0).done(&["machine", "rm", "--force", lab.machine(2).name()]).unwrap();
     lab.machine_mut(2).start(&[]).unwrap();
-    let told = || {
+    let reported = || {
         let warnings = lab.machine(2).status().map_err(|error| error.to_string())?.warnings;
         let way_out = format!("move {} away and join again", lab.machine(2).data().display());
         if warnings.iter().any(|warning| warning.contains(&way_out)) { Ok(()) } else { Err(format!("{warnings:?}")) }
     };
-    until("word of the removal", PATIENCE, told).unwrap();
+    until("word of the removal", TIMEOUT, reported).unwrap();
 }
 
 #[test]
-fn a_machine_with_an_old_copy_of_its_data_ends_its_tasks_and_itself() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn a_peer_with_a_stale_ledger_stops_its_tasks_and_exits() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     let ledger = lab.machine(2).data().join("ledger.redb");
     let old = lab.folder().join("old.redb");
-    lab.machine_mut(2).stop(PATIENCE).unwrap();
+    lab.machine_mut(2).stop(TIMEOUT).unwrap();
     std::fs::copy(&ledger, &old).unwrap();
     lab.machine_mut(2).start(&[]).unwrap();
-    lab.machine(0).sees(3, PATIENCE).unwrap();
-    // The others hold this of it, and the old copy does not.
+    lab.machine(0).sees(3, TIMEOUT).unwrap();
+    // The other peers now hold records of this peer that the old copy lacks.
     lab.machine(2).done(&["run", "host", "--", "true"]).unwrap();
     lab.machine_mut(2).kill_peer();
     assert!(!lab.machine(2).processes_named("httpd").is_empty(), "its tasks go on without it");
@@ -110,11 +110,11 @@ fn a_machine_with_an_old_copy_of_its_data_ends_its_tasks_and_itself() {
         0 => Ok(()),
         left => Err(format!("{left} tasks run")),
     };
-    until("the end of its tasks", PATIENCE, gone).unwrap();
+    until("the end of its tasks", TIMEOUT, gone).unwrap();
     let retired = || match lab.machine(2).log().contains("this identity must write no more") {
         true => Ok(()),
         false => Err(lab.machine(2).last_words(3)),
     };
-    until("its last word", PATIENCE, retired).unwrap();
-    lab.machine(0).ps_until("others in their places", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+    until("its last word", TIMEOUT, retired).unwrap();
+    lab.machine(0).ps_until("others in their places", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
 }

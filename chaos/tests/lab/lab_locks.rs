@@ -1,4 +1,4 @@
-//! The lock group on real peers: who votes, etcd's own client, and a leader that dies.
+//! The lock group on real peers: voter selection, etcdctl, `rialto lock`, `rialto elect` and leader failure.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -9,11 +9,11 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, LabError, Output, until};
 use rialto_protocol::api::{Answer, LockQueue, LockQueues, Locks};
 
-use crate::{PATIENCE, turn};
+use crate::{TIMEOUT, permit};
 
 const ETCD: &str = "127.0.0.1:2379";
 
-fn told(lab: &Lab, at: usize) -> Result<Locks, LabError> {
+fn reported(lab: &Lab, at: usize) -> Result<Locks, LabError> {
     lab.machine(at).json(&["locks", "status", "-o", "json"])
 }
 
@@ -24,22 +24,22 @@ fn etcdctl(lab: &Lab, at: usize, arguments: &[&str]) -> std::process::Output {
 }
 
 #[test]
-fn three_vote_in_time_serve_etcds_client_at_every_peer_and_outlive_their_leader() {
-    let Some(_turn) = turn() else { return };
+fn timed_three_voters_serve_etcdctl_at_every_peer_and_survive_a_leader_failure() {
+    let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(4).unwrap();
     let began = Instant::now();
-    let votes = || match told(&lab, 0) {
-        Ok(told) if told.voters.len() == 3 && told.quorum => Ok(told),
+    let votes = || match reported(&lab, 0) {
+        Ok(reported) if reported.voters.len() == 3 && reported.quorum => Ok(reported),
         other => Err(format!("{other:?}")),
     };
-    let (group, _) = until("three voters", PATIENCE, votes).unwrap();
+    let (group, _) = until("three voters", TIMEOUT, votes).unwrap();
     assert!(began.elapsed() < Duration::from_secs(5), "three voters after {:?}", began.elapsed());
     let answer: Answer<Locks> = lab.machine(0).api("/v1/locks").unwrap();
     assert_eq!(answer.data.voters, group.voters);
 
-    // Every peer serves it, also the one that does not vote.
+    // Every peer serves the API, including the non-voter.
     for at in 0..4 {
         let put = etcdctl(&lab, at, &["put", "who", &at.to_string()]);
         assert!(put.status.success(), "at machine {at}: {put:?}");
@@ -56,30 +56,30 @@ fn three_vote_in_time_serve_etcds_client_at_every_peer_and_outlive_their_leader(
         output if output.status.success() => Ok(()),
         output => Err(format!("{output:?}")),
     };
-    until("a grant after the leader's death", PATIENCE, grant).unwrap();
+    until("a grant after the leader's death", TIMEOUT, grant).unwrap();
     assert!(killed.elapsed() < Duration::from_secs(3), "nobody took over for {:?}", killed.elapsed());
 
     let refused = lab.machine(other).cli(&["locks", "force-new-group"]).unwrap();
     assert_eq!(refused.code, 4, "{refused:?}");
 }
 
-/// Something that goes on, and what it says.
+/// A running child process and its output.
 struct Running {
     child: Child,
-    said: BufReader<std::process::ChildStdout>,
+    printed: BufReader<std::process::ChildStdout>,
 }
 
 impl Running {
     fn start(mut command: Command) -> Self {
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("it starts");
-        let said = BufReader::new(child.stdout.take().expect("its output"));
-        Self { child, said }
+        let printed = BufReader::new(child.stdout.take().expect("its output"));
+        Self { child, printed }
     }
 
     fn line(&mut self) -> String {
         let mut line = String::new();
-        self.said.read_line(&mut line).expect("a line");
+        self.printed.read_line(&mut line).expect("a line");
         line.trim_end().to_owned()
     }
 
@@ -91,11 +91,11 @@ impl Running {
         self.child.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit and returns its exit code.
     fn code(&mut self) -> i32 {
         let ended =
             || self.child.try_wait().unwrap().map(|status| status.code().unwrap_or(-1)).ok_or("it goes on".into());
-        until("its end", PATIENCE, ended).unwrap().0
+        until("its end", TIMEOUT, ended).unwrap().0
     }
 }
 
@@ -106,19 +106,19 @@ impl Drop for Running {
     }
 }
 
-/// Four peers, of whom three vote, and the one that does not.
-fn four_with_a_guest() -> Option<(crate::Turn, Lab, usize)> {
-    let turn = turn()?;
+/// Four peers with three voters, and the index of the non-voter.
+fn four_with_a_non_voter() -> Option<(crate::Permit, Lab, usize)> {
+    let permit = permit()?;
     let mut lab = Lab::new(4).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(4).unwrap();
-    let votes = || match told(&lab, 0) {
-        Ok(told) if told.voters.len() == 3 && told.quorum => Ok(told),
+    let votes = || match reported(&lab, 0) {
+        Ok(reported) if reported.voters.len() == 3 && reported.quorum => Ok(reported),
         other => Err(format!("{other:?}")),
     };
-    let (group, _) = until("three voters", PATIENCE, votes).unwrap();
-    let guest = (0..4).find(|at| !group.voters.contains(&lab.machine(*at).name().to_owned())).unwrap();
-    Some((turn, lab, guest))
+    let (group, _) = until("three voters", TIMEOUT, votes).unwrap();
+    let non_voter = (0..4).find(|at| !group.voters.contains(&lab.machine(*at).name().to_owned())).unwrap();
+    Some((permit, lab, non_voter))
 }
 
 fn lock(lab: &Lab, at: usize, arguments: &[&str]) -> Output {
@@ -126,43 +126,43 @@ fn lock(lab: &Lab, at: usize, arguments: &[&str]) -> Output {
 }
 
 fn holds(lab: &Lab, name: &str, waiting: usize) -> LockQueue {
-    let look = || match lab.machine(0).json::<LockQueue>(&["locks", "show", name]) {
+    let probe = || match lab.machine(0).json::<LockQueue>(&["locks", "show", name]) {
         Ok(queue) if queue.waiting.len() == waiting => Ok(queue),
         other => Err(format!("{other:?}")),
     };
-    until("a holder, and who waits", PATIENCE, look).unwrap().0
+    until("a holder, and who waits", TIMEOUT, probe).unwrap().0
 }
 
 #[test]
 fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
-    let Some((_turn, lab, guest)) = four_with_a_guest() else { return };
+    let Some((_permit, lab, non_voter)) = four_with_a_non_voter() else { return };
     let token = |at: usize| -> i64 {
         let done = lock(&lab, at, &["l", "--", "sh", "-c", "echo $RIALTO_FENCE_TOKEN; exit 7"]);
         assert_eq!(done.code, 7, "{done:?}");
         done.stdout.trim().parse().unwrap()
     };
-    let tokens = [token(guest), token((guest + 1) % 4), token(guest)];
+    let tokens = [token(non_voter), token((non_voter + 1) % 4), token(non_voter)];
     assert!(tokens.is_sorted() && tokens[0] < tokens[2], "{tokens:?}");
-    assert_eq!(lock(&lab, guest, &["l", "--", "/no/such/program"]).code, 127);
+    assert_eq!(lock(&lab, non_voter, &["l", "--", "/no/such/program"]).code, 127);
     assert_eq!(lock(&lab, 0, &["l", "--", "sh", "-c", "kill -9 $$"]).code, 137);
 
-    // etcdctl has it.
+    // etcdctl holds the lock.
     let mut etcd = lab.machine(1).inside("etcdctl");
     etcd.env("ETCDCTL_API", "3").args(["--endpoints", ETCD, "lock", "l"]);
     let mut etcd = Running::start(etcd);
     assert!(etcd.line().starts_with("l/"), "the key that it holds by");
-    assert_eq!(lock(&lab, guest, &["--no-wait", "l", "--", "true"]).code, 124);
+    assert_eq!(lock(&lab, non_voter, &["--no-wait", "l", "--", "true"]).code, 124);
     let refused = lock(&lab, 0, &["--wait", "300ms", "l", "--", "true"]);
     assert!(refused.code == 124 && refused.stderr.contains("not had in time"), "{refused:?}");
     holds(&lab, "l", 0);
-    let listed: LockQueues = lab.machine(guest).json(&["locks", "ls"]).unwrap();
+    let listed: LockQueues = lab.machine(non_voter).json(&["locks", "ls"]).unwrap();
     let names: Vec<&str> = listed.queues.iter().map(|queue| queue.name.as_str()).collect();
     assert_eq!(names, ["l"]);
     assert!(listed.queues[0].holder.as_ref().unwrap().left_ms.is_some());
 
-    // It is taken from it, and the next has it; whoever is signalled hands that on.
+    // Breaking the lock passes it to the next waiter. `rialto lock` forwards signals to its command.
     let mut next =
-        Running::start(lab.machine(guest).cli_command(&["lock", "l", "--", "sh", "-c", "echo has; exec sleep 60"]));
+        Running::start(lab.machine(non_voter).cli_command(&["lock", "l", "--", "sh", "-c", "echo has; exec sleep 60"]));
     holds(&lab, "l", 1);
     lab.machine(0).done(&["locks", "break", "--yes", "l"]).unwrap();
     assert_eq!(next.line(), "has");
@@ -175,11 +175,11 @@ fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
     next.signal(Signal::SIGTERM);
     assert_eq!((next.code(), etcd.line().as_str(), etcd.code()), (143, "etcdctl", 0));
 
-    // Whoever stops waiting leaves the queue.
+    // An interrupted waiter leaves the queue.
     let mut holder =
         Running::start(lab.machine(0).cli_command(&["lock", "q", "--", "sh", "-c", "echo has; exec sleep 60"]));
     assert_eq!(holder.line(), "has");
-    let mut waits = Running::start(lab.machine(guest).cli_command(&["lock", "q", "--", "true"]));
+    let mut waits = Running::start(lab.machine(non_voter).cli_command(&["lock", "q", "--", "true"]));
     holds(&lab, "q", 1);
     waits.signal(Signal::SIGINT);
     assert_eq!(waits.code(), 130);
@@ -188,14 +188,14 @@ fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
 }
 
 #[test]
-fn an_election_is_observed_and_resigned_from() {
-    let Some((_turn, lab, guest)) = four_with_a_guest() else { return };
+fn an_election_can_be_observed_and_resigned() {
+    let Some((_permit, lab, non_voter)) = four_with_a_non_voter() else { return };
     let observes = lab.machine(1).cli_command(&["elect", "db", "--observe"]);
     let mut observes = Running::start(observes);
     assert_eq!(observes.line(), "nobody leads db");
     let stand =
         |at: usize, value: &str| Running::start(lab.machine(at).cli_command(&["elect", "db", "--value", value]));
-    let mut first = stand(guest, "a");
+    let mut first = stand(non_voter, "a");
     assert!(first.line().starts_with("a leads db (token "));
     assert!(observes.line().starts_with("a leads db (token "));
     let mut second = stand(0, "b");
@@ -210,17 +210,17 @@ fn an_election_is_observed_and_resigned_from() {
 }
 
 #[test]
-fn who_cannot_renew_a_lock_is_ended_before_another_has_it() {
-    let Some((_turn, mut lab, guest)) = four_with_a_guest() else { return };
+fn timed_a_holder_that_cannot_renew_is_killed_before_the_lock_moves() {
+    let Some((_permit, mut lab, non_voter)) = four_with_a_non_voter() else { return };
     let beats = lab.folder().join("beats");
-    // It does not end when it is asked to.
+    // The command ignores SIGTERM.
     let script = format!("trap '' TERM; echo has; while :; do date +%s%N >> {}; sleep 0.02; done", beats.display());
     let mut holder =
-        Running::start(lab.machine(guest).cli_command(&["lock", "--ttl", "6s", "l", "--", "sh", "-c", &script]));
+        Running::start(lab.machine(non_voter).cli_command(&["lock", "--ttl", "6s", "l", "--", "sh", "-c", &script]));
     assert_eq!(holder.line(), "has");
-    lab.isolate(guest).unwrap();
+    lab.isolate(non_voter).unwrap();
     let cut = Instant::now();
-    let next = (guest + 1) % 4;
+    let next = (non_voter + 1) % 4;
     let got = lock(&lab, next, &["l", "--", "date", "+%s%N"]);
     assert_eq!(got.code, 0, "{got:?}");
     let waited = cut.elapsed();

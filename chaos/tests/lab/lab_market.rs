@@ -1,14 +1,14 @@
-//! Who gets room first, on real peers: machines that hold one task each.
+//! Priorities, gangs and preemption on real peers whose machines each fit one task.
 
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::{AppEvent, TaskRow};
 
-use crate::{PATIENCE, app_file, exactly, live, turn};
+use crate::{TIMEOUT, app_file, exactly, live, permit};
 
-/// Deploys so many tasks, each of which fills a machine. `wish`: what else its file says of room.
-fn deploy(lab: &Lab, app: &str, replicas: usize, wish: &str) {
+/// Deploys tasks that each fill a machine. The last argument is the content of `x-rialto`.
+fn deploy(lab: &Lab, app: &str, replicas: usize, options: &str) {
     let text = format!(
         "services:
   work:
@@ -16,7 +16,7 @@ fn deploy(lab: &Lab, app: &str, replicas: usize, wish: &str) {
     command: [sleep, '1000']
     stop_grace_period: 1s
     deploy: {{replicas: {replicas}, resources: {{reservations: {{cpus: '0.6'}}}}}}
-    x-rialto: {{{wish}}}
+    x-rialto: {{{options}}}
 "
     );
     let file = app_file(lab, app, &text);
@@ -27,10 +27,10 @@ fn scale(lab: &Lab, service: &str, replicas: usize) {
     lab.machine(1).done(&["scale", &format!("{service}={replicas}")]).unwrap();
 }
 
-/// When the last event of this kind was seen.
+/// Waits for an event of this kind and returns the time of the latest one.
 fn when(lab: &Lab, app: &str, what: &str) -> String {
     let mut at = String::new();
-    let look = || {
+    let probe = || {
         let events: Vec<AppEvent> = lab.machine(2).json(&["events", app]).map_err(|error| error.to_string())?;
         match events.iter().rfind(|event| event.what == what) {
             Some(event) => {
@@ -40,52 +40,52 @@ fn when(lab: &Lab, app: &str, what: &str) -> String {
             None => Err(format!("{events:?}")),
         }
     };
-    until(&format!("an event: {what}"), PATIENCE, look).unwrap();
+    until(&format!("an event: {what}"), TIMEOUT, probe).unwrap();
     at
 }
 
-/// How many of an app's tasks wait, and are told why.
+/// The number of an app's tasks that are pending with a reason.
 fn waiting(rows: &[TaskRow], app: &str) -> usize {
     live(rows, app).iter().filter(|row| row.state == "pending" && row.reason.is_some()).count()
 }
 
 #[test]
-fn a_gang_starts_whole_and_who_has_to_leave_comes_back() {
-    let Some(_turn) = turn() else { return };
+fn a_gang_starts_together_and_a_preempted_task_returns() {
+    let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--cpus", "1"]);
     lab.found_with(3).unwrap();
     deploy(&lab, "usual", 2, "priority: 0");
-    lab.machine(0).ps_until("two", PATIENCE, |rows| exactly(rows, "usual", 2)).unwrap();
+    lab.machine(0).ps_until("two", TIMEOUT, |rows| exactly(rows, "usual", 2)).unwrap();
 
-    // There is room for one of the two: neither starts.
+    // Only one of the two tasks fits, so neither starts.
     deploy(&lab, "crew", 2, "gang: true");
-    lab.machine(1).ps_until("a gang that waits", PATIENCE, |rows| waiting(rows, "crew") == 2).unwrap();
-    // What would do with less gets the room meanwhile, and gives it back.
+    lab.machine(1).ps_until("a gang that waits", TIMEOUT, |rows| waiting(rows, "crew") == 2).unwrap();
+    // A smaller app uses the free capacity meanwhile.
     deploy(&lab, "small", 1, "priority: 0");
-    lab.machine(1).ps_until("one", PATIENCE, |rows| exactly(rows, "small", 1)).unwrap();
+    lab.machine(1).ps_until("one", TIMEOUT, |rows| exactly(rows, "small", 1)).unwrap();
     lab.machine(0).done(&["rm", "--yes", "small"]).unwrap();
     scale(&lab, "usual.work", 1);
-    let (rows, _) = lab.machine(2).ps_until("the gang", PATIENCE, |rows| exactly(rows, "crew", 2)).unwrap();
+    let (rows, _) = lab.machine(2).ps_until("the gang", TIMEOUT, |rows| exactly(rows, "crew", 2)).unwrap();
     let freed = when(&lab, "usual", "scaled");
     for row in live(&rows, "crew") {
         assert!(row.accepted_at.as_ref().unwrap() > &freed, "{row:?} was accepted before {freed}");
     }
 
-    // All is taken. What matters more takes the room of one that matters less, and the gang stays whole.
+    // The cluster is full. A task with a much higher priority preempts a task with a lower one.
     lab.machine(0).done(&["rm", "--yes", "crew"]).unwrap();
     scale(&lab, "usual.work", 3);
-    lab.machine(0).ps_until("three", PATIENCE, |rows| exactly(rows, "usual", 3)).unwrap();
+    lab.machine(0).ps_until("three", TIMEOUT, |rows| exactly(rows, "usual", 3)).unwrap();
     deploy(&lab, "nearly", 1, "priority: 9");
-    lab.machine(1).ps_until("one that waits", PATIENCE, |rows| waiting(rows, "nearly") == 1).unwrap();
+    lab.machine(1).ps_until("one that waits", TIMEOUT, |rows| waiting(rows, "nearly") == 1).unwrap();
     deploy(&lab, "urgent", 1, "priority: 50");
     let preempted = |rows: &[TaskRow]| exactly(rows, "urgent", 1) && waiting(rows, "usual") == 1;
-    let (rows, _) = lab.machine(1).ps_until("one that had to leave", PATIENCE, preempted).unwrap();
+    let (rows, _) = lab.machine(1).ps_until("one that had to leave", TIMEOUT, preempted).unwrap();
     assert_eq!(live(&rows, "usual").iter().filter(|row| row.state == "running").count(), 2, "{rows:?}");
     assert_eq!(waiting(&rows, "nearly"), 1, "nine more are not enough to end what runs: {rows:?}");
     when(&lab, "usual", "preempted");
 
-    // Room comes back: who matters more has it first, and then the one that had to leave.
+    // Freed capacity goes to the higher priority first, and then to the preempted task.
     lab.machine(2).done(&["rm", "--yes", "urgent"]).unwrap();
     let next = |rows: &[TaskRow]| exactly(rows, "nearly", 1) && waiting(rows, "usual") == 1;
     lab.machine(0).ps_until("the next in order", Duration::from_secs(60), next).unwrap();

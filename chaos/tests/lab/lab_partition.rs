@@ -1,66 +1,66 @@
-//! The wire breaks between the living.
+//! Network partitions and packet loss between running machines.
 
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, example, until};
 use rialto_protocol::api::{AppEvent, History, TaskRow};
 
-use crate::{PATIENCE, app_file, exactly, live, three, three_with_web};
+use crate::{TIMEOUT, app_file, exactly, live, three, three_with_web};
 
-/// Everybody sees three machines, three tasks, and three servers really run.
+/// Waits until every peer sees three machines and three tasks, and exactly three server processes run.
 fn settles(lab: &Lab) {
     for machine in lab.machines() {
-        machine.sees(3, PATIENCE).unwrap();
-        machine.ps_until("exactly three", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
-        machine.serves(WEB, REPLICAS, PATIENCE).unwrap();
+        machine.sees(3, TIMEOUT).unwrap();
+        machine.ps_until("exactly three", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
+        machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
     }
     let servers = || match lab.machines().iter().map(|machine| machine.processes_named("httpd").len()).sum() {
         3_usize => Ok(()),
         other => Err(format!("{other} servers run")),
     };
-    until("three servers", PATIENCE, servers).unwrap();
+    until("three servers", TIMEOUT, servers).unwrap();
 }
 
 #[test]
-fn both_sides_of_a_partition_work_and_settle_after_it() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn both_sides_of_a_partition_work_and_converge_afterwards() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     lab.isolate(2).unwrap();
-    lab.machine(0).sees(2, PATIENCE).unwrap();
-    lab.machine(2).sees(1, PATIENCE).unwrap();
-    // The larger side replaces what it cannot see; the smaller keeps what it has.
-    lab.machine(1).ps_until("a replacement", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+    lab.machine(0).sees(2, TIMEOUT).unwrap();
+    lab.machine(2).sees(1, TIMEOUT).unwrap();
+    // The majority replaces the task that it cannot see. The minority keeps its task.
+    lab.machine(1).ps_until("a replacement", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
     assert_eq!(lab.machine(2).processes_named("httpd").len(), 1);
-    // Both sides take new work.
+    // Both sides accept new work.
     for at in [0, 2] {
         let output = lab.machine(at).done(&["run", "host", "--", "echo", "here"]).unwrap();
         assert_eq!(output.stdout, "here\n");
     }
     lab.machine(2).done(&["deploy", "--detach", "-f", &hello(&lab)]).unwrap();
-    // Both sides edit the same field of a document: that is told wherever people look, until somebody deploys again.
+    // Both sides edit the same field. Commands report the conflict until the next deploy.
     lab.machine(0).done(&["scale", "shop.web=4"]).unwrap();
     lab.machine(2).done(&["scale", "shop.web=5"]).unwrap();
     lab.heal().unwrap();
     let remark = "shop: 1 field was set in two places at once";
-    let told = |at: usize| lab.machine(at).done(&["ps", "shop"]).unwrap().stderr.contains(remark);
-    until("the conflict", PATIENCE, || told(1).then_some(()).ok_or_else(|| "not told".into())).unwrap();
+    let reported = |at: usize| lab.machine(at).done(&["ps", "shop"]).unwrap().stderr.contains(remark);
+    until("the conflict", TIMEOUT, || reported(1).then_some(()).ok_or_else(|| "not told".into())).unwrap();
     let web = example("web/compose.yaml").to_string_lossy().into_owned();
     assert!(lab.machine(1).done(&["plan", "-f", &web]).unwrap().stdout.contains(remark));
     assert!(lab.machine(1).done(&["deploy", "-f", &web]).unwrap().stderr.contains(remark));
-    assert!(!told(1));
+    assert!(!reported(1));
     settles(&lab);
     let hello_ran = |rows: &[rialto_protocol::api::TaskRow]| {
         rows.iter().filter(|row| row.app == "hello" && row.exit_code == Some(0)).count() >= 3
     };
-    lab.machine(0).ps_until("what the small side wanted", PATIENCE, hello_ran).unwrap();
+    lab.machine(0).ps_until("what the small side wanted", TIMEOUT, hello_ran).unwrap();
 }
 
 #[test]
-fn a_wire_that_is_cut_one_way_makes_nobody_run_twice() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn a_one_way_cut_leaves_no_duplicate_task() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     lab.cut_one_way(1, 2).unwrap();
-    // Both stay in touch with the third: neither goes down for good, and work goes on.
+    // Both machines still reach the third, so neither stays marked down.
     let output = lab.machine(1).cli(&["run", "host", "--", "echo", "one way"]).unwrap();
-    // The task may have run where this machine cannot read: then that is said, and no success.
+    // The task may run on a machine whose output is unreachable. The CLI must then report an error.
     let unread = output.code == 125 && output.stderr.contains("its output cannot be read");
     assert!(output.code == 0 && output.stdout == "one way\n" || unread, "{output:?}");
     lab.heal().unwrap();
@@ -68,8 +68,8 @@ fn a_wire_that_is_cut_one_way_makes_nobody_run_twice() {
 }
 
 #[test]
-fn a_fifth_of_all_packets_lost_loses_no_work() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn twenty_percent_packet_loss_loses_no_work() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     lab.lose_everywhere(20).unwrap();
     for (at, machine) in lab.machines().iter().enumerate() {
         let word = format!("word {at}");
@@ -81,19 +81,19 @@ fn a_fifth_of_all_packets_lost_loses_no_work() {
 }
 
 #[test]
-fn what_is_deployed_behind_a_cut_arrives_after_it() {
-    let Some((_turn, mut lab)) = three() else { return };
+fn an_app_deployed_in_a_partition_spreads_after_healing() {
+    let Some((_permit, mut lab)) = three() else { return };
     lab.isolate(0).unwrap();
-    lab.machine(0).sees(1, PATIENCE).unwrap();
+    lab.machine(0).sees(1, TIMEOUT).unwrap();
     lab.machine(0).done(&["deploy", "--detach", "-f", &hello(&lab)]).unwrap();
     let rows = lab.machine(1).ps().unwrap();
     assert!(live(&rows, "hello").is_empty(), "{rows:?}");
     lab.heal().unwrap();
     let ran = |rows: &[rialto_protocol::api::TaskRow]| rows.iter().any(|row| row.app == "hello");
-    lab.machine(1).ps_until("the app", PATIENCE, ran).unwrap();
+    lab.machine(1).ps_until("the app", TIMEOUT, ran).unwrap();
 }
 
-/// Deploys, at one machine, two tasks that say what they are: a colour, a shape and a size.
+/// Deploys two tasks that print a colour, a shape and a size.
 fn paint(lab: &Lab, at: usize, [colour, shape, size]: [&str; 3]) {
     let text = format!(
         "services:
@@ -110,21 +110,21 @@ fn paint(lab: &Lab, at: usize, [colour, shape, size]: [&str; 3]) {
 }
 
 #[test]
-fn what_both_sides_of_a_partition_change_of_one_app_merges_and_a_conflict_is_shown() {
-    let Some((_turn, mut lab)) = three() else { return };
+fn concurrent_changes_merge_and_the_conflict_is_shown() {
+    let Some((_permit, mut lab)) = three() else { return };
     let runs = |rows: &[TaskRow]| exactly(rows, "sign", 2) && live(rows, "sign").iter().all(|row| !row.outdated);
     paint(&lab, 0, ["red", "round", "small"]);
-    lab.machine(2).ps_until("two", PATIENCE, runs).unwrap();
+    lab.machine(2).ps_until("two", TIMEOUT, runs).unwrap();
     lab.isolate(2).unwrap();
-    lab.machine(0).sees(2, PATIENCE).unwrap();
-    lab.machine(2).sees(1, PATIENCE).unwrap();
+    lab.machine(0).sees(2, TIMEOUT).unwrap();
+    lab.machine(2).sees(1, TIMEOUT).unwrap();
     paint(&lab, 2, ["red", "square", "huge"]);
     paint(&lab, 0, ["blue", "round", "large"]);
     let events: Vec<AppEvent> = lab.machine(0).json(&["events", "sign"]).unwrap();
     let next = events.last().and_then(|event| event.next.clone()).unwrap();
     lab.heal().unwrap();
 
-    // Everybody knows who changed what, and which field both have set.
+    // Every peer knows both changes and the field that both sides set.
     let history = |at: usize| -> History { lab.machine(at).json(&["history", "sign"]).unwrap() };
     for at in 0..3 {
         let knows_both = || {
@@ -136,31 +136,31 @@ fn what_both_sides_of_a_partition_change_of_one_app_merges_and_a_conflict_is_sho
                 Err(format!("{history:?}"))
             }
         };
-        until("both changes", PATIENCE, knows_both).unwrap();
+        until("both changes", TIMEOUT, knows_both).unwrap();
     }
-    let said = lab.machine(1).done(&["history", "sign"]).unwrap().stderr;
-    let size = if said.contains("SIZE is \"huge\"") { "huge" } else { "large" };
+    let printed = lab.machine(1).done(&["history", "sign"]).unwrap().stderr;
+    let size = if printed.contains("SIZE is \"huge\"") { "huge" } else { "large" };
     let other = if size == "huge" { "large" } else { "huge" };
     let conflict = format!("services.sign.environment.SIZE is \"{size}\", and somebody else set \"{other}\"");
-    assert!(said.contains(&conflict), "{said}");
-    // What runs is what became of both.
+    assert!(printed.contains(&conflict), "{printed}");
+    // The running tasks reflect the merged document.
     let wears = |wanted: &str| {
         let (rows, _) = lab.machine(1).ps_until("the merged app", Duration::from_secs(90), runs).unwrap();
         for row in live(&rows, "sign") {
             let says = || {
                 let logs = lab.machine(1).done(&["logs", row.claim.as_ref().unwrap()]);
-                let said = logs.map_err(|error| error.to_string())?.stdout;
-                if said.trim() == wanted { Ok(()) } else { Err(format!("{row:?} says {said}")) }
+                let printed = logs.map_err(|error| error.to_string())?.stdout;
+                if printed.trim() == wanted { Ok(()) } else { Err(format!("{row:?} says {printed}")) }
             };
-            until(wanted, PATIENCE, says).unwrap();
+            until(wanted, TIMEOUT, says).unwrap();
         }
     };
     wears(&format!("blue square {size}"));
-    // Whoever goes on reading the log hears what the other side saw before its last event.
+    // A client that resumes from its cursor also gets the other side's earlier events.
     let later: Vec<AppEvent> = lab.machine(0).json(&["events", "sign", "--after", &next]).unwrap();
     assert!(later.iter().any(|event| event.machine == "m3" && event.what == "deployed"), "{later:#?}");
     assert!(!later.iter().any(|event| events.iter().any(|before| before.id == event.id)), "{later:#?}");
-    // Somebody says how it is to be.
+    // A new deploy resolves the conflict.
     paint(&lab, 1, ["blue", "square", "tiny"]);
     wears("blue square tiny");
     assert_eq!(history(2).conflicts, [""; 0]);

@@ -1,16 +1,16 @@
-//! Real programs: nginx, Redis and PostgreSQL out of Debian's packages, in images that `examples/images/build.sh` makes.
+//! nginx, Redis and PostgreSQL from Debian's packages, in images built by `examples/images/build.sh`.
 
 use rialto_chaos::netns::{example, until};
 
-use crate::{PATIENCE, images, live, three};
+use crate::{TIMEOUT, images, live, three};
 
 #[test]
 fn nginx_redis_and_postgres_run_and_find_each_other() {
-    let Some((_turn, lab)) = three() else { return };
+    let Some((_permit, lab)) = three() else { return };
     if !images::import(&lab, &["nginx", "redis", "postgres"]) {
         return;
     }
-    // It returns when all are healthy, by the checks of their file.
+    // The deploy returns when all health checks pass.
     let file = example("images/compose.yaml");
     lab.machine(0).done(&["deploy", "--timeout", "2m", "-f", &file.to_string_lossy()]).unwrap();
     let rows = lab.machine(1).ps().unwrap();
@@ -18,10 +18,10 @@ fn nginx_redis_and_postgres_run_and_find_each_other() {
 
     for machine in lab.machines() {
         let fetch = || machine.fetch((machine.address(), 8_088).into(), "/").map_err(|error| error.to_string());
-        let (page, _) = until("nginx", PATIENCE, fetch).unwrap();
+        let (page, _) = until("nginx", TIMEOUT, fetch).unwrap();
         assert!(page.contains("Welcome to nginx"), "{page}");
     }
-    // Each by its service's name, from a container of another service.
+    // Clients in the containers connect by service name.
     let exec = |command: &[&str]| {
         let words = [&["exec", "programs.db.1", "--"], command].concat();
         lab.machine(2).done(&words).unwrap().stdout
@@ -38,7 +38,7 @@ fn nginx_redis_and_postgres_run_and_find_each_other() {
     };
     assert_eq!(redis(&["set", "news", "what"]).trim(), "OK");
     assert_eq!(redis(&["get", "news"]).trim(), "what");
-    // The signals of their images end them in time and with honour.
+    // The images' stop signals make all programs exit cleanly.
     lab.machine(0).done(&["stop", "programs"]).unwrap();
     let rows = lab.machine(0).ps().unwrap();
     let codes: Vec<_> = rows.iter().filter(|row| row.app == "programs").map(|row| row.exit_code).collect();

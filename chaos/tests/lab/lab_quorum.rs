@@ -1,14 +1,14 @@
-//! The locks' quorum is lost, and nothing else stands still; voters are gone for good, and a new group is made.
+//! Loss of the lock group's quorum: scheduling continues, and an operator can force a new group.
 
 use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, until};
 use rialto_protocol::api::{Answer, Locks};
 
-use crate::{PATIENCE, exactly, turn};
+use crate::{TIMEOUT, exactly, permit};
 
 const ETCD: &str = "127.0.0.1:2379";
-/// Without a quorum a question for a lock is refused within this.
+/// Without a quorum, a request fails within this time.
 const REFUSED: Duration = Duration::from_secs(6);
 
 fn etcdctl(lab: &Lab, at: usize, arguments: &[&str]) -> std::process::Output {
@@ -17,45 +17,49 @@ fn etcdctl(lab: &Lab, at: usize, arguments: &[&str]) -> std::process::Output {
     command.output().expect("etcdctl: scripts/setup installs it")
 }
 
-/// Waits until a machine says that there is a quorum of at least so many voters, or that there is none.
+/// Waits until a machine reports a quorum with at least this many voters, or no quorum for `None`.
 fn quorum(lab: &Lab, at: usize, voters: Option<usize>) {
     let is_so = || match lab.machine(at).api::<Answer<Locks>>("/v1/locks") {
-        Ok(told) if told.data.quorum == voters.is_some() && told.data.voters.len() >= voters.unwrap_or(0) => Ok(()),
+        Ok(reported)
+            if reported.data.quorum == voters.is_some() && reported.data.voters.len() >= voters.unwrap_or(0) =>
+        {
+            Ok(())
+        }
         other => Err(format!("{other:?}")),
     };
-    until(&format!("voters of the locks: {voters:?}"), PATIENCE, is_so).unwrap();
+    until(&format!("voters of the locks: {voters:?}"), TIMEOUT, is_so).unwrap();
 }
 
 #[test]
-fn without_the_locks_quorum_all_else_goes_on_and_a_new_group_is_made_by_hand() {
-    let Some(_turn) = turn() else { return };
+fn timed_scheduling_continues_without_a_lock_quorum_and_a_new_group_can_be_forced() {
+    let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(5).unwrap();
     lab.set_flags(&["--etcd", ETCD]);
     lab.found_with(3).unwrap();
     quorum(&lab, 0, Some(3));
     assert!(etcdctl(&lab, 0, &["put", "kept", "yes"]).status.success());
-    // Two more, who do not vote for a while.
+    // Two more peers join. They do not become voters for a while.
     let token = lab.machine(0).invite(&["--uses", "2"]).unwrap();
     for at in 3..5 {
         lab.machine_mut(at).spawn(&["--join", &token]).unwrap();
     }
     for at in 3..5 {
         lab.machine_mut(at).ready().unwrap();
-        lab.machine(at).sees(5, PATIENCE).unwrap();
+        lab.machine(at).sees(5, TIMEOUT).unwrap();
     }
     lab.import_web(3).unwrap();
     lab.deploy_web(4).unwrap();
-    // Two of those who vote die at once. What ran there is replaced, and found by name.
+    // Two voters fail together. Their tasks are replaced and resolve by name.
     lab.die(1).unwrap();
     let death = lab.die_and_watch(2, WEB, REPLICAS, &[0, 3, 4], Duration::from_secs(40)).unwrap();
     println!("without a quorum: {death:?}");
-    lab.machine(0).ps_until("exactly three", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
-    // No lock is granted,
+    lab.machine(0).ps_until("exactly three", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
+    // Writes to the lock store fail.
     quorum(&lab, 0, None);
     let asked = Instant::now();
     let refused = etcdctl(&lab, 4, &["put", "kept", "no"]);
     assert!(!refused.status.success() && asked.elapsed() < REFUSED, "{:?}: {refused:?}", asked.elapsed());
-    // and work is taken and placed, and its output read.
+    // New tasks are still placed, and their output can be read.
     let output = lab.machine(3).done(&["run", "host", "--", "echo", "no lock"]).unwrap();
     assert_eq!(output.stdout, "no lock\n");
     let rows: Vec<rialto_protocol::api::TaskRow> = lab.machine(0).json(&["ps", "-a"]).unwrap();
@@ -63,7 +67,7 @@ fn without_the_locks_quorum_all_else_goes_on_and_a_new_group_is_made_by_hand() {
     assert_eq!(lab.machine(0).done(&["logs", &run.task]).unwrap().stdout, "no lock\n");
     quorum(&lab, 0, None);
 
-    // Only a person can tell that they are gone for good, and is asked what it costs.
+    // Only an operator can know that the voters are lost for good, and must confirm the loss of leases.
     let warned = lab.machine(0).cli(&["locks", "force-new-group"]).unwrap();
     assert!(warned.code == 4 && warned.stderr.contains("--yes-i-lose-leases"), "{warned:?}");
     lab.machine(0).done(&["locks", "force-new-group", "--yes-i-lose-leases"]).unwrap();
@@ -72,13 +76,13 @@ fn without_the_locks_quorum_all_else_goes_on_and_a_new_group_is_made_by_hand() {
         output if output.stdout == b"yes\n" => Ok(()),
         output => Err(format!("{output:?}")),
     };
-    until("what was kept", PATIENCE, served).unwrap();
-    // The new group takes in others, who were never of the old one, and bears a loss again.
+    until("what was kept", TIMEOUT, served).unwrap();
+    // The new group adds new voters and tolerates a failure again.
     quorum(&lab, 0, Some(3));
     lab.die(3).unwrap();
     let put = || match etcdctl(&lab, 4, &["put", "kept", "again"]) {
         output if output.status.success() => Ok(()),
         output => Err(format!("{output:?}")),
     };
-    until("the new group serving", PATIENCE, put).unwrap();
+    until("the new group serving", TIMEOUT, put).unwrap();
 }

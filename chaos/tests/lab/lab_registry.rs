@@ -1,4 +1,4 @@
-//! Images of a real registry, on real peers: who asks it, for what, and what a tag goes on meaning.
+//! Images from a real registry: which peer downloads which blob, and how tags are pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -9,9 +9,9 @@ use rialto_protocol::api::{App, Changed, TaskRow};
 use serde_json::Value;
 
 use crate::registry::{self, PASSWORD, Registry, USER};
-use crate::{PATIENCE, app_file, exactly, live, turn};
+use crate::{TIMEOUT, app_file, exactly, live, permit};
 
-/// Of `count` peers, and a registry on a machine behind them that is no member yet.
+/// Creates `count` peers, and a registry on one more machine that is not a member yet.
 fn with_registry(count: usize) -> (Lab, Registry) {
     let mut lab = Lab::new(count + 1).unwrap();
     let registry = Registry::start(&lab, count);
@@ -47,8 +47,8 @@ fn digest(machine: &Machine) -> String {
 }
 
 #[test]
-fn a_registry_gives_each_blob_once_and_a_tag_means_what_it_did() {
-    let Some(_turn) = turn() else { return };
+fn each_blob_is_downloaded_once_and_a_tag_stays_pinned() {
+    let Some(_permit) = permit() else { return };
     if !registry::can_run() {
         return;
     }
@@ -59,12 +59,12 @@ fn a_registry_gives_each_blob_once_and_a_tag_means_what_it_did() {
     registry.push(&lab, 4, &web, "shop/web:1");
     let (image, base) = (format!("{}/shop/web:1", registry.name), format!("{}/shop/other:1", registry.name));
 
-    // One person logs in at one machine, and the registry opens to all.
+    // A login at one machine applies to all machines.
     assert!(lab.machine(3).cli(&["image", "pull", &base]).unwrap().stderr.contains("credentials"));
     log_in(lab.machine(0), &registry);
     lab.machine(3).done(&["image", "pull", &base]).unwrap();
 
-    // Four machines win tasks of an image at the same moment; one of them has some of its layers in another one.
+    // Four machines win tasks of one image at the same time. One of them already has some layers from another image.
     let text = format!(
         "services: {{web: {{image: '{image}', command: sleep 600, stop_grace_period: 500ms, deploy: {{replicas: 4, \
          placement: {{max_replicas_per_node: 1}}, update_config: {{parallelism: 4, order: stop-first}}}}}}}}"
@@ -72,7 +72,7 @@ fn a_registry_gives_each_blob_once_and_a_tag_means_what_it_did() {
     let file = app_file(&lab, "shop", &text);
     let deploy = ["deploy", "--app", "shop", "-f", &file.to_string_lossy()];
     lab.machine(1).done(&deploy).unwrap();
-    let (rows, _) = lab.machine(1).ps_until("four tasks", PATIENCE, |rows| exactly(rows, "shop", 4)).unwrap();
+    let (rows, _) = lab.machine(1).ps_until("four tasks", TIMEOUT, |rows| exactly(rows, "shop", 4)).unwrap();
     let machines: BTreeSet<_> = live(&rows, "shop").iter().map(|row| row.machine.clone()).collect();
     assert_eq!(machines.len(), 4, "{rows:?}");
     let given = registry.given();
@@ -81,7 +81,7 @@ fn a_registry_gives_each_blob_once_and_a_tag_means_what_it_did() {
     assert!(of_web.iter().all(|layer| given.get(layer) == Some(&1)), "each layer once: {of_web:?} {given:?}");
     assert!(given.values().all(|times| *times == 1), "and everything else, too: {given:?}");
 
-    // The same file again, asked of another machine, once the tag means something else: nothing changes.
+    // The tag moves. Deploying the same file at another machine changes nothing.
     let (first, before) = (digest(lab.machine(0)), claims(&rows));
     registry::add(&lab, &web, "five");
     registry.push(&lab, 4, &web, "shop/web:1");
@@ -89,24 +89,24 @@ fn a_registry_gives_each_blob_once_and_a_tag_means_what_it_did() {
     assert!(!again.changed, "{again:?}");
     assert_eq!((claims(&lab.machine(2).ps().unwrap()), digest(lab.machine(2))), (before.clone(), first.clone()));
 
-    // Unless that is asked for.
+    // `--resolve` picks up the new digest.
     let plan = lab.machine(2).done(&["plan", "--resolve", "--app", "shop", "-f", deploy[4]]).unwrap().stdout;
     assert!(plan.contains("image_digest") && plan.contains("4 tasks restart"), "{plan}");
     lab.machine(2).done(&[&deploy[..], &["--resolve"]].concat()).unwrap();
     let is_new = |rows: &[TaskRow]| {
         exactly(rows, "shop", 4) && claims(rows).iter().all(|(slot, claim)| before.get(slot) != Some(claim))
     };
-    lab.machine(2).ps_until("four others", PATIENCE, is_new).unwrap();
+    lab.machine(2).ps_until("four others", TIMEOUT, is_new).unwrap();
     assert_ne!(digest(lab.machine(0)), first);
     let given = registry.given();
     assert!(given.values().all(|times| *times == 1), "of the new image what is new: {given:?}");
 
-    // Without the registry a machine that joins now has it all from the others.
+    // With the registry gone, a new machine fetches the image from its peers.
     drop(registry);
     let token = lab.machine(0).invite(&[]).unwrap();
     lab.machine_mut(4).start(&["--join", &token]).unwrap();
-    lab.machine(0).sees(5, PATIENCE).unwrap();
+    lab.machine(0).sees(5, TIMEOUT).unwrap();
     lab.machine(1).done(&["scale", "shop.web=5"]).unwrap();
-    let (rows, _) = lab.machine(0).ps_until("a fifth", PATIENCE, |rows| exactly(rows, "shop", 5)).unwrap();
+    let (rows, _) = lab.machine(0).ps_until("a fifth", TIMEOUT, |rows| exactly(rows, "shop", 5)).unwrap();
     assert!(live(&rows, "shop").iter().any(|row| row.machine.as_deref() == Some("m5")), "{rows:?}");
 }

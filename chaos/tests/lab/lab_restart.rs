@@ -1,56 +1,56 @@
-//! Peers are killed and come back; tasks do not notice.
+//! Peers are killed and restarted without disturbing their tasks.
 
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, until};
 use rialto_protocol::api::TaskRow;
 
-use crate::{PATIENCE, app_file, exactly, live, three, three_with_web};
+use crate::{TIMEOUT, app_file, exactly, live, three, three_with_web};
 
-/// What a restart of peers must not change: which claims run, and since when.
+/// The running claims and their start times, which a peer restart must not change.
 fn running(lab: &Lab, at: usize) -> Vec<(String, Option<String>, u32, Option<String>)> {
-    let (rows, _) = lab.machine(at).ps_until("three replicas", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+    let (rows, _) = lab.machine(at).ps_until("three replicas", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
     let facts = |row: &&TaskRow| (row.task.clone(), row.claim.clone(), row.attempt, row.started_at.clone());
     let mut facts: Vec<_> = live(&rows, "shop").iter().map(facts).collect();
     facts.sort();
     facts
 }
 
-/// Three servers really run on the machines, whatever anybody believes. Not at every moment: the script
-/// that is the task forks before its server is one.
+/// Waits until exactly three server processes run. It polls, because the task's script forks before it starts the
+/// server.
 fn three_servers(lab: &Lab) {
     let count = || match lab.machines().iter().map(|machine| machine.processes_named("httpd").len()).sum() {
         3_usize => Ok(()),
         other => Err(format!("{other} run")),
     };
-    until("three servers", PATIENCE, count).unwrap();
+    until("three servers", TIMEOUT, count).unwrap();
 }
 
 #[test]
-fn a_killed_peer_adopts_its_tasks_when_it_comes_back() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn a_killed_peer_adopts_its_tasks_on_restart() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     let before = running(&lab, 0);
     three_servers(&lab);
     lab.machine_mut(1).kill_peer();
     three_servers(&lab);
     lab.machine_mut(1).start(&[]).unwrap();
     for (at, machine) in lab.machines().iter().enumerate() {
-        machine.sees(3, PATIENCE).unwrap();
+        machine.sees(3, TIMEOUT).unwrap();
         assert_eq!(running(&lab, at), before);
     }
     three_servers(&lab);
 
-    // Adopted for good: its end is noticed, and it is started again.
+    // The peer supervises the adopted task: it detects the exit and restarts the task.
     let server = lab.machine(1).processes_named("httpd")[0];
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(server), nix::sys::signal::Signal::SIGKILL).unwrap();
     let again = |rows: &[TaskRow]| exactly(rows, "shop", 3) && live(rows, "shop").iter().any(|row| row.attempt > 1);
-    lab.machine(2).ps_until("another attempt", PATIENCE, again).unwrap();
+    lab.machine(2).ps_until("another attempt", TIMEOUT, again).unwrap();
     three_servers(&lab);
 }
 
 #[test]
-fn all_peers_are_killed_at_once_and_nothing_is_lost_or_started_twice() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn killing_all_peers_at_once_loses_and_duplicates_no_task() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     let before = running(&lab, 0);
     for index in 0..3 {
         lab.machine_mut(index).kill_peer();
@@ -62,41 +62,41 @@ fn all_peers_are_killed_at_once_and_nothing_is_lost_or_started_twice() {
         lab.machine_mut(index).ready().unwrap();
     }
     for (at, machine) in lab.machines().iter().enumerate() {
-        machine.sees(3, PATIENCE).unwrap();
+        machine.sees(3, TIMEOUT).unwrap();
         assert_eq!(running(&lab, at), before);
-        machine.serves(WEB, REPLICAS, PATIENCE).unwrap();
+        machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
     }
     three_servers(&lab);
 }
 
 #[test]
-fn a_peer_that_is_asked_to_go_leaves_its_tasks() {
-    let Some((_turn, mut lab)) = three_with_web() else { return };
+fn a_peer_stopped_with_sigterm_leaves_its_tasks_running() {
+    let Some((_permit, mut lab)) = three_with_web() else { return };
     let before = running(&lab, 0);
     assert_eq!(lab.machine_mut(2).stop(Duration::from_secs(10)).unwrap(), 0);
     three_servers(&lab);
     lab.machine_mut(2).start(&[]).unwrap();
-    lab.machine(0).sees(3, PATIENCE).unwrap();
+    lab.machine(0).sees(3, TIMEOUT).unwrap();
     assert_eq!(running(&lab, 0), before, "an announced restart loses nothing");
 }
 
 #[test]
-fn a_machine_that_stood_still_goes_on() {
-    let Some((_turn, lab)) = three_with_web() else { return };
+fn a_paused_machine_resumes() {
+    let Some((_permit, lab)) = three_with_web() else { return };
     lab.machine(2).pause();
-    lab.machine(0).sees(2, PATIENCE).unwrap();
+    lab.machine(0).sees(2, TIMEOUT).unwrap();
     lab.machine(2).resume();
     for machine in lab.machines() {
-        machine.sees(3, PATIENCE).unwrap();
-        machine.ps_until("exactly three", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+        machine.sees(3, TIMEOUT).unwrap();
+        machine.ps_until("exactly three", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
     }
     three_servers(&lab);
 }
 
 #[test]
-fn machines_that_were_switched_off_are_waited_for_and_take_work_again() {
-    let Some((_turn, mut lab)) = three() else { return };
-    // One on each, so that none moves while the machines go down one after the other.
+fn tasks_wait_for_machines_that_were_shut_down() {
+    let Some((_permit, mut lab)) = three() else { return };
+    // One task per machine, so that no task moves while the machines shut down in sequence.
     let deploy = "{replicas: 3, placement: {max_replicas_per_node: 1}}";
     let text =
         format!("services:\n  nap: {{image: host, command: sleep 3600, stop_grace_period: 1s, deploy: {deploy}}}\n");
@@ -104,15 +104,15 @@ fn machines_that_were_switched_off_are_waited_for_and_take_work_again() {
     lab.machine(0).done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
     running(&lab, 2);
     for at in 0..3 {
-        lab.machine(at).start_in_vain(&["--stop-tasks"], PATIENCE).unwrap();
-        assert_eq!(lab.machine_mut(at).stop(PATIENCE).unwrap(), 0);
+        lab.machine(at).start_in_vain(&["--stop-tasks"], TIMEOUT).unwrap();
+        assert_eq!(lab.machine_mut(at).stop(TIMEOUT).unwrap(), 0);
     }
     lab.machine_mut(2).start(&[]).unwrap();
     let one_runs = |rows: &[TaskRow]| rows.iter().any(|row| row.state == "running" && row.attempt > 1);
-    lab.machine(2).ps_until("its own task", PATIENCE, one_runs).unwrap();
+    lab.machine(2).ps_until("its own task", TIMEOUT, one_runs).unwrap();
     let status = lab.machine(2).status().unwrap();
     assert_eq!(status.holding_back, 2);
-    assert!(status.warnings.iter().any(|said| said.contains("switched off")), "{:?}", status.warnings);
+    assert!(status.warnings.iter().any(|printed| printed.contains("switched off")), "{:?}", status.warnings);
     for at in 0..2 {
         lab.machine_mut(at).start(&[]).unwrap();
     }

@@ -1,10 +1,10 @@
-//! `rialto run`: real containers, their limits, and what becomes of their exit codes.
+//! `rialto run` with real containers: exit codes, limits and isolation.
 
 use crate::three;
 
 #[test]
-fn the_exit_code_is_the_tasks() {
-    let Some((_turn, lab)) = three() else { return };
+fn run_returns_the_tasks_exit_code() {
+    let Some((_permit, lab)) = three() else { return };
     let run = |at: usize, arguments: &[&str]| lab.machine(at).cli(&[&["run"], arguments].concat()).unwrap();
     let output = run(0, &["host", "--", "echo", "what news on the rialto"]);
     assert_eq!((output.code, output.stdout.as_str()), (0, "what news on the rialto\n"), "{output:?}");
@@ -15,7 +15,7 @@ fn the_exit_code_is_the_tasks() {
     assert_eq!(output.code, 127, "{output:?}");
     let output = run(0, &["host", "--", "/etc/passwd"]);
     assert_eq!(output.code, 126, "{output:?}");
-    // The first process of a container cannot kill itself: the kernel protects it from within.
+    // The kernel ignores SIGKILL sent to PID 1 from inside its namespace, so the test kills a child.
     let output = run(1, &["host", "--", "sh", "-c", "sleep 60 & kill -9 $!; wait $!"]);
     assert_eq!(output.code, 137, "{output:?}");
     let output = run(2, &["no-such-image", "--", "true"]);
@@ -24,22 +24,23 @@ fn the_exit_code_is_the_tasks() {
 }
 
 #[test]
-fn limits_bite_and_nothing_private_is_seen() {
-    let Some((_turn, lab)) = three() else { return };
+fn limits_are_enforced_and_host_data_is_hidden() {
+    let Some((_permit, lab)) = three() else { return };
     let run = |arguments: &[&str]| lab.machine(0).cli(&[&["run"], arguments].concat()).unwrap();
 
-    // A pipe that swallows more than its memory, and is killed for it.
+    // `tail` buffers its endless input until it exceeds the memory limit.
     let output = run(&["--memory", "32m", "--name", "glutton", "host", "--", "tail", "/dev/zero"]);
     assert_eq!(output.code, 137, "{output:?}");
-    let told = |rows: &[rialto_protocol::api::TaskRow]| rows.iter().any(|row| row.app == "glutton" && row.oom_killed);
-    lab.machine(1).ps_until("that memory ran out", crate::PATIENCE, told).unwrap();
+    let reported =
+        |rows: &[rialto_protocol::api::TaskRow]| rows.iter().any(|row| row.app == "glutton" && row.oom_killed);
+    lab.machine(1).ps_until("that memory ran out", crate::TIMEOUT, reported).unwrap();
 
     let output = run(&["host", "--", "sh", "-c", "ps ax | wc -l; hostname"]);
     assert_eq!(output.code, 0, "{output:?}");
     let processes: u32 = output.stdout.lines().next().unwrap().trim().parse().unwrap();
     assert!(processes < 8, "a process namespace of its own: {output:?}");
 
-    // The identity key of the peer lies in its data folder on whatever machine this ran.
+    // The peer's identity key is in the data directory of whichever machine runs the task.
     let data = lab.machine(0).data().display().to_string();
     let output = run(&["host", "--", "sh", "-c", &format!("ls -A /root /home /var {data} 2>&1")]);
     assert!(!output.stdout.contains("key"), "{output:?}");
@@ -52,18 +53,18 @@ fn limits_bite_and_nothing_private_is_seen() {
 
 #[test]
 fn an_image_that_one_machine_has_runs_on_another() {
-    let Some((_turn, lab)) = three() else { return };
+    let Some((_permit, lab)) = three() else { return };
     lab.import_web(0).unwrap();
-    // One for each machine: fixed host ports force them apart.
+    // The fixed host port forces one task onto each machine.
     let port = "{target: 8080, published: 18080, mode: host}";
     let text = format!("services:\n  each:\n    image: web\n    ports: [{port}]\n    deploy:\n      replicas: 3\n");
     let file = crate::app_file(&lab, "apart", &text);
     lab.machine(2).done(&["deploy", "--app", "apart", "-f", &file.to_string_lossy()]).unwrap();
-    lab.machine(0).serves("each.apart.rialto.internal", 3, crate::PATIENCE).unwrap();
+    lab.machine(0).serves("each.apart.rialto.internal", 3, crate::TIMEOUT).unwrap();
     for machine in lab.machines() {
         let address = (machine.address(), 18080).into();
         let fetch = || lab.machine(0).fetch(address, "/").map_err(|error| error.to_string());
-        let (page, _) = rialto_chaos::netns::until("the machine's own task", crate::PATIENCE, fetch).unwrap();
+        let (page, _) = rialto_chaos::netns::until("the machine's own task", crate::TIMEOUT, fetch).unwrap();
         assert!(page.starts_with("apart.each."), "{page}");
     }
 }

@@ -1,7 +1,6 @@
-//! Strict singletons and runs that happen once, on real peers that stand still, are killed and cut off.
+//! Strict singletons and exactly-once runs while real peers are paused, killed and partitioned.
 //!
-//! Tasks write into files of the host, which all machines of the lab share: their token, and the time since the boot,
-//! which is the same for all.
+//! Tasks append their fencing token and the host's uptime to files that all lab machines share.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,14 +11,14 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::Locks;
 
-use crate::{PATIENCE, Turn, app_file, live, turn};
+use crate::{Permit, TIMEOUT, app_file, live, permit};
 
-/// A lease that nobody renews, and what it takes to be placed and started after that.
+/// The time for a lease to expire and for the task to be placed and started again.
 const HANDED_OVER: Duration = Duration::from_secs(25);
 
-/// So many peers, three of which vote, and a folder that tasks may write into.
-fn voting(peers: usize, flags: &[&str]) -> Option<(Turn, Lab, PathBuf)> {
-    let turn = turn()?;
+/// Creates `peers` peers with three voters, and a directory that tasks may write to.
+fn voting(peers: usize, flags: &[&str]) -> Option<(Permit, Lab, PathBuf)> {
+    let permit = permit()?;
     let mut lab = Lab::new(peers).unwrap();
     let out = lab.folder().join("out");
     std::fs::create_dir(&out).unwrap();
@@ -27,57 +26,57 @@ fn voting(peers: usize, flags: &[&str]) -> Option<(Turn, Lab, PathBuf)> {
     lab.set_flags(flags);
     lab.found_with(peers).unwrap();
     let votes = || match lab.machine(0).json::<Locks>(&["locks", "status"]) {
-        Ok(told) if told.voters.len() == 3 && told.quorum => Ok(()),
+        Ok(reported) if reported.voters.len() == 3 && reported.quorum => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    until("three voters", PATIENCE, votes).unwrap();
-    Some((turn, lab, out))
+    until("three voters", TIMEOUT, votes).unwrap();
+    Some((permit, lab, out))
 }
 
 fn signal(lab: &Lab, at: usize, signal: Signal) {
     kill(Pid::from_raw(lab.machine(at).pid().expect("a peer") as i32), signal).unwrap();
 }
 
-/// The lines of a file, as words.
+/// The lines of a file, split into words.
 fn lines(file: &Path) -> Vec<Vec<String>> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(|line| line.split_whitespace().map(str::to_string).collect()).collect()
 }
 
-/// When each token was seen first and last, ms since the boot, in the order of the tokens; and its machine.
-fn lives(out: &Path) -> Vec<(u64, u64, u64, String)> {
-    let mut lives: BTreeMap<u64, (u64, u64, String)> = BTreeMap::new();
+/// For each token in ascending order: its first and last heartbeat in ms since boot, and its machine.
+fn intervals(out: &Path) -> Vec<(u64, u64, u64, String)> {
+    let mut intervals: BTreeMap<u64, (u64, u64, String)> = BTreeMap::new();
     for line in lines(&out.join("beats")) {
         let [token, at, machine] = &line[..] else { continue };
         let ms = (at.parse::<f64>().unwrap() * 1000.0) as u64;
-        let life = lives.entry(token.parse().unwrap()).or_insert((ms, ms, machine.clone()));
+        let life = intervals.entry(token.parse().unwrap()).or_insert((ms, ms, machine.clone()));
         (life.0, life.1) = (life.0.min(ms), life.1.max(ms));
     }
-    lives.into_iter().map(|(token, (first, last, machine))| (token, first, last, machine)).collect()
+    intervals.into_iter().map(|(token, (first, last, machine))| (token, first, last, machine)).collect()
 }
 
-/// No two runs overlapped, and each had a higher token than the one before.
+/// Asserts that no two runs overlapped and that tokens increased.
 fn judge(out: &Path) -> Vec<(u64, u64, u64, String)> {
-    let lives = lives(out);
-    for pair in lives.windows(2) {
-        assert!(pair[0].2 < pair[1].1, "two ran at once: {lives:?}");
+    let intervals = intervals(out);
+    for pair in intervals.windows(2) {
+        assert!(pair[0].2 < pair[1].1, "two ran at once: {intervals:?}");
     }
-    lives
+    intervals
 }
 
-/// Waits for so many runs in all; where the last is.
+/// Waits until there have been `count` runs and returns the machine of the last.
 fn runs(lab: &Lab, out: &Path, count: usize) -> usize {
-    let look = || {
-        let all = lives(out);
+    let probe = || {
+        let all = intervals(out);
         if all.len() >= count { Ok(all) } else { Err(format!("{all:?}")) }
     };
-    let (all, took) = until(&format!("run {count}"), HANDED_OVER, look).unwrap();
+    let (all, took) = until(&format!("run {count}"), HANDED_OVER, probe).unwrap();
     println!("run {count} after {took:?}: {:?}", all.last());
     assert_eq!(all.len(), count, "{all:?}");
     lab.index_of(&all.last().unwrap().3).unwrap()
 }
 
-/// The machines that vote: those know each other, and the others of none.
+/// The indexes of the machines that report themselves as voters.
 fn voters(lab: &Lab) -> Vec<usize> {
     let votes = |machine: &&Machine| machine.json::<Locks>(&["locks", "status"]).unwrap().votes;
     let voters = lab.machines().iter().filter(votes);
@@ -85,7 +84,7 @@ fn voters(lab: &Lab) -> Vec<usize> {
 }
 
 fn strict(out: &Path) -> String {
-    // It does not end when it is asked to.
+    // The task ignores SIGTERM.
     let beat = "read token < /run/rialto/fence-token; [ $$token = $$RIALTO_FENCE_TOKEN ] || exit 9; \
                 read up idle < /proc/uptime; echo $$token $$up $$RIALTO_MACHINE >> /out/beats";
     format!(
@@ -102,52 +101,52 @@ fn strict(out: &Path) -> String {
 }
 
 #[test]
-fn a_singleton_never_runs_twice_whatever_becomes_of_its_machine() {
-    let Some((_turn, mut lab, out)) = voting(4, &[]) else { return };
+fn timed_a_strict_singleton_never_runs_twice() {
+    let Some((_permit, mut lab, out)) = voting(4, &[]) else { return };
     let file = app_file(&lab, "shop", &strict(&out));
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let first = runs(&lab, &out, 1);
 
-    // Its daemon stands still for longer than the lease.
+    // The daemon is paused for longer than the lease.
     signal(&lab, first, Signal::SIGSTOP);
     let second = runs(&lab, &out, 2);
     assert_ne!(first, second);
     signal(&lab, first, Signal::SIGCONT);
 
-    // Its daemon is killed, and comes back in time: it goes on, under the same lease.
+    // The daemon is killed and returns in time. The task continues under the same lease.
     lab.machine_mut(second).kill_peer();
     lab.machine_mut(second).start(&[]).unwrap();
     std::thread::sleep(Duration::from_secs(11));
     assert_eq!(runs(&lab, &out, 2), second);
 
-    // Its machine is cut off.
+    // The machine is partitioned.
     lab.isolate(second).unwrap();
     let third = runs(&lab, &out, 3);
     assert_ne!(second, third);
     lab.heal().unwrap();
     for machine in lab.machines() {
-        machine.sees(4, PATIENCE).unwrap();
+        machine.sees(4, TIMEOUT).unwrap();
     }
 
-    // Its daemon is killed, and stays away.
+    // The daemon is killed and stays down.
     lab.machine_mut(third).kill_peer();
     let fourth = runs(&lab, &out, 4);
     assert_ne!(third, fourth);
     lab.machine_mut(third).start(&[]).unwrap();
 
-    // It is handed over at once where its machine drains, and started anew elsewhere.
+    // Draining the machine hands the task over without waiting for the lease to expire.
     let began = Instant::now();
     let name = lab.machine(fourth).name().to_owned();
     lab.machine(fourth).done(&["machine", "drain", &name]).unwrap();
     let fifth = runs(&lab, &out, 5);
     assert!(fifth != fourth && began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
-    let lives = judge(&out);
-    println!("gaps of {:?} ms", lives.windows(2).map(|pair| pair[1].1 - pair[0].2).collect::<Vec<_>>());
+    let intervals = judge(&out);
+    println!("gaps of {:?} ms", intervals.windows(2).map(|pair| pair[1].1 - pair[0].2).collect::<Vec<_>>());
 
     let refused = lab.machine(0).cli(&["scale", "shop.db=2"]).unwrap();
     assert!(refused.code != 0 && refused.stderr.contains("strict singleton is one task"), "{refused:?}");
 
-    // Too few voters are left: it ends, and waits, and says so.
+    // Without a quorum the task stops, stays pending, and reports the reason.
     let others: Vec<usize> = voters(&lab).into_iter().filter(|at| *at != fifth).collect();
     others.iter().for_each(|at| lab.machine_mut(*at).kill_peer());
     let waits = |rows: &[rialto_protocol::api::TaskRow]| {
@@ -158,8 +157,8 @@ fn a_singleton_never_runs_twice_whatever_becomes_of_its_machine() {
     let ended = judge(&out).last().unwrap().2;
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(judge(&out).last().unwrap().2, ended, "it goes on without a lease");
-    let told = lab.machine(fifth).done(&["explain", "shop.db"]).unwrap().stdout;
-    assert!(told.contains("waits for the lock group"), "{told}");
+    let reported = lab.machine(fifth).done(&["explain", "shop.db"]).unwrap().stdout;
+    assert!(reported.contains("waits for the lock group"), "{reported}");
     for at in others {
         lab.machine_mut(at).start(&[]).unwrap();
     }
@@ -167,7 +166,7 @@ fn a_singleton_never_runs_twice_whatever_becomes_of_its_machine() {
     judge(&out);
 }
 
-/// The runs of a schedule, with the machines that each was started on.
+/// The runs of a schedule, each with the machines that started it.
 fn ran(out: &Path) -> BTreeMap<String, Vec<String>> {
     let mut runs: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for line in lines(&out.join("runs")).into_iter().filter(|line| line.len() == 2) {
@@ -177,13 +176,15 @@ fn ran(out: &Path) -> BTreeMap<String, Vec<String>> {
 }
 
 fn some(lab: &Lab, out: &Path, what: &str, count: usize) {
-    let look = || if ran(out).len() >= count { Ok(()) } else { Err(format!("{:?}", lab.machine(1).ps())) };
-    until(what, Duration::from_secs(60), look).unwrap();
+    let probe = || if ran(out).len() >= count { Ok(()) } else { Err(format!("{:?}", lab.machine(1).ps())) };
+    until(what, Duration::from_secs(60), probe).unwrap();
 }
 
 #[test]
-fn a_run_happens_once_and_tasks_find_the_lock_group() {
-    let Some((_turn, mut lab, out)) = voting(3, &["--minority-hold", "2s", "--etcd", "127.0.0.1:2379"]) else { return };
+fn a_scheduled_run_happens_exactly_once_and_tasks_reach_the_lock_group() {
+    let Some((_permit, mut lab, out)) = voting(3, &["--minority-hold", "2s", "--etcd", "127.0.0.1:2379"]) else {
+        return;
+    };
     let text = format!(
         "services:
   report:
@@ -200,7 +201,7 @@ fn a_run_happens_once_and_tasks_find_the_lock_group() {
     let file = app_file(&lab, "nightly", &text);
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "nightly"]).unwrap();
     some(&lab, &out, "runs", 2);
-    // A task has written what it found in its environment, and another client reads it.
+    // A task writes through the endpoint in its environment, and another client reads the value.
     let read = || {
         let mut etcdctl = lab.machine(2).inside("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").args([
@@ -211,22 +212,22 @@ fn a_run_happens_once_and_tasks_find_the_lock_group() {
             "from-a-task",
         ]);
         let got = etcdctl.output().expect("etcdctl: scripts/setup installs it");
-        let said = String::from_utf8_lossy(&got.stdout).trim().to_owned();
-        if said.ends_with(":2379") && !said.starts_with("127.") { Ok(said) } else { Err(format!("{got:?}")) }
+        let printed = String::from_utf8_lossy(&got.stdout).trim().to_owned();
+        if printed.ends_with(":2379") && !printed.starts_with("127.") { Ok(printed) } else { Err(format!("{got:?}")) }
     };
-    let (found, _) = until("what a task wrote", PATIENCE, read).unwrap();
+    let (found, _) = until("what a task wrote", TIMEOUT, read).unwrap();
     println!("RIALTO_ETCD={found}");
 
-    // Each side of a split has a steward that would run everything: one of them can.
+    // Each side of the partition has a steward, but only one side can start runs.
     let before = ran(&out).len();
     lab.isolate(0).unwrap();
     std::thread::sleep(Duration::from_secs(8));
     some(&lab, &out, "runs while it is split", before + 2);
     lab.heal().unwrap();
     for machine in lab.machines() {
-        machine.sees(3, PATIENCE).unwrap();
+        machine.sees(3, TIMEOUT).unwrap();
     }
-    // Nobody votes but one: nothing runs.
+    // With one voter left, no run starts.
     for at in [1, 2] {
         lab.machine_mut(at).kill_peer();
     }

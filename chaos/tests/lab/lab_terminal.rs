@@ -1,4 +1,4 @@
-//! A person's terminal in a task on another machine: `exec -it` and `attach`, through the command line, the API and the mesh.
+//! Interactive terminals in tasks on other machines: `exec -it` and `attach` through the CLI, the API and the mesh.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -10,12 +10,12 @@ use nix::pty::openpty;
 use nix::unistd::ttyname;
 use rialto_chaos::netns::{Machine, run, until};
 
-use crate::{PATIENCE, app_file, at_most, live, three};
+use crate::{TIMEOUT, app_file, at_most, live, three};
 
-/// A terminal, and `rialto` on it.
+/// A pseudo-terminal with `rialto` running on it.
 struct Terminal {
     keys: File,
-    /// Its other end, by which its size is changed.
+    /// The slave side, used to resize the terminal.
     end: OwnedFd,
     shown: Arc<Mutex<String>>,
     program: Child,
@@ -25,7 +25,7 @@ impl Terminal {
     fn begin(machine: &Machine, columns: u16, rows: u16, arguments: &[&str]) -> Self {
         let (master, end) = openpty(None, None).map(|pair| (pair.master, pair.slave)).unwrap();
         let rialto = machine.cli_command(arguments);
-        // The terminal is the program's own: the kernel tells it of a new size.
+        // As the controlling terminal, it makes the kernel send SIGWINCH on a resize.
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait"]).arg(rialto.get_program()).args(rialto.get_args()).env("TERM", "xterm");
         let stream = || Stdio::from(end.try_clone().unwrap());
@@ -33,7 +33,7 @@ impl Terminal {
         let program = command.stdin(stream()).stdout(stream()).stderr(stream()).spawn().unwrap();
         let shown = Arc::new(Mutex::new(String::new()));
         let (mut screen, seen) = (File::from(master.try_clone().unwrap()), shown.clone());
-        // It ends with the terminal.
+        // The thread ends when the terminal closes.
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(count) = screen.read(&mut buffer) {
@@ -52,20 +52,20 @@ impl Terminal {
     }
 
     fn until_shown(&self, text: &str) {
-        let look = || match self.shown.lock().unwrap().clone() {
+        let probe = || match self.shown.lock().unwrap().clone() {
             shown if shown.contains(text) => Ok(()),
             shown => Err(format!("{shown:?}")),
         };
-        until(text, PATIENCE, look).unwrap();
+        until(text, TIMEOUT, probe).unwrap();
     }
 
-    /// The code with which `rialto` ends.
+    /// Waits for `rialto` to exit and returns its exit code.
     fn code(mut self) -> i32 {
         let ended = || match self.program.try_wait().unwrap() {
             Some(status) => Ok(status.code().unwrap()),
             None => Err(format!("{:?}", self.shown.lock().unwrap())),
         };
-        until("the end of rialto", PATIENCE, ended).unwrap().0
+        until("the end of rialto", TIMEOUT, ended).unwrap().0
     }
 }
 
@@ -75,15 +75,15 @@ fn resize(end: &OwnedFd, columns: u16, rows: u16) {
 }
 
 #[test]
-fn a_terminal_reaches_tasks_of_every_machine() {
-    let Some((_turn, lab)) = three() else { return };
+fn a_terminal_reaches_tasks_on_other_machines() {
+    let Some((_permit, lab)) = three() else { return };
     let text = "services:
   shell: {image: host, command: [sh], tty: true, stdin_open: true}
   reader: {image: host, command: [sh, -c, 'read line; echo got $$line; exit 5'], stdin_open: true, restart: 'no'}
 ";
     let file = app_file(&lab, "hands", text);
     lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "hands"]).unwrap();
-    let (rows, _) = lab.machine(0).ps_until("both", PATIENCE, |rows| live(rows, "hands").len() == 2).unwrap();
+    let (rows, _) = lab.machine(0).ps_until("both", TIMEOUT, |rows| live(rows, "hands").len() == 2).unwrap();
     let elsewhere = |service: &str| {
         let at = rows.iter().find(|row| row.service == service).and_then(|row| row.machine.as_deref());
         let others: Vec<&Machine> = lab.machines().iter().filter(|machine| Some(machine.name()) != at).collect();
@@ -97,13 +97,13 @@ fn a_terminal_reaches_tasks_of_every_machine() {
         terminal.press("sh -c 'while :; do stty size; sleep 0.1; done'\n");
         terminal.resize(55, 19);
         terminal.until_shown("19 55");
-        // The key for an interrupt is the far side's.
+        // Ctrl-C goes to the remote process.
         terminal.press("\x03");
         terminal.press("exit 7\n");
         assert_eq!(terminal.code(), 7);
     }
 
-    // The task's own terminal: who leaves it leaves the task running.
+    // Detaching from the task's own terminal leaves the task running.
     for (machine, size) in elsewhere("shell").into_iter().zip([(72, 31), (64, 33)]) {
         let mut terminal = Terminal::begin(machine, size.0, size.1, &["attach", "hands.shell.1"]);
         terminal.press("stty size\n");
@@ -114,11 +114,11 @@ fn a_terminal_reaches_tasks_of_every_machine() {
     let shell = |rows: &[rialto_protocol::api::TaskRow]| {
         rows.iter().any(|row| row.service == "shell" && row.state == "running" && row.attempt == 1)
     };
-    lab.machine(0).ps_until("that the shell goes on", PATIENCE, shell).unwrap();
+    lab.machine(0).ps_until("that the shell goes on", TIMEOUT, shell).unwrap();
 
-    // Without one: a pipe into the task, its output and its code back.
+    // Without a terminal, `attach` forwards standard input and returns the output and exit code.
     let attach = elsewhere("reader")[0].cli_command(&["attach", "hands.reader.1"]);
-    let mut attach = at_most(PATIENCE, &attach).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut attach = at_most(TIMEOUT, &attach).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     attach.stdin.take().unwrap().write_all(b"news\n").unwrap();
     let output = attach.wait_with_output().unwrap();
     assert_eq!((output.status.code(), output.stdout), (Some(5), b"got news\n".to_vec()));

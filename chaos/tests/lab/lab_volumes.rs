@@ -1,4 +1,4 @@
-//! Volumes stay where they are, whatever becomes of their machines; and secrets are read by tasks alone.
+//! Volumes stay on their machines through failures, and only tasks can read secrets.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use std::time::Duration;
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::VolumeRow;
 
-use crate::{PATIENCE, app_file, exactly, live, three, turn};
+use crate::{TIMEOUT, app_file, exactly, live, permit, three};
 
-/// Longer than it takes to hold a machine for down and to replace what it ran.
+/// Longer than it takes to mark a machine down and replace its tasks.
 const LONG_ENOUGH: Duration = Duration::from_secs(8);
 
-fn said(lab: &Lab, at: usize, words: &[&str], wanted: &str) {
-    until(wanted, PATIENCE, || match lab.machine(at).cli(words) {
+fn printed(lab: &Lab, at: usize, words: &[&str], wanted: &str) {
+    until(wanted, TIMEOUT, || match lab.machine(at).cli(words) {
         Ok(output) if output.stdout.contains(wanted) => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -21,8 +21,8 @@ fn said(lab: &Lab, at: usize, words: &[&str], wanted: &str) {
 }
 
 #[test]
-fn a_volume_is_waited_for_and_given_up_only_on_demand() {
-    let Some((_turn, mut lab)) = three() else { return };
+fn tasks_wait_for_their_volume_until_it_is_released() {
+    let Some((_permit, mut lab)) = three() else { return };
     let text = "services:
   db:
     image: host
@@ -47,7 +47,7 @@ volumes: {data: {}}
     let used = lab.machine(others[0]).cli(&["volume", "rm", "--yes", "shop/data"]).unwrap();
     assert!(used.code == 4 && used.stderr.contains("in use"), "{used:?}");
 
-    // It is read and written from any machine.
+    // Backup and restore work from any machine.
     let tar = lab.folder().join("data.tar");
     let tar = tar.to_str().unwrap();
     lab.machine(others[0]).done(&["volume", "backup", "shop/data", tar]).unwrap();
@@ -61,27 +61,27 @@ volumes: {data: {}}
     lab.machine(others[1]).done(&["volume", "rm", "--yes", "copy"]).unwrap();
     assert!(!Path::new(&path).exists());
 
-    // A folder that no machine shows is not waited for.
+    // A bind mount that no machine allows fails the deploy at once.
     let text = "services:\n  web:\n    image: host\n    command: [sleep, '60']\n    volumes: ['/srv/in:/in:ro']\n";
     let file = app_file(&lab, "shown", text);
     let refused = lab.machine(0).cli(&["deploy", "-f", file.to_str().unwrap(), "--app", "shown"]).unwrap();
     let says = format!("{} shows no folder", volume.machine);
     assert!(refused.code == 7 && refused.stderr.contains(&says), "{refused:?}");
 
-    // Its machine dies: nothing begins elsewhere with an empty one, and everybody says why.
+    // The volume's machine fails. No task starts elsewhere with an empty volume, and commands report the reason.
     lab.die(holder).unwrap();
     let why = format!("volume shop/data is on {}, down for", volume.machine);
     for words in [&["ps"][..], &["status"], &["explain", "shop.db"]] {
-        said(&lab, others[0], words, &why);
+        printed(&lab, others[0], words, &why);
     }
     std::thread::sleep(LONG_ENOUGH);
     let rows = lab.machine(others[1]).ps().unwrap();
     assert!(live(&rows, "shop").iter().all(|row| row.state == "pending"), "{rows:?}");
 
-    // It comes back, and so do the tasks, where their data is.
+    // The machine returns, and the tasks restart with their data.
     lab.revive(holder).unwrap();
     lab.machine(others[0])
-        .ps_until("all three", PATIENCE, |rows| {
+        .ps_until("all three", TIMEOUT, |rows| {
             let live = live(rows, "shop");
             live.len() == 3
                 && live.iter().all(|row| row.state == "running" && row.machine.as_ref() == Some(&volume.machine))
@@ -90,12 +90,12 @@ volumes: {data: {}}
     let log = ["exec", "shop.db.1", "--", "cat", "/srv/data/log"];
     assert_eq!(lab.machine(others[1]).done(&log).unwrap().stdout, "up\nup\n");
 
-    // It dies for good: somebody says so, and they begin anew.
+    // The machine fails for good. After `volume release`, the tasks start elsewhere with an empty volume.
     lab.die(holder).unwrap();
-    said(&lab, others[0], &["ps"], &why);
+    printed(&lab, others[0], &["ps"], &why);
     lab.machine(others[0]).done(&["volume", "release", "--yes", "shop/data"]).unwrap();
     lab.machine(others[1])
-        .ps_until("elsewhere", PATIENCE, |rows| {
+        .ps_until("elsewhere", TIMEOUT, |rows| {
             let live = live(rows, "shop");
             live.len() == 3
                 && live.iter().all(|row| row.state == "running" && row.machine.as_ref() != Some(&volume.machine))
@@ -103,23 +103,23 @@ volumes: {data: {}}
         .unwrap();
     assert_eq!(lab.machine(others[1]).done(&log).unwrap().stdout, "up\n");
 
-    // And when it is back its data is there, and counts no more.
+    // If the machine returns, its released copy is kept but not used.
     lab.revive(holder).unwrap();
-    said(&lab, holder, &["volume", "ls"], "given up");
+    printed(&lab, holder, &["volume", "ls"], "given up");
     let remove = ["volume", "rm", "--yes", "shop/data", "--machine", &volume.machine];
-    // As soon as the others know that it is back.
-    until("removed", PATIENCE, || lab.machine(others[0]).done(&remove).map_err(|error| error.to_string())).unwrap();
+    // Removal succeeds once the other peers see the machine again.
+    until("removed", TIMEOUT, || lab.machine(others[0]).done(&remove).map_err(|error| error.to_string())).unwrap();
     lab.machine(others[0]).done(&["rm", "--yes", "--volumes", "shop"]).unwrap();
     let volumes: Vec<VolumeRow> = lab.machine(others[1]).json(&["volume", "ls"]).unwrap();
     assert_eq!(volumes, []);
 }
 
 #[test]
-fn a_machine_whose_disk_is_full_goes_on_and_its_tasks_are_nobody_there() {
-    let Some(_turn) = turn() else { return };
+fn a_peer_survives_a_full_disk_with_remapped_users() {
+    let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(1).unwrap();
     lab.set_flags(&["--userns-remap", "300000:65536"]);
-    // A small disk in memory for all that the peer has; it goes with the machine.
+    // A small tmpfs holds the whole data directory. It disappears with the machine's mount namespace.
     let data = lab.machine(0).data();
     fs::create_dir_all(&data).unwrap();
     let options = ["-t", "tmpfs", "-o", "mode=700,size=64m", "data"];
@@ -132,7 +132,8 @@ fn a_machine_whose_disk_is_full_goes_on_and_its_tasks_are_nobody_there() {
         root.join(path.strip_prefix("/").unwrap())
     };
     assert!(nix::sys::statvfs::statvfs(&seen(&data)).unwrap().blocks() < 1 << 16, "this is no small disk");
-    // Root of a task is nobody, and has what is its network's: a port below 1024, settings of its own.
+    // Root in the task is unprivileged on the host, but can bind low ports and set sysctls in its own network
+    // namespace.
     let text = "services:
   web:
     image: host
@@ -142,7 +143,7 @@ fn a_machine_whose_disk_is_full_goes_on_and_its_tasks_are_nobody_there() {
     let file = app_file(&lab, "shop", text);
     machine.done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     for wanted in ["77", "300000", "listens"] {
-        said(&lab, 0, &["logs", "shop.web"], wanted);
+        printed(&lab, 0, &["logs", "shop.web"], wanted);
     }
     let text = "services:
   filler:
@@ -158,9 +159,9 @@ volumes: {data: {}}
         0 => Ok(()),
         free => Err(format!("{free} blocks are free")),
     };
-    until("the disk is full", PATIENCE, is_full).unwrap();
+    until("the disk is full", TIMEOUT, is_full).unwrap();
 
-    // It answers, and what runs can be looked at.
+    // The peer still responds, and running tasks can be inspected.
     assert_eq!(machine.pid(), peer);
     machine.status().unwrap();
     machine.ps().unwrap();
@@ -172,22 +173,22 @@ volumes: {data: {}}
     let refused = machine.cli(&["cp", wanted.to_str().unwrap(), "shop.web.1:/tmp/x"]).unwrap();
     assert_eq!(refused.code, 0, "memory is no disk: {refused:?}");
 
-    // And with room everything is told, and new things begin.
+    // Once space is free, the exit is recorded and new tasks start.
     fs::remove_file(seen(Path::new(&volume.path.unwrap())).join("full")).unwrap();
-    said(&lab, 0, &["ps", "-a", "full"], "exited (3)");
+    printed(&lab, 0, &["ps", "-a", "full"], "exited (3)");
     let again = machine.done(&["run", "host", "--", "echo", "again"]).unwrap();
     assert_eq!(again.stdout, "again\n");
     assert_eq!(machine.pid(), peer);
     for app in ["full", "shop"] {
         machine.done(&["rm", "--yes", "--volumes", app]).unwrap();
     }
-    lab.machine_mut(0).stop(PATIENCE).unwrap();
+    lab.machine_mut(0).stop(TIMEOUT).unwrap();
 }
 
 #[test]
-fn a_secret_is_in_no_ledger_no_log_and_no_news() {
+fn a_secret_appears_in_no_ledger_log_or_event() {
     const SECRET: &str = "twelve-drowned-doges-3f9a";
-    let Some((_turn, lab)) = three() else { return };
+    let Some((_permit, lab)) = three() else { return };
     let kept = lab.folder().join("key.txt");
     fs::write(&kept, SECRET).unwrap();
     let text = "services:
@@ -205,7 +206,7 @@ configs: {conf: {content: hello}}
     lab.machine(2).done(&["secret", "set", "mail", mail.to_str().unwrap()]).unwrap();
     let file = app_file(&lab, "hush", text);
     lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "hush"]).unwrap();
-    lab.machine(0).ps_until("three", PATIENCE, |rows| exactly(rows, "hush", 3)).unwrap();
+    lab.machine(0).ps_until("three", TIMEOUT, |rows| exactly(rows, "hush", 3)).unwrap();
     let sum = SECRET.len() + SECRET.len() + "-mail".len();
     for slot in 1..=3 {
         let task = format!("hush.web.{slot}");
@@ -214,7 +215,8 @@ configs: {conf: {content: hello}}
     }
     let listed = lab.machine(0).done(&["secret", "ls", "-o", "json"]).unwrap().stdout;
     assert!(listed.contains("hush/key") && listed.contains("hush/web") && !listed.contains(SECRET), "{listed}");
-    // What opens a registry is kept the same way; one that nobody reaches is not believed to open.
+    // Registry passwords are protected in the same way. A login to an unreachable registry fails unless it is
+    // unchecked.
     let login = |more: &[&str]| {
         let words = [&["login", "registry.invalid:1", "-u", "ada", "--password-stdin"], more].concat();
         let password = fs::File::open(&kept).unwrap();
@@ -233,7 +235,7 @@ configs: {conf: {content: hello}}
         let listed = lab.machine(2).done(&["login", "--list"]).map_err(|error| error.to_string())?.stdout;
         if listed.contains("registry.invalid:1") { Ok(()) } else { Err(listed) }
     };
-    until("the login elsewhere", PATIENCE, knows).unwrap();
+    until("the login elsewhere", TIMEOUT, knows).unwrap();
     assert!(!lab.machine(0).done(&["secret", "ls"]).unwrap().stdout.contains("registry.invalid"));
     for machine in lab.machines() {
         assert_eq!(holding(&machine.data(), SECRET), Vec::<String>::new());
@@ -248,10 +250,10 @@ configs: {conf: {content: hello}}
         let listed = lab.machine(0).done(&["secret", "ls", "-o", "json"]).map_err(|error| error.to_string())?.stdout;
         if listed.trim() == "[]" { Ok(()) } else { Err(listed) }
     };
-    until("the secret gone elsewhere", PATIENCE, forgets).unwrap();
+    until("the secret gone elsewhere", TIMEOUT, forgets).unwrap();
 }
 
-/// The files below a folder that hold a text.
+/// The files below a directory that contain `text`.
 fn holding(folder: &Path, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! Debian's docker-registry on a machine of the lab, behind a password; and images for it, put together by umoci.
+//! Debian's docker-registry on a lab machine, with password authentication, and images for it built with umoci.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,15 +7,15 @@ use std::process::{Child, Stdio};
 
 use rialto_chaos::netns::{Lab, run, until};
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 
 pub const USER: &str = "ada";
 pub const PASSWORD: &str = "secret";
-/// The password's bcrypt, which is all that the registry takes.
+/// The registry accepts only bcrypt hashes.
 const HASH: &str = "$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a";
 const PORT: u16 = 5000;
 
-/// Whether the programs are there; says what is missing.
+/// Whether the required programs are installed. Reports a skip if not.
 pub fn can_run() -> bool {
     let path = std::env::var("PATH").unwrap_or_default();
     let is_there = |program: &&&str| path.split(':').any(|folder| Path::new(folder).join(program).exists());
@@ -26,7 +26,7 @@ pub fn can_run() -> bool {
     missing.is_empty()
 }
 
-/// The registry, until it is dropped.
+/// A registry process that is killed on drop.
 pub struct Registry {
     /// `HOST:PORT`.
     pub name: String,
@@ -35,7 +35,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// On machine `at`; its peers have to be told that it speaks plain HTTP.
+    /// Starts the registry on machine `at`. Peers must be configured to use plain HTTP for it.
     pub fn start(lab: &Lab, at: usize) -> Self {
         let machine = lab.machine(at);
         let (name, folder) = (format!("{}:{PORT}", machine.address()), lab.folder().join("registry"));
@@ -53,7 +53,7 @@ impl Registry {
         let process = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         let registry = Self { name, folder, process };
         let address = registry.name.parse().unwrap();
-        until("the registry", PATIENCE, || match machine.fetch(address, "/") {
+        until("the registry", TIMEOUT, || match machine.fetch(address, "/") {
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),
         })
@@ -61,7 +61,7 @@ impl Registry {
         registry
     }
 
-    /// What peers must know of it.
+    /// The peer configuration for this registry.
     pub fn settings(name: &str) -> String {
         format!("[registries.host.\"{name}\"]\nplain-http = true\n")
     }
@@ -72,10 +72,10 @@ impl Registry {
         skopeo.args(["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false"]);
         skopeo.arg(format!("--dest-creds={USER}:{PASSWORD}")).arg(format!("oci:{}:web", layout.display()));
         skopeo.arg(format!("docker://{}/{repository}", self.name));
-        rialto_chaos::netns::run_within(&mut skopeo, PATIENCE).unwrap().ok().unwrap();
+        rialto_chaos::netns::run_within(&mut skopeo, TIMEOUT).unwrap().ok().unwrap();
     }
 
-    /// How often peers were given each blob.
+    /// The number of times peers downloaded each blob.
     pub fn given(&self) -> BTreeMap<String, usize> {
         let log = fs::read_to_string(self.folder.join("log")).unwrap();
         let mut given = BTreeMap::new();
@@ -98,7 +98,7 @@ impl Drop for Registry {
     }
 }
 
-/// The image of `examples/web` in a layout of its own, with these files on top, each in a layer.
+/// Copies the image of `examples/web` into a new layout and adds one layer per file.
 pub fn image(lab: &Lab, name: &str, files: &[&str]) -> PathBuf {
     let layout = lab.folder().join(name);
     run("cp", &["-r".into(), lab.build_web().unwrap(), layout.clone()]).unwrap();
@@ -106,11 +106,11 @@ pub fn image(lab: &Lab, name: &str, files: &[&str]) -> PathBuf {
     layout
 }
 
-/// Adds a layer with one file, the same wherever it is added under the same name.
+/// Adds a layer with one file. The same name always gives the same content.
 pub fn add(lab: &Lab, layout: &Path, file: &str) {
     let path = lab.folder().join(file);
     if !path.exists() {
-        // Nothing that packing makes smaller.
+        // Random bytes do not compress.
         let mut noise = fs::File::open("/dev/urandom").unwrap();
         std::io::copy(&mut std::io::Read::take(&mut noise, 1 << 20), &mut fs::File::create(&path).unwrap()).unwrap();
     }

@@ -1,8 +1,8 @@
-//! What is measured of either: a cluster that watches over itself.
+//! The interface that both failure detectors implement.
 
-use crate::air::Air;
+use crate::network::Network;
 
-/// A machine holds another for down from now on.
+/// One machine marked another as down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Down {
     pub at_us: u64,
@@ -10,30 +10,30 @@ pub struct Down {
     pub of: usize,
 }
 
-/// A whole cluster in virtual time. All its machines know each other from the beginning.
+/// A whole cluster in virtual time. All machines know each other from the start.
 pub trait Detector {
     fn now_us(&self) -> u64;
 
-    /// Lets everything happen through this time.
+    /// Runs all events up to this time.
     fn run_until(&mut self, until_us: u64);
 
-    fn air(&mut self) -> &mut Air;
+    fn network(&mut self) -> &mut Network;
 
-    /// A machine loses its power: it says nothing any more, and nothing tells of that.
+    /// Stops a machine without any notification, as a power failure does.
     fn kill(&mut self, machine: usize);
 
-    /// A process is stopped for a while, as SIGSTOP does: its kernel goes on, and keeps what comes.
+    /// Pauses a process, as SIGSTOP does. Its kernel keeps buffering input.
     fn pause(&mut self, machine: usize, ms: u64);
 
-    /// Whether one machine holds another for down now.
+    /// Whether one machine currently marks another as down.
     fn holds_down(&self, by: usize, of: usize) -> bool;
 
-    /// All that were held for down since this was asked last.
+    /// Returns the down markings since the previous call.
     fn downs(&mut self) -> Vec<Down>;
 
-    /// Standing links of a machine: the fewest, the mean, the most. `None`: it keeps none.
+    /// The minimum, mean and maximum number of persistent connections per machine. `None` if the detector uses none.
     fn links(&self) -> Option<(usize, f64, usize)>;
 
-    /// Counts that say what the detecting cost: name and number.
+    /// Named counters of the detector's cost.
     fn costs(&self) -> Vec<(&'static str, u64)>;
 }

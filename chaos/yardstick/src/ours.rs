@@ -1,9 +1,8 @@
-//! A cluster of ours: the production [`Membership`], driven as the brain drives it.
+//! A Rialto cluster: the real [`Membership`], driven as the brain drives it.
 //!
-//! The whole brain at 1,000 peers spends its time on vitals and documents, which detect nothing. So
-//! what is around membership is played here after `protocol/src/brain`: a record is written to disk,
-//! pushed once over each standing link to whom it is news, and what the push misses comes by
-//! comparing with one random member every 10 s and over every link that comes up.
+//! At 1,000 peers the whole brain spends most of its time on work unrelated to failure detection, so this module models
+//! its surroundings. A record is written to disk and pushed once over each persistent connection. Anti-entropy with one
+//! random member every 10 s, and over each new link, repairs missed records.
 
 mod connections;
 mod records;
@@ -15,30 +14,30 @@ use rialto_protocol::Now;
 use rialto_protocol::ids::PeerId;
 use rialto_protocol::membership::{Member, Membership, Order, State, Tuning};
 
-use crate::air::Air;
 use crate::detector::{Detector, Down};
-use crate::news::{Log, Record, Shelf};
+use crate::ledger::{Log, Record, Replica};
+use crate::network::Network;
 use crate::queue::Queue;
 use crate::streams::Links;
 
-/// A record is durable after this, µs, and up to as much again.
+/// The minimum commit latency in µs. The maximum is twice as long.
 const COMMIT_US: u64 = 2_000;
-/// One random member is compared with after this, and up to half as much again, µs.
+/// The minimum anti-entropy interval in µs. The maximum is half as long again.
 const COMPARE_US: u64 = 8_000_000;
 
-/// What one machine says to another.
+/// A message between machines.
 #[derive(Clone)]
-enum Say {
+enum Message {
     Heartbeat {
         life: u64,
     },
-    /// A record: its owner and number.
+    /// A pushed record, identified by owner and sequence number.
     Frame {
         owner: usize,
         seq: u32,
     },
-    /// A record that its sender did not hear of by a frame.
-    Told {
+    /// A forwarded record that the sender did not receive by push.
+    Forwarded {
         owner: usize,
         seq: u32,
     },
@@ -46,20 +45,20 @@ enum Say {
         sum: u64,
     },
     Digest(Arc<Vec<u32>>),
-    /// All of these owners after these numbers, please.
+    /// A request for these owners' records after these sequence numbers.
     Pull(Vec<(usize, u32)>),
-    /// Owner, after, through.
+    /// Ranges of records as (owner, after, through).
     Records(Vec<(usize, u32, u32)>),
 }
 
-/// What comes to a machine's process from outside.
+/// An input to a machine's process.
 enum Event {
-    Said { from: usize, say: Say },
+    Received { from: usize, send: Message },
     Link { with: usize, up: bool },
     Durable { seq: u32 },
 }
 
-enum Happening {
+enum Action {
     Begin {
         machine: usize,
     },
@@ -85,15 +84,15 @@ enum Happening {
         epoch: u32,
         made: bool,
     },
-    /// This side's kernel gives the connection up.
+    /// This side's kernel times the connection out.
     Broken {
         link: (usize, usize),
         epoch: u32,
         side: usize,
         sent_us: u64,
     },
-    /// Something of what this side sent may have arrived.
-    Look {
+    /// A message from this side may have arrived.
+    Poll {
         link: (usize, usize),
         epoch: u32,
         side: usize,
@@ -107,20 +106,20 @@ struct Node {
     waiting: Vec<Event>,
     armed_ms: Option<u64>,
     wants: BTreeSet<usize>,
-    /// The standing links that it was told of.
+    /// The links that were reported as up.
     links: BTreeSet<usize>,
-    shelf: Shelf,
+    replica: Replica,
     asked_us: Vec<(usize, u64)>,
     life: u64,
 }
 
-/// A cluster of ours.
+/// A cluster that runs Rialto's failure detector.
 pub struct Cluster {
-    queue: Queue<Happening>,
-    air: Air,
+    queue: Queue<Action>,
+    network: Network,
     ids: Vec<PeerId>,
     nodes: Vec<Node>,
-    links: Links<Say>,
+    links: Links<Message>,
     log: Log,
     downs: Vec<Down>,
     messages: u64,
@@ -130,8 +129,8 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(machines: usize, seed: u64) -> Self {
-        let mut air = Air::new(machines, seed, "streams");
-        let mut ids: Vec<PeerId> = (0..machines).map(|_| PeerId(air.dice.bytes())).collect();
+        let mut network = Network::new(machines, seed, "streams");
+        let mut ids: Vec<PeerId> = (0..machines).map(|_| PeerId(network.rng.bytes())).collect();
         ids.sort();
         let queue = Queue::new();
         let node = |machine: usize| Node {
@@ -142,20 +141,21 @@ impl Cluster {
             armed_ms: None,
             wants: BTreeSet::new(),
             links: BTreeSet::new(),
-            shelf: Shelf::new(machines),
+            replica: Replica::new(machines),
             asked_us: Vec::new(),
             life: 1,
         };
         let nodes = (0..machines).map(node).collect();
         let log = Log::new(machines);
         let (links, downs) = (Links::new(), Vec::new());
-        let mut cluster = Self { queue, air, ids, nodes, links, log, downs, messages: 0, accusations: 0, given_up: 0 };
+        let mut cluster =
+            Self { queue, network, ids, nodes, links, log, downs, messages: 0, accusations: 0, given_up: 0 };
         for machine in 0..machines {
-            // Real machines do not beat in step.
-            let at_us = cluster.queue.now_us() + cluster.air.dice.below(1_000_000);
-            cluster.queue.schedule(at_us, Happening::Begin { machine });
-            let compare_us = at_us + cluster.air.dice.below(COMPARE_US);
-            cluster.queue.schedule(compare_us, Happening::Compare { machine });
+            // The heartbeats of real machines are not synchronised.
+            let at_us = cluster.queue.now_us() + cluster.network.rng.below(1_000_000);
+            cluster.queue.schedule(at_us, Action::Begin { machine });
+            let compare_us = at_us + cluster.network.rng.below(COMPARE_US);
+            cluster.queue.schedule(compare_us, Action::Compare { machine });
         }
         cluster
     }
@@ -177,17 +177,17 @@ impl Cluster {
         self.ids.binary_search(id).expect("a member")
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn perform(&mut self, what: Action) {
         match what {
-            Happening::Begin { machine } => self.begin(machine),
-            Happening::Wake { machine, due_ms } => self.wake(machine, due_ms),
-            Happening::Arrive { machine, event } => self.arrive(machine, event),
-            Happening::Resume { machine } => self.resume(machine),
-            Happening::Compare { machine } => self.compare(machine),
-            Happening::Dial { link } => self.dial(link),
-            Happening::Dialed { link, epoch, made } => self.dialed(link, epoch, made),
-            Happening::Broken { link, epoch, side, sent_us } => self.broken(link, epoch, side, sent_us),
-            Happening::Look { link, epoch, side } => self.look(link, epoch, side),
+            Action::Begin { machine } => self.begin(machine),
+            Action::Wake { machine, due_ms } => self.wake(machine, due_ms),
+            Action::Arrive { machine, event } => self.arrive(machine, event),
+            Action::Resume { machine } => self.resume(machine),
+            Action::Compare { machine } => self.compare(machine),
+            Action::Dial { link } => self.dial(link),
+            Action::Dialed { link, epoch, made } => self.dialed(link, epoch, made),
+            Action::Broken { link, epoch, side, sent_us } => self.broken(link, epoch, side, sent_us),
+            Action::Poll { link, epoch, side } => self.poll(link, epoch, side),
         }
     }
 
@@ -200,7 +200,7 @@ impl Cluster {
             node.waiting.push(event);
             return;
         }
-        if self.is_news(machine, &event) {
+        if self.is_new(machine, &event) {
             self.take(machine, event);
             self.tick(machine);
         }
@@ -209,21 +209,21 @@ impl Cluster {
     fn take(&mut self, machine: usize, event: Event) {
         let now = self.now();
         match event {
-            Event::Said { from, say } => self.hear(machine, from, say),
+            Event::Received { from, send } => self.receive(machine, from, send),
             Event::Link { with, up } => {
                 let id = self.ids[with];
                 let node = &mut self.nodes[machine];
                 node.members.link(now, &id, up);
                 if up {
                     node.links.insert(with);
-                    let sum = node.shelf.sum();
-                    self.say(machine, with, Say::Compare { sum });
+                    let sum = node.replica.sum();
+                    self.send(machine, with, Message::Compare { sum });
                 } else {
                     node.links.remove(&with);
                 }
             }
             Event::Durable { seq } => {
-                self.nodes[machine].shelf.take(machine, seq);
+                self.nodes[machine].replica.take(machine, seq);
                 self.push(machine, machine, machine, seq);
             }
         }
@@ -235,7 +235,7 @@ impl Cluster {
             match order {
                 Order::Heartbeat { to, life } => {
                     let to = self.at(&to);
-                    self.say(machine, to, Say::Heartbeat { life });
+                    self.send(machine, to, Message::Heartbeat { life });
                 }
                 Order::Accuse { subject, life } => {
                     self.accusations += 1;
@@ -269,7 +269,7 @@ impl Cluster {
         let due_ms = self.nodes[machine].members.next_deadline();
         if self.nodes[machine].armed_ms.is_none_or(|armed| due_ms < armed) {
             self.nodes[machine].armed_ms = Some(due_ms);
-            self.queue.schedule(due_ms * 1000, Happening::Wake { machine, due_ms });
+            self.queue.schedule(due_ms * 1000, Action::Wake { machine, due_ms });
         }
     }
 
@@ -287,8 +287,8 @@ impl Cluster {
         }
         self.nodes[machine].paused = false;
         self.nodes[machine].armed_ms = None;
-        // Whether the timer or the socket is read first is chance in a real process, too.
-        if self.air.dice.chance(0.5) {
+        // In a real process too, either the timer or the socket may be handled first.
+        if self.network.rng.chance(0.5) {
             self.tick(machine);
         }
         for event in std::mem::take(&mut self.nodes[machine].waiting) {
@@ -298,7 +298,7 @@ impl Cluster {
     }
 }
 
-/// A second is a second, and the wall clock shows the same.
+/// Both clocks show the virtual time.
 fn now(us: u64) -> Now {
     Now { ms: us / 1000, wall: us / 1000 }
 }
@@ -310,12 +310,12 @@ impl Detector for Cluster {
 
     fn run_until(&mut self, until_us: u64) {
         while let Some(what) = self.queue.next(until_us) {
-            self.happen(what);
+            self.perform(what);
         }
     }
 
-    fn air(&mut self) -> &mut Air {
-        &mut self.air
+    fn network(&mut self) -> &mut Network {
+        &mut self.network
     }
 
     fn kill(&mut self, machine: usize) {
@@ -325,7 +325,7 @@ impl Detector for Cluster {
     fn pause(&mut self, machine: usize, ms: u64) {
         if !std::mem::replace(&mut self.nodes[machine].paused, true) {
             let at_us = self.queue.now_us() + ms * 1000;
-            self.queue.schedule(at_us, Happening::Resume { machine });
+            self.queue.schedule(at_us, Action::Resume { machine });
         }
     }
 

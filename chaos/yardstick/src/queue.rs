@@ -1,9 +1,9 @@
-//! Virtual time: what is going to happen, in the order in which it will.
+//! The event queue of virtual time.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// Happenings by time, and by when they were scheduled where times are equal.
+/// Events ordered by time, and by scheduling order for equal times.
 pub struct Queue<E> {
     now_us: u64,
     tie: u64,
@@ -28,30 +28,30 @@ impl<E> PartialOrd for Scheduled<E> {
     }
 }
 impl<E> Ord for Scheduled<E> {
-    /// The heap gives its greatest: the earliest is the greatest.
+    /// `BinaryHeap` is a max-heap, so the earliest event compares as the greatest.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at_us, other.tie).cmp(&(self.at_us, self.tie))
     }
 }
 
 impl<E> Queue<E> {
-    /// Time begins a second after zero, so that "a second ago" is always a time.
+    /// Time starts at one second, so that subtracting a second never underflows.
     pub fn new() -> Self {
         Self { now_us: 1_000_000, tie: 0, heap: BinaryHeap::new() }
     }
 
-    /// The virtual time, µs.
+    /// The virtual time, in µs.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// `what` is to happen at `at_us`, and not before now.
+    /// Schedules an event at `at_us`, or now if that time has passed.
     pub fn schedule(&mut self, at_us: u64, what: E) {
         self.tie += 1;
         self.heap.push(Scheduled { at_us: at_us.max(self.now_us), tie: self.tie, what });
     }
 
-    /// The next happening through `until_us`, whose time it becomes; `None`: it is `until_us` now.
+    /// Pops the next event up to `until_us` and advances the time to it. Without one, advances the time to `until_us`.
     pub fn next(&mut self, until_us: u64) -> Option<E> {
         if self.heap.peek().is_some_and(|next| next.at_us <= until_us) {
             let next = self.heap.pop()?;
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_comes_first_and_equals_in_their_order() {
+    fn events_are_ordered_by_time_then_by_insertion() {
         let mut queue = Queue::new();
         for (at_us, what) in [(3_000_000, 'c'), (2_000_000, 'a'), (2_000_000, 'b'), (0, 'n')] {
             queue.schedule(at_us, what);

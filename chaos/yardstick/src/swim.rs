@@ -1,8 +1,7 @@
-//! The yardstick: SWIM with suspicion, by the crate `foca`, in its own settings for local networks.
+//! The baseline: SWIM with suspicion, from the crate `foca` with its LAN settings.
 //!
-//! `foca` is the wire, the timers and the members here as anywhere; this file only carries its
-//! datagrams and calls it back. (Of Lifeguard, foca 2.0 has nothing: it multiplies no patience by its
-//! own health, and suspicion lasts as long however many confirm it.)
+//! This module only carries foca's datagrams and fires its timers. foca 2.0 does not implement Lifeguard: it does not
+//! scale timeouts by local health, and confirmations do not shorten a suspicion.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -13,14 +12,14 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 
-use crate::air::Air;
 use crate::detector::{Detector, Down};
+use crate::network::Network;
 use crate::queue::Queue;
 
-/// What the kernel keeps for a process that does not read: some 200 KiB.
+/// The socket buffer of a paused process, about 200 KiB.
 const DATAGRAMS_MAX: usize = 150;
 
-/// A machine's number, and how often it has come back after it was held for down.
+/// A machine's index, and the number of times it has rejoined after being marked down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Name {
     machine: u32,
@@ -50,7 +49,7 @@ fn name(machine: usize) -> Name {
 type Swim = Foca<Name, PostcardCodec, SmallRng, NoCustomBroadcast>;
 
 struct Node {
-    /// `None`: it is dead.
+    /// `None` once the machine has failed.
     swim: Option<Swim>,
     paused: bool,
     datagrams: Vec<Vec<u8>>,
@@ -58,23 +57,23 @@ struct Node {
     down: BTreeSet<usize>,
 }
 
-enum Happening {
+enum Action {
     Begin { machine: usize },
     Datagram { to: usize, bytes: Vec<u8> },
     Timer { machine: usize, timer: Timer<Name> },
     Resume { machine: usize },
 }
 
-/// What one call of foca wants done.
+/// The outputs of one call into foca.
 #[derive(Default)]
-struct Wanted {
+struct Outputs {
     datagrams: Vec<(usize, Vec<u8>)>,
     timers: Vec<(Duration, Timer<Name>)>,
-    /// Members, and whether they are down.
+    /// Member updates as (index, is down).
     seen: Vec<(usize, bool)>,
 }
 
-impl Runtime<Name> for Wanted {
+impl Runtime<Name> for Outputs {
     fn notify(&mut self, notification: Notification<'_, Name>) {
         match notification {
             Notification::MemberUp(name) => self.seen.push((name.machine as usize, false)),
@@ -92,10 +91,10 @@ impl Runtime<Name> for Wanted {
     }
 }
 
-/// A cluster of foca.
+/// A cluster that runs foca.
 pub struct Cluster {
-    queue: Queue<Happening>,
-    air: Air,
+    queue: Queue<Action>,
+    network: Network,
     nodes: Vec<Node>,
     downs: Vec<Down>,
     datagrams: u64,
@@ -111,31 +110,31 @@ impl Cluster {
         };
         let mut cluster = Self {
             queue: Queue::new(),
-            air: Air::new(machines, seed, "datagrams"),
+            network: Network::new(machines, seed, "datagrams"),
             nodes: (0..machines).map(node).collect(),
             downs: Vec::new(),
             datagrams: 0,
         };
         for machine in 0..machines {
-            // In step with each other they would be kinder or crueller to the network than real ones.
-            let at_us = cluster.queue.now_us() + cluster.air.dice.below(1_000_000);
-            cluster.queue.schedule(at_us, Happening::Begin { machine });
+            // Synchronised machines would load the network differently from real ones.
+            let at_us = cluster.queue.now_us() + cluster.network.rng.below(1_000_000);
+            cluster.queue.schedule(at_us, Action::Begin { machine });
         }
         cluster
     }
 
-    /// A machine comes to know all others.
+    /// Introduces all other members to a machine.
     fn begin(&mut self, machine: usize) {
         let all = 0..self.nodes.len();
         let others = all.filter(|other| *other != machine).map(|other| Member::alive(name(other)));
         self.call(machine, |swim, wanted| swim.apply_many(others, false, wanted));
     }
 
-    /// Calls one machine's foca, and does what it wants.
-    fn call(&mut self, machine: usize, call: impl FnOnce(&mut Swim, &mut Wanted) -> Result<(), foca::Error>) {
+    /// Calls one machine's foca and performs its outputs.
+    fn call(&mut self, machine: usize, call: impl FnOnce(&mut Swim, &mut Outputs) -> Result<(), foca::Error>) {
         let Some(swim) = self.nodes[machine].swim.as_mut() else { return };
-        let mut wanted = Wanted::default();
-        // What it refuses is a datagram of one that it holds for down: it says so to the sender itself.
+        let mut wanted = Outputs::default();
+        // foca returns an error for datagrams from members that it marks down, and notifies the sender itself.
         let _ = call(swim, &mut wanted);
         let now_us = self.queue.now_us();
         for (of, is_down) in wanted.seen {
@@ -146,32 +145,32 @@ impl Cluster {
             }
         }
         for (after, timer) in wanted.timers {
-            self.queue.schedule(now_us + after.as_micros() as u64, Happening::Timer { machine, timer });
+            self.queue.schedule(now_us + after.as_micros() as u64, Action::Timer { machine, timer });
         }
         for (to, bytes) in wanted.datagrams {
             self.datagrams += 1;
-            if !self.air.loses(to) {
-                let at_us = now_us + self.air.delay_us();
-                self.queue.schedule(at_us, Happening::Datagram { to, bytes });
+            if !self.network.loses(to) {
+                let at_us = now_us + self.network.delay_us();
+                self.queue.schedule(at_us, Action::Datagram { to, bytes });
             }
         }
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn perform(&mut self, what: Action) {
         match what {
-            Happening::Begin { machine } => self.begin(machine),
-            Happening::Datagram { to, bytes } if self.nodes[to].paused => {
+            Action::Begin { machine } => self.begin(machine),
+            Action::Datagram { to, bytes } if self.nodes[to].paused => {
                 let kept = &mut self.nodes[to].datagrams;
                 if kept.len() < DATAGRAMS_MAX {
                     kept.push(bytes);
                 }
             }
-            Happening::Datagram { to, bytes } => self.call(to, |swim, wanted| swim.handle_data(&bytes, wanted)),
-            Happening::Timer { machine, timer } if self.nodes[machine].paused => self.nodes[machine].timers.push(timer),
-            Happening::Timer { machine, timer } => {
+            Action::Datagram { to, bytes } => self.call(to, |swim, wanted| swim.handle_data(&bytes, wanted)),
+            Action::Timer { machine, timer } if self.nodes[machine].paused => self.nodes[machine].timers.push(timer),
+            Action::Timer { machine, timer } => {
                 self.call(machine, |swim, wanted| swim.handle_timer(timer, wanted));
             }
-            Happening::Resume { machine } => self.resume(machine),
+            Action::Resume { machine } => self.resume(machine),
         }
     }
 
@@ -179,9 +178,9 @@ impl Cluster {
         let node = &mut self.nodes[machine];
         node.paused = false;
         let (datagrams, mut timers) = (std::mem::take(&mut node.datagrams), std::mem::take(&mut node.timers));
-        // Its documentation asks that late timers be sorted.
+        // foca's documentation requires late timers to be sorted.
         timers.sort();
-        let timers_first = self.air.dice.chance(0.5);
+        let timers_first = self.network.rng.chance(0.5);
         for timers_turn in [timers_first, !timers_first] {
             if timers_turn {
                 for timer in timers.drain(..) {
@@ -203,12 +202,12 @@ impl Detector for Cluster {
 
     fn run_until(&mut self, until_us: u64) {
         while let Some(what) = self.queue.next(until_us) {
-            self.happen(what);
+            self.perform(what);
         }
     }
 
-    fn air(&mut self) -> &mut Air {
-        &mut self.air
+    fn network(&mut self) -> &mut Network {
+        &mut self.network
     }
 
     fn kill(&mut self, machine: usize) {
@@ -218,7 +217,7 @@ impl Detector for Cluster {
     fn pause(&mut self, machine: usize, ms: u64) {
         if !std::mem::replace(&mut self.nodes[machine].paused, true) {
             let at_us = self.queue.now_us() + ms * 1000;
-            self.queue.schedule(at_us, Happening::Resume { machine });
+            self.queue.schedule(at_us, Action::Resume { machine });
         }
     }
 

@@ -1,17 +1,17 @@
-//! What was found, side by side.
+//! Prints the results of both detectors as one table.
 
 use crate::trial::{Outcome, Trial};
 
-/// How the network is modelled, for whoever reads the figures.
-pub const MODEL: &str = "\
-Every packet is lost by itself. A datagram is lost with it. On a stream it is sent again after 200 ms, then after twice
-as long each time, or when one behind it has arrived, and all behind it wait; a connection over which nothing is
-acknowledged for 5 s is given up; a handshake (SYN again after 1 s; four round trips) may take 4 s; the next dial comes after 100 ms doubling to
-5 s. A pause stops the process, not its kernel. `1 % hear 20 %`: these lose four of five packets that they receive.
-Ours: the production Membership, records and comparing as the brain has them, 2-4 ms a commit. foca 2.0 with its own
-settings for local networks (SWIM with suspicion; it has nothing of Lifeguard).
-Times: from a death until a survivor holds the dead for down, over all deaths and survivors. False: machines without
-fault that were held for down by such / by how many in all; deaf: the same where either of the two hears 20 %.";
+/// A description of the network model, printed above the table.
+pub const MODEL: &str = "Packets are lost independently. A lost datagram is gone. A lost stream packet is retransmitted after 200 ms, \
+     doubling,\nor when a later packet arrives, and later packets wait for it. A connection closes after 5 s \
+     without an acknowledgement.\nA handshake takes four round trips, retransmits its SYN after 1 s and times out \
+     after 4 s. Redials back off from 100 ms\nto 5 s. A pause stops the process but not its kernel. `1 % hear 20 \
+     %`: 1 % of the machines lose 80 % of inbound packets.\nours: the real Membership with the brain's push and \
+     anti-entropy, and 2-4 ms per commit.\nfoca: version 2.0 with its LAN settings (SWIM with suspicion, without \
+     Lifeguard).\nTimes: from a failure until a survivor marks the machine down, over all failures and \
+     survivors.\nfalse: healthy machines marked down / total markings. deaf: the same where either machine loses \
+     inbound packets.";
 
 /// Prints the table.
 pub fn print(trials: &[Trial], outcomes: &[[Option<Outcome>; 2]]) {
@@ -25,12 +25,15 @@ pub fn print(trials: &[Trial], outcomes: &[[Option<Outcome>; 2]]) {
             }
         }
     }
-    let mut told = None;
+    let mut reported = None;
     for (trial, [ours, _]) in trials.iter().zip(outcomes) {
         if let Some((fewest, mean, most)) = ours.as_ref().and_then(|ours| ours.links)
-            && told.replace(trial.machines) != Some(trial.machines)
+            && reported.replace(trial.machines) != Some(trial.machines)
         {
-            println!("ours keeps {mean:.1} standing links a machine of {}, {fewest} to {most}", trial.machines);
+            println!(
+                "ours keeps {mean:.1} persistent connections per machine among {}, from {fewest} to {most}",
+                trial.machines
+            );
         }
     }
 }
@@ -43,7 +46,7 @@ fn line(trial: &Trial, who: &str, outcome: &Outcome) -> String {
     };
     let verdicts =
         |(verdicts, by): (usize, usize)| if verdicts == 0 { "0".into() } else { format!("{verdicts} / {by}") };
-    let deaf = if trial.weather.deaf > 0.0 { verdicts(outcome.deaf_downs) } else { String::new() };
+    let deaf = if trial.conditions.deaf > 0.0 { verdicts(outcome.deaf_downs) } else { String::new() };
     let sent = outcome.costs.first().map_or(0, |(_, count)| *count);
     format!(
         "| {} | {} | {who} | {} | {} | {} | {} | {} | {deaf} | {:.0} |",

@@ -1,74 +1,73 @@
-//! What is done to a cluster, and what is found out about it.
+//! Runs one trial against a detector and evaluates the result.
 
 use std::collections::BTreeMap;
 
 use crate::detector::{Detector, Down};
 
-/// Everybody has found everybody by then, µs.
+/// The time until all machines have connected, in µs.
 const WARM_UP_US: u64 = 20_000_000;
-/// A crash is watched for so long before what is not detected counts as missed, µs.
+/// A failure that is not detected within this many µs counts as missed.
 const WATCH_US: u64 = 60_000_000;
-/// One crash follows the other after this, µs.
+/// The interval between crashes, in µs.
 const BETWEEN_US: u64 = 7_300_000;
-/// The paused pause anew after this, µs.
+/// The interval between rounds of pauses, in µs.
 const PAUSES_US: u64 = 31_000_000;
-/// One that has just woken is not held against anybody, µs.
+/// Marking a machine down within this many µs after its pause is not a false positive.
 const AWAKE_US: u64 = 5_000_000;
-/// Verdicts of one machine within this time are one, µs.
+/// Markings of one machine within this many µs count as one incident.
 const VERDICT_US: u64 = 30_000_000;
 
-/// What happens to a cluster.
+/// The failures in a trial.
 #[derive(Clone, Copy, Debug)]
 pub enum Plan {
-    /// So many machines lose power, one after the other.
+    /// This many machines fail one after another.
     Crashes(usize),
-    /// So many lose power at once.
+    /// This many machines fail at once.
     MassDeath(usize),
-    /// Nothing, for so long.
+    /// No machine fails for this long.
     Rest { ms: u64 },
 }
 
-/// What a machine's surroundings are like.
+/// The network conditions of a trial.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
-    /// The share of all packets that is lost.
+pub struct Conditions {
+    /// The fraction of all packets that is lost.
     pub loss: f64,
-    /// Every hundredth machine, but one at least, loses this share of what it receives.
+    /// One percent of the machines, and at least one, lose this fraction of inbound packets.
     pub deaf: f64,
-    /// Every hundredth machine, but one at least, pauses for 5 to 30 s, then others do.
+    /// In each round, one percent of the machines, and at least one, pause for 5 to 30 s.
     pub pauses: bool,
 }
 
-/// One line of the table.
+/// One row of the table.
 #[derive(Clone, Debug)]
 pub struct Trial {
     pub name: String,
     pub machines: usize,
     pub plan: Plan,
-    pub weather: Weather,
+    pub conditions: Conditions,
 }
 
-/// What came of it.
+/// The result of a trial.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// From each death until each survivor held the dead for down, s, in order.
+    /// The sorted detection times in seconds, for each failure and survivor.
     pub detected_s: Vec<f64>,
-    /// Survivors that did not find a death out within a minute.
+    /// The number of times a survivor did not detect a failure within a minute.
     pub missed: usize,
-    /// Machines without fault that were held for down, and by how many in all.
+    /// False positives as (incidents, total markings).
     pub false_downs: (usize, usize),
-    /// The same of machines that hear badly, which may well be held for down, and by those: they see too little
-    /// to know better.
+    /// False positives that involve a machine with heavy inbound loss. They are expected and counted separately.
     pub deaf_downs: (usize, usize),
-    /// Virtual time, s.
+    /// The virtual duration in seconds.
     pub lasted_s: f64,
-    /// Standing links of a machine before anything happened: the fewest, the mean, the most.
+    /// The minimum, mean and maximum number of persistent connections per machine before the first fault.
     pub links: Option<(usize, f64, usize)>,
     pub costs: Vec<(&'static str, u64)>,
 }
 
 impl Outcome {
-    /// The time within which this share of all was found out; `None`: there was nothing to find.
+    /// The quantile of the detection times. `None` if no machine failed.
     pub fn within_s(&self, share: f64) -> Option<f64> {
         let all = self.detected_s.len() + self.missed;
         let rank = (share * all as f64).ceil() as usize;
@@ -76,28 +75,28 @@ impl Outcome {
     }
 }
 
-/// What was done to the machines.
+/// The faults that were injected.
 #[derive(Default)]
-struct Done {
+struct Injected {
     dead_us: BTreeMap<usize, u64>,
     deaf: Vec<usize>,
-    /// From, until.
+    /// The pauses of each machine as (start, end).
     paused_us: BTreeMap<usize, Vec<(u64, u64)>>,
 }
 
-/// Does to a cluster what the trial says.
+/// Runs a trial against a cluster.
 pub fn run(trial: &Trial, cluster: &mut dyn Detector) -> Outcome {
-    let mut done = Done::default();
+    let mut done = Injected::default();
     cluster.run_until(cluster.now_us() + WARM_UP_US);
     cluster.downs();
     let links = cluster.links();
     let began_us = cluster.now_us();
-    cluster.air().loss = trial.weather.loss;
+    cluster.network().loss = trial.conditions.loss;
     let hundredth = (trial.machines / 100).max(1);
-    if trial.weather.deaf > 0.0 {
-        done.deaf = cluster.air().dice.sample(trial.machines, hundredth);
+    if trial.conditions.deaf > 0.0 {
+        done.deaf = cluster.network().rng.sample(trial.machines, hundredth);
         for machine in &done.deaf {
-            cluster.air().deafen(*machine, trial.weather.deaf);
+            cluster.network().deafen(*machine, trial.conditions.deaf);
         }
     }
     let mut deaths = deaths(trial, cluster, &done);
@@ -106,7 +105,7 @@ pub fn run(trial: &Trial, cluster: &mut dyn Detector) -> Outcome {
         Plan::Rest { ms } => began_us + ms * 1000,
         _ => last_us + WATCH_US,
     };
-    let mut pause_us = if trial.weather.pauses { began_us } else { u64::MAX };
+    let mut pause_us = if trial.conditions.pauses { began_us } else { u64::MAX };
     deaths.reverse();
     loop {
         let death_us = deaths.last().map_or(u64::MAX, |(at_us, _)| *at_us);
@@ -125,10 +124,10 @@ pub fn run(trial: &Trial, cluster: &mut dyn Detector) -> Outcome {
     Outcome { links, ..judge(trial, cluster, &done, began_us) }
 }
 
-/// Who dies when, in order.
-fn deaths(trial: &Trial, cluster: &mut dyn Detector, done: &Done) -> Vec<(u64, usize)> {
+/// The times and machines of the failures, in order.
+fn deaths(trial: &Trial, cluster: &mut dyn Detector, done: &Injected) -> Vec<(u64, usize)> {
     let first_us = cluster.now_us() + BETWEEN_US;
-    let mut machines = cluster.air().dice.sample(trial.machines, trial.machines);
+    let mut machines = cluster.network().rng.sample(trial.machines, trial.machines);
     machines.retain(|machine| !done.deaf.contains(machine));
     match trial.plan {
         Plan::Rest { .. } => Vec::new(),
@@ -140,10 +139,10 @@ fn deaths(trial: &Trial, cluster: &mut dyn Detector, done: &Done) -> Vec<(u64, u
     }
 }
 
-fn pause_some(cluster: &mut dyn Detector, done: &mut Done, count: usize, machines: usize) {
+fn pause_some(cluster: &mut dyn Detector, done: &mut Injected, count: usize, machines: usize) {
     let now_us = cluster.now_us();
-    for machine in cluster.air().dice.sample(machines, count) {
-        let ms = cluster.air().dice.between(5_000, 30_000);
+    for machine in cluster.network().rng.sample(machines, count) {
+        let ms = cluster.network().rng.between(5_000, 30_000);
         if !done.dead_us.contains_key(&machine) {
             cluster.pause(machine, ms);
             done.paused_us.entry(machine).or_default().push((now_us, now_us + ms * 1000));
@@ -151,7 +150,7 @@ fn pause_some(cluster: &mut dyn Detector, done: &mut Done, count: usize, machine
     }
 }
 
-fn judge(trial: &Trial, cluster: &mut dyn Detector, done: &Done, began_us: u64) -> Outcome {
+fn judge(trial: &Trial, cluster: &mut dyn Detector, done: &Injected, began_us: u64) -> Outcome {
     let end_us = cluster.now_us();
     let (mut first_us, mut falsely, mut deaf) = (BTreeMap::new(), Vec::new(), Vec::new());
     for down in cluster.downs() {
@@ -175,7 +174,7 @@ fn judge(trial: &Trial, cluster: &mut dyn Detector, done: &Done, began_us: u64) 
     for (dead, dead_us) in &done.dead_us {
         for by in (0..trial.machines).filter(survivors) {
             if paused_since(done, by, *dead_us) {
-                // One that slept meanwhile could not have known.
+                // A paused machine could not have detected the failure.
                 continue;
             }
             match first_us.get(&(*dead, by)).filter(|_| cluster.holds_down(by, *dead)) {
@@ -188,19 +187,19 @@ fn judge(trial: &Trial, cluster: &mut dyn Detector, done: &Done, began_us: u64) 
     outcome
 }
 
-/// Whether a machine that was held for down had been paused just before.
-fn was_paused(done: &Done, down: &Down) -> bool {
+/// Whether a machine was paused shortly before it was marked down.
+fn was_paused(done: &Injected, down: &Down) -> bool {
     let around = |(from, until): &(u64, u64)| (*from..until + AWAKE_US).contains(&down.at_us);
     done.paused_us.get(&down.of).is_some_and(|all| all.iter().any(around))
 }
 
-/// Whether a machine was paused when another died, or within half a minute after.
-fn paused_since(done: &Done, machine: usize, since_us: u64) -> bool {
+/// Whether a machine was paused at the time of a failure or within 30 s after it.
+fn paused_since(done: &Injected, machine: usize, since_us: u64) -> bool {
     let overlaps = |(from, until): &(u64, u64)| *until > since_us && *from < since_us + VERDICT_US;
     done.paused_us.get(&machine).is_some_and(|all| all.iter().any(overlaps))
 }
 
-/// Of those held for down, how many verdicts that were, and by how many they were held.
+/// Returns the number of incidents and the total number of markings.
 fn verdicts(downs: &[Down]) -> (usize, usize) {
     let mut last_us: BTreeMap<usize, u64> = BTreeMap::new();
     let mut verdicts = 0;
@@ -216,13 +215,13 @@ mod tests {
     use super::*;
     use crate::{ours, swim};
 
-    fn trial(plan: Plan, weather: Weather) -> Trial {
-        Trial { name: String::new(), machines: 20, plan, weather }
+    fn trial(plan: Plan, conditions: Conditions) -> Trial {
+        Trial { name: String::new(), machines: 20, plan, conditions }
     }
 
     #[test]
-    fn both_find_a_crash_and_accuse_nobody_else() {
-        let trial = trial(Plan::Crashes(2), Weather::default());
+    fn both_detect_a_crash_without_false_positives() {
+        let trial = trial(Plan::Crashes(2), Conditions::default());
         for cluster in [&mut ours::Cluster::new(20, 1) as &mut dyn Detector, &mut swim::Cluster::new(20, 1)] {
             let outcome = run(&trial, cluster);
             assert_eq!((outcome.detected_s.len(), outcome.missed, outcome.false_downs.0), (36, 0, 0));
@@ -231,19 +230,19 @@ mod tests {
     }
 
     #[test]
-    fn ours_holds_nobody_for_down_falsely_at_a_fifth_lost_or_while_others_pause() {
-        for weather in [
-            Weather { loss: 0.2, ..Weather::default() },
-            Weather { pauses: true, ..Weather::default() },
-            Weather { deaf: 0.8, ..Weather::default() },
+    fn ours_has_no_false_positive_under_loss_or_pauses() {
+        for conditions in [
+            Conditions { loss: 0.2, ..Conditions::default() },
+            Conditions { pauses: true, ..Conditions::default() },
+            Conditions { deaf: 0.8, ..Conditions::default() },
         ] {
-            let outcome = run(&trial(Plan::Rest { ms: 120_000 }, weather), &mut ours::Cluster::new(20, 2));
-            assert_eq!(outcome.false_downs, (0, 0), "{weather:?}");
+            let outcome = run(&trial(Plan::Rest { ms: 120_000 }, conditions), &mut ours::Cluster::new(20, 2));
+            assert_eq!(outcome.false_downs, (0, 0), "{conditions:?}");
         }
     }
 
     #[test]
-    fn what_is_missed_lies_beyond_all_that_is_found() {
+    fn missed_failures_rank_above_all_detected_ones() {
         let outcome = Outcome { detected_s: vec![1.0, 2.0, 3.0], missed: 1, ..Outcome::default() };
         assert_eq!(outcome.within_s(0.5), Some(2.0));
         assert_eq!(outcome.within_s(0.99), Some(f64::INFINITY));

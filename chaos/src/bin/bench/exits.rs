@@ -1,22 +1,22 @@
-//! A task ends by itself; how long until no machine names it or sends anything to it, and until the next one is reached.
+//! Measures how fast DNS and service addresses follow a task that exits and its replacement.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rialto_chaos::netns::{Lab, WEB};
 
-use crate::figures::{Figures, Target};
+use crate::results::{Results, Target};
 
 const PEERS: usize = 3;
 const REPLICAS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(30);
-/// A task that ends sooner after its start is started again ever later.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A task that exits sooner than this after its start is restarted with backoff.
 const LIFE: Duration = Duration::from_secs(11);
-/// The example's service without its limits: it is asked a thousand times a second.
+/// The example service without resource limits, because it receives a thousand requests per second.
 const APP: &str = "services:\n  web:\n    image: web\n    ports: ['8080']\n    deploy: {replicas: 3}\n";
 
-/// Ends one task after the other, each once all is well again.
-pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
+/// Kills one task after another and waits for full recovery in between.
+pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     let mut lab = Lab::new(PEERS)?;
     lab.found()?;
     lab.import_web(0)?;
@@ -29,9 +29,9 @@ pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
         let slot = sample % REPLICAS;
         std::thread::sleep(LIFE.saturating_sub(born[slot].elapsed()));
         for machine in lab.machines() {
-            machine.serves(WEB, REPLICAS, PATIENCE)?;
+            machine.serves(WEB, REPLICAS, TIMEOUT)?;
         }
-        let exit = lab.exit_and_watch(slot + 1, PATIENCE)?;
+        let exit = lab.exit_and_watch(slot + 1, TIMEOUT)?;
         born[slot] = Instant::now();
         println!("  {exit:?}");
         for (samples, took) in
@@ -41,11 +41,11 @@ pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
         }
     }
     for (what, samples, limit) in [
-        ("end of a task → gone from DNS at all peers", unnamed, 500.0),
-        ("end of a task → nothing goes to it, from any machine", avoided, 1000.0),
-        ("start of a task → reached by its service's address, from all machines", reached, 1000.0),
+        ("task exit → removed from DNS at all peers", unnamed, 500.0),
+        ("task exit → no machine routes to it", avoided, 1000.0),
+        ("task start → reachable at its service address from all machines", reached, 1000.0),
     ] {
-        figures.add(what, "ms", samples, Target::AtMost(limit));
+        results.add(what, "ms", samples, Target::AtMost(limit));
     }
     Ok(())
 }

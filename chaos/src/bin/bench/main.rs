@@ -1,16 +1,16 @@
-//! `make bench`: what Rialto takes, measured on real peers, as medians with their spread.
+//! `make bench`: measures real peers and prints each result with its spread and its target.
 //!
-//! Each of three peers has a machine of its own (network, mount and host-name namespaces) in one kernel, and twenty and
-//! fifty share the loopback interface: all share the cores of this machine. Every figure stands beside what is promised.
+//! Three-peer benchmarks give each peer its own network, mount and UTS namespaces. The 20- and 50-peer benchmarks use
+//! the loopback interface. All peers share the host's cores.
 
-mod crowd;
-mod deaths;
+mod dns;
 mod exits;
-mod figures;
+mod failover;
 mod graph;
-mod names;
-mod placing;
-mod rest;
+mod idle;
+mod placement;
+mod propagation;
+mod results;
 mod runs;
 mod stream;
 
@@ -20,18 +20,18 @@ use anyhow::{Result, bail};
 use clap::Parser;
 use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 
-use figures::Figures;
+use results::Results;
 
-/// The parts, as `--only` names them.
+/// The names that `--only` accepts.
 const PARTS: [&str; 9] = ["run", "place", "stream", "graph", "rest", "crowd", "death", "exit", "names"];
 
 /// Measures Rialto on real peers.
 #[derive(Parser)]
 struct Arguments {
-    /// A fifth of the samples or fewer: to see that it works, not to quote.
+    /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Only these: run, place, stream, graph, rest, crowd, death, exit, names.
+    /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, names.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
 }
@@ -41,7 +41,7 @@ impl Arguments {
         self.only.is_empty() || self.only.iter().any(|only| only == part)
     }
 
-    /// How many samples: enough for a median and its spread, or enough for a glance.
+    /// The number of samples for a quick or a full run.
     fn samples(&self, quick: usize, full: usize) -> usize {
         if self.quick { quick } else { full }
     }
@@ -50,44 +50,44 @@ impl Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     if let Some(unknown) = arguments.only.iter().find(|only| !PARTS.contains(&only.as_str())) {
-        bail!("there is no part {unknown}: {}", PARTS.join(", "));
+        bail!("unknown part {unknown}; choose from: {}", PARTS.join(", "));
     }
     clear_on_interrupt()?;
     sweep();
     if let Err(reason) = can_build() {
-        bail!("the bench needs machines as network namespaces: {reason}");
+        bail!("the benchmark needs network namespaces: {reason}");
     }
-    let mut figures = Figures::default();
+    let mut results = Results::default();
     if arguments.wants("run") {
-        runs::measure(&mut figures, arguments.samples(5, 30))?;
+        runs::measure(&mut results, arguments.samples(5, 30))?;
     }
     if arguments.wants("place") {
-        placing::measure(&mut figures, arguments.samples(3, 20))?;
+        placement::measure(&mut results, arguments.samples(3, 20))?;
     }
     if arguments.wants("stream") {
-        stream::measure(&mut figures, arguments.samples(2_000, 10_000), arguments.samples(500, 3_000))?;
+        stream::measure(&mut results, arguments.samples(2_000, 10_000), arguments.samples(500, 3_000))?;
     }
     if arguments.wants("graph") {
-        graph::measure(&mut figures, arguments.samples(3, 10))?;
+        graph::measure(&mut results, arguments.samples(3, 10))?;
     }
     if arguments.wants("rest") {
-        rest::measure(&mut figures, Duration::from_secs(arguments.samples(10, 60) as u64))?;
+        idle::measure(&mut results, Duration::from_secs(arguments.samples(10, 60) as u64))?;
     }
     if arguments.wants("crowd") {
         for (peers, rests) in [(20, false), (50, true)] {
             let rest = rests.then(|| Duration::from_secs(arguments.samples(20, 60) as u64));
-            crowd::measure(&mut figures, peers, arguments.samples(20, 100), rest)?;
+            propagation::measure(&mut results, peers, arguments.samples(20, 100), rest)?;
         }
     }
     if arguments.wants("death") {
-        deaths::measure(&mut figures, arguments.samples(2, 20))?;
+        failover::measure(&mut results, arguments.samples(2, 20))?;
     }
     if arguments.wants("exit") {
-        exits::measure(&mut figures, arguments.samples(3, 30))?;
+        exits::measure(&mut results, arguments.samples(3, 30))?;
     }
     if arguments.wants("names") {
-        names::measure(&mut figures, arguments.samples(1, 5), arguments.samples(2, 5) as u64)?;
+        dns::measure(&mut results, arguments.samples(1, 5), arguments.samples(2, 5) as u64)?;
     }
-    figures.print();
+    results.print();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The whole of `rialto run host true`, beside `crun run` of the same where there is crun.
+//! Measures `rialto run host true` end to end, compared with `crun run` if crun is installed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,31 +7,31 @@ use anyhow::{Context, Result};
 use rialto_chaos::netns::{Lab, Machine, run_within};
 use serde_json::{Value, json};
 
-use crate::figures::{Figures, Target};
+use crate::results::{Results, Target};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const PEERS: usize = 3;
 
-/// Runs `true` in turn at each of three peers, and as often under crun on a machine without a peer.
-pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
+/// Runs `true` round-robin at three peers, and equally often under crun on a machine without a peer.
+pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     let mut lab = Lab::new(PEERS + 1)?;
     lab.found_with(PEERS)?;
     let crun = Crun::prepare(lab.machine(PEERS), &lab.folder().join("crun"));
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    // The first of each finds nothing in any cache.
+    // The first run at each peer warms caches and is not counted.
     for round in 0..samples + PEERS {
         let machine = lab.machine(round % PEERS);
         let took = run_within(&mut machine.cli_command(&["run", "host", "true"]), LIMIT)?.ok()?.took;
-        let beside = crun.as_ref().ok().map(|crun| crun.run(round)).transpose()?;
+        let baseline_result = crun.as_ref().ok().map(|crun| crun.run(round)).transpose()?;
         if round >= PEERS {
             ours.push(milliseconds(took));
-            theirs.extend(beside.map(milliseconds));
+            theirs.extend(baseline_result.map(milliseconds));
         }
     }
-    figures.add("rialto run host true, three peers", "ms", ours, Target::AtMost(150.0));
+    results.add("rialto run host true, three peers", "ms", ours, Target::AtMost(150.0));
     match crun {
-        Ok(_) => figures.add("crun run of the same, no cluster", "ms", theirs, Target::None),
-        Err(reason) => println!("crun is not measured: {reason:#}"),
+        Ok(_) => results.add("crun run of the same, no cluster", "ms", theirs, Target::None),
+        Err(reason) => println!("skipping crun: {reason:#}"),
     }
     Ok(())
 }
@@ -40,7 +40,7 @@ fn milliseconds(took: Duration) -> f64 {
     took.as_secs_f64() * 1000.0
 }
 
-/// A bundle that shows the host's `/usr` read-only, as our image `host` does.
+/// A crun bundle that mounts the host's `/usr` read-only, as the `host` image does.
 struct Crun<'a> {
     machine: &'a Machine,
     bundle: String,
@@ -52,7 +52,7 @@ impl<'a> Crun<'a> {
         for name in ["bin", "sbin", "lib", "lib64"] {
             std::os::unix::fs::symlink(format!("usr/{name}"), bundle.join("rootfs").join(name))?;
         }
-        // This crun wants no v2 mount beside v1; the machine's mount namespace is its own.
+        // crun rejects a hybrid cgroup layout. The unmount affects only this machine's mount namespace.
         if Path::new("/sys/fs/cgroup/unified").is_dir() {
             run_within(machine.inside("umount").arg("/sys/fs/cgroup/unified"), LIMIT)?.ok()?;
         }

@@ -1,5 +1,5 @@
-//! A second account of every machine, in plain numbers and by nothing of the market's own: what is bound
-//! is what was asked, and nobody gives more than it has.
+//! Independent capacity accounting that checks the market: each claim takes exactly the requested resources, and no
+//! machine is overcommitted.
 
 use anyhow::{Context, ensure};
 use rialto_protocol::market::bidder::Bidder;
@@ -15,7 +15,7 @@ struct Left {
     gpus: Vec<u64>,
 }
 
-/// What is left of each machine.
+/// The free resources of each machine.
 #[derive(Debug)]
 pub struct Account {
     left: Vec<Left>,
@@ -31,7 +31,7 @@ impl Account {
         Self { left: hosts.iter().map(left).collect() }
     }
 
-    /// Takes what a claim takes of one machine; it must be what was asked, and be there.
+    /// Subtracts a claim from a machine. Fails if the claim differs from the request or does not fit.
     pub fn take(&mut self, hosts: &[Host], place: usize, taken: &Resources, asked: &Resources) -> anyhow::Result<()> {
         let name = &hosts[place].name;
         let left = &mut self.left[place];
@@ -42,7 +42,7 @@ impl Account {
                 MEMORY_BYTES => &mut left.memory_bytes,
                 other => {
                     let number = other.strip_prefix("gpu_milli:").and_then(|number| number.parse::<usize>().ok());
-                    let gpu = number.with_context(|| format!("a claim on {name} takes of {other}"))?;
+                    let gpu = number.with_context(|| format!("a claim on {name} uses the unknown resource {other}"))?;
                     if *amount == GPU_WHOLE {
                         whole += 1
                     } else {
@@ -51,17 +51,17 @@ impl Account {
                     left.gpus.get_mut(gpu).with_context(|| format!("{name} has no GPU {gpu}"))?
                 }
             };
-            ensure!(*of >= *amount, "{name} gives {amount} of {dimension} and has {of}");
+            ensure!(*of >= *amount, "{name} allocated {amount} of {dimension} but has only {of}");
             *of -= amount;
         }
         let share: Vec<u64> = Some(asked.get(GPU_SHARE)).filter(|share| *share > 0).into_iter().collect();
-        ensure!(whole == asked.get(GPUS) && shares == share, "{asked:?} was asked of {name}, and {taken:?} given");
+        ensure!(whole == asked.get(GPUS) && shares == share, "{name} allocated {taken:?} for a request of {asked:?}");
         let same = |dimension: &str| taken.get(dimension) == asked.get(dimension);
-        ensure!(same(CPU_MILLIS) && same(MEMORY_BYTES), "{asked:?} was asked of {name}, and {taken:?} given");
+        ensure!(same(CPU_MILLIS) && same(MEMORY_BYTES), "{name} allocated {taken:?} for a request of {asked:?}");
         Ok(())
     }
 
-    /// The machines' own accounts say the same.
+    /// Checks that the bidders' own accounting matches.
     pub fn check_against<'a>(&self, bidders: impl Iterator<Item = (usize, &'a Bidder)>) -> anyhow::Result<()> {
         for (place, bidder) in bidders {
             let left = &self.left[place];
@@ -70,7 +70,7 @@ impl Account {
             let same = free(CPU_MILLIS) == left.cpu_millis
                 && free(MEMORY_BYTES) == left.memory_bytes
                 && gpus == left.gpus.iter().sum::<u64>();
-            ensure!(same, "{} keeps another account than was taken of it", bidder.name);
+            ensure!(same, "the bidder of {} disagrees about its free resources", bidder.name);
         }
         Ok(())
     }

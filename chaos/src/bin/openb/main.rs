@@ -1,8 +1,8 @@
-//! `openb`: how well the market packs GPUs.
+//! `openb`: measures how well the market packs GPUs.
 //!
-//! Replays a trace of a production cluster through the production market, and prints the share of all GPUs
-//! that is allocated when tasks have arrived that ask for as many as there are, beside the published
-//! results of schedulers that know everything (Weng et al., "Beware of Fragmentation", USENIX ATC '23).
+//! It replays a production trace through the real market code until the tasks request as many GPUs as the cluster has.
+//! It prints the allocated share next to the published results of schedulers with a complete view of the cluster (Weng
+//! et al., "Beware of Fragmentation", USENIX ATC '23).
 
 mod account;
 mod published;
@@ -18,29 +18,29 @@ use replay::{Outcome, Settings, replay};
 use rialto_protocol::market::auction::{ASKED_MAX, WANTED};
 
 #[derive(Parser)]
-#[command(about = "How well Rialto's market packs GPUs, on a trace of a production cluster", version)]
+#[command(about = "Measure how well Rialto packs GPUs on a production trace", version)]
 struct Args {
-    /// The machines.
+    /// The CSV file of machines.
     #[arg(long, default_value = "../shared/traces/openb/openb_node_list_gpu_node.csv")]
     nodes: PathBuf,
-    /// The tasks; `published_at_full_load.csv` beside the list is shown, too.
+    /// The CSV file of tasks. Results from `published_at_full_load.csv` in the same directory are shown too.
     #[arg(long, default_value = "../shared/traces/openb/openb_pod_list_default.csv")]
     tasks: PathBuf,
-    /// How many bids a steward wants; so many machines are asked at first. In a cluster it is 16 for tasks on GPUs.
+    /// The number of bids that a steward requests first. A real cluster uses 16 for GPU tasks.
     #[arg(long, default_value_t = WANTED as u16, value_parser = clap::value_parser!(u16).range(1..=64))]
     bids: u16,
-    /// How many machines it asks at most, counting those asked because others offered too little.
+    /// The maximum number of machines that one auction contacts, over all rounds.
     #[arg(long, default_value_t = ASKED_MAX as u16, value_parser = clap::value_parser!(u16).range(1..=64))]
     asked_max: u16,
-    /// How many placements the ledger's view is behind; several make several rows, and the last counts.
+    /// The number of placements by which the ledger lags. Each value gives one row; the summary line uses the last.
     #[arg(long, value_delimiter = ',', default_value = "1000")]
     lag: Vec<u32>,
-    /// How many replays, each with an order of its own.
+    /// The number of replays, each with a different arrival order.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
     seeds: u16,
 }
 
-/// The replays of one row.
+/// The statistics of the replays for one lag.
 struct Row {
     lag: u32,
     mean: f64,
@@ -73,7 +73,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One replay a seed, on every core.
+/// Runs one replay per seed, in parallel.
 fn all_seeds(
     hosts: &[trace::Host],
     tasks: &[trace::Task],
@@ -116,7 +116,7 @@ fn row(lag: u32, outcomes: &[Outcome]) -> Row {
 fn table(args: &Args, rows: &[Row]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
-    table.set_header(["policy", "knows of the cluster", "GPUs allocated %", "stdev", "asked/task", "waiting"]);
+    table.set_header(["policy", "view of the cluster", "GPUs allocated %", "stdev", "asked/task", "waiting"]);
     for row in published::published(&args.tasks) {
         let (mean, stdev) = (format!("{:.2}", row.mean), format!("{:.2}", row.stdev));
         table.add_row([row.policy, "everything".into(), mean, stdev, "all".into(), String::new()]);
@@ -124,7 +124,7 @@ fn table(args: &Args, rows: &[Row]) -> Table {
     for row in rows {
         table.add_row([
             "Rialto".to_string(),
-            format!("{} bids, a view {} behind", args.bids, row.lag),
+            format!("{} bids, {} placements behind", args.bids, row.lag),
             format!("{:.2}", row.mean),
             format!("{:.2}", row.stdev),
             format!("{:.1}", row.asked_per_task),

@@ -1,8 +1,8 @@
-//! The published results that a replay is shown beside.
+//! Reads the published results that a replay is compared with.
 
 use std::path::Path;
 
-/// One row: a policy with full knowledge of the cluster.
+/// The result of one policy that has a complete view of the cluster.
 #[derive(Clone, Debug)]
 pub struct Published {
     pub policy: String,
@@ -10,7 +10,8 @@ pub struct Published {
     pub stdev: f64,
 }
 
-/// The rows for a list of tasks, by its file's name; none where there is no table beside the list.
+/// Returns the published rows for a task file, selected by its name. The list is empty if its directory has no results
+/// file.
 pub fn published(tasks: &Path) -> Vec<Published> {
     let (Some(folder), Some(workload)) = (tasks.parent(), tasks.file_stem().and_then(|stem| stem.to_str())) else {
         return Vec::new();

@@ -1,8 +1,7 @@
-//! One replay: tasks arrive one after another, each is sold on the production market.
+//! One replay: tasks arrive in sequence, and each is auctioned by the real market code.
 //!
-//! The machines are production bidders with their own accounts; who is asked is chosen on the readings of
-//! a ledger that lags; what runs reaches that ledger as claims. Nothing ends, so a task that found no
-//! room stays waiting, as in the published experiment.
+//! Each machine is a real bidder. The steward selects candidates from a ledger index that lags behind the claims. No
+//! task ever ends, so a task that does not fit stays pending, as in the published experiment.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,8 +12,8 @@ use rialto_protocol::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use rialto_protocol::ledger::readings::{Pending, Readings, Stewardship};
 use rialto_protocol::market::auction::{Auction, BIDS_MS, Candidate, choose, cost_by, decide, summary};
 use rialto_protocol::market::bidder::{Answer, Bidder, Images};
+use rialto_protocol::market::concurrent_locks::Crowd;
 use rialto_protocol::market::constraint;
-use rialto_protocol::market::crowd::Crowd;
 use rialto_protocol::market::wire::{Award, Slot, Solicit};
 use rialto_protocol::model::{Claim, ClaimState, Executor, Machine, Resources, TaskSpec};
 use rialto_sim::Dice;
@@ -25,19 +24,19 @@ use super::trace::{Host, Task};
 const IMAGE: &str = "host";
 const SERVICE: &str = "task";
 
-/// How a replay is run.
+/// The parameters of a replay.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// How many bids a steward wants.
+    /// The number of bids that a steward requests.
     pub bids: usize,
-    /// How many machines it asks in one auction at most.
+    /// The maximum number of machines that one auction contacts.
     pub asked_max: usize,
-    /// How many placements the ledger's view is behind.
+    /// The number of placements by which the ledger lags.
     pub lag: usize,
     pub seed: u64,
 }
 
-/// What came of one replay.
+/// The result of one replay.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outcome {
     pub gpu_milli_total: u64,
@@ -54,14 +53,14 @@ impl Outcome {
         100.0 * self.gpu_milli_allocated as f64 / self.gpu_milli_total.max(1) as f64
     }
 
-    /// Machines asked for each task.
+    /// The mean number of machines contacted per task.
     pub fn asked_per_task(&self) -> f64 {
         self.asked as f64 / self.tasks.max(1) as f64
     }
 }
 
-/// News that is on its way to the ledger.
-enum News {
+/// An update that has not reached the ledger yet.
+enum Update {
     Claim(PeerId, Box<Claim>),
     Waits(Box<(AppId, Stewardship)>),
 }
@@ -69,32 +68,32 @@ enum News {
 struct Replay<'a> {
     hosts: &'a [Host],
     settings: Settings,
-    dice: Dice,
+    rng: Dice,
     view: Readings,
     bidders: BTreeMap<PeerId, Bidder>,
-    /// Machines by identity.
+    /// The index of each machine, by peer id.
     places: BTreeMap<PeerId, usize>,
     account: Account,
-    news: VecDeque<News>,
-    /// Claims among the news.
+    updates: VecDeque<Update>,
+    /// The number of claims among the delayed updates.
     behind: usize,
     now_ms: u64,
     outcome: Outcome,
 }
 
-/// Lets tasks arrive until they ask for as much as all GPUs.
+/// Submits tasks until they request as many GPUs as the cluster has.
 ///
 /// # Errors
 ///
-/// A broken promise: a machine gave away more than it has.
+/// Fails if a machine allocates more than it has.
 pub fn replay(hosts: &[Host], tasks: &[Task], settings: Settings) -> anyhow::Result<Outcome> {
     let mut replay = Replay::new(hosts, settings);
-    let mut dice = Dice::new(settings.seed, "arrivals");
-    let order = dice.sample(tasks.len(), tasks.len());
+    let mut rng = Dice::new(settings.seed, "arrivals");
+    let order = rng.sample(tasks.len(), tasks.len());
     let mut arrived = 0;
     for number in 0.. {
-        // A list that is too short is drawn from again.
-        let at = order.get(number).copied().unwrap_or_else(|| dice.below(tasks.len() as u64) as usize);
+        // Once the list is used up, tasks are drawn from it at random.
+        let at = order.get(number).copied().unwrap_or_else(|| rng.below(tasks.len() as u64) as usize);
         let task = &tasks[at];
         if arrived + task.gpu_milli > replay.outcome.gpu_milli_total {
             break;
@@ -108,7 +107,7 @@ pub fn replay(hosts: &[Host], tasks: &[Task], settings: Settings) -> anyhow::Res
 
 impl<'a> Replay<'a> {
     fn new(hosts: &'a [Host], settings: Settings) -> Self {
-        let mut dice = Dice::new(settings.seed, "market");
+        let mut rng = Dice::new(settings.seed, "market");
         let mut replay = Self {
             hosts,
             settings,
@@ -116,14 +115,14 @@ impl<'a> Replay<'a> {
             bidders: BTreeMap::new(),
             places: BTreeMap::new(),
             account: Account::new(hosts),
-            news: VecDeque::new(),
+            updates: VecDeque::new(),
             behind: 0,
             now_ms: 1,
             outcome: Outcome::default(),
-            dice: dice.clone(),
+            rng: rng.clone(),
         };
         for (place, host) in hosts.iter().enumerate() {
-            let peer = PeerId(dice.bytes());
+            let peer = PeerId(rng.bytes());
             replay.places.insert(peer, place);
             let machine = machine(host);
             let mut bidder = Bidder::default();
@@ -132,7 +131,7 @@ impl<'a> Replay<'a> {
             replay.view.machines.insert(peer, machine.into());
             replay.outcome.gpu_milli_total += host.gpus * 1000;
         }
-        replay.dice = dice;
+        replay.rng = rng;
         replay
     }
 
@@ -173,7 +172,7 @@ impl<'a> Replay<'a> {
             over_others: false,
             moves: false,
         };
-        self.hear(&mut auction, asked);
+        self.collect(&mut auction, asked);
         self.decide(&auction, task)?;
         while self.behind > self.settings.lag {
             self.spread();
@@ -181,7 +180,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Whom the steward asks, as it does in production.
+    /// Selects the machines to contact, as a real steward does.
     fn choose(&mut self, solicit: &Solicit) -> Vec<PeerId> {
         let mix = self.view.mix();
         let view = &self.view;
@@ -191,22 +190,22 @@ impl<'a> Replay<'a> {
         let candidates = machines
             .map(|(peer, machine)| Candidate::of(*peer, &machine.capacity, view.used(peer), &solicit.need, 1))
             .collect();
-        let dice = &mut self.dice;
-        choose(candidates, self.settings.bids, cost_by(view, &solicit.need, &mix), || dice.number())
+        let rng = &mut self.rng;
+        choose(candidates, self.settings.bids, cost_by(view, &solicit.need, &mix), || rng.number())
     }
 
-    /// Asks, and hears everybody out.
-    fn hear(&mut self, auction: &mut Auction, mut ask: Vec<PeerId>) {
+    /// Solicits bids, in as many rounds as the auction needs.
+    fn collect(&mut self, auction: &mut Auction, mut ask: Vec<PeerId>) {
         let mix = self.view.mix();
         let images = Images { known: true, present: true, name: IMAGE };
-        // Every machine is a peer, and any may be the steward.
+        // The steward's identity does not affect a bid.
         let steward = PeerId([0; 32]);
         while !ask.is_empty() {
             for peer in std::mem::take(&mut ask) {
                 self.outcome.asked += 1;
                 let Some(bidder) = self.bidders.get_mut(&peer) else { continue };
                 bidder.mix = mix.clone();
-                let bid = BidId(self.dice.bytes());
+                let bid = BidId(self.rng.bytes());
                 let now = Now { ms: self.now_ms, wall: self.now_ms };
                 match bidder.solicited(now, steward, &auction.solicit, auction.deadline_ms, images, bid) {
                     Answer::Bid(bid) => {
@@ -235,28 +234,28 @@ impl<'a> Replay<'a> {
         }
         let Some((peer, bid)) = winner else {
             self.outcome.waiting += 1;
-            self.news.push_back(News::Waits(Box::new((auction.app.clone(), waits(auction)))));
+            self.updates.push_back(Update::Waits(Box::new((auction.app.clone(), waits(auction)))));
             return Ok(());
         };
-        let bidder = self.bidders.get_mut(&peer).context("a stranger won")?;
+        let bidder = self.bidders.get_mut(&peer).context("an unknown peer won the auction")?;
         let Some(reservation) = bidder.reservation(&bid).cloned() else { bail!("the winner has no reservation") };
-        let claim = claim(auction, bid, ClaimId(self.dice.bytes()), reservation.need_of(0), self.now_ms);
+        let claim = claim(auction, bid, ClaimId(self.rng.bytes()), reservation.need_of(0), self.now_ms);
         self.account.take(self.hosts, self.places[&peer], &claim.need, &task.need)?;
         bidder.accept(&award(auction, bid), vec![(claim.clone(), spec(&claim))], None);
         self.outcome.gpu_milli_allocated += task.gpu_milli;
-        self.news.push_back(News::Claim(peer, Box::new(claim)));
+        self.updates.push_back(Update::Claim(peer, Box::new(claim)));
         self.behind += 1;
         Ok(())
     }
 
-    /// The oldest news reaches the ledger.
+    /// Applies the oldest delayed update to the ledger.
     fn spread(&mut self) {
-        match self.news.pop_front() {
-            Some(News::Claim(peer, claim)) => {
+        match self.updates.pop_front() {
+            Some(Update::Claim(peer, claim)) => {
                 self.behind -= 1;
                 self.view.claim(self.now_ms, peer, claim.id, Some(Arc::from(claim)));
             }
-            Some(News::Waits(news)) => self.view.stewardship(PeerId([0; 32]), news.0, news.1),
+            Some(Update::Waits(updates)) => self.view.stewardship(PeerId([0; 32]), updates.0, updates.1),
             None => self.behind = 0,
         }
     }

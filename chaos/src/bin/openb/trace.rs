@@ -1,4 +1,4 @@
-//! The trace: machines and tasks, as lists of comma-separated values with a line of names.
+//! Parses the trace: CSV files of machines and tasks, each with a header line.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,11 +22,11 @@ pub struct Host {
 pub struct Task {
     pub need: Resources,
     pub constraints: Vec<Constraint>,
-    /// Thousandths of a GPU, in sum.
+    /// The total GPU request, in thousandths of a GPU.
     pub gpu_milli: u64,
 }
 
-/// Rows by the names in the first line.
+/// The rows of a CSV file and its column names.
 struct Rows {
     names: Vec<String>,
     rows: Vec<Vec<String>>,
@@ -40,7 +40,13 @@ impl Rows {
         let names = lines.next().with_context(|| format!("{} is empty", path.display()))?;
         let rows: Vec<Vec<String>> = lines.collect();
         for (number, row) in rows.iter().enumerate() {
-            ensure!(row.len() == names.len(), "{}:{}: {} fields", path.display(), number + 2, row.len());
+            ensure!(
+                row.len() == names.len(),
+                "{}:{}: unexpected number of fields: {}",
+                path.display(),
+                number + 2,
+                row.len()
+            );
         }
         Ok(Self { names, rows })
     }
@@ -50,8 +56,9 @@ impl Rows {
     }
 
     fn numbers(&self, name: &str) -> anyhow::Result<Vec<u64>> {
-        let at = self.column(name).with_context(|| format!("there is no column {name}"))?;
-        let number = |row: &Vec<String>| row[at].parse().with_context(|| format!("{name}: '{}' is no number", row[at]));
+        let at = self.column(name).with_context(|| format!("column {name} is missing"))?;
+        let number =
+            |row: &Vec<String>| row[at].parse().with_context(|| format!("{name}: '{}' is not a number", row[at]));
         self.rows.iter().map(number).collect()
     }
 

@@ -1,76 +1,76 @@
-//! How records come to all: pushed once over each standing link to whom they are news, and compared now and then.
+//! Models record dissemination: a push over each persistent connection, and periodic anti-entropy.
 
 use std::sync::Arc;
 
 use rialto_protocol::membership::Member;
 
-use super::{COMMIT_US, COMPARE_US, Cluster, Event, Happening, Say};
-use crate::news::Record;
+use super::{Action, COMMIT_US, COMPARE_US, Cluster, Event, Message};
+use crate::ledger::Record;
 
-/// The links over which news are pushed that are not of life and death.
+/// The number of links that carry records unrelated to failures.
 const EAGER: usize = 3;
-/// A gap is asked about at most this often, µs.
+/// The minimum interval between requests for the same gap, in µs.
 const PULL_AGAIN_US: u64 = 300_000;
 
 impl Cluster {
-    /// What is known already ends before membership hears of it, as it does before the brain.
-    pub(super) fn is_news(&self, machine: usize, event: &Event) -> bool {
+    /// Filters out known records before membership sees them, as the driver does.
+    pub(super) fn is_new(&self, machine: usize, event: &Event) -> bool {
         match event {
-            Event::Said { say: Say::Frame { owner, seq } | Say::Told { owner, seq }, .. } => {
-                *owner != machine && !self.nodes[machine].shelf.has(*owner, *seq)
+            Event::Received { send: Message::Frame { owner, seq } | Message::Forwarded { owner, seq }, .. } => {
+                *owner != machine && !self.nodes[machine].replica.has(*owner, *seq)
             }
             _ => true,
         }
     }
 
-    pub(super) fn hear(&mut self, machine: usize, from: usize, say: Say) {
+    pub(super) fn receive(&mut self, machine: usize, from: usize, send: Message) {
         let now = self.now();
-        match say {
-            Say::Heartbeat { life } => {
+        match send {
+            Message::Heartbeat { life } => {
                 let id = self.ids[from];
                 self.nodes[machine].members.heard(now, &id, life);
             }
-            Say::Frame { owner, seq } => {
-                self.nodes[machine].shelf.take(owner, seq);
+            Message::Frame { owner, seq } => {
+                self.nodes[machine].replica.take(owner, seq);
                 self.push(machine, from, owner, seq);
                 self.read(machine, owner, seq);
-                let complete = self.nodes[machine].shelf.complete(owner);
+                let complete = self.nodes[machine].replica.complete(owner);
                 if complete < seq {
                     self.pull_gap(machine, from, owner, complete);
                 }
             }
-            Say::Told { owner, seq } => {
-                self.nodes[machine].shelf.take(owner, seq);
+            Message::Forwarded { owner, seq } => {
+                self.nodes[machine].replica.take(owner, seq);
                 self.read_late(machine, owner, seq);
             }
-            Say::Compare { sum } => {
-                let shelf = &self.nodes[machine].shelf;
-                if shelf.sum() != sum {
-                    let digest = Say::Digest(Arc::new(shelf.digest()));
-                    self.say(machine, from, digest);
+            Message::Compare { sum } => {
+                let replica = &self.nodes[machine].replica;
+                if replica.sum() != sum {
+                    let digest = Message::Digest(Arc::new(replica.digest()));
+                    self.send(machine, from, digest);
                 }
             }
-            Say::Digest(theirs) => {
-                let (lacks, has) = self.nodes[machine].shelf.differences(&theirs);
+            Message::Digest(theirs) => {
+                let (lacks, has) = self.nodes[machine].replica.differences(&theirs);
                 if !lacks.is_empty() {
-                    self.say(machine, from, Say::Pull(lacks));
+                    self.send(machine, from, Message::Pull(lacks));
                 }
                 if !has.is_empty() {
-                    self.say(machine, from, Say::Records(has));
+                    self.send(machine, from, Message::Records(has));
                 }
             }
-            Say::Pull(wanted) => {
-                let shelf = &self.nodes[machine].shelf;
-                let has = wanted.into_iter().map(|(owner, after)| (owner, after, shelf.complete(owner)));
+            Message::Pull(wanted) => {
+                let replica = &self.nodes[machine].replica;
+                let has = wanted.into_iter().map(|(owner, after)| (owner, after, replica.complete(owner)));
                 let has: Vec<_> = has.filter(|(_, after, through)| after < through).collect();
                 if !has.is_empty() {
-                    self.say(machine, from, Say::Records(has));
+                    self.send(machine, from, Message::Records(has));
                 }
             }
-            Say::Records(all) => {
+            Message::Records(all) => {
                 for (owner, after, through) in all.into_iter().filter(|(owner, ..)| *owner != machine) {
                     for seq in after + 1..=through {
-                        if self.nodes[machine].shelf.take(owner, seq) {
+                        if self.nodes[machine].replica.take(owner, seq) {
                             self.read_late(machine, owner, seq);
                         }
                     }
@@ -79,11 +79,11 @@ impl Cluster {
         }
     }
 
-    /// Membership hears of a record, unless a later one of the same key is here already.
+    /// Passes a record to membership, unless a later record with the same key is held.
     pub(super) fn read(&mut self, machine: usize, owner: usize, seq: u32) {
         let now = self.now();
-        let shelf = &self.nodes[machine].shelf;
-        if self.log.is_outdated(owner, seq, |later| shelf.has(owner, later)) {
+        let replica = &self.nodes[machine].replica;
+        if self.log.is_outdated(owner, seq, |later| replica.has(owner, later)) {
             return;
         }
         let id = self.ids[owner];
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// Reads what came by no frame, and hands it on where it matters to somebody's life.
+    /// Applies a record that did not arrive by push, and forwards it if it changes a member's state.
     pub(super) fn read_late(&mut self, machine: usize, owner: usize, seq: u32) {
         let members = &self.nodes[machine].members;
         let matters = match self.log.get(owner, seq) {
@@ -112,7 +112,7 @@ impl Cluster {
         if matters {
             let to: Vec<usize> = self.nodes[machine].links.iter().copied().filter(|to| *to != owner).collect();
             for to in to {
-                self.say(machine, to, Say::Told { owner, seq });
+                self.send(machine, to, Message::Forwarded { owner, seq });
             }
         }
     }
@@ -123,18 +123,18 @@ impl Cluster {
         asked.retain(|(_, until_us)| *until_us > now_us);
         if asked.iter().all(|(other, _)| *other != owner) {
             asked.push((owner, now_us + PULL_AGAIN_US));
-            self.say(machine, from, Say::Pull(vec![(owner, complete)]));
+            self.send(machine, from, Message::Pull(vec![(owner, complete)]));
         }
     }
 
-    /// Writes an own record; it leaves when it is durable.
+    /// Writes a record. It is sent once it is durable.
     pub(super) fn write(&mut self, machine: usize, record: Record) {
         let seq = self.log.write(machine, record);
-        let at_us = self.queue.now_us() + COMMIT_US + self.air.dice.below(COMMIT_US);
-        self.queue.schedule(at_us, Happening::Arrive { machine, event: Event::Durable { seq } });
+        let at_us = self.queue.now_us() + COMMIT_US + self.network.rng.below(COMMIT_US);
+        self.queue.schedule(at_us, Action::Arrive { machine, event: Event::Durable { seq } });
     }
 
-    /// What tells of life and death goes over every link; the rest over little more than a tree.
+    /// Pushes failure-related records over every link, and other records over a few links.
     pub(super) fn push(&mut self, machine: usize, from: usize, owner: usize, seq: u32) {
         let most = match self.log.get(owner, seq) {
             Record::Withdrawn { .. } => EAGER,
@@ -142,7 +142,7 @@ impl Cluster {
         };
         let to = self.nodes[machine].links.iter().copied().take(most).filter(|to| *to != from && *to != owner);
         for to in to.collect::<Vec<_>>() {
-            self.say(machine, to, Say::Frame { owner, seq });
+            self.send(machine, to, Message::Frame { owner, seq });
         }
     }
 
@@ -150,14 +150,14 @@ impl Cluster {
         if self.nodes[machine].dead {
             return;
         }
-        let again_us = self.queue.now_us() + COMPARE_US + self.air.dice.below(COMPARE_US / 2);
-        self.queue.schedule(again_us, Happening::Compare { machine });
+        let again_us = self.queue.now_us() + COMPARE_US + self.network.rng.below(COMPARE_US / 2);
+        self.queue.schedule(again_us, Action::Compare { machine });
         let members = &self.nodes[machine].members;
-        let nth = self.air.dice.below(members.live_count() as u64) as usize;
+        let nth = self.network.rng.below(members.live_count() as u64) as usize;
         let with = members.live().nth(nth).map(|id| self.at(&id));
         if let Some(with) = with.filter(|with| *with != machine && !self.nodes[machine].paused) {
-            let sum = self.nodes[machine].shelf.sum();
-            self.say(machine, with, Say::Compare { sum });
+            let sum = self.nodes[machine].replica.sum();
+            self.send(machine, with, Message::Compare { sum });
         }
     }
 }

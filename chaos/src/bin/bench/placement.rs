@@ -1,4 +1,4 @@
-//! Placements per second: the null executor behind the real network, disk, ledger and market.
+//! Measures placements per second with the null executor and the real network, disk, ledger and market.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,22 +10,22 @@ use rialto_client::{Client, Endpoint, RunBody, Wait, new_change};
 use rialto_protocol::api::LogLine;
 use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
 
-use crate::figures::{Figures, Target};
+use crate::results::{Results, Target};
 
 const PEERS: usize = 3;
-/// Tasks of one deploy, and single runs in all.
+/// The number of tasks in one deploy, and the maximum number of single runs.
 const TASKS: u32 = 2000;
 const IN_FLIGHT: usize = 32;
-/// Single runs that make one sample.
+/// The number of single runs in one sample.
 const WINDOW: usize = 100;
 const LIMIT: Duration = Duration::from_secs(120);
-/// One single run, from its submission to its end.
+/// The timeout for one single run.
 const RUN_LIMIT: Duration = Duration::from_secs(30);
 
-/// Deploys `samples` apps of 2,000 tasks one after the other, then makes single runs, 32 in flight.
-pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
+/// Deploys `samples` apps of 2,000 tasks in sequence, then submits single runs with 32 in flight.
+pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     let mut lab = Lab::new(PEERS)?;
-    // Room is not what is measured here.
+    // Capacity must not be the bottleneck.
     lab.set_flags(&["--executor", "null", "--cpus", "1000", "--memory", "1024g"]);
     lab.found()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -38,19 +38,19 @@ pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
         }
         anyhow::Ok(rates)
     })?;
-    figures.add("placements: one deploy of 2,000 tasks", "/s", deploys, Target::AtLeast(500.0));
+    results.add("placements: one deploy of 2,000 tasks", "/s", deploys, Target::AtLeast(500.0));
 
     let rates = runtime.block_on(runs(&clients, samples.min(TASKS as usize / WINDOW)))?;
-    figures.add("placements: single runs, 32 in flight", "/s", rates, Target::AtLeast(100.0));
+    results.add("placements: single runs, 32 in flight", "/s", rates, Target::AtLeast(100.0));
     Ok(())
 }
 
-/// A client that asks this machine's peer alone.
+/// A client that connects only to this machine's peer.
 pub fn client(machine: &Machine) -> Client {
     Client::new(vec![Endpoint::Socket(machine.socket())], None)
 }
 
-/// A service of tasks that end at once and are finished then.
+/// An app with one service whose tasks exit at once and are not restarted.
 pub fn spec(replicas: u32, single_run: bool) -> AppSpec {
     let service = ServiceSpec {
         image: "host".into(),
@@ -64,7 +64,7 @@ pub fn spec(replicas: u32, single_run: bool) -> AppSpec {
     AppSpec { services: [("run".to_owned(), service)].into(), single_run }
 }
 
-/// One deploy, from sending it until its last task is finished: tasks per second.
+/// Deploys one app and waits for its last task. Returns tasks per second.
 async fn deploy(client: &Client, app: &str) -> Result<f64> {
     let began = Instant::now();
     client.deploy(app, spec(TASKS, false), false, new_change()).await?;
@@ -74,7 +74,7 @@ async fn deploy(client: &Client, app: &str) -> Result<f64> {
     Ok(rate)
 }
 
-/// Single runs through all peers in turn, followed to their ends: a rate for each hundred.
+/// Submits single runs round-robin over the peers. Returns one rate for every 100 finished runs.
 async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
     let total = windows * WINDOW;
     let next = Arc::new(AtomicUsize::new(0));
@@ -90,7 +90,7 @@ async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
                     return anyhow::Ok(());
                 }
                 let run = tokio::time::timeout(RUN_LIMIT, run(&client, number));
-                let outcome = run.await.unwrap_or_else(|_| bail!("nobody told of its end within {RUN_LIMIT:?}"));
+                let outcome = run.await.unwrap_or_else(|_| bail!("no exit was reported within {RUN_LIMIT:?}"));
                 outcome.with_context(|| format!("single run {number}"))?;
                 ended.send(Instant::now()).await?;
             }
@@ -108,16 +108,16 @@ async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
                     mark = at;
                 }
             }
-            // One that failed ends the bench: a rate of what is left would mean nothing.
+            // A failed run ends the benchmark, because the rate of the remaining runs would be misleading.
             Some(worker) = workers.join_next() => worker??,
             else => break,
         }
     }
-    ensure!(done == total, "{done} of {total} single runs ended");
+    ensure!(done == total, "only {done} of {total} single runs finished");
     Ok(rates)
 }
 
-/// One single run, followed until it has exited.
+/// Submits one single run and follows it until it exits.
 async fn run(client: &Client, number: usize) -> Result<()> {
     let body = RunBody { change: new_change().hex(), app: format!("run-{number}"), spec: spec(1, true) };
     let mut lines = client.run(&body).await?;
@@ -129,7 +129,7 @@ async fn run(client: &Client, number: usize) -> Result<()> {
             LogLine::Output { .. } => {}
         }
     }
-    let row = last.context("it ended without a state")?;
+    let row = last.context("the stream ended without a task state")?;
     ensure!(row.exit_code == Some(0), "{} ended as {}: {:?}", row.task, row.state, row.reason);
     Ok(())
 }

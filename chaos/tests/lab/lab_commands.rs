@@ -1,4 +1,4 @@
-//! Any verb at any peer; names at every peer.
+//! Every command and every DNS name works at every peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,15 +6,15 @@ use rialto_chaos::netns::{Lab, REPLICAS, WEB};
 use rialto_protocol::api::TaskRow;
 use serde_json::Value;
 
-use crate::{PATIENCE, app_file, exactly, live, three, three_with_web, turn};
+use crate::{TIMEOUT, app_file, exactly, live, permit, three, three_with_web};
 
 #[test]
 fn an_app_is_deployed_scaled_stopped_and_removed_at_any_peer() {
-    let Some((_turn, lab)) = three_with_web() else { return };
+    let Some((_permit, lab)) = three_with_web() else { return };
 
-    // Placed by one peer, seen by all, spread over all.
+    // All peers list the tasks, which are spread over the machines.
     for machine in lab.machines() {
-        let (rows, _) = machine.ps_until("three replicas", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+        let (rows, _) = machine.ps_until("three replicas", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
         let machines: BTreeSet<_> = live(&rows, "shop").iter().map(|row| row.machine.clone()).collect();
         assert_eq!(machines.len(), 3, "spread over the machines: {rows:?}");
         for row in live(&rows, "shop") {
@@ -23,69 +23,69 @@ fn an_app_is_deployed_scaled_stopped_and_removed_at_any_peer() {
         }
     }
 
-    // Found by name at each, and answering from each.
+    // Every machine resolves and reaches each task.
     for machine in lab.machines() {
-        let pages = machine.serves(WEB, REPLICAS, PATIENCE).unwrap();
+        let pages = machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
         for (address, page) in pages {
             assert!(page.starts_with("shop.web.") && page.ends_with(&address.to_string()), "{page} at {address}");
         }
     }
 
-    // What a task says is read at every peer.
-    let said = "listening";
+    // Every peer can read the tasks' logs.
+    let printed = "listening";
     for machine in lab.machines() {
         let output = machine.done(&["logs", "shop.web"]).unwrap();
-        assert!(output.stdout.contains(said), "{} reads {output:?}", machine.name());
+        assert!(output.stdout.contains(printed), "{} reads {output:?}", machine.name());
     }
 
     lab.machine(2).done(&["scale", "shop.web=5"]).unwrap();
-    lab.machine(0).ps_until("five replicas", PATIENCE, |rows| exactly(rows, "shop", 5)).unwrap();
+    lab.machine(0).ps_until("five replicas", TIMEOUT, |rows| exactly(rows, "shop", 5)).unwrap();
 
-    // Who did what is known at every peer, and an earlier state comes back.
+    // Every peer has the history, and a rollback restores an earlier revision.
     let history: serde_json::Value = lab.machine(1).json(&["history", "shop"]).unwrap();
     let revisions = history["revisions"].as_array().unwrap();
-    let said: Vec<_> = revisions.iter().map(|row| (row["summary"].as_str(), row["machine"].as_str())).collect();
+    let printed: Vec<_> = revisions.iter().map(|row| (row["summary"].as_str(), row["machine"].as_str())).collect();
     let name = |at: usize| Some(lab.machine(at).name());
-    assert_eq!(said, [(Some("deploy"), name(1)), (Some("scale web to 5"), name(2))]);
+    assert_eq!(printed, [(Some("deploy"), name(1)), (Some("scale web to 5"), name(2))]);
     lab.machine(1).done(&["rollback", "shop", "--to", revisions[0]["revision"].as_str().unwrap()]).unwrap();
-    lab.machine(0).ps_until("three again", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+    lab.machine(0).ps_until("three again", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
     assert_eq!(lab.machine(0).cli(&["rollback", "shop", "--to", "0000"]).unwrap().code, 3);
 
-    // One task starts anew, asked of any peer; the others go on.
+    // Restarting one task at any peer leaves the others running.
     let claims = |rows: &[TaskRow]| -> BTreeMap<String, Option<String>> {
         live(rows, "shop").iter().map(|row| (row.slot.clone(), row.claim.clone())).collect()
     };
     let before = claims(&lab.machine(1).ps().unwrap());
     for slot in before.keys() {
         lab.machine(1).done(&["restart", &format!("shop.web.{slot}")]).unwrap();
-        let (rows, _) = lab.machine(1).ps_until("three", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+        let (rows, _) = lab.machine(1).ps_until("three", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
         let changed = claims(&rows).iter().filter(|(slot, claim)| before.get(*slot) != Some(*claim)).count();
         assert_eq!(changed, before.keys().position(|of| of == slot).unwrap() + 1, "{before:?} {rows:?}");
     }
     assert_eq!(lab.machine(1).cli(&["restart", "shop.web.99"]).unwrap().code, 3);
 
     lab.machine(0).done(&["stop", "shop"]).unwrap();
-    lab.machine(1).ps_until("none", PATIENCE, |rows| live(rows, "shop").is_empty()).unwrap();
+    lab.machine(1).ps_until("none", TIMEOUT, |rows| live(rows, "shop").is_empty()).unwrap();
     let (status, records) = lab.machine(2).dig(WEB, "A", &[]).unwrap();
     assert_eq!((status.as_str(), records.len()), ("NOERROR", 0), "a service at 0 is still a name");
     lab.machine(1).done(&["scale", "shop.web=2"]).unwrap();
-    lab.machine(2).ps_until("two", PATIENCE, |rows| exactly(rows, "shop", 2)).unwrap();
+    lab.machine(2).ps_until("two", TIMEOUT, |rows| exactly(rows, "shop", 2)).unwrap();
     lab.machine(1).done(&["rm", "shop"]).unwrap();
-    lab.machine(0).ps_until("nothing", PATIENCE, |rows| live(rows, "shop").is_empty()).unwrap();
+    lab.machine(0).ps_until("nothing", TIMEOUT, |rows| live(rows, "shop").is_empty()).unwrap();
     let gone = || match lab.machine(0).dig(WEB, "A", &[]) {
         Ok((status, _)) if status == "NXDOMAIN" => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    rialto_chaos::netns::until("the name gone", PATIENCE, gone).unwrap();
+    rialto_chaos::netns::until("the name gone", TIMEOUT, gone).unwrap();
     lab.machine(1).done(&["rollback", "shop"]).unwrap();
-    lab.machine(2).ps_until("two again", PATIENCE, |rows| exactly(rows, "shop", 2)).unwrap();
+    lab.machine(2).ps_until("two again", TIMEOUT, |rows| exactly(rows, "shop", 2)).unwrap();
 }
 
 #[test]
-fn dns_knows_its_own_names_and_refuses_others() {
-    let Some((_turn, lab)) = three_with_web() else { return };
+fn dns_answers_for_its_zone_and_refuses_other_names() {
+    let Some((_permit, lab)) = three_with_web() else { return };
     for machine in lab.machines() {
-        machine.serves(WEB, REPLICAS, PATIENCE).unwrap();
+        machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
         let dig = |name: &str, kind: &str, more: &[&str]| machine.dig(name, kind, more).unwrap();
         let (status, addresses) = dig(WEB, "A", &[]);
         assert_eq!((status.as_str(), addresses.len()), ("NOERROR", 1), "one for all: {addresses:?}");
@@ -102,8 +102,8 @@ fn dns_knows_its_own_names_and_refuses_others() {
 }
 
 #[test]
-fn every_looking_verb_answers_at_every_peer() {
-    let Some((_turn, lab)) = three() else { return };
+fn every_read_only_command_works_at_every_peer() {
+    let Some((_permit, lab)) = three() else { return };
     for machine in lab.machines() {
         for verb in [&["status"][..], &["machine", "ls"], &["ps"], &["ps", "-a"], &["events"], &["image", "ls"]] {
             machine.done(verb).unwrap();
@@ -118,8 +118,8 @@ fn every_looking_verb_answers_at_every_peer() {
 }
 
 #[test]
-fn a_crowded_machine_is_relieved_when_that_is_asked() {
-    let Some(_turn) = turn() else { return };
+fn rebalance_moves_tasks_off_a_full_machine() {
+    let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--cpus", "2", "--memory", "2g"]);
     lab.found().unwrap();
@@ -144,7 +144,7 @@ fn a_crowded_machine_is_relieved_when_that_is_asked() {
     assert_eq!(most(&admin.ps().unwrap()), 4, "nothing has moved");
     lab.machine(1).done(&["rebalance"]).unwrap();
     let evenly = |rows: &[TaskRow]| exactly(rows, "crowd", 4) && most(rows) == 2;
-    let (rows, _) = admin.ps_until("two tasks at most on a machine", PATIENCE, evenly).unwrap();
+    let (rows, _) = admin.ps_until("two tasks at most on a machine", TIMEOUT, evenly).unwrap();
     let ended = rows.iter().filter(|row| row.app == "crowd" && row.state == "superseded").count();
     assert!(ended >= 2, "each went on elsewhere before it ended here: {rows:?}");
 }

@@ -1,27 +1,27 @@
-//! Bad input is refused with a clear error and the right code; nothing panics, nothing is lost.
+//! Invalid input gets a clear error and the right exit code, causes no panic, and changes nothing.
 
-use crate::{PATIENCE, app_file, exactly, three_with_web};
+use crate::{TIMEOUT, app_file, exactly, three_with_web};
 
 #[test]
-fn wrong_inputs_are_refused_by_name_and_change_nothing() {
-    let Some((_turn, lab)) = three_with_web() else { return };
+fn invalid_input_is_rejected_and_changes_nothing() {
+    let Some((_permit, lab)) = three_with_web() else { return };
     let deploy = |text: &str| {
         let file = app_file(&lab, "wrong", text);
         lab.machine(1).cli(&["deploy", "--app", "wrong", "-f", &file.to_string_lossy()]).unwrap()
     };
 
-    // A key that is not honoured: named, with its line.
+    // An unsupported key is reported with its name and line.
     let output = deploy("services:\n  web:\n    image: host\n    cgroup_parent: x\n");
     assert_eq!(output.code, 4, "{output:?}");
     assert!(output.stderr.contains("cgroup_parent") && output.stderr.contains('4'), "{output:?}");
 
-    // Not YAML, and a value of the wrong kind.
+    // Invalid YAML, and a value of the wrong type.
     assert_eq!(deploy("services: [unclosed\n").code, 4);
     let output = deploy("services:\n  web:\n    image: host\n    deploy:\n      replicas: many\n");
     assert_eq!(output.code, 4, "{output:?}");
     assert!(output.stderr.contains("replicas"), "{output:?}");
 
-    // More than any machine has.
+    // A reservation that no machine can satisfy.
     let output = deploy(
         "services:\n  web:\n    image: host\n    deploy:\n      resources:\n        reservations:\n          cpus: \"4000\"\n",
     );
@@ -35,12 +35,12 @@ fn wrong_inputs_are_refused_by_name_and_change_nothing() {
     assert_eq!(code(&["frobnicate"]), 2);
     assert_eq!(code(&["deploy", "-f", "/no/such/file.yaml"]), 3);
 
-    // No peer there.
+    // No peer listens on the socket.
     let mut nobody = lab.machine(0).cli_command(&["ps"]);
     let nobody = nobody.env("RIALTO_SOCKET", "/nonexistent").arg("--socket").arg("/nonexistent").output().unwrap();
     assert!(matches!(nobody.status.code(), Some(2 | 5)), "{nobody:?}");
 
-    // A body that is no body: refused as data, with a code and a message.
+    // A malformed body gets a JSON error with a code and a message.
     let socket = lab.machine(0).socket();
     let mut curl = std::process::Command::new("curl");
     curl.args(["-s", "-X", "PUT", "-H", "content-type: application/json", "-d", "{\"change\": 7", "--unix-socket"]);
@@ -49,7 +49,7 @@ fn wrong_inputs_are_refused_by_name_and_change_nothing() {
     assert_eq!(error.code, rialto_protocol::api::ErrorCode::Invalid);
 
     for machine in lab.machines() {
-        machine.ps_until("the app as it was", PATIENCE, |rows| exactly(rows, "shop", 3)).unwrap();
+        machine.ps_until("the app as it was", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
         assert!(!machine.log().contains("panicked"), "{}", machine.last_words(20));
     }
 }

@@ -1,5 +1,4 @@
-//! Where a lab stands: a number that no other living lab on this host has, and everything whose
-//! name or address follows from it.
+//! Allocates a lab number that is unique on this host, derives names and addresses from it, and cleans up after labs.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -8,65 +7,64 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{LabError, Result, processes, remains};
+use super::{LabError, Result, cleanup, processes};
 
-/// The numbers that this process holds.
+/// The lab numbers that this process holds.
 static OWN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// Labs at one time on one host.
+/// The maximum number of concurrent labs on one host.
 const NUMBERS: u16 = 256;
-/// Where this variable is set, a lab's folder (logs, ledgers) is left for people to look at. The next lab of
-/// the same number clears it away.
+/// If this variable is set, the lab's directory (logs, ledgers) is kept for inspection. The next lab with the same
+/// number deletes it.
 const KEEP: &str = "RIALTO_LAB_KEEP";
-/// The beginning of every name that a lab gives to a network namespace.
+/// The prefix of every network namespace that a lab creates.
 const PREFIX: &str = "rialto-lab-";
 
-/// A lab's number, held by a lock that dies with this process, however it dies: a number whose
-/// lock is free has no living lab, and what bears it is a leftover.
+/// A lab number, held by a lock that the kernel releases when the process ends. Resources whose number is not locked
+/// belong to a dead lab.
 #[derive(Debug)]
-pub(crate) struct Site {
+pub(crate) struct Allocation {
     number: u16,
     _lock: Lock,
 }
 
-/// A socket's name that is in no folder: the kernel gives it to one process at a time, and no file stays of it.
+/// An abstract Unix socket. Only one process can bind its name, and it leaves no file behind.
 type Lock = UnixListener;
 
-impl Site {
-    /// Takes the first free number, and clears away what a dead lab left under it.
-    pub(crate) fn take() -> Result<Site> {
-        let site = (0..NUMBERS)
-            .find_map(|number| lock(number).map(|_lock| Site { number, _lock }))
-            .ok_or_else(|| LabError::Impossible(format!("{NUMBERS} labs stand already")))?;
-        own().insert(site.number);
-        clear(site.number);
-        std::fs::create_dir_all(site.folder()).map_err(LabError::io("making the lab's folder"))?;
-        Ok(site)
+impl Allocation {
+    /// Takes the first free number and removes any resources that a dead lab left under it.
+    pub(crate) fn take() -> Result<Allocation> {
+        let allocation = (0..NUMBERS)
+            .find_map(|number| lock(number).map(|_lock| Allocation { number, _lock }))
+            .ok_or_else(|| LabError::Impossible(format!("all {NUMBERS} lab numbers are in use")))?;
+        own().insert(allocation.number);
+        clear(allocation.number);
+        std::fs::create_dir_all(allocation.folder()).map_err(LabError::io("creating the lab directory"))?;
+        Ok(allocation)
     }
 
-    /// The network namespace of `who`.
+    /// The name of the network namespace of a machine or of the bridge.
     pub(crate) fn netns(&self, who: &str) -> String {
         format!("{PREFIX}{}-{who}", self.number)
     }
 
-    /// The address of a machine: one /24 for each lab, so that people can tell them apart.
+    /// The address of a machine. Each lab has its own /24, so logs show which lab an address belongs to.
     pub(crate) fn address(&self, machine: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 64, self.number as u8, machine as u8 + 1)
     }
 
-    /// The address of a machine without a namespace of its own.
+    /// The address of a machine that has no network namespace.
     pub(crate) fn loopback_address(&self, machine: usize) -> Ipv4Addr {
         Ipv4Addr::new(127, 64, self.number as u8, machine as u8 + 1)
     }
 
-    /// Everything that the lab keeps on disk. Not under `/run`: a disk that is really memory would
-    /// flatter every figure.
+    /// The lab's directory. It is not under `/run`, because a tmpfs would distort benchmark results.
     pub(crate) fn folder(&self) -> PathBuf {
         folder(self.number)
     }
 }
 
-impl Drop for Site {
+impl Drop for Allocation {
     fn drop(&mut self) {
         let number = self.number;
         if std::env::var_os(KEEP).is_some() {
@@ -79,7 +77,7 @@ impl Drop for Site {
     }
 }
 
-/// Clears away what dead labs left behind; how many there were.
+/// Removes the resources of dead labs and returns the number of such labs.
 pub fn sweep() -> usize {
     let mut swept = 0;
     for number in 0..NUMBERS {
@@ -93,7 +91,7 @@ pub fn sweep() -> usize {
     swept
 }
 
-/// Clears away the labs of this process, which is about to end.
+/// Removes the labs of this process before it exits.
 pub(crate) fn clear_own() {
     own().iter().for_each(|number| clear(*number));
 }
@@ -102,27 +100,27 @@ fn own() -> MutexGuard<'static, BTreeSet<u16>> {
     OWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes away everything of lab `number`, its folder included.
+/// Removes all resources of lab `number`, including its directory.
 fn clear(number: u16) {
     end(number);
     std::fs::remove_dir_all(folder(number)).ok();
 }
 
-/// Ends every process of lab `number`, and takes away its namespaces, mounts and cgroups.
+/// Kills the processes of lab `number` and removes its namespaces, mounts and cgroups.
 fn end(number: u16) {
     let namespaces = namespaces(number);
     processes::kill_all(&namespaces);
     for machine in std::fs::read_dir(folder(number)).into_iter().flatten().flatten() {
-        remains::remove_cgroups(&machine.path());
+        cleanup::remove_cgroups(&machine.path());
     }
     for name in &namespaces {
-        // One that cannot go now goes with the next sweep.
+        // The next sweep retries a failed removal.
         super::run("ip", &["netns", "del", name]).ok();
     }
-    remains::unmount_beneath(&folder(number));
+    cleanup::unmount_beneath(&folder(number));
 }
 
-/// The network namespaces of lab `number` that exist.
+/// The existing network namespaces of lab `number`.
 fn namespaces(number: u16) -> Vec<String> {
     let prefix = format!("{PREFIX}{number}-");
     let Ok(entries) = std::fs::read_dir("/run/netns") else { return Vec::new() };
@@ -130,12 +128,12 @@ fn namespaces(number: u16) -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect()
 }
 
-/// Of each user his own: what root has left no other can clear away.
+/// The path includes the user id, because other users cannot remove a directory that root left behind.
 fn folder(number: u16) -> PathBuf {
     std::env::temp_dir().join(format!("{PREFIX}{}-{number}", nix::unistd::geteuid()))
 }
 
-/// The lock of one number, if nobody holds it.
+/// Takes the lock of a lab number if it is free.
 fn lock(number: u16) -> Option<Lock> {
     let name = SocketAddr::from_abstract_name(format!("{PREFIX}{number}")).ok()?;
     UnixListener::bind_addr(&name).ok()
@@ -146,9 +144,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_labs_never_share_a_number_and_a_dead_ones_folder_is_gone() {
-        let one = Site::take().unwrap();
-        let two = Site::take().unwrap();
+    fn labs_get_distinct_numbers_and_remove_their_directories() {
+        let one = Allocation::take().unwrap();
+        let two = Allocation::take().unwrap();
         assert_ne!(one.address(0), two.address(0));
         assert_ne!(one.netns("m1"), two.netns("m1"));
         let folder = one.folder();

@@ -1,4 +1,4 @@
-//! Names of the zone, asked by dnsperf of one peer, beside Debian's dnsmasq with the same names on the same machine.
+//! Compares the DNS throughput of one peer with dnsmasq, using dnsperf and the same names on the same machine.
 
 use std::fmt::Write as _;
 use std::process::{Child, Stdio};
@@ -7,51 +7,51 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rialto_chaos::netns::{Lab, Machine, REPLICAS, WEB, run_within, until};
 
-use crate::figures::{Figures, Target};
+use crate::results::{Results, Target};
 
 const LIMIT: Duration = Duration::from_secs(60);
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Where dnsmasq answers.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The port of dnsmasq.
 const PORT: u16 = 7553;
 
-/// Asks both in turn, `rounds` times, for so many seconds each.
-pub fn measure(figures: &mut Figures, rounds: usize, seconds: u64) -> Result<()> {
+/// Queries the two servers alternately, `rounds` times for `seconds` each.
+pub fn measure(results: &mut Results, rounds: usize, seconds: u64) -> Result<()> {
     let mut lab = Lab::new(3)?;
     lab.found()?;
     lab.import_web(0)?;
     lab.deploy_web(1)?;
     let machine = lab.machine(0);
-    machine.serves(WEB, REPLICAS, PATIENCE)?;
+    machine.serves(WEB, REPLICAS, TIMEOUT)?;
     let names = names(machine)?;
     let questions = lab.folder().join("questions");
     let lines: Vec<String> = names.iter().map(|(name, _)| format!("{name} A\n")).collect();
     std::fs::write(&questions, lines.concat())?;
     let questions = questions.display().to_string();
-    let rival = match Rival::start(machine, &names) {
-        Ok(rival) => rival,
+    let baseline = match Dnsmasq::start(machine, &names) {
+        Ok(baseline) => baseline,
         Err(reason) => {
-            println!("names are not measured: {reason:#}");
+            println!("skipping the DNS benchmark: {reason:#}");
             return Ok(());
         }
     };
     let (mut ours, mut theirs, mut share, mut lost) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
         let (asked, gone) = ask(machine, machine.dns().1, &questions, seconds)?;
-        let (beside, _) = ask(machine, PORT, &questions, seconds)?;
+        let (baseline_result, _) = ask(machine, PORT, &questions, seconds)?;
         ours.push(asked);
-        theirs.push(beside);
-        share.push(asked / beside);
+        theirs.push(baseline_result);
+        share.push(asked / baseline_result);
         lost.push(gone);
     }
-    drop(rival);
-    figures.add("local names, dnsperf, one peer", "questions/s", ours, Target::None);
-    figures.add("the same names, dnsmasq", "questions/s", theirs, Target::None);
-    figures.add("the peer's rate over dnsmasq's", "×", share, Target::AtLeast(0.5));
-    figures.add("questions of the peer that had no answer", "%", lost, Target::AtMost(0.1));
+    drop(baseline);
+    results.add("local names, dnsperf, one peer", "queries/s", ours, Target::None);
+    results.add("the same names, dnsmasq", "queries/s", theirs, Target::None);
+    results.add("the peer's rate relative to dnsmasq", "×", share, Target::AtLeast(0.5));
+    results.add("queries that the peer did not answer", "%", lost, Target::AtMost(0.1));
     Ok(())
 }
 
-/// The zone's names that have addresses, with them.
+/// The zone's names that have addresses, with those addresses.
 fn names(machine: &Machine) -> Result<Vec<(String, Vec<String>)>> {
     let slots = (1..=REPLICAS).map(|slot| format!("{slot}.{WEB}"));
     let machines = (1..=3).map(|number| format!("m{number}.machine.rialto.internal"));
@@ -64,52 +64,53 @@ fn names(machine: &Machine) -> Result<Vec<(String, Vec<String>)>> {
     .collect()
 }
 
-/// Questions a second, and how many in a hundred had no answer.
+/// Returns queries per second and the percentage of lost queries.
 fn ask(machine: &Machine, port: u16, questions: &str, seconds: u64) -> Result<(f64, f64)> {
     let (port, seconds) = (port.to_string(), seconds.to_string());
     let mut dnsperf = machine.inside("dnsperf");
     dnsperf.args(["-s", "127.0.0.1", "-p", &port, "-d", questions, "-l", &seconds, "-c", "8", "-q", "200"]);
-    let said = run_within(&mut dnsperf, LIMIT)?.ok()?.stdout;
+    let output = run_within(&mut dnsperf, LIMIT)?.ok()?.stdout;
     let number = |label: &str| -> Result<f64> {
-        let line = said.lines().find_map(|line| line.trim().strip_prefix(label));
-        let word = line.and_then(|rest| rest.split_whitespace().next()).context("dnsperf says something else")?;
+        let line = output.lines().find_map(|line| line.trim().strip_prefix(label));
+        let word =
+            line.and_then(|rest| rest.split_whitespace().next()).context("cannot parse the output of dnsperf")?;
         Ok(word.parse()?)
     };
     let (sent, lost) = (number("Queries sent:")?, number("Queries lost:")?);
     Ok((number("Queries per second:")?, lost / sent.max(1.0) * 100.0))
 }
 
-/// dnsmasq, until it is dropped.
-struct Rival(Child);
+/// A dnsmasq process that is killed on drop.
+struct Dnsmasq(Child);
 
-impl Rival {
+impl Dnsmasq {
     fn start(machine: &Machine, names: &[(String, Vec<String>)]) -> Result<Self> {
-        let mut said = format!("port={PORT}\nlisten-address=127.0.0.1\nbind-interfaces\nno-resolv\nno-hosts\n");
+        let mut output = format!("port={PORT}\nlisten-address=127.0.0.1\nbind-interfaces\nno-resolv\nno-hosts\n");
         for (name, addresses) in names {
             for address in addresses {
-                writeln!(said, "host-record={name},{address}")?;
+                writeln!(output, "host-record={name},{address}")?;
             }
         }
         let file = machine.data().with_file_name("dnsmasq.conf");
-        std::fs::write(&file, said)?;
+        std::fs::write(&file, output)?;
         let mut dnsmasq = machine.inside("dnsmasq");
         dnsmasq.args(["--keep-in-foreground", "--user=root", "--pid-file"]);
         dnsmasq.arg(format!("--conf-file={}", file.display()));
-        let rival = Self(dnsmasq.stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("starting dnsmasq")?);
+        let baseline = Self(dnsmasq.stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("starting dnsmasq")?);
         let port = PORT.to_string();
-        until("dnsmasq", PATIENCE, || {
+        until("dnsmasq", TIMEOUT, || {
             let mut dig = machine.inside("dig");
             dig.args(["+short", "+time=1", "+tries=1", "@127.0.0.1", "-p", &port, &names[0].0]);
             match run_within(&mut dig, LIMIT) {
-                Ok(said) if said.stdout.trim() == names[0].1[0] => Ok(()),
+                Ok(output) if output.stdout.trim() == names[0].1[0] => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })?;
-        Ok(rival)
+        Ok(baseline)
     }
 }
 
-impl Drop for Rival {
+impl Drop for Dnsmasq {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

@@ -1,4 +1,4 @@
-//! The records that membership lives on, and who holds which: what of the ledger matters here.
+//! A minimal model of the ledger: the records that membership needs, and which machine holds which.
 
 use std::collections::BTreeSet;
 
@@ -20,16 +20,16 @@ impl Record {
     }
 }
 
-/// Everything that anybody ever wrote, by owner; the first is number 1.
+/// All records ever written, by owner. Sequence numbers start at 1.
 pub struct Log(Vec<Vec<Record>>);
 
 impl Log {
-    /// Each machine has described itself.
+    /// Creates a log in which each machine has written its machine record.
     pub fn new(machines: usize) -> Self {
         Self(vec![vec![Record::Machine { life: 1 }]; machines])
     }
 
-    /// The number of a new record.
+    /// Appends a record and returns its sequence number.
     pub fn write(&mut self, owner: usize, record: Record) -> u32 {
         self.0[owner].push(record);
         self.0[owner].len() as u32
@@ -47,15 +47,15 @@ impl Log {
     }
 }
 
-/// What one machine holds: of each owner everything through a number, and some after it.
-pub struct Shelf {
+/// The records that one machine holds: for each owner a gapless prefix, and some later records.
+pub struct Replica {
     complete: Vec<u32>,
     beyond: BTreeSet<(usize, u32)>,
     sum: u64,
 }
 
-impl Shelf {
-    /// With every machine's description.
+impl Replica {
+    /// Creates a replica that holds every machine record.
     pub fn new(machines: usize) -> Self {
         Self { complete: vec![1; machines], beyond: BTreeSet::new(), sum: 0 }
     }
@@ -68,7 +68,7 @@ impl Shelf {
         seq <= self.complete[owner] || self.beyond.contains(&(owner, seq))
     }
 
-    /// Takes a record; whether it is news.
+    /// Stores a record and returns whether it was new.
     pub fn take(&mut self, owner: usize, seq: u32) -> bool {
         if self.has(owner, seq) {
             return false;
@@ -81,17 +81,18 @@ impl Shelf {
         true
     }
 
-    /// A hash over [`Shelf::digest`].
+    /// A hash over [`Replica::digest`].
     pub fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// For each owner the number through which everything is held.
+    /// For each owner, the end of the gapless prefix.
     pub fn digest(&self) -> Vec<u32> {
         self.complete.clone()
     }
 
-    /// What is lacking (owner, after) and what the other lacks (owner, after, through).
+    /// Returns the ranges missing here as (owner, after), and those missing at the other machine as (owner, after,
+    /// through).
     #[allow(clippy::type_complexity)]
     pub fn differences(&self, theirs: &[u32]) -> (Vec<(usize, u32)>, Vec<(usize, u32, u32)>) {
         let both = || self.complete.iter().copied().zip(theirs.iter().copied()).enumerate();
@@ -107,15 +108,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shelf_is_complete_through_the_first_gap() {
-        let mut shelf = Shelf::new(2);
-        assert!(!shelf.take(0, 1), "that was there");
-        assert!(shelf.take(0, 3) && !shelf.take(0, 3));
-        assert_eq!((shelf.complete(0), shelf.has(0, 3), shelf.sum()), (1, true, Shelf::new(2).sum()));
-        assert!(shelf.take(0, 2));
-        assert_eq!(shelf.complete(0), 3);
-        assert_ne!(shelf.sum(), Shelf::new(2).sum());
-        assert_eq!(shelf.differences(&[1, 4]), (vec![(1, 1)], vec![(0, 1, 3)]));
+    fn a_replica_is_complete_up_to_the_first_gap() {
+        let mut replica = Replica::new(2);
+        assert!(!replica.take(0, 1), "that was there");
+        assert!(replica.take(0, 3) && !replica.take(0, 3));
+        assert_eq!((replica.complete(0), replica.has(0, 3), replica.sum()), (1, true, Replica::new(2).sum()));
+        assert!(replica.take(0, 2));
+        assert_eq!(replica.complete(0), 3);
+        assert_ne!(replica.sum(), Replica::new(2).sum());
+        assert_eq!(replica.differences(&[1, 4]), (vec![(1, 1)], vec![(0, 1, 3)]));
     }
 
     #[test]

@@ -1,26 +1,26 @@
-//! What killed peers leave in the kernel: cgroups and mounts.
+//! Removes the cgroups and mounts that killed peers leave behind.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{LabError, Result, until};
 
-/// The folder of every peer's cgroups, in each hierarchy.
+/// The parent cgroup of all peers, in each hierarchy.
 const PEERS: &str = "rialto";
-/// A peer's own folder therein is named by so many digits of its identity.
+/// A peer's cgroup is named after this many digits of its id.
 const PEER_DIGITS: usize = 12;
-/// Where a machine's folder keeps those digits: a lab that was killed is swept by them.
+/// The file in a machine's directory that holds those digits, for cleaning up after a killed lab.
 const PEER_FILE: &str = "peer";
-/// The kernel may take so long to let go of a cgroup whose last process has been killed.
-const LETTING_GO: Duration = Duration::from_secs(5);
+/// The time that the kernel may need to release a cgroup after its last process is killed.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Notes whose cgroups a machine has.
+/// Records the peer id that names a machine's cgroups.
 pub(crate) fn remember_peer(folder: &Path, id: &str) -> Result<()> {
     let digits: String = id.chars().take(PEER_DIGITS).collect();
-    std::fs::write(folder.join(PEER_FILE), digits).map_err(LabError::io("noting a peer's identity"))
+    std::fs::write(folder.join(PEER_FILE), digits).map_err(LabError::io("recording the peer id"))
 }
 
-/// Removes the cgroups of the machine with this folder; its processes are dead.
+/// Removes the cgroups of the machine with this directory. Its processes must be dead.
 pub(crate) fn remove_cgroups(folder: &Path) {
     let Ok(peer) = std::fs::read_to_string(folder.join(PEER_FILE)) else { return };
     if peer.len() != PEER_DIGITS {
@@ -28,15 +28,14 @@ pub(crate) fn remove_cgroups(folder: &Path) {
     }
     for peers in hierarchies().iter().map(|mount| mount.join(PEERS)) {
         let cgroup = peers.join(&peer);
-        // What stays for longer goes with the next sweep.
-        let gone = || if remove_tree(&cgroup) { Ok(()) } else { Err("it is in use".into()) };
-        until("the end of a cgroup", LETTING_GO, gone).ok();
-        // The last one takes the folder of all with it; while there are others it stays.
+        // The next sweep retries a failed removal.
+        let gone = || if remove_tree(&cgroup) { Ok(()) } else { Err("still in use".into()) };
+        until("the removal of a cgroup", RELEASE_TIMEOUT, gone).ok();
         std::fs::remove_dir(&peers).ok();
     }
 }
 
-/// Where cgroups are mounted here: v1, hybrid and v2 alike.
+/// The mount points of all cgroup hierarchies: v1, hybrid or v2.
 fn hierarchies() -> Vec<PathBuf> {
     let Ok(mounts) = std::fs::read_to_string("/proc/self/mounts") else { return Vec::new() };
     let fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
@@ -46,8 +45,8 @@ fn hierarchies() -> Vec<PathBuf> {
         .collect()
 }
 
-/// Removes a cgroup with all beneath it; whether it is gone. A cgroup's files cannot be removed and need
-/// not be: folders go from the leaves upwards.
+/// Removes a cgroup and its descendants, leaves first, and returns whether it is gone. The files of a cgroup need no
+/// removal.
 fn remove_tree(folder: &Path) -> bool {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -57,7 +56,7 @@ fn remove_tree(folder: &Path) -> bool {
     std::fs::remove_dir(folder).is_ok() || !folder.exists()
 }
 
-/// Unmounts what is mounted beneath `folder`, the latest first.
+/// Unmounts everything below a directory, most recent mount first.
 pub(crate) fn unmount_beneath(folder: &Path) {
     let Ok(mounts) = std::fs::read_to_string("/proc/self/mounts") else { return };
     let points: Vec<&str> = mounts.lines().filter_map(|line| line.split(' ').nth(1)).collect();

@@ -1,4 +1,4 @@
-//! The lab itself: a test of faults is worth what the faults are worth.
+//! Tests of the lab itself: its faults must have the effect that other tests rely on.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, UdpSocket};
@@ -12,8 +12,8 @@ use crate::bare;
 
 const PORT: u16 = 9000;
 
-/// Sends `count` datagrams from one machine to another; how many came. Each call's are its own: what
-/// waited for an address to be resolved behind a cut arrives after the cut has healed.
+/// Sends `count` datagrams from one machine to another and returns how many arrived. Each call tags its datagrams,
+/// because packets queued for ARP during a cut arrive after it heals.
 fn arrive(lab: &Lab, from: usize, to: usize, count: u32) -> u32 {
     static CALLS: AtomicU32 = AtomicU32::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
@@ -31,26 +31,26 @@ fn arrive(lab: &Lab, from: usize, to: usize, count: u32) -> u32 {
     let sender = lab.machine(from).within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     for _ in 0..count {
         sender.send_to(&call, target).unwrap();
-        // One at a time: what is lost shall be lost on the wire, not in a full socket.
+        // Pacing keeps a full socket buffer from dropping datagrams.
         std::thread::sleep(Duration::from_micros(200));
     }
     counter.join().unwrap()
 }
 
-/// A process in a session of its own, as a task's is, that runs on a machine by now.
+/// Starts a process in its own session on a machine, as a task would be.
 fn stray(lab: &Lab, at: usize) -> Child {
     let mut command = lab.machine(at).inside("setsid");
     command.args(["sh", "-c", "echo on; exec sleep 600"]).stdout(Stdio::piped());
     let mut stray = command.spawn().unwrap();
-    let mut said = String::new();
-    BufReader::new(stray.stdout.take().unwrap()).read_line(&mut said).unwrap();
-    assert_eq!(said, "on\n");
+    let mut printed = String::new();
+    BufReader::new(stray.stdout.take().unwrap()).read_line(&mut printed).unwrap();
+    assert_eq!(printed, "on\n");
     stray
 }
 
 #[test]
 fn cuts_are_one_way_or_both_and_heal() {
-    let Some((_turn, mut lab)) = bare(3) else { return };
+    let Some((_permit, mut lab)) = bare(3) else { return };
     assert_eq!(arrive(&lab, 0, 1, 10), 10);
     lab.cut_one_way(0, 1).unwrap();
     assert_eq!(arrive(&lab, 0, 1, 10), 0);
@@ -63,9 +63,9 @@ fn cuts_are_one_way_or_both_and_heal() {
 }
 
 #[test]
-fn loss_is_the_share_that_was_asked_for() {
-    let Some((_turn, mut lab)) = bare(2) else { return };
-    // The machines know each other's hardware addresses before questions for them are lost, too.
+fn timed_packet_loss_matches_the_requested_rate() {
+    let Some((_permit, mut lab)) = bare(2) else { return };
+    // Resolve MAC addresses first, before ARP packets are dropped too.
     assert_eq!(arrive(&lab, 0, 1, 10), 10);
     lab.lose_everywhere(20).unwrap();
     let came = arrive(&lab, 0, 1, 2000);
@@ -73,8 +73,8 @@ fn loss_is_the_share_that_was_asked_for() {
 }
 
 #[test]
-fn a_dead_machine_takes_everything_with_it_and_boots_anew() {
-    let Some((_turn, mut lab)) = bare(2) else { return };
+fn a_failed_machine_loses_its_processes_and_boots_with_a_new_id() {
+    let Some((_permit, mut lab)) = bare(2) else { return };
     let boot_id = |lab: &Lab| {
         let mut command = lab.machine(1).inside("cat");
         let output = command.arg("/proc/sys/kernel/random/boot_id").output().unwrap();
@@ -91,7 +91,7 @@ fn a_dead_machine_takes_everything_with_it_and_boots_anew() {
 
 #[test]
 fn a_lab_leaves_nothing_behind() {
-    let Some((_turn, lab)) = bare(3) else { return };
+    let Some((_permit, lab)) = bare(3) else { return };
     let mut stray = stray(&lab, 0);
     let names =
         || std::fs::read_dir("/run/netns").unwrap().flatten().map(|entry| entry.file_name()).collect::<Vec<_>>();

@@ -1,54 +1,67 @@
-//! Medians, their spread, and the table of them.
+//! Collects benchmark results and prints their medians, percentiles and targets.
 
 use comfy_table::{CellAlignment, Table};
 
-/// What is promised of a figure.
+/// The target for a result.
 #[derive(Clone, Copy, Debug)]
 pub enum Target {
     AtMost(f64),
     AtLeast(f64),
-    /// Of 99 samples in a hundred, not of the median.
+    /// A limit on the 99th percentile instead of the median.
     NearlyAllAtMost(f64),
-    /// Stands there for comparison.
+    /// No target: the result is shown for comparison.
     None,
 }
 
-/// One row: a figure's samples, in its unit.
-struct Figure {
+/// One row of the table: the samples of a result, in its unit.
+struct Measurement {
     what: String,
     unit: &'static str,
     samples: Vec<f64>,
     target: Target,
 }
 
-/// All that was measured, in the order of measuring.
+/// All results, in the order of measurement.
 #[derive(Default)]
-pub struct Figures(Vec<Figure>);
+pub struct Results(Vec<Measurement>);
 
-impl Figures {
-    /// Adds a figure and prints it: a bench is long, and its reader curious.
+impl Results {
+    /// Adds a result and prints it at once, because a full run takes a long time.
     pub fn add(&mut self, what: impl Into<String>, unit: &'static str, mut samples: Vec<f64>, target: Target) {
         samples.sort_by(f64::total_cmp);
-        let figure = Figure { what: what.into(), unit, samples, target };
-        println!("{}: {} (99 %: {})", figure.what, figure.median(), short(quantile(&figure.samples, 0.99)));
-        self.0.push(figure);
+        let measurement = Measurement { what: what.into(), unit, samples, target };
+        println!(
+            "{}: {} (99 %: {})",
+            measurement.what,
+            measurement.median(),
+            short(quantile(&measurement.samples, 0.99))
+        );
+        self.0.push(measurement);
     }
 
     /// Prints the table.
     pub fn print(&self) {
         let mut table = Table::new();
         table.load_preset(comfy_table::presets::ASCII_MARKDOWN);
-        table.set_header(["", "median", "10 % … 90 %", "99 %", "least … most", "n", "promised", ""]);
-        for figure in &self.0 {
-            let (promised, kept) = figure.promise();
+        table.set_header(["", "median", "10 % … 90 %", "99 %", "min … max", "n", "target", ""]);
+        for measurement in &self.0 {
+            let (target, kept) = measurement.verdict();
             table.add_row([
-                figure.what.clone(),
-                figure.median(),
-                format!("{} … {}", short(quantile(&figure.samples, 0.1)), short(quantile(&figure.samples, 0.9))),
-                short(quantile(&figure.samples, 0.99)),
-                format!("{} … {}", short(quantile(&figure.samples, 0.0)), short(quantile(&figure.samples, 1.0))),
-                figure.samples.len().to_string(),
-                promised,
+                measurement.what.clone(),
+                measurement.median(),
+                format!(
+                    "{} … {}",
+                    short(quantile(&measurement.samples, 0.1)),
+                    short(quantile(&measurement.samples, 0.9))
+                ),
+                short(quantile(&measurement.samples, 0.99)),
+                format!(
+                    "{} … {}",
+                    short(quantile(&measurement.samples, 0.0)),
+                    short(quantile(&measurement.samples, 1.0))
+                ),
+                measurement.samples.len().to_string(),
+                target,
                 kept.into(),
             ]);
         }
@@ -61,12 +74,12 @@ impl Figures {
     }
 }
 
-impl Figure {
+impl Measurement {
     fn median(&self) -> String {
         format!("{} {}", short(quantile(&self.samples, 0.5)), self.unit)
     }
 
-    fn promise(&self) -> (String, &'static str) {
+    fn verdict(&self) -> (String, &'static str) {
         let (median, nearly_all) = (quantile(&self.samples, 0.5), quantile(&self.samples, 0.99));
         let (sign, limit, kept) = match self.target {
             Target::AtMost(limit) => ("≤", limit, median <= limit),
@@ -74,17 +87,17 @@ impl Figure {
             Target::NearlyAllAtMost(limit) => ("99 % ≤", limit, nearly_all <= limit),
             Target::None => return (String::new(), ""),
         };
-        (format!("{sign} {} {}", short(limit), self.unit), if kept { "kept" } else { "MISSED" })
+        (format!("{sign} {} {}", short(limit), self.unit), if kept { "met" } else { "MISSED" })
     }
 }
 
-/// The sample below which this share of all lies (nearest rank); no samples give no number.
+/// The nearest-rank quantile. It is NaN without samples.
 fn quantile(sorted: &[f64], share: f64) -> f64 {
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied().unwrap_or(f64::NAN)
 }
 
-/// Three digits are as many as mean anything here.
+/// Formats a value with three significant digits.
 fn short(value: f64) -> String {
     match value.abs() {
         large if large >= 100.0 => format!("{value:.0}"),

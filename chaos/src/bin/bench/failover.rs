@@ -1,4 +1,4 @@
-//! A machine dies; how long until its work is done elsewhere.
+//! Measures the time from a machine failure until its task is replaced.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use anyhow::{Context, Result};
 use rialto_chaos::netns::{Lab, REPLICAS, WEB};
 use rialto_protocol::api::App;
 
-use crate::figures::{Figures, Target};
+use crate::results::{Results, Target};
 
 const PEERS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Kills a machine that runs a replica, waits for the replacement, revives it; again and again.
-pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
+/// Repeatedly kills a machine that runs a replica, waits for the replacement, and boots the machine again.
+pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     let mut lab = Lab::new(PEERS)?;
     lab.found()?;
     lab.import_web(0)?;
@@ -28,9 +28,9 @@ pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
         hosts.dedup();
         let victim = hosts[sample % hosts.len().max(1)];
         let survivors: Vec<usize> = (0..PEERS).filter(|index| *index != victim).collect();
-        let death = lab.die_and_watch(victim, WEB, REPLICAS, &survivors, PATIENCE).context("a death")?;
+        let death = lab.die_and_watch(victim, WEB, REPLICAS, &survivors, TIMEOUT).context("killing a machine")?;
         println!(
-            "  {} dies{}: gone from DNS after {:.1} s, replaced after {:.1} s",
+            "  {} fails{}: removed from DNS after {:.1} s, replaced after {:.1} s",
             lab.machine(victim).name(),
             if steward == Some(victim) { " (the steward)" } else { "" },
             death.gone_from_dns.as_secs_f64(),
@@ -41,17 +41,17 @@ pub fn measure(figures: &mut Figures, samples: usize) -> Result<()> {
         of.push(death.answering.as_secs_f64());
         lab.revive(victim)?;
         for machine in lab.machines() {
-            machine.sees(PEERS as u32, PATIENCE)?;
-            machine.serves(WEB, REPLICAS, PATIENCE)?;
+            machine.sees(PEERS as u32, TIMEOUT)?;
+            machine.serves(WEB, REPLICAS, TIMEOUT)?;
         }
     }
-    figures.add("death of a machine → gone from DNS", "s", gone, Target::AtMost(5.0));
+    results.add("machine failure → removed from DNS", "s", gone, Target::AtMost(5.0));
     for (samples, what, limit) in [
-        (replaced, "death of a machine → replacement answers", 10.0),
-        (stewards, "death of the steward's machine → replacement answers", 14.0),
+        (replaced, "machine failure → replacement responds", 10.0),
+        (stewards, "failure of the steward's machine → replacement responds", 14.0),
     ] {
         if !samples.is_empty() {
-            figures.add(what, "s", samples, Target::AtMost(limit));
+            results.add(what, "s", samples, Target::AtMost(limit));
         }
     }
     Ok(())

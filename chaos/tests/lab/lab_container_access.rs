@@ -1,4 +1,4 @@
-//! Hands on tasks from any machine, wherever they run; and what is refused where it is not allowed.
+//! Container access from any machine: `exec`, `cp`, `stats`, `port`, `logs` and health checks.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -8,11 +8,11 @@ use nix::unistd::Pid;
 use rialto_chaos::netns::{run_within, until};
 use rialto_protocol::api::StatsRow;
 
-use crate::{PATIENCE, app_file, at_most, exactly, live, three};
+use crate::{TIMEOUT, app_file, at_most, exactly, live, three};
 
 #[test]
-fn tasks_are_entered_and_looked_at_from_every_machine() {
-    let Some((_turn, lab)) = three() else { return };
+fn exec_cp_stats_and_port_work_from_every_machine() {
+    let Some((_permit, lab)) = three() else { return };
     let file = app_file(
         &lab,
         "hands",
@@ -33,14 +33,14 @@ fn tasks_are_entered_and_looked_at_from_every_machine() {
         live(&rows, "hands").first().and_then(|row| row.health.clone())
     };
     let wait_for = |at: usize, wanted: &str| {
-        until(wanted, PATIENCE, || match health(at) {
+        until(wanted, TIMEOUT, || match health(at) {
             Some(health) if health == wanted => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .unwrap();
     };
     wait_for(1, "unhealthy");
-    // What is not healthy is not up, and why is told.
+    // An unhealthy task does not count as up, and the deploy reports the reason.
     let late = lab.machine(0).cli(&["deploy", "-f", file, "--app", "hands", "--timeout", "1s"]).unwrap();
     assert_eq!(late.code, 6, "{late:?}");
     let why = "its health check fails: its command ends with 1";
@@ -69,34 +69,34 @@ fn tasks_are_entered_and_looked_at_from_every_machine() {
     let gone = lab.machine(1).cli(&["exec", "hands.web.2", "--", "true"]).unwrap();
     assert_eq!(gone.code, 125, "{gone:?}");
 
-    // Nothing says that any of the machines allows it.
+    // No machine allows privileged tasks.
     let file = app_file(
         &lab,
         "mighty",
         "services:\n  root:\n    image: host\n    command: [sleep, '60']\n    privileged: true\n",
     );
     lab.machine(2).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "mighty", "--detach"]).unwrap();
-    let said = || match lab.machine(0).done(&["explain", "mighty"]) {
+    let printed = || match lab.machine(0).done(&["explain", "mighty"]) {
         Ok(output) if output.stdout.contains("does not allow privileged") => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    until("the reason", PATIENCE, said).unwrap();
+    until("the reason", TIMEOUT, printed).unwrap();
 
-    // What ends at once is not called running.
+    // A task that exits at once is not reported as running.
     let file =
         app_file(&lab, "crash", "services:\n  web:\n    image: host\n    command: [sh, -c, 'echo broken; exit 3']\n");
     let failed =
         lab.machine(0).cli(&["deploy", "-f", file.to_str().unwrap(), "--app", "crash", "--timeout", "60s"]).unwrap();
     assert_eq!(failed.code, 1, "{failed:?}");
     assert!(failed.stderr.contains("does not stay up") && failed.stderr.contains("(3)"), "{failed:?}");
-    lab.machine(1).ps_until("one task", PATIENCE, |rows| exactly(rows, "hands", 1)).unwrap();
+    lab.machine(1).ps_until("one task", TIMEOUT, |rows| exactly(rows, "hands", 1)).unwrap();
 }
 
 #[test]
-fn what_tasks_read_write_send_and_receive_is_told_at_every_machine() {
+fn disk_and_network_statistics_are_reported_at_every_machine() {
     const BYTES: u64 = 4 << 20;
-    let Some((_turn, lab)) = three() else { return };
-    // Past the cache: what is written back later is nobody's.
+    let Some((_permit, lab)) = three() else { return };
+    // Direct I/O, because delayed write-back is not charged to the task.
     let write = "dd if=/dev/zero of=/data/file bs=1M count=4 oflag=direct";
     let read = "dd if=/data/file of=/dev/null bs=1M iflag=direct";
     let file = app_file(
@@ -120,11 +120,11 @@ volumes: {{data: {{}}}}
     };
     let before = stats(0);
     let get = "curl -s http://127.0.0.1:18098/file | wc -c";
-    let got = || match run_within(lab.machine(0).inside("sh").args(["-c", get]), PATIENCE) {
+    let got = || match run_within(lab.machine(0).inside("sh").args(["-c", get]), TIMEOUT) {
         Ok(got) if got.stdout.trim().parse() == Ok(BYTES) => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    until("the file", PATIENCE, got).unwrap();
+    until("the file", TIMEOUT, got).unwrap();
     for at in 0..3 {
         let now = stats(at);
         assert!(now.written_bytes >= BYTES && now.read_bytes >= BYTES, "{now:?}");
@@ -135,7 +135,7 @@ volumes: {{data: {{}}}}
     }
 }
 
-/// On each machine a task that prints five lines, one after another.
+/// One task per machine that prints five lines at intervals.
 const SPEAKERS: &str = "services:
   each:
     image: host
@@ -144,17 +144,17 @@ const SPEAKERS: &str = "services:
 ";
 
 #[test]
-fn what_tasks_of_several_machines_print_is_one_log_in_the_order_of_its_times() {
-    let Some((_turn, lab)) = three() else { return };
+fn logs_from_several_machines_are_merged_by_time() {
+    let Some((_permit, lab)) = three() else { return };
     let file = app_file(&lab, "speakers", SPEAKERS);
     lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "speakers"]).unwrap();
-    // A service with a task on each machine is waited for by its name, too.
+    // `wait` accepts the name of a global service.
     lab.machine(1).done(&["wait", "speakers.each"]).unwrap();
     let read = |more: &[&str]| -> Vec<String> {
-        let said = lab.machine(1).done(&[&["logs", "speakers"], more].concat()).unwrap().stdout;
-        said.lines().map(str::to_string).collect()
+        let printed = lab.machine(1).done(&[&["logs", "speakers"], more].concat()).unwrap().stdout;
+        printed.lines().map(str::to_string).collect()
     };
-    until("all lines", PATIENCE, || match read(&[]).len() {
+    until("all lines", TIMEOUT, || match read(&[]).len() {
         15 => Ok(()),
         count => Err(format!("{count} lines")),
     })
@@ -165,7 +165,7 @@ fn what_tasks_of_several_machines_print_is_one_log_in_the_order_of_its_times() {
         let (at, text) = rest.split_once(' ').unwrap();
         (at.into(), task.trim().into(), text.into())
     };
-    // Lines of one moment have no order.
+    // Lines with equal timestamps have no defined order.
     let in_order = |lines: &[String]| {
         let mut lines: Vec<_> = lines.iter().map(parts).collect();
         assert!(lines.is_sorted_by_key(|(at, ..)| at.clone()), "{lines:?}");
@@ -187,12 +187,12 @@ fn what_tasks_of_several_machines_print_is_one_log_in_the_order_of_its_times() {
     assert_eq!(in_order(&read(&["-t", "--until", middle])), before);
     assert!(read(&["--until", "1h"]).is_empty());
 
-    // Followed, the past comes in the same order, though it comes from three machines.
+    // With `--follow`, earlier lines from the three machines arrive in the same order.
     let follow = lab.machine(2).cli_command(&["logs", "-f", "-t", "speakers"]);
-    let mut follow = at_most(PATIENCE, &follow).stdout(Stdio::piped()).spawn().unwrap();
+    let mut follow = at_most(TIMEOUT, &follow).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(follow.stdout.take().unwrap()).lines().take(15).map(Result::unwrap);
     let followed: Vec<String> = lines.collect();
-    // Whoever keeps the time passes the signal on.
+    // `timeout` forwards the signal.
     kill(Pid::from_raw(follow.id() as i32), Signal::SIGTERM).unwrap();
     follow.wait().unwrap();
     assert_eq!(in_order(&followed), all);
