@@ -35,12 +35,14 @@ impl Binaries {
         let parent = me.parent().unwrap_or(Path::new("."));
         // Test executables are in `deps`, one level below the binaries.
         let folder = if parent.ends_with("deps") { parent.parent().unwrap_or(parent) } else { parent };
-        // Selecting a test target enables the features of `cargo test`, so no crate is compiled a second time.
-        if let Some(cargo) = std::env::var_os("CARGO").filter(|_| std::env::var_os("CI").is_none())
+        if let Some(cargo) = std::env::var_os("CARGO")
             && parent.ends_with("deps")
         {
             let mut build = Command::new(cargo);
-            build.args(["build", "--quiet", "--workspace", "--bins"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+            // Selecting a test target enables the features of `cargo test`, so no crate is compiled a second time.
+            build
+                .args(["build", "--quiet", "--workspace", "--bins", "--test", "lab"])
+                .current_dir(env!("CARGO_MANIFEST_DIR"));
             for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_this_test(&name.to_string_lossy())) {
                 build.env_remove(name);
             }

@@ -1,6 +1,8 @@
 //! Finds, signals and measures the processes of a machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,7 @@ pub(crate) fn netns_path(name: &str) -> PathBuf {
 /// Lists the processes of the machine with the network namespace `name`. These are the processes in that namespace or
 /// in the machine's UTS namespace, and their descendants. Tasks have their own network namespaces.
 pub(crate) fn within(name: &str) -> Vec<i32> {
-    MachineNamespaces::of(name).probe()
+    MachineNamespaces::of(name).processes()
 }
 
 /// The namespaces that identify a machine's processes.
@@ -26,28 +28,27 @@ struct MachineNamespaces {
     network: Option<PathBuf>,
     /// The UTS namespaces seen so far. The open file keeps the kernel from reusing a namespace's number for another
     /// lab.
-    hosts: BTreeSet<PathBuf>,
+    hosts: BTreeMap<PathBuf, File>,
 }
 
 impl MachineNamespaces {
     fn of(name: &str) -> Self {
-        use std::os::unix::fs::MetadataExt;
         let network = std::fs::metadata(netns_path(name)).ok();
-        Self { network: network.map(|file| format!("net:[{}]", file.ino()).into()), hosts: BTreeSet::new() }
+        Self { network: network.map(|file| format!("net:[{}]", file.ino()).into()), hosts: BTreeMap::new() }
     }
 
-    fn probe(&mut self) -> Vec<i32> {
+    fn processes(&mut self) -> Vec<i32> {
         let link = |pid: i32, kind: &str| std::fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
         let all: Vec<(i32, Option<PathBuf>)> = pids().map(|pid| (pid, link(pid, "uts"))).collect();
         let ours = link(std::process::id() as i32, "uts");
         let mut found: BTreeSet<i32> = BTreeSet::new();
-        for (pid, host) in &all {
+        for (pid, _) in &all {
             if self.network.is_some() && link(*pid, "net") == self.network {
                 found.insert(*pid);
-                self.hosts.extend(host.clone().filter(|host| Some(host) != ours.as_ref()));
+                self.hosts.extend(open_uts_namespace(*pid).filter(|(host, _)| Some(host) != ours.as_ref()));
             }
         }
-        let of_host = |host: &Option<PathBuf>| host.as_ref().is_some_and(|host| self.hosts.contains(host));
+        let of_host = |host: &Option<PathBuf>| host.as_ref().is_some_and(|host| self.hosts.contains_key(host));
         found.extend(all.iter().filter(|(_, host)| of_host(host)).map(|(pid, _)| *pid));
         let parents: Vec<(i32, i32)> = all.iter().filter_map(|(pid, _)| Some((*pid, parent(*pid)?))).collect();
         loop {
@@ -59,6 +60,12 @@ impl MachineNamespaces {
             }
         }
     }
+}
+
+/// Opens the UTS namespace of a process. Returns its name as `/proc` shows it, and the open file.
+fn open_uts_namespace(pid: i32) -> Option<(PathBuf, File)> {
+    let file = File::open(format!("/proc/{pid}/ns/uts")).ok()?;
+    Some((format!("uts:[{}]", file.metadata().ok()?.ino()).into(), file))
 }
 
 /// The parent of a process.
@@ -80,7 +87,7 @@ pub(crate) fn kill_all(names: &[String]) {
     let deadline = Instant::now() + KILL_TIMEOUT;
     let mut machines: Vec<MachineNamespaces> = names.iter().map(|name| MachineNamespaces::of(name)).collect();
     loop {
-        let alive: Vec<i32> = machines.iter_mut().flat_map(MachineNamespaces::probe).collect();
+        let alive: Vec<i32> = machines.iter_mut().flat_map(MachineNamespaces::processes).collect();
         if alive.is_empty() || Instant::now() > deadline {
             return;
         }

@@ -89,16 +89,20 @@ fn a_failed_machine_loses_its_processes_and_boots_with_a_new_id() {
     assert_ne!(boot_id(&lab), first);
 }
 
+/// Runs alone, because a parallel test could take this lab's number as soon as it is free.
 #[test]
-fn a_lab_leaves_nothing_behind() {
+fn timed_a_lab_leaves_nothing_behind() {
     let Some((_permit, lab)) = bare(3) else { return };
     let mut stray = stray(&lab, 0);
-    let names =
-        || std::fs::read_dir("/run/netns").unwrap().flatten().map(|entry| entry.file_name()).collect::<Vec<_>>();
+    let prefix = format!("rialto-lab-{}-", lab.machine(0).address().octets()[2]);
+    let namespaces = || {
+        let entries = std::fs::read_dir("/run/netns").unwrap().flatten();
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)).count()
+    };
     let folder = lab.machine(0).data().parent().unwrap().to_owned();
-    let before = names().len();
+    assert_eq!(namespaces(), 4, "three machines and a bridge");
     drop(lab);
-    assert_eq!(before - names().len(), 4, "three machines and a bridge");
+    assert_eq!(namespaces(), 0);
     assert!(stray.try_wait().unwrap().is_some());
     assert!(!folder.exists());
 }

@@ -32,31 +32,17 @@ mod lab_run;
 mod lab_singleton;
 mod lab_terminal;
 mod lab_volumes;
+mod permit;
 mod registry;
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rialto_chaos::netns::{Lab, can_build};
+use rialto_chaos::netns::Lab;
 use rialto_protocol::api::TaskRow;
 
-static TURN: Mutex<()> = Mutex::new(());
-
-/// The right to run now. Tells how long it was held: these tests are the slow ones.
-pub struct Permit {
-    began: Instant,
-    _permit: MutexGuard<'static, ()>,
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let name = std::thread::current().name().unwrap_or_default().to_owned();
-        writeln!(std::io::stderr(), "    {:5.1} s  {name}", self.began.elapsed().as_secs_f64()).ok();
-    }
-}
+use permit::{Permit, permit};
 
 /// The timeout for any step that has no target time.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,19 +53,6 @@ pub fn at_most(limit: Duration, command: &Command) -> Command {
     timed.arg(limit.as_secs().to_string()).arg(command.get_program()).args(command.get_args());
     timed.env_remove("RIALTO_API").env_remove("RIALTO_SOCKET");
     timed
-}
-
-/// Waits for its turn; none, with the reason printed, where no lab can be.
-pub fn permit() -> Option<Permit> {
-    // A test that failed has cleaned up after itself: the next one may go on.
-    let permit = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    match can_build() {
-        Ok(()) => Some(Permit { began: Instant::now(), _permit: permit }),
-        Err(reason) => {
-            rialto_test_support::skip(reason);
-            None
-        }
-    }
 }
 
 /// `count` machines without peers.
