@@ -1,33 +1,52 @@
-# make demo    three machines in network namespaces, an app in containers, a death, a replacement (KEEP=1: they stay)
-# make test    everything that must hold: format, clippy, unit and property tests, simulator, lab
-# make bench   medians and their spread, beside what is promised (BENCH=--quick for a glance)
-# make bench-locks  locks beside etcd's: puts, lock + unlock, many clients, a leader's death (BENCH=--quick for a glance)
-# make openb   how well GPUs are packed on a production trace (OPENB=DIR; default ../shared/traces/openb)
-# make yardstick  membership beside SWIM, in one virtual network (YARDSTICK=--machines 100 for a glance)
-# make size    what a peer sends and costs among 100, 1,000 and 10,000, and how soon a split of 200 heals: twenty minutes,
-#              and 9 GiB
-# make soak    ten thousand seeds of the simulator (SEEDS=1..10000 PEERS=20), a year of schedules, a million damaged app files,
-#              the guest, Spark
-# make lab     the lab alone
-# make guest   limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm where there is one)
-# make build   rialtod and rialto, in target/release
-# make install what was built, and a unit for systemd, into /usr/local: make build && sudo make install
+# make build        rialtod and rialto in target/release, with the shipping profile
+# make install      copy them and the systemd unit into /usr/local: make build && sudo make install
+# make demo         three machines in network namespaces, an app, a machine failure and the replacement (KEEP=1 keeps them)
+#
+# make check        the inner loop: format, lint, unit tests and 50 simulator seeds
+# make test         everything that a change must pass; CI runs this
+# make lab          only the lab tests
+# make examples     the nginx, Redis, PostgreSQL and Spark examples on real peers
+# make upgrade      upgrade a cluster from release 0.1.0 under load, one peer at a time
+# make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
+# make soak         the long runs: upgrade, guest, 10,000 seeds (SEEDS, PEERS), a year of schedules, a million mutated app files
+#
+# make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
+# make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
+# make openb        GPU packing on a production trace (OPENB=DIR)
+# make yardstick    the failure detector compared with SWIM (YARDSTICK="--machines 100" for a short run)
+# make size         traffic and cost with 100, 1,000 and 10,000 simulated peers; takes 20 minutes and 9 GiB
 
-TARGET := $(or $(CARGO_TARGET_DIR),target)/release
+TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
+TARGET := $(TARGET_DIR)/release
 BENCH ?=
 OPENB ?= ../shared/traces/openb
 YARDSTICK ?=
 SEEDS ?= 1..10000
 PEERS ?= 20
 
-.PHONY: build demo test lab guest bench bench-locks openb yardstick size soak setup setup-demo install clean
+# Builds the named programs with the shipping profile.
+release = cargo build --release --workspace $(addprefix --bin ,$(1))
 
-build:
-	scripts/setup build
-	cargo build --release --workspace
+.PHONY: build install demo check test lab examples upgrade guest soak bench bench-locks openb yardstick size
+.PHONY: setup setup-build setup-demo clean
 
-demo: setup-demo build
-	$(TARGET)/demo $(if $(KEEP),--keep)
+build: setup-build
+	cargo build --release -p rialto-node -p rialto-cli
+
+# This target builds nothing, because root may have no Rust toolchain.
+install:
+	@test -x $(TARGET)/rialtod && test -x $(TARGET)/rialto || \
+	  { echo "rialtod or rialto is missing in $(TARGET); run make build first" >&2; exit 1; }
+	install -D -m 755 $(TARGET)/rialtod $(DESTDIR)/usr/local/bin/rialtod
+	install -D -m 755 $(TARGET)/rialto $(DESTDIR)/usr/local/bin/rialto
+	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
+
+demo: setup-demo
+	cargo build -p rialto-node -p rialto-cli -p rialto-chaos --no-default-features --bin rialtod --bin rialto --bin demo
+	$(TARGET_DIR)/debug/demo $(if $(KEEP),--keep)
+
+check: setup
+	SEEDS=1..50 scripts/test format lint fast-unit seeds
 
 test: setup
 	scripts/test
@@ -35,54 +54,59 @@ test: setup
 lab: setup
 	scripts/test lab
 
+examples: setup
+	cargo test --workspace --test lab -- --include-ignored --test-threads 1 lab_programs:: lab_examples:: lab_examples_spark::
+
+upgrade: setup
+	RIALTO_RELEASE_BIN=$$(scripts/build-release) cargo test --workspace --test upgrade -- --ignored --nocapture
+
 guest: setup build
 	chaos/guest/run
 
-bench: setup build
+soak: upgrade guest
+	$(call release,yardstick sim locks-sim)
+	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
+	$(TARGET)/yardstick --machines 1000 --hour --only hour --ours
+	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
+	$(TARGET)/locks-sim --seeds $(SEEDS)
+	cargo test --workspace --test stories -- --ignored --nocapture
+	cargo test --workspace --test lab -- --ignored --nocapture lab_histories::
+
+bench: setup
+	$(call release,rialtod rialto bench)
 	$(TARGET)/bench $(BENCH)
 	cargo test --release --workspace --test peer -- --ignored --nocapture
 
-bench-locks: setup build
+bench-locks: setup
+	$(call release,rialtod rialto bench-locks)
 	$(TARGET)/bench-locks $(BENCH)
 
-openb: build
+openb: setup-build
+	$(call release,openb)
 	for list in default multigpu50; do for bids in 8 16; do \
 	  $(TARGET)/openb --nodes $(OPENB)/openb_node_list_gpu_node.csv --tasks $(OPENB)/openb_pod_list_$$list.csv \
 	    --bids $$bids --lag 0,100,1000 --seeds 10 || exit 1; \
 	done; done
 
-yardstick: build
+yardstick: setup-build
+	$(call release,yardstick)
 	$(TARGET)/yardstick $(YARDSTICK)
 
-size: build
+size: setup-build
+	$(call release,size)
 	for seed in 1 2 3; do $(TARGET)/size --peers 200 --tasks 1000 --split 600 --seed $$seed || exit 1; done
 	$(TARGET)/size --peers 100 --tasks 1000 --settle 60 --idle 30 --load 10 --kinds
 	$(TARGET)/size --peers 1000 --tasks 10000 --settle 60 --idle 30 --load 10 --kinds
 	$(TARGET)/size --peers 10000 --tasks 50000 --settle 20 --idle 30 --load 10 --kinds
 
-soak: setup build
-	chaos/guest/run
-	cargo test --release --workspace --test lab -- --ignored --nocapture lab_
-	RIALTO_MUTATIONS=1000000 cargo test --release --workspace --test compose -- mutations --nocapture
-	$(TARGET)/yardstick --machines 1000 --hour --only hour --ours
-	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
-	$(TARGET)/locks-sim --seeds $(SEEDS)
-	cargo test --release --workspace --test stories -- --ignored --nocapture
-	cargo test --release --workspace --test lab -- --ignored histories --nocapture
-
 setup:
 	@scripts/setup
 
+setup-build:
+	@scripts/setup build
+
 setup-demo:
 	@scripts/setup demo
-
-# Builds nothing: root may have no Rust.
-install:
-	@test -x $(TARGET)/rialtod && test -x $(TARGET)/rialto || \
-	  { echo "there are no programs in $(TARGET): make build first" >&2; exit 1; }
-	install -D -m 755 $(TARGET)/rialtod $(DESTDIR)/usr/local/bin/rialtod
-	install -D -m 755 $(TARGET)/rialto $(DESTDIR)/usr/local/bin/rialto
-	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
 
 clean:
 	cargo clean
