@@ -3,8 +3,8 @@
 //! The three sources share one shape, [`Layer`], so that a setting is named once. A variable is
 //! read by the same parser as its flag.
 
+mod attributes;
 mod layer;
-mod offers;
 mod size;
 mod values;
 
@@ -21,8 +21,8 @@ pub use crate::executor::images::{Host, Registries};
 pub use crate::executor::network::Overlay;
 pub use crate::executor::userns::Remap;
 use crate::machine;
+pub use attributes::Gpus;
 pub use layer::Layer;
-pub use offers::Gpus;
 pub use size::Size;
 pub use values::{Address, Advertise, Cpus, ExecutorKind, Hold, TaskRange, UsernsRemap};
 
@@ -193,9 +193,9 @@ impl Layer {
             etcd: self.etcd.and_then(|etcd| etcd.0),
             task_range: self.task_range.map_or(Some(Range::DEFAULT), |range| range.0),
             overlay: self.overlay.unwrap_or_default(),
-            labels: offers::all_labels(self.labels, self.gpu.as_ref()).map_err(ConfigError::Invalid)?,
-            resources: offers::all_resources(self.resources, self.gpu.as_ref())
-                .and_then(|resources| offers::with_devices(resources, &self.devices))
+            labels: attributes::all_labels(self.labels, self.gpu.as_ref()).map_err(ConfigError::Invalid)?,
+            resources: attributes::all_resources(self.resources, self.gpu.as_ref())
+                .and_then(|resources| attributes::with_devices(resources, &self.devices))
                 .map_err(ConfigError::Invalid)?,
             devices: self.devices,
             cpu_millis: self.cpus.map(|cpus| cpus.0),

@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::{Ask, Handle};
-use crate::news::News;
 use crate::store::{Done, Store, StoreError};
+use crate::updates::News;
 
 use changes::Changes;
 use pending::Pending;

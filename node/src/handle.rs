@@ -6,7 +6,7 @@ use rialto_protocol::ids::PeerId;
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::news::{News, Scope};
+use crate::updates::{News, Scope};
 
 /// A look at the brain as it stands.
 pub type Look = Box<dyn FnOnce(&Brain, Now) + Send>;

@@ -11,9 +11,13 @@ pub mod identity;
 pub mod invitation;
 pub mod machine;
 pub mod mesh;
-pub mod news;
 pub mod peer;
 mod sealing;
 pub mod signals;
 pub mod store;
+pub mod updates;
 pub mod verify;
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use updates as news;

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use rialto_node::config::{Config, ConfigError, Surroundings, without_token};
 use rialto_node::invitation::Invitation;
-use rialto_node::peer::folder::{self, Folder, FolderError};
+use rialto_node::peer::data_dir::{self, Folder, FolderError};
 use rialto_node::peer::{PeerError, end_orphans, orphans};
 use rialto_node::{executor, machine, peer, signals};
 use tracing_subscriber::EnvFilter;
@@ -140,7 +140,7 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
         Err(FolderError::Taken(path, pid)) if pid > 0 => {
             signals::stop_with_tasks(pid)
                 .with_context(|| format!("the peer, process {pid}, cannot be told to stop"))?;
-            folder::wait_until_free(&path).context("waiting for the peer to end")?;
+            data_dir::wait_until_free(&path).context("waiting for the peer to end")?;
             println!("the peer and its tasks have ended");
             return Ok(());
         }

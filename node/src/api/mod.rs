@@ -10,45 +10,13 @@
 //! When `closing` is cancelled, doors close, followers are told so, and open answers get five seconds.
 
 mod apps;
-mod check;
-mod doctor;
-mod events;
-mod explain;
-mod extract;
-mod follow;
-mod forward;
-mod guard;
-mod happenings;
-mod identity;
+mod cluster;
+mod http;
 mod images;
-mod inspect;
-mod lock_queues;
-mod lock_sessions;
 mod locks;
-mod logins;
-mod logs;
-mod machines;
-mod metrics;
-mod problem;
-mod progress;
-mod pulls;
-mod rebalance;
-mod resolving;
-mod restarts;
-mod rollouts;
-mod runs;
 mod secrets;
-mod serve;
-mod sessions;
-mod stamp;
-mod stats;
 mod tasks;
-mod token;
-mod underway;
-mod upload;
 mod volumes;
-mod voters;
-mod watch;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -57,7 +25,6 @@ use std::sync::{Arc, Mutex};
 use axum::extract::{FromRequestParts, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use rialto_protocol::api::{Answer, ErrorCode};
@@ -71,27 +38,27 @@ use crate::executor::images::Turns;
 use crate::executor::network::Network;
 use crate::handle::Handle;
 
-pub use check::check_spec;
-pub use doctor::Here;
-pub use events::Events;
-pub use forward::{Blob, CallError, Duplex, Forward, Open, Peers, Streamed};
-pub use forward::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_turn};
-pub use guard::Door;
-pub use identity::{Identity, Verb};
-pub use images::{Given, ImageError, Images, Imported, Manifest};
-pub use logs::{Chunk, LogStream, Logs, Part};
-pub use machines::{Invitation, Inviter};
-pub use metrics::{Figure, Metered, Shape};
-pub use problem::Problem;
+pub use apps::validate::check_spec;
+pub use cluster::doctor::Here;
+pub use cluster::events::Events;
+pub use cluster::machines::{Invitation, Inviter};
+pub use cluster::metrics::{Figure, Metered, Shape};
+pub use http::auth::Door;
+pub use http::error::Problem;
+pub use http::forward::{CallError, Duplex, Forward, Open, Peers};
+pub use http::listeners::{bind_socket, serve_socket, serve_stream, serve_tcp};
+pub use http::principal::{Identity, Verb};
+pub use http::token::{TOKEN_FILE, Token};
+pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_turn};
+pub use images::{Blob, Given, ImageError, Images, Imported, Manifest, Streamed};
+pub use locks::proxy::Voters;
 pub use rialto_protocol::rfc3339::rfc3339;
 pub use secrets::SecretKeeper;
-pub use serve::{bind_socket, serve_socket, serve_stream, serve_tcp};
-pub use sessions::Containers;
-pub use token::{TOKEN_FILE, Token};
-pub use voters::Voters;
+pub use tasks::logs::store::{Chunk, LogStream, Logs, Part};
+pub use tasks::sessions::Containers;
 
-use guard::Guard;
-use watch::Watches;
+use http::auth::Guard;
+use tasks::watch::Watches;
 
 /// The most answers that stay open to follow something, at one peer.
 const FOLLOWERS_MAX: usize = 256;
@@ -197,72 +164,72 @@ pub fn router(state: State) -> Router {
     let watches = Watches::new(state.handle.clone());
     let api = Shared(Arc::new(Api { state, watches, followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)) }));
     let locks = Router::new()
-        .route("/v1/locks/sessions", post(lock_sessions::grant))
-        .route("/v1/locks/sessions/{session}", delete(lock_sessions::end))
-        .route("/v1/locks/sessions/{session}/renew", post(lock_sessions::renew))
-        .route("/v1/locks/queues", get(lock_queues::list))
-        .route("/v1/locks/queues/{name}", get(lock_queues::one).post(lock_queues::wait).delete(lock_queues::end))
-        .layer(axum::middleware::from_fn_with_state(api.clone(), voters::carry));
+        .route("/v1/locks/sessions", post(locks::sessions::grant))
+        .route("/v1/locks/sessions/{session}", delete(locks::sessions::end))
+        .route("/v1/locks/sessions/{session}/renew", post(locks::sessions::renew))
+        .route("/v1/locks/queues", get(locks::queues::list))
+        .route("/v1/locks/queues/{name}", get(locks::queues::one).post(locks::queues::wait).delete(locks::queues::end))
+        .layer(axum::middleware::from_fn_with_state(api.clone(), locks::proxy::carry));
     Router::new()
         .merge(locks)
-        .route("/metrics", get(metrics::metrics))
-        .route("/v1/healthz", get(machines::healthz))
-        .route("/v1/version", get(machines::version))
-        .route("/v1/status", get(machines::status))
-        .route("/v1/machines", get(machines::list))
-        .route("/v1/machines/unfreeze", post(machines::unfreeze))
-        .route("/v1/machines/{machine}", delete(machines::remove))
-        .route("/v1/machines/{machine}/drain", post(machines::drain))
-        .route("/v1/machines/{machine}/undrain", post(machines::undrain))
-        .route("/v1/invitations", post(machines::invite))
+        .route("/metrics", get(cluster::metrics::metrics))
+        .route("/v1/healthz", get(cluster::machines::healthz))
+        .route("/v1/version", get(cluster::machines::version))
+        .route("/v1/status", get(cluster::machines::status))
+        .route("/v1/machines", get(cluster::machines::list))
+        .route("/v1/machines/unfreeze", post(cluster::machines::unfreeze))
+        .route("/v1/machines/{machine}", delete(cluster::machines::remove))
+        .route("/v1/machines/{machine}/drain", post(cluster::machines::drain))
+        .route("/v1/machines/{machine}/undrain", post(cluster::machines::undrain))
+        .route("/v1/invitations", post(cluster::machines::invite))
         .route("/v1/tasks", get(tasks::list))
         .route("/v1/tasks/{task}", get(tasks::one))
         .route("/v1/apps", get(apps::list))
         .route("/v1/apps/{app}", get(apps::one).put(apps::deploy).delete(apps::remove))
-        .route("/v1/apps/{app}/images", post(resolving::resolve))
+        .route("/v1/apps/{app}/images", post(apps::resolve::resolve))
         .route("/v1/apps/{app}/scale", post(apps::scale))
         .route("/v1/apps/{app}/restart", post(apps::restart))
         .route("/v1/apps/{app}/wait", get(apps::wait))
         .route("/v1/apps/{app}/history", get(apps::history))
         .route("/v1/apps/{app}/rollback", post(apps::rollback))
-        .route("/v1/apps/{app}/rollout", get(rollouts::list).post(rollouts::order))
-        .route("/v1/apps/{app}/events", get(happenings::list))
-        .route("/v1/apps/{app}/run", post(rollouts::run))
-        .route("/v1/runs", post(runs::run))
-        .route("/v1/logs/{name}", get(logs::read))
-        .route("/v1/tasks/{task}/restart", post(restarts::restart))
-        .route("/v1/tasks/{task}/exec", get(sessions::exec))
-        .route("/v1/tasks/{task}/copy", get(sessions::copy))
-        .route("/v1/tasks/{task}/attach", get(sessions::attach))
-        .route("/v1/stats", get(stats::read))
+        .route("/v1/apps/{app}/rollout", get(apps::rollouts::list).post(apps::rollouts::order))
+        .route("/v1/apps/{app}/events", get(apps::events::list))
+        .route("/v1/apps/{app}/run", post(apps::rollouts::run))
+        .route("/v1/runs", post(apps::runs::run))
+        .route("/v1/logs/{name}", get(tasks::logs::read))
+        .route("/v1/tasks/{task}/restart", post(tasks::restart::restart))
+        .route("/v1/tasks/{task}/exec", get(tasks::sessions::exec))
+        .route("/v1/tasks/{task}/copy", get(tasks::sessions::copy))
+        .route("/v1/tasks/{task}/attach", get(tasks::sessions::attach))
+        .route("/v1/stats", get(tasks::stats::read))
         .route("/v1/images", get(images::list).post(images::import))
-        .route("/v1/images/{name}", get(inspect::inspect).delete(pulls::remove))
-        .route("/v1/images/{name}/pull", post(pulls::pull))
-        .route("/v1/pulls", get(underway::list))
+        .route("/v1/images/{name}", get(images::inspect::inspect).delete(images::pulls::remove))
+        .route("/v1/images/{name}/pull", post(images::pulls::pull))
+        .route("/v1/pulls", get(images::pull_progress::list))
         .route("/v1/images/{name}/manifest", get(images::manifest))
-        .route("/v1/blobs/gc", post(pulls::collect))
+        .route("/v1/blobs/gc", post(images::pulls::collect))
         .route("/v1/blobs/{digest}", get(images::blob))
         .route("/v1/blobs/{digest}/turn", post(images::turn))
         .route("/v1/volumes", get(volumes::list).post(volumes::make))
         .route("/v1/volumes/{name}", get(volumes::one).delete(volumes::remove))
         .route("/v1/volumes/{name}/release", post(volumes::release))
         .route("/v1/volumes/{name}/copy", get(volumes::copy))
-        .route("/v1/logins", get(logins::list))
-        .route("/v1/logins/{registry}", put(logins::set).delete(logins::remove))
+        .route("/v1/logins", get(images::logins::list))
+        .route("/v1/logins/{registry}", put(images::logins::set).delete(images::logins::remove))
         .route("/v1/secrets", get(secrets::list))
         .route("/v1/secrets/{name}", put(secrets::set).delete(secrets::remove))
-        .route("/v1/events", get(events::list))
-        .route("/v1/explain/{name}", get(explain::explain))
-        .route("/v1/rebalance", get(rebalance::plan).post(rebalance::begin))
+        .route("/v1/events", get(cluster::events::list))
+        .route("/v1/explain/{name}", get(apps::explain::explain))
+        .route("/v1/rebalance", get(cluster::rebalance::plan).post(cluster::rebalance::begin))
         .route("/v1/locks", get(locks::status))
         .route("/v1/locks/force-new-group", post(locks::force))
-        .route("/v1/ledger", get(explain::ledger))
-        .route("/v1/doctor", get(doctor::examine))
+        .route("/v1/ledger", get(apps::explain::ledger))
+        .route("/v1/doctor", get(cluster::doctor::examine))
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)
-        .layer(axum::middleware::from_fn_with_state(api.clone(), stamp::stamp))
+        .layer(axum::middleware::from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
-        .layer(axum::middleware::from_fn_with_state(guard, guard::pass))
+        .layer(axum::middleware::from_fn_with_state(guard, http::auth::pass))
 }
 
 async fn unknown_path(request: Request) -> Problem {
@@ -272,12 +239,4 @@ async fn unknown_path(request: Request) -> Problem {
 async fn wrong_method(request: Request) -> Problem {
     let message = format!("{} takes no {}", request.uri().path(), request.method());
     Problem::invalid(message).at("method").with_status(StatusCode::METHOD_NOT_ALLOWED)
-}
-
-/// A stream of one JSON value a line.
-fn ndjson(body: axum::body::Body) -> Response {
-    let mut response = Response::new(body);
-    let kind = axum::http::HeaderValue::from_static("application/x-ndjson");
-    response.headers_mut().insert(axum::http::header::CONTENT_TYPE, kind);
-    response
 }

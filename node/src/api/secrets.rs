@@ -9,9 +9,9 @@ use rialto_protocol::effect::Refusal;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
 use super::Shared;
-use super::extract::{self, Nothing, Options, Segment};
-use super::identity::{Identity, Verb};
-use super::problem::Problem;
+use super::http::error::Problem;
+use super::http::extract::{self, Nothing, Options, Segment};
+use super::http::principal::{Identity, Verb};
 
 /// Seals what people set.
 pub trait SecretKeeper: Send + Sync + 'static {

@@ -15,11 +15,11 @@ use rialto_protocol::ids::{PeerId, VolumeId};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::extract::{self, Nothing, Options, Segment, switch};
-use super::forward::Duplex;
-use super::identity::{Identity, Verb};
-use super::problem::Problem;
-use super::sessions::{bridge, session_at, wants_session};
+use super::http::error::Problem;
+use super::http::extract::{self, Nothing, Options, Segment, switch};
+use super::http::forward::Duplex;
+use super::http::principal::{Identity, Verb};
+use super::tasks::sessions::{bridge, session_at, wants_session};
 use super::{Api, Shared};
 
 /// What a volume takes is left out where it is not counted so soon.

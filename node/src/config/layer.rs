@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use serde::Deserialize;
 
-use super::offers::{self, Gpus};
+use super::attributes::{self, Gpus};
 use super::values::{Address, Advertise, Cpus, ExecutorKind, Hold, TaskRange, UsernsRemap};
 use super::{ConfigError, Flags, Registries, Size};
 use crate::executor::devices::DeviceClass;
@@ -53,15 +53,15 @@ pub struct Layer {
     #[arg(long, value_name = "auto|always", hide_possible_values = true)]
     pub overlay: Option<Overlay>,
     /// A label of the machine; may be repeated
-    #[arg(long = "label", value_name = "k=v", value_parser = offers::label)]
-    #[serde(deserialize_with = "offers::labels")]
+    #[arg(long = "label", value_name = "k=v", value_parser = attributes::label)]
+    #[serde(deserialize_with = "attributes::labels")]
     pub labels: Vec<(String, String)>,
     /// GPUs to offer, all of one model: 4, or 4:a100, which also is the label gpu_spec
     #[arg(long, value_name = "N[:MODEL]")]
     pub gpu: Option<Gpus>,
     /// Something else that tasks can reserve and that is counted, such as licence=3; may be repeated
-    #[arg(long = "resource", value_name = "name=count", value_parser = offers::resource)]
-    #[serde(deserialize_with = "offers::resources")]
+    #[arg(long = "resource", value_name = "name=count", value_parser = attributes::resource)]
+    #[serde(deserialize_with = "attributes::resources")]
     pub resources: Vec<(String, u64)>,
     /// Cores to offer, such as 4 or 1.5 [default: what the machine has]
     #[arg(long, value_name = "N")]
@@ -77,8 +77,8 @@ pub struct Layer {
     pub executor: Option<ExecutorKind>,
     /// What tasks may have beyond the usual: privileged, cap=NET_ADMIN, seccomp=unconfined, device=/dev/fuse, bind=/srv/*; one that
     /// ends in * stands for all that begin so; may be repeated
-    #[arg(long, value_name = "WHAT", value_parser = offers::allowance)]
-    #[serde(deserialize_with = "offers::allowances")]
+    #[arg(long, value_name = "WHAT", value_parser = attributes::allowance)]
+    #[serde(deserialize_with = "attributes::allowances")]
     pub allow: Vec<String>,
     /// Devices that are handed to the tasks which claim them, by class.
     #[arg(skip)]

@@ -13,8 +13,8 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::cache::Remembered;
 use super::limits::{Limits, Near};
-use super::remembered::Remembered;
 use super::zone::{Answer, Question};
 
 /// How long one server is waited for. Tasks wait five seconds in all, as resolvers do.

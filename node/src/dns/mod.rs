@@ -12,18 +12,18 @@
 //! Each answer is read from the brain; over UDP, where nearly all questions come, it is given again for a few hundredths
 //! of a second, and nothing may be kept for more than a second elsewhere.
 
-mod connections;
-mod datagrams;
+mod cache;
 mod forward;
-mod handler;
 #[cfg(test)]
-mod hostile;
+mod fuzz;
+mod handler;
 mod limits;
-mod origin;
 mod packet;
-mod remembered;
 mod reverse;
 mod sockets;
+mod source_address;
+mod tcp;
+mod udp;
 mod zone;
 
 use std::io;
@@ -83,9 +83,9 @@ impl Dns {
         let handler = Arc::new(handler::Handler::new(directory, &machine, forwarder));
         // Each socket's questions are answered by a task of its own; all end with this one.
         let mut sockets = JoinSet::new();
-        sockets.spawn(connections::serve(self.tcp, handler.clone(), closing.clone()));
+        sockets.spawn(tcp::serve(self.tcp, handler.clone(), closing.clone()));
         for socket in self.udp {
-            sockets.spawn(datagrams::serve(socket, handler.clone(), guard.clone(), closing.clone()));
+            sockets.spawn(udp::serve(socket, handler.clone(), guard.clone(), closing.clone()));
         }
         while let Some(ended) = sockets.join_next().await {
             if let Err(error) = ended {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::news::{News, Scope};
+use crate::updates::{News, Scope};
 
 /// Looking takes at most one part in so many of the brain's time.
 const SHARE: u32 = 10;

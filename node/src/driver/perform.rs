@@ -7,8 +7,8 @@ use rialto_protocol::wire::vitals_to_sign;
 use rialto_protocol::{Effect, Event};
 
 use super::{Driver, Ended, clock};
-use crate::news::Scope;
 use crate::store::Job;
+use crate::updates::Scope;
 
 /// What watchers have to look at.
 fn scope(apps: Vec<AppId>, machines: bool) -> Scope {

@@ -27,8 +27,8 @@ use rialto_protocol::ids::PeerId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::OpenError;
+use super::access::{Door, Doors, Standing, Ticket};
 use super::address::peer_of;
-use super::doors::{Door, Doors, Standing, Ticket};
 
 /// Two connections that came up within this time may be both ends' dials of each other: both stay.
 /// An older one is stale, for a peer that has a connection makes no second one.

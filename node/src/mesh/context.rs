@@ -11,10 +11,10 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::access::{Door, Doors};
+use super::address_cache::Book;
 use super::behaviour::Order;
-use super::book::Book;
 use super::counters::{Counters, LogLimits, Traffic};
-use super::doors::{Door, Doors};
 use super::outbox::Outbox;
 use super::{MeshEvent, OpenError};
 

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::access::{Door, Ticket};
 use super::context::Shared;
-use super::doors::{Door, Ticket};
 use super::frames::framed;
 use super::{MeshEvent, OpenError};
 use crate::invitation::{Invitation, Secret};

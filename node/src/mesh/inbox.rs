@@ -9,8 +9,8 @@ use rialto_protocol::wire::{self, Came};
 use tokio_util::codec::LengthDelimitedCodecError;
 
 use super::MeshEvent;
+use super::access::Ticket;
 use super::context::Shared;
-use super::doors::Ticket;
 use super::frames::{HEADER_BYTES, framed};
 use super::outbox::Outbox;
 

@@ -19,13 +19,13 @@
 //! One task owns libp2p's swarm; each peer that is spoken to has a task that empties its queue
 //! ([`outbox`]), and each stream that a peer has opened has one that reads it ([`inbox`]).
 
+mod access;
 mod address;
+mod address_cache;
 mod backoff;
 mod behaviour;
-mod book;
 mod context;
 mod counters;
-mod doors;
 mod frames;
 mod hello;
 mod inbox;
@@ -54,8 +54,8 @@ pub use stream::PeerStream;
 
 use crate::identity::Identity;
 use crate::invitation::Invitation;
+use access::{Door, Doors};
 use context::{Directory, Shared};
-use doors::{Door, Doors};
 use outbox::Outbox;
 
 /// The most events that wait for the driver; while there are so many nothing more is read.
@@ -146,7 +146,7 @@ impl Mesh {
             cluster: RwLock::new(config.cluster),
             doors: Arc::new(Doors::default()),
             directory: Mutex::new(Directory::default()),
-            book: Mutex::new(book::Book::open(&config.data)),
+            book: Mutex::new(address_cache::Book::open(&config.data)),
             book_changed: Notify::new(),
             expelled: Mutex::default(),
             expulsion: Notify::new(),

@@ -18,9 +18,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
+use super::access::Door;
 use super::backoff::Backoff;
 use super::context::Shared;
-use super::doors::Door;
 use super::frames::{HEADER_BYTES, Packet};
 use super::{MeshEvent, OpenError};
 

@@ -8,7 +8,7 @@ use libp2p::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
-use super::doors::Ticket;
+use super::access::Ticket;
 
 /// A byte stream to one peer, encrypted and authenticated. Dropping it resets it; shut it down to
 /// end it in good order.

@@ -22,10 +22,10 @@ use rialto_protocol::wire::CONNECTION_IDLE_MS;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::access::{Door, STREAMS_MAX, Standing};
 use super::address::{libp2p_peer, multiaddr, peer_of, socket_addr};
 use super::behaviour::{Arrival, Order, Streams};
 use super::context::{Open, Shared};
-use super::doors::{Door, STREAMS_MAX, Standing};
 use super::stream::PeerStream;
 use super::{MeshError, MeshEvent, OpenError, hello, inbox};
 use crate::identity::Identity;

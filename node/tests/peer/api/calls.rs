@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::town::{BLOB, Corridor, TOKEN, Town, call, call_with, digest_of};
+use super::fixture::{BLOB, Corridor, TOKEN, Town, call, call_with, digest_of};
 
 /// A method, a path and a body; the status, code and place that come of it.
 type Wrong = (&'static str, &'static str, String, u16, ErrorCode, Option<&'static str>);

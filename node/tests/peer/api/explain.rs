@@ -8,8 +8,8 @@ use rialto_protocol::ids::ChangeId;
 use rialto_protocol::snapshot::Snapshot;
 use serde_json::{Value, json};
 
-use super::town::Town;
-use super::town::village::{Peer, Roads};
+use super::fixture::Town;
+use super::fixture::cluster::{Peer, Roads};
 
 fn change() -> String {
     ChangeId(*uuid::Uuid::now_v7().as_bytes()).hex()

@@ -14,8 +14,8 @@ use rialto_protocol::ids::ChangeId;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-use super::town::village::{Peer, Roads};
-use super::town::{Lines, Town};
+use super::fixture::cluster::{Peer, Roads};
+use super::fixture::{Lines, Town};
 
 fn change() -> String {
     ChangeId(*uuid::Uuid::now_v7().as_bytes()).hex()

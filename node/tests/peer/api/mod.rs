@@ -2,5 +2,5 @@
 
 mod calls;
 mod explain;
+mod fixture;
 mod follow;
-mod town;

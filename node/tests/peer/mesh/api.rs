@@ -7,7 +7,7 @@ use rialto_node::mesh::{MeshEvent, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::world::{Node, admit};
+use super::fixture::{Node, admit};
 
 async fn incoming(node: &mut Node) -> PeerStream {
     node.until("a byte stream", |event| match event {

@@ -4,7 +4,7 @@ use rialto_node::invitation::{Invitation, Secret};
 use rialto_node::mesh::{HelloError, MeshEvent};
 use rialto_protocol::ids::{ClusterId, InvitationId};
 
-use super::world::{CLUSTER, Node, all_linked, beat, counted};
+use super::fixture::{CLUSTER, Node, all_linked, beat, counted};
 
 fn invitation(to: &Node) -> Invitation {
     Invitation {

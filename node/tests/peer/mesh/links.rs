@@ -8,7 +8,7 @@ use rialto_protocol::wire::Message;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::world::{CLUSTER, Node, admit, all_linked, beat, counted, introduce};
+use super::fixture::{CLUSTER, Node, admit, all_linked, beat, counted, introduce};
 
 async fn everybody_hears_everybody_in_order(count: u8) {
     const EACH: u64 = 300;

@@ -4,9 +4,9 @@
 #![allow(clippy::result_large_err)]
 
 mod api;
-mod cut;
-mod figures;
-mod foreign;
+mod bad_peers;
+mod fixture;
 mod hello;
 mod links;
-mod world;
+mod partition;
+mod speed;

@@ -1,0 +1,128 @@
+//! What happened to an app, as all peers saw it: a list, lines, or server-sent events (WHATWG HTML, section 9.2), which a
+//! client resumes at any peer by the id of the last one it has.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use rialto_protocol::api::{AppEvent, AppEvents};
+use rialto_protocol::cursor::Cursor;
+use serde::Deserialize;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::no_such_app;
+use super::validate::check_app_name;
+use crate::api::http::error::Problem;
+use crate::api::http::extract::{Options, Segment, switch};
+use crate::api::http::ndjson::{LINES_MAX, stream_of};
+use crate::api::http::principal::{Identity, Verb};
+use crate::api::tasks::watch::Watching;
+use crate::api::{Api, Shared};
+
+const SSE: &str = "text/event-stream";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListOptions {
+    #[serde(default, deserialize_with = "switch")]
+    follow: bool,
+    after: Option<String>,
+}
+
+pub async fn list(
+    api: Shared,
+    identity: Identity,
+    Segment(app): Segment,
+    Options(options): Options<ListOptions>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    identity.may(Verb::Look)?;
+    check_app_name(&app)?;
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let sse = header(header::ACCEPT.as_str()).is_some_and(|kinds| kinds.contains(SSE));
+    let mut cursor = Cursor::of(header("last-event-id").or(options.after.as_deref()).unwrap_or_default());
+    if !options.follow && !sse {
+        let found = move |view: rialto_protocol::view::View<'_>| {
+            let held = view.events(&app);
+            if held.is_empty() && view.app(&app).is_none() {
+                return Err(no_such_app(&app));
+            }
+            let mut events = cursor.read(held);
+            // Whoever has the list has all of it.
+            events.iter_mut().rev().skip(1).for_each(|event| event.next = None);
+            Ok(AppEvents { events })
+        };
+        return Ok(api.answer(found).await?.into_response());
+    }
+    let permit = api.follower()?;
+    let watching = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;
+    let (sender, lines) = mpsc::channel(LINES_MAX);
+    tokio::spawn(follow(api.0.clone(), app, cursor, watching, sse, sender, permit));
+    if !sse {
+        return Ok(stream_of(lines));
+    }
+    let body = Body::from_stream(ReceiverStream::new(lines).map(Ok::<_, Infallible>));
+    Ok(([(header::CONTENT_TYPE, SSE), (header::CACHE_CONTROL, "no-store")], body).into_response())
+}
+
+/// Tells everything that is behind the cursor, and what comes to be known later, each once.
+async fn follow(
+    api: Arc<Api>,
+    app: String,
+    mut cursor: Cursor,
+    mut watching: Watching,
+    sse: bool,
+    lines: mpsc::Sender<Bytes>,
+    _permit: OwnedSemaphorePermit,
+) {
+    loop {
+        let name = app.clone();
+        let Some(held) = api.handle.read(move |brain, now| brain.view(now).events(&name)).await else { return };
+        for event in cursor.read(held) {
+            let Some(line) = line(event, sse) else { continue };
+            if lines.send(line).await.is_err() {
+                return;
+            }
+        }
+        tokio::select! {
+            changed = watching.changed() => if !changed { return },
+            () = lines.closed() => return,
+            () = api.closing.cancelled() => return,
+        }
+    }
+}
+
+/// A server-sent event has the cursor as its id: that is what a browser gives back.
+fn line(mut event: AppEvent, sse: bool) -> Option<Bytes> {
+    let next = event.next.take_if(|_| sse).unwrap_or_default();
+    let json = serde_json::to_string(&event).ok()?;
+    Some(match sse {
+        true => format!("id: {next}\nevent: {}\ndata: {json}\n\n", event.what).into(),
+        false => format!("{json}\n").into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_is_a_line_or_a_block_with_its_id() {
+        let event = AppEvent {
+            id: "1-a-2".into(),
+            at: "2026-01-01T00:00:00.000Z".into(),
+            machine: "m1".into(),
+            what: "rollout".into(),
+            subject: "shop.web".into(),
+            text: "two\nlines".into(),
+            next: Some("~1-a-2".into()),
+        };
+        let text = |sse| String::from_utf8(line(event.clone(), sse).unwrap().to_vec()).unwrap();
+        assert!(text(true).starts_with("id: ~1-a-2\nevent: rollout\ndata: {"));
+        assert_eq!((text(true).lines().count(), text(false).lines().count()), (4, 1));
+    }
+}

@@ -1,0 +1,67 @@
+//! Fetches manifests and blobs from other peers.
+
+use std::io;
+
+use axum::body::Body;
+use axum::http::{Request, header};
+use futures::StreamExt;
+use rialto_protocol::api::{Answer, BlobTurn};
+use rialto_protocol::ids::PeerId;
+
+use super::{Blob, Manifest};
+use crate::api::http::forward::{CallError, Peers, SMALL_BYTES_MAX, encode, get, succeeded};
+
+/// A blob, `sha256:…`, from a peer that has it. The caller checks the digest.
+pub async fn fetch_blob(peers: &dyn Peers, peer: PeerId, digest: &str) -> Result<Blob, CallError> {
+    blob_at(peers, peer, format!("/v1/blobs/{}", encode(digest))).await
+}
+
+/// A blob of so many bytes of an image, from a peer that may first have to fetch it from the image's registry.
+pub async fn fetch_blob_of(
+    peers: &dyn Peers,
+    peer: PeerId,
+    image: &str,
+    digest: &str,
+    bytes: u64,
+) -> Result<Blob, CallError> {
+    let path = format!("/v1/blobs/{}?image={}&bytes={bytes}", encode(digest), encode(image));
+    blob_at(peers, peer, path).await
+}
+
+/// Who is to ask the registry for a blob, by the peer that keeps account of it. `failed`: who was to, and did not give it.
+pub async fn fetch_turn(
+    peers: &dyn Peers,
+    keeper: PeerId,
+    digest: &str,
+    failed: Option<PeerId>,
+) -> Result<PeerId, CallError> {
+    let failed = failed.map(|peer| format!("?failed={}", peer.hex())).unwrap_or_default();
+    let path = format!("/v1/blobs/{}/turn{failed}", encode(digest));
+    let request = Request::post(path).body(Body::empty()).map_err(io::Error::other)?;
+    let body = succeeded(peers.call(keeper, request).await?).await?.into_body();
+    let bytes = axum::body::to_bytes(body, SMALL_BYTES_MAX).await.map_err(io::Error::other)?;
+    let answer: Answer<BlobTurn> = serde_json::from_slice(&bytes).map_err(io::Error::other)?;
+    PeerId::from_hex(&answer.data.peer).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData).into())
+}
+
+async fn blob_at(peers: &dyn Peers, peer: PeerId, path: String) -> Result<Blob, CallError> {
+    let response = get(peers, peer, path).await?;
+    let length = response.headers().get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    let missing = || io::Error::new(io::ErrorKind::InvalidData, "a blob without its length");
+    let bytes = length.ok_or_else(missing)?;
+    let data = response.into_body().into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
+    Ok(Blob { bytes, data: data.boxed() })
+}
+
+/// The manifest of an image, from a peer that has it. The caller checks the digest.
+pub async fn fetch_manifest(peers: &dyn Peers, peer: PeerId, name: &str) -> Result<Manifest, CallError> {
+    let response = get(peers, peer, format!("/v1/images/{}/manifest", encode(name))).await?;
+    let (head, body) = response.into_parts();
+    let text = |name: &str| {
+        let value = head.headers.get(name).and_then(|value| value.to_str().ok());
+        value.map(str::to_string).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no {name}")))
+    };
+    let (digest, media_type) = (text("digest")?, text("content-type")?);
+    let bytes = axum::body::to_bytes(body, SMALL_BYTES_MAX).await.map_err(io::Error::other)?;
+    Ok(Manifest { digest, media_type, bytes })
+}

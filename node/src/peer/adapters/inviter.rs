@@ -1,0 +1,29 @@
+//! Invitations.
+
+use std::sync::Arc;
+
+use rialto_protocol::ids::{ClusterId, InvitationId, PeerId};
+
+use crate::api;
+use crate::identity::random;
+use crate::invitation::{Invitation, Secret};
+use crate::peer::services::host_monitor::Describe;
+
+/// Makes invitations in the name of this peer.
+pub struct Inviter {
+    pub cluster: ClusterId,
+    pub me: PeerId,
+    pub describe: Arc<Describe>,
+}
+
+impl api::Inviter for Inviter {
+    fn draw(&self) -> api::Invitation {
+        let random_bytes = "the kernel gave random bytes when the identity was made";
+        let id = InvitationId(random().expect(random_bytes));
+        let secret = Secret(random().expect(random_bytes));
+        let secret_hash = secret.hash();
+        let addresses = self.describe.now().addresses;
+        let invitation = Invitation { cluster: self.cluster, inviter: self.me, invitation: id, secret, addresses };
+        api::Invitation { id, secret_hash, token: invitation.encode() }
+    }
+}
