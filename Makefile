@@ -42,8 +42,9 @@ install:
 	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
 
 demo: setup-demo
-	cargo build -p rialto-node -p rialto-cli -p rialto-chaos --no-default-features --bin rialtod --bin rialto --bin demo
-	$(TARGET_DIR)/debug/demo $(if $(KEEP),--keep)
+	cargo build --profile demo --no-default-features -p rialto-node -p rialto-cli -p rialto-chaos \
+	  --bin rialtod --bin rialto --bin demo
+	$(TARGET_DIR)/demo/demo $(if $(KEEP),--keep)
 
 check: setup
 	SEEDS=1..50 scripts/test format lint fast-unit seeds
