@@ -17,11 +17,11 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{FRAME_BYTES_MAX, Failed, Frame};
 use tar::{Builder, EntryType, Header};
 
-use super::talk::{Heard, Talk};
+use super::frames::{Heard, Talk};
 use super::{broken, failed};
 use crate::executor::images::ImageError;
-use crate::executor::images::members::{self, Member};
-use crate::executor::{attributes, holes};
+use crate::executor::images::tar_entries::{self, Member};
+use crate::executor::sys::{sparse, xattr};
 
 /// To whom what is copied in belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +150,7 @@ impl<'a> Packing<'a> {
 
     /// What is said of the next entry beside its head, in the words that GNU tar and images have.
     fn add_attributes(&mut self, file: &File) -> io::Result<()> {
-        let attributes = attributes::read(file)?;
+        let attributes = xattr::read(file)?;
         if attributes.is_empty() {
             return Ok(());
         }
@@ -194,7 +194,7 @@ pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
     let mut archive = Inwards { talk, held: Vec::new(), at: 0, ended: false, is_dry: false };
-    members::read(&mut archive, |member, content| {
+    tar_entries::read(&mut archive, |member, content| {
         let Some(to) = target(&member.path)? else {
             return match owners == Owners::Kept && member.kind.is_dir() && folder == Path::new(".") {
                 true => dress(root, owners, &member).map_err(|error| at("/", error)),
@@ -223,7 +223,7 @@ impl From<ImageError> for Failed {
 /// Gives what was made owner, attributes, permissions and time, in the order in which none undoes another.
 fn dress(made: &impl AsFd, owners: Owners, member: &Member) -> io::Result<()> {
     own(made, owners, member)?;
-    attributes::write(made, &member.attributes)?;
+    xattr::write(made, &member.attributes)?;
     fchmod(made.as_fd(), Mode::from_bits_truncate(member.mode & 0o7777))?;
     if owners == Owners::Kept && !member.kind.is_dir() {
         let time = TimeSpec::new(member.date.0, member.date.1);
@@ -309,7 +309,7 @@ fn put(root: &File, to: &Path, owners: Owners, member: &Member, content: &mut dy
             clear(&folder, name)?;
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
             let mut file: File = openat(&folder, name, flags, Mode::from_bits_truncate(0o600))?.into();
-            holes::copy(content, &mut file)?;
+            sparse::copy(content, &mut file)?;
             dress(&file, owners, member)
         }
         EntryType::Symlink => {

@@ -14,12 +14,12 @@ use nix::unistd::{Pid, fchown, pipe2};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 
+use super::frames::{Heard, Talk};
 use super::join::{self, Program};
-use super::talk::{Heard, Talk};
 use super::terminal::{self, Terminal};
 use super::{Entered, broken, failed};
-use crate::executor::identity;
-use crate::executor::process::Pidfd;
+use crate::executor::sys::process::Pidfd;
+use crate::executor::task::passwd;
 
 /// How long a process may go on after its client has gone and its streams were closed.
 const AFTER_CLIENT: Duration = Duration::from_secs(10);
@@ -77,15 +77,15 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
         environment.push("TERM=xterm".into());
     }
     let user = match &exec.user {
-        Some(user) => identity::user_of(format!("/proc/{}/root", entered.init).as_ref(), user).map_err(invalid)?,
-        None => identity::User {
+        Some(user) => passwd::user_of(format!("/proc/{}/root", entered.init).as_ref(), user).map_err(invalid)?,
+        None => passwd::User {
             uid: own.user().uid(),
             gid: own.user().gid(),
             groups: own.user().additional_gids().clone().unwrap_or_default(),
         },
     };
     if !environment.iter().any(|line| line.starts_with("HOME=")) {
-        let home = identity::home_of(format!("/proc/{}/root", entered.init).as_ref(), user.uid);
+        let home = passwd::home_of(format!("/proc/{}/root", entered.init).as_ref(), user.uid);
         environment.push(format!("HOME={}", home.as_deref().unwrap_or("/")));
     }
     let working_dir = exec.working_dir.clone().unwrap_or_else(|| own.cwd().display().to_string());

@@ -16,10 +16,10 @@ use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocma
 use nix::unistd::{Pid, execvpe};
 
 use super::Entered;
-use crate::executor::cgroup::Hierarchies;
-use crate::executor::identity::User;
-use crate::executor::options;
-use crate::executor::process::OOM_SCORE;
+use crate::executor::oci::spec;
+use crate::executor::sys::cgroup::Hierarchies;
+use crate::executor::sys::process::OOM_SCORE;
+use crate::executor::task::passwd::User;
 
 /// What the process is to be.
 pub struct Program {
@@ -92,7 +92,7 @@ fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
     if !users.is_empty() {
         // Afterwards this process has no right to it.
         let limits = spec.process().as_ref().and_then(|process| process.rlimits().as_ref());
-        limits.into_iter().flatten().try_for_each(options::raise)?;
+        limits.into_iter().flatten().try_for_each(spec::raise)?;
     }
     setns(&entered.pidfd.0, all | users).map_err(|errno| io::Error::other(format!("its namespaces: {}", errno.desc())))
 }

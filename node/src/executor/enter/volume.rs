@@ -11,10 +11,10 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{Failed, Frame, Open};
 
 use super::copy::{self, Owners};
-use super::talk::Talk;
+use super::frames::Talk;
 use super::{broken, failed};
-use crate::executor::mounts;
-use crate::executor::volumes::{DATA, RESTORING, turn};
+use crate::executor::task::mounts;
+use crate::executor::task::volumes::{DATA, RESTORING, turn};
 
 /// Serves one copy. `volume`: the folder around its data; `user`: the task that has it, as far as the daemon knows.
 pub fn serve(volume: &Path, user: &str, talk: &mut Talk) -> Result<i32, Failed> {

@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime};
 
 use super::blob::Digest;
 use super::manifest::{Config, Manifest};
-use super::meaning::Meaning;
 use super::name::check_name;
+use super::resolve::Meaning;
 use super::{Entry, ImageError, ImageInfo, Images, Incoming, Origin, Reference};
-use crate::executor::folder::{Folder, Image};
+use crate::executor::task::dir::{Folder, Image};
 
 /// Room that is left to everything else on the disk: a tenth of it, and no more than this.
 const FREE_BYTES_MAX: u64 = 10 << 30;

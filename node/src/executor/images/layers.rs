@@ -13,7 +13,7 @@ use super::blob::Digest;
 use super::manifest::{Config, Manifest};
 use super::pull::LAYERS_AT_ONCE_MAX;
 use super::unpack::{self, Budget, Unpacked};
-use super::{ImageError, Images, inherit};
+use super::{ImageError, Images, implicit_dirs};
 
 impl Images {
     /// Whether all of them are unpacked and finished.
@@ -85,7 +85,7 @@ impl Images {
             let Ok(implied) = fs::read(&mark) else { continue };
             let implied = implied.split(|byte| *byte == 0).filter(|path| !path.is_empty());
             let implied: Vec<PathBuf> = implied.map(|path| OsStr::from_bytes(path).into()).collect();
-            inherit::inherit(&layers[number], &implied, &layers[..number])?;
+            implicit_dirs::inherit(&layers[number], &implied, &layers[..number])?;
             marks.push(mark);
         }
         if marks.is_empty() {

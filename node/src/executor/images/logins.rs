@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 
-use super::registries::{Credentials, Endpoint};
+use super::registry_config::{Credentials, Endpoint};
 
 /// Knows what opens registries.
 pub trait Logins: Send + Sync {

@@ -12,24 +12,24 @@
 //! Nothing gets a name before everything that it needs is here and has the right digest.
 
 mod blob;
-mod docker;
+mod docker_archive;
 mod download;
 mod fetch;
 mod follow;
 mod gc;
-mod inherit;
-mod intake;
+mod implicit_dirs;
+mod import;
 mod layers;
 mod logins;
 mod manifest;
-mod meaning;
-pub(in crate::executor) mod members;
 mod name;
 mod progress;
 mod pull;
-mod registries;
+mod pull_election;
 mod registry;
-mod turns;
+mod registry_config;
+mod resolve;
+pub(in crate::executor) mod tar_entries;
 mod unpack;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,14 +43,14 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
-use super::folder::{Image, Layers};
-use super::removal::remove_tree;
+use crate::executor::sys::remove_tree::remove_tree;
+use crate::executor::task::dir::{Image, Layers};
 pub use blob::Digest;
 use download::Download;
 pub use fetch::{Bytes, Fetch};
 use gc::Leases;
 pub use gc::{Freed, Lease};
-pub use intake::Naming;
+pub use import::Naming;
 use logins::NoLogins;
 pub use logins::{Login, Logins};
 use manifest::Manifest;
@@ -59,9 +59,9 @@ pub use name::{DOCKER_HUB, Reference};
 use name::{check_name, with_digest};
 pub use progress::{LayerAt, LayerState, Progress, Pulling};
 use pull::Pull;
-pub use registries::{Host, Registries};
+pub use pull_election::Turns;
 use registry::Connections;
-pub use turns::Turns;
+pub use registry_config::{Host, Registries};
 
 /// The most that one image may take, packed or unpacked.
 pub const IMAGE_BYTES_MAX: u64 = 32 << 30;
@@ -201,13 +201,13 @@ impl Images {
     /// Blocks.
     pub fn import(&self, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
         name.check()?;
-        intake::archive(self, name, archive)
+        import::archive(self, name, archive)
     }
 
     /// Takes in the folder of an OCI image layout. Blocks.
     pub fn import_folder(&self, name: Naming<'_>, folder: &Path) -> Result<ImageInfo, ImageError> {
         name.check()?;
-        intake::folder(self, name, folder)
+        import::folder(self, name, folder)
     }
 
     /// Rises whenever a name comes, goes or means something else.

@@ -13,13 +13,13 @@ use super::blob::Digest;
 use super::fetch::{Bytes, Fetch, Source, Sources};
 use super::logins::Login;
 use super::manifest::{Config, Manifest, Named, choices, is_index};
-use super::meaning::DEPTH_MAX;
 use super::name::Reference;
 use super::progress::{LayerState, Progress, Pulling};
-use super::registries::Endpoint;
 use super::registry::Registry;
+use super::registry_config::Endpoint;
+use super::resolve::DEPTH_MAX;
 use super::{IMAGE_BYTES_MAX, ImageError, ImageInfo, Images, Lease, Origin, blocking};
-use crate::executor::folder::Image;
+use crate::executor::task::dir::Image;
 
 /// Layers of one image on their way at once.
 pub(super) const LAYERS_AT_ONCE_MAX: usize = 4;

@@ -20,7 +20,7 @@ use serde::Deserialize;
 
 use super::blob::Digest;
 use super::fetch::Bytes;
-use super::registries::{Credentials, Endpoint};
+use super::registry_config::{Credentials, Endpoint};
 use super::{DOCUMENT_BYTES_MAX, ImageError};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);

@@ -21,8 +21,8 @@ use tar::EntryType;
 
 use super::ImageError;
 use super::blob::{Digest, Hashing};
-use super::members::{self, Member};
-use crate::executor::removal::remove_tree;
+use super::tar_entries::{self, Member};
+use crate::executor::sys::remove_tree::remove_tree;
 
 /// The most bytes of folders' paths that are kept while an image is unpacked.
 const PATH_BYTES_MAX: u64 = 256 << 20;
@@ -101,7 +101,7 @@ pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked
     let mut stream = BufReader::with_capacity(128 << 10, Hashing::new(stream));
     // Folders get their dates last: each entry would change them.
     let mut folders: Vec<(PathBuf, TimeSpec)> = Vec::new();
-    members::read(&mut stream, |member, content| -> Result<(), ImageError> {
+    tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
         budget.enter()?;
         let path = within(&member.path)?;
         let put = layer.put(&member, content, &path).map_err(|error| match error {

@@ -14,16 +14,16 @@
 //! bridge's ports.
 
 mod conntrack;
-mod doors;
 mod firewall;
-mod keeper;
 pub mod namespace;
 mod netlink;
 mod nft;
 pub mod path;
-mod relay;
+mod published_ports;
+mod reconciler;
 mod rules;
 mod ruleset;
+mod udp_relay;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,10 +40,10 @@ use rialto_protocol::model::{Range, Subnet};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use keeper::Keeper;
 use namespace::Namespace;
 use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
+pub use reconciler::Keeper;
 
 /// A start waits so long for the machine's subnet and bridge.
 const READY_WITHIN: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use rialto_protocol::lease::{kill_at, term_at};
 
-use crate::executor::folder::Lease;
-use crate::executor::process::boot_ms;
+use crate::executor::sys::process::boot_ms;
+use crate::executor::task::dir::Lease;
 
 /// What the lease wants done to the task now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

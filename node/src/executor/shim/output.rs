@@ -5,9 +5,9 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-use crate::executor::folder::Folder;
-use crate::executor::log_file::{FRAME_BYTES_MAX, Stream, Writer};
-use crate::executor::process::wall_ms;
+use crate::executor::sys::process::wall_ms;
+use crate::executor::task::dir::Folder;
+use crate::executor::task::log_file::{FRAME_BYTES_MAX, Stream, Writer};
 
 /// The reading ends of both streams, and the log.
 pub struct Outputs {

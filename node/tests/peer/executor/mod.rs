@@ -1,11 +1,11 @@
 //! The executor on a machine of its own.
 
 mod containers;
-mod hands;
 mod images;
 mod lease;
 mod null;
+mod sessions;
 mod speed;
 pub mod support;
-mod users;
+mod userns;
 mod volumes;

@@ -1,0 +1,324 @@
+//! Looking after running tasks: each with a check has a job of its own here, in the daemon. It
+//! outlives no daemon; the next one goes on from what was written down last.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_protocol::ids::ClaimId;
+use rialto_protocol::model::Health;
+use rialto_protocol::model::health::{HealthCheck, HealthTest};
+use rialto_protocol::session::{Decoder, Exec, Frame, Open};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::sessions;
+use super::supervisor::Containers;
+use crate::executor::sys::process::wall_ms;
+use crate::executor::task::dir::{Image, Plan};
+
+const INTERVAL_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = 30_000;
+const RETRIES: u32 = 3;
+const START_INTERVAL_MS: u64 = 5_000;
+/// Nothing is checked more often.
+const INTERVAL_MS_MIN: u64 = 50;
+/// The head of an answer is shorter, or it is none.
+const ANSWER_BYTES_MAX: usize = 4096;
+
+/// How a task is looked after, everything decided.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    test: HealthTest,
+    interval: Duration,
+    timeout: Duration,
+    retries: u32,
+    start_period: Duration,
+    start_interval: Duration,
+}
+
+impl Check {
+    /// What the service says goes before what the image says; none where neither says what to try.
+    pub fn of(plan: &Plan) -> Option<Self> {
+        let image = match &plan.image {
+            Image::Host => None,
+            Image::Layers(layers) => layers.health.as_ref(),
+        };
+        Self::over(plan.container.health.as_ref(), image)
+    }
+
+    fn over(own: Option<&HealthCheck>, image: Option<&HealthCheck>) -> Option<Self> {
+        let test = own.and_then(|own| own.test.clone()).or_else(|| image?.test.clone());
+        let test = test.filter(|test| *test != HealthTest::Nothing)?;
+        let time = |field: fn(&HealthCheck) -> Option<u64>, usual: u64| {
+            let said = own.and_then(field).or_else(|| field(image?));
+            Duration::from_millis(said.unwrap_or(usual))
+        };
+        let least = Duration::from_millis(INTERVAL_MS_MIN);
+        Some(Self {
+            test,
+            interval: time(|check| check.interval_ms, INTERVAL_MS).max(least),
+            timeout: time(|check| check.timeout_ms, TIMEOUT_MS).max(least),
+            retries: own.and_then(|own| own.retries).or_else(|| image?.retries).unwrap_or(RETRIES).max(1),
+            start_period: time(|check| check.start_period_ms, 0),
+            start_interval: time(|check| check.start_interval_ms, START_INTERVAL_MS).max(least),
+        })
+        // Who says nothing of the start has an interval for it, in which failures do not count yet.
+        .map(|check| match check.start_period.is_zero() {
+            true => {
+                Self { start_period: check.interval, start_interval: check.start_interval.min(check.interval), ..check }
+            }
+            false => check,
+        })
+    }
+}
+
+/// How a task was found to be.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    pub health: Health,
+    /// What the check that made it unhealthy has found, for people.
+    pub ailment: Option<String>,
+}
+
+impl From<Health> for Found {
+    fn from(health: Health) -> Self {
+        Self { health, ailment: None }
+    }
+}
+
+/// What many checks come to. Pure: the job below only tells it of results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Verdict {
+    health: Health,
+    failures: u32,
+}
+
+impl Verdict {
+    fn after(self, succeeded: bool, counts: bool, retries: u32) -> Self {
+        match (succeeded, self.health) {
+            (true, _) => Self { health: Health::Healthy, failures: 0 },
+            // While it starts, and until it has been healthy once.
+            (false, Health::Starting) if !counts => self,
+            (false, health) => {
+                let failures = self.failures.saturating_add(1);
+                Self { health: if failures >= retries { Health::Unhealthy } else { health }, failures }
+            }
+        }
+    }
+}
+
+/// Looks after a task for as long as somebody listens; `said` is what an earlier life of the daemon found.
+pub fn watch(
+    containers: &Arc<Containers>,
+    claim: ClaimId,
+    plan: Plan,
+    check: Check,
+    started_at: u64,
+) -> watch::Receiver<Found> {
+    let folder = containers.folder(claim);
+    let before = folder.read_health().unwrap_or(Health::Starting);
+    let (tell, told) = watch::channel(Found::from(before));
+    let background = containers.clone();
+    containers.job(async move {
+        let mut verdict = Verdict { health: before, failures: 0 };
+        let ran = Duration::from_millis(wall_ms().saturating_sub(started_at));
+        let begun = Instant::now().checked_sub(ran).unwrap_or_else(Instant::now);
+        let mut next = Instant::now() + first_wait(&check, verdict.health);
+        loop {
+            tokio::select! {
+                () = sleep_until(next) => {}
+                () = tell.closed() => return,
+            }
+            let counts = begun.elapsed() >= check.start_period;
+            let tried = tokio::select! {
+                tried = try_once(&background, claim, &plan, &check) => tried,
+                () = tell.closed() => return,
+            };
+            let now = verdict.after(tried.is_ok(), counts, check.retries);
+            if now.health != verdict.health {
+                if let Err(error) = folder.write_health(now.health) {
+                    tracing::debug!(%claim, %error, "the health of a task cannot be written down");
+                }
+                let ailment = tried.err().filter(|_| now.health == Health::Unhealthy);
+                let _ = tell.send(Found { health: now.health, ailment });
+            }
+            verdict = now;
+            let starts = verdict.health == Health::Starting && begun.elapsed() < check.start_period;
+            next = Instant::now() + if starts { check.start_interval } else { check.interval };
+        }
+    });
+    told
+}
+
+/// A task that starts is looked at soon: who waits for it need not wait an interval more.
+fn first_wait(check: &Check, health: Health) -> Duration {
+    const SOON: Duration = Duration::from_millis(500);
+    match health {
+        Health::Starting => check.start_interval.min(SOON),
+        _ => check.interval.min(Duration::from_secs(1)),
+    }
+}
+
+/// `Err` with what is wrong, for people. Of what a command prints nothing is told: that goes to every machine.
+async fn try_once(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, check: &Check) -> Result<(), String> {
+    let tried = async {
+        match &check.test {
+            HealthTest::Nothing => Ok(()),
+            HealthTest::Command(words) => succeeds(containers, claim, words.clone()).await,
+            HealthTest::Shell(line) => {
+                let words = ["/bin/sh", "-c", line].map(str::to_owned).to_vec();
+                succeeds(containers, claim, words).await
+            }
+            HealthTest::Tcp { port } => connect(containers, claim, plan, *port).await.map(drop),
+            HealthTest::Http { port, path } => {
+                let stream = connect(containers, claim, plan, *port).await?;
+                match answers(stream, path).await {
+                    Some(200..400) => Ok(()),
+                    Some(status) => Err(format!("GET {path} at port {port} answers with {status}")),
+                    None => Err(format!("GET {path} at port {port} has no HTTP answer")),
+                }
+            }
+        }
+    };
+    timeout(check.timeout, tried).await.unwrap_or_else(|_| Err(format!("no answer within {:?}", check.timeout)))
+}
+
+async fn succeeds(containers: &Containers, claim: ClaimId, command: Vec<String>) -> Result<(), String> {
+    match run(containers, claim, command).await? {
+        0 => Ok(()),
+        126 => Err("its command ends with 126: it cannot be run".into()),
+        127 => Err("its command ends with 127: the image has no such command".into()),
+        code => Err(format!("its command ends with {code}")),
+    }
+}
+
+/// Runs a command in the container; its code. Whoever gives up waiting ends it: the session goes with the connection.
+pub(super) async fn run(containers: &Containers, claim: ClaimId, command: Vec<String>) -> Result<i32, String> {
+    const CUT: &str = "the task ends, or its shim does not answer";
+    let cut = |_| CUT.to_string();
+    let mut session = sessions::enter(containers, claim).map_err(|error| error.to_string())?;
+    let exec = Exec { command, ..Exec::default() };
+    session.write_all(&Frame::Open(Open::Exec(exec)).encode()).await.map_err(cut)?;
+    let (mut decoder, mut buffer) = (Decoder::default(), vec![0; 8192]);
+    loop {
+        let count = session.read(&mut buffer).await.map_err(cut)?;
+        if count == 0 {
+            return Err(CUT.into());
+        }
+        decoder.push(&buffer[..count]);
+        while let Some(frame) = decoder.pull().map_err(|error| error.to_string())? {
+            match frame {
+                Frame::Ended(code) => return Ok(code),
+                Frame::Failed(failed) => return Err(failed.message),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Connects to a port of the task, in its own network.
+async fn connect(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, own: u16) -> Result<TcpStream, String> {
+    // Where tasks share the machine's network, a port of the app file is another on the machine.
+    let port = plan.environment.get(&format!("RIALTO_PORT_{own}")).and_then(|text| text.parse().ok()).unwrap_or(own);
+    let mut hosts = vec!["127.0.0.1".to_owned()];
+    hosts.extend(plan.environment.get("RIALTO_ADDRESS").cloned());
+    let folder = containers.folder(claim);
+    let (send, receive) = tokio::sync::oneshot::channel();
+    // A thread of its own: one that has changed its network is of no use to anybody else.
+    let spawned = std::thread::Builder::new().name("health".into()).stack_size(128 << 10).spawn(move || {
+        let _ = send.send(connect_inside(&folder, &hosts, port));
+    });
+    spawned.map_err(|error| format!("no thread to look from: {error}"))?;
+    let stream = receive.await.ok().flatten().ok_or_else(|| format!("nothing answers at port {own}"))?;
+    let ready = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
+    ready.map_err(|error| error.to_string())
+}
+
+fn connect_inside(
+    folder: &crate::executor::task::dir::Folder,
+    hosts: &[String],
+    port: u16,
+) -> Option<std::net::TcpStream> {
+    const CONNECT_MAX: Duration = Duration::from_secs(5);
+    let init = folder.read_life().ok()?.init?.open()?;
+    nix::sched::setns(&init.0, nix::sched::CloneFlags::CLONE_NEWNET).ok()?;
+    let addresses = hosts.iter().filter_map(|host| Some(std::net::SocketAddr::new(host.parse().ok()?, port)));
+    addresses.into_iter().find_map(|address| std::net::TcpStream::connect_timeout(&address, CONNECT_MAX).ok())
+}
+
+/// Asks for a path; the status.
+async fn answers(mut stream: TcpStream, path: &str) -> Option<u16> {
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: rialto-health\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut answer = Vec::new();
+    while !answer.contains(&b'\n') && answer.len() < ANSWER_BYTES_MAX {
+        let mut buffer = [0; 512];
+        let count = stream.read(&mut buffer).await.ok().filter(|count| *count > 0)?;
+        answer.extend_from_slice(&buffer[..count]);
+    }
+    status(&answer)
+}
+
+/// `HTTP/1.1 200 OK`.
+fn status(answer: &[u8]) -> Option<u16> {
+    let line = answer.split(|byte| *byte == b'\n').next()?;
+    let line = std::str::from_utf8(line).ok()?.strip_prefix("HTTP/1.")?;
+    line.split(' ').nth(1)?.trim().parse().ok()
+}
+
+/// Runs what a service wants run before the stop signal, for as long as the grace allows.
+pub(super) async fn pre_stop(containers: &Containers, claim: ClaimId, command: Vec<String>, grace: Duration) {
+    tokio::select! {
+        done = succeeds(containers, claim, command) => if let Err(error) = done {
+            tracing::info!(%claim, error, "what was to be run before the stop did not succeed");
+        },
+        () = sleep(grace) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_goes_before_its_image() {
+        let image = HealthCheck {
+            test: Some(HealthTest::Shell("a".into())),
+            interval_ms: Some(5_000),
+            retries: Some(7),
+            ..HealthCheck::default()
+        };
+        let own = HealthCheck { interval_ms: Some(1_000), ..HealthCheck::default() };
+        let check = Check::over(Some(&own), Some(&image)).unwrap();
+        assert_eq!((check.interval.as_millis(), check.retries), (1_000, 7));
+        assert_eq!(check.timeout.as_millis() as u64, TIMEOUT_MS);
+        let none = HealthCheck { test: Some(HealthTest::Nothing), ..HealthCheck::default() };
+        assert_eq!(Check::over(Some(&none), Some(&image)), None);
+        assert_eq!(Check::over(Some(&own), None), None);
+    }
+
+    #[test]
+    fn it_takes_several_failures_and_one_success() {
+        let start = Verdict { health: Health::Starting, failures: 0 };
+        assert_eq!(start.after(false, false, 1).health, Health::Starting, "it may still take its time");
+        let failing = start.after(false, true, 2);
+        assert_eq!(failing.health, Health::Starting);
+        assert_eq!(failing.after(false, true, 2).health, Health::Unhealthy);
+        let healthy = failing.after(true, true, 2);
+        assert_eq!(healthy, Verdict { health: Health::Healthy, failures: 0 });
+        assert_eq!(healthy.after(false, false, 2).health, Health::Healthy);
+        assert_eq!(healthy.after(false, false, 2).after(false, false, 2).health, Health::Unhealthy);
+    }
+
+    #[test]
+    fn the_status_is_in_the_first_line() {
+        assert_eq!(status(b"HTTP/1.1 204 No Content\r\nA: b\r\n"), Some(204));
+        assert_eq!(status(b"HTTP/1.0 503\r\n"), Some(503));
+        for wrong in [&b"SSH-2.0\r\n"[..], b"", b"HTTP/1.1\r\n", b"\xff\xfe\n"] {
+            assert_eq!(status(wrong), None);
+        }
+    }
+}
