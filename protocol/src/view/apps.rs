@@ -18,8 +18,8 @@ impl View<'_> {
 
     /// One app that lives.
     pub fn app(&self, name: &str) -> Option<App> {
-        let app = self.brain.app_named(name)?;
-        Some(self.app_row(app, self.brain.documents.get(app)?))
+        let app = self.brain.state().app_named(name)?;
+        Some(self.app_row(app, self.brain.documents().get(app)?))
     }
 
     /// Sentences about the app of this name, or about all, where several set the same fields at once.
@@ -32,10 +32,10 @@ impl View<'_> {
 
     /// How the last changes of an app's services stand; `None`: there is no such app.
     pub fn rollouts(&self, app: &str) -> Option<Vec<crate::api::RolloutRow>> {
-        let app = self.brain.app_named(app)?;
-        let services = self.brain.documents.get(app)?.spec.services.keys();
+        let app = self.brain.state().app_named(app)?;
+        let services = self.brain.documents().get(app)?.spec.services.keys();
         let row = |service: &String| {
-            let held = self.brain.progress_of(app, service)?;
+            let held = self.brain.state().progress_of(app, service)?;
             Some(crate::api::RolloutRow {
                 service: service.clone(),
                 phase: held.phase.word().into(),
@@ -56,22 +56,22 @@ impl View<'_> {
             app: app.name.clone(),
             generation: app.generation,
             spec: AppSpec::clone(&document.spec),
-            steward: self.brain.steward_of(app).map(|peer| self.brain.machine_name(&peer)),
+            steward: self.brain.steward_of(app).map(|peer| self.brain.state().machine_name(&peer)),
             conflicts: document.conflicts.clone(),
         }
     }
 
     /// Whether the living app of this name has this change already.
     pub fn has_change(&self, app: &str, change: &ChangeId) -> bool {
-        self.brain.app_named(app).is_some_and(|app| self.brain.is_made(app, change))
+        self.brain.state().app_named(app).is_some_and(|app| self.brain.state().is_made(app, change))
     }
 
     /// The images that live machines have, under a name each.
     pub fn images(&self) -> Vec<ImageRow> {
         let mut rows: BTreeMap<(String, String), ImageRow> = BTreeMap::new();
-        for (name, machines) in &self.brain.readings.images {
+        for (name, machines) in &self.brain.index().images {
             for (peer, image) in machines {
-                if self.brain.members.state(peer) > State::Suspect {
+                if self.brain.members().state(peer) > State::Suspect {
                     continue;
                 }
                 let row = rows.entry((name.clone(), image.digest.clone())).or_insert_with(|| ImageRow {
@@ -80,7 +80,7 @@ impl View<'_> {
                     bytes: image.bytes,
                     machines: Vec::new(),
                 });
-                row.machines.push(self.brain.machine_name(peer));
+                row.machines.push(self.brain.state().machine_name(peer));
             }
         }
         rows.into_values().collect()
@@ -89,7 +89,7 @@ impl View<'_> {
     /// The service and dimension in which no machine that is known could ever hold a task of this app.
     pub fn unplaceable(&self, spec: &AppSpec) -> Option<String> {
         let machines = || {
-            let known = self.brain.readings.machines.iter();
+            let known = self.brain.index().machines.iter();
             known.filter(|(_, machine)| !matches!(machine.executor, Executor::None(_))).map(|(_, machine)| machine)
         };
         for (name, service) in &spec.services {

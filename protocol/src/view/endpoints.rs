@@ -35,13 +35,13 @@ impl View<'_> {
     /// The tasks of a service that DNS names: `None` where there is no such service. A suspect's
     /// tasks, and those that are not healthy, are named only while no others are.
     pub fn endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
-        let app = self.brain.app_named(app)?;
-        let spec = self.brain.documents.get(app)?.spec.services.get(service)?;
+        let app = self.brain.state().app_named(app)?;
+        let spec = self.brain.documents().get(app)?.spec.services.get(service)?;
         let endpoint = |entry: &ClaimEntry| {
             let claim = &entry.claim;
-            let machine = self.brain.machine_name(&entry.owner);
+            let machine = self.brain.state().machine_name(&entry.owner);
             let own = claim.address.map(|address| address.to_string());
-            let address = own.or_else(|| self.brain.address_of(&entry.owner))?;
+            let address = own.or_else(|| self.brain.state().address_of(&entry.owner))?;
             let (task, slot) = (claim.task.to_string(), claim.task.slot.clone());
             Some(Endpoint { task, slot, machine, address, own: claim.address.is_some(), ports: claim.ports.clone() })
         };
@@ -52,8 +52,8 @@ impl View<'_> {
     /// The address of a machine that DNS names; `None` where there is no such machine or it is down.
     pub fn machine_address(&self, name: &str) -> Option<String> {
         let (peer, row) = self.machine(name)?;
-        (row.name == name && self.brain.members.state(&peer) <= State::Suspect)
-            .then(|| self.brain.address_of(&peer))
+        (row.name == name && self.brain.members().state(&peer) <= State::Suspect)
+            .then(|| self.brain.state().address_of(&peer))
             .flatten()
     }
 
@@ -71,17 +71,17 @@ impl View<'_> {
                     && entry.claim.state == ClaimState::Running
                     && self.absence(entry).is_none()
             };
-            if let Some(entry) = self.brain.readings.all_claims().find(runs) {
+            if let Some(entry) = self.brain.index().all_claims().find(runs) {
                 let task = entry.claim.task.to_string();
                 let labels: Vec<&str> = task.split('.').rev().collect();
                 return Some(labels.join("."));
             }
         }
         let at = |peer: &&PeerId| {
-            self.brain.members.state(peer) <= State::Suspect
-                && self.brain.address_of(peer).and_then(|text| text.parse().ok()) == Some(address)
+            self.brain.members().state(peer) <= State::Suspect
+                && self.brain.state().address_of(peer).and_then(|text| text.parse().ok()) == Some(address)
         };
-        let peer = self.brain.readings.machines.keys().find(at)?;
-        Some(format!("{}.machine", self.brain.machine_name(peer)))
+        let peer = self.brain.index().machines.keys().find(at)?;
+        Some(format!("{}.machine", self.brain.state().machine_name(peer)))
     }
 }

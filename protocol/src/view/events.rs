@@ -12,12 +12,12 @@ impl View<'_> {
     /// What happened to an app, the oldest first by the clocks of most. What of it is new to somebody a
     /// [`crate::view::cursor::Cursor`] tells.
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
-        let mut all: Vec<_> = self.brain.readings.happenings.get(app).into_iter().flatten().collect();
+        let mut all: Vec<_> = self.brain.index().happenings.get(app).into_iter().flatten().collect();
         all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
         let row = |((owner, _), one): (&(PeerId, u64), &Arc<Happening>)| AppEvent {
             id: format!("{:013}-{}-{:08}", one.at, &owner.hex()[..8], one.number),
             at: rfc3339(one.at),
-            machine: self.brain.machine_name(owner),
+            machine: self.brain.state().machine_name(owner),
             what: one.what.clone(),
             subject: one.subject.clone(),
             text: one.text.clone(),

@@ -19,15 +19,15 @@ impl View<'_> {
     /// generations. `None`: there never was such an app.
     pub fn history(&self, name: &str, all: bool) -> Option<History> {
         let id = |generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
-        let generations = self.brain.documents.range(id(0)..=id(u32::MAX));
+        let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
         // Of those that are gone an app counts before single runs of its name, whose numbers say nothing of time.
         let gone = || generations.clone().map(|(app, _)| app).max_by_key(|app| (!app.is_drawn(), app.generation));
-        let last = self.brain.app_named(name).or_else(gone)?;
-        let document = self.brain.documents.get(last)?;
+        let last = self.brain.state().app_named(name).or_else(gone)?;
+        let document = self.brain.documents().get(last)?;
         let (mut rows, mut is_lost) = (Vec::new(), false);
         for (app, _) in generations.filter(|(app, _)| all || *app == last) {
-            for (owner, key) in self.brain.readings.changes_of(app) {
-                let Some(record) = self.brain.ledger.get(owner, key).map(|stored| &stored.record) else { continue };
+            for (owner, key) in self.brain.index().changes_of(app) {
+                let Some(record) = self.brain.ledger().get(owner, key).map(|stored| &stored.record) else { continue };
                 let value = record.value.as_ref();
                 let Some(change) = value.and_then(|value| decode::<ChangeValue>(value).ok()) else { continue };
                 // What a steward did by itself nobody misses.
@@ -39,7 +39,7 @@ impl View<'_> {
                     revision: key.id.to_string(),
                     at: rfc3339(record.stamp),
                     author: change.author,
-                    machine: self.brain.machine_name(owner),
+                    machine: self.brain.state().machine_name(owner),
                     summary: change.summary,
                     generation: app.generation,
                 };

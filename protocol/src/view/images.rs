@@ -13,7 +13,7 @@ const HOLDERS_MAX: usize = 4;
 impl View<'_> {
     /// Whether any machine has an image of this name.
     pub fn has_image(&self, name: &str) -> bool {
-        self.brain.readings.image_name(name).is_some()
+        self.brain.index().image_name(name).is_some()
     }
 
     /// Names of images that a registry is to be asked for before an app is deployed so; `anew`: also those that it has.
@@ -29,17 +29,17 @@ impl View<'_> {
     /// Other machines that have a packed layer, whatever image it is in there; `ring` begins its digest. Each machine asks
     /// others first.
     pub fn having_layer(&self, ring: u64) -> Vec<PeerId> {
-        let me = self.brain.me;
-        let images = self.brain.readings.images.values().flatten();
+        let me = self.brain.me();
+        let images = self.brain.index().images.values().flatten();
         let holders =
             images.filter(|(peer, image)| **peer != me && image.layers.contains(&ring)).map(|(peer, _)| *peer);
-        let alive: BTreeSet<PeerId> = holders.filter(|peer| self.brain.members.state(peer) == State::Alive).collect();
+        let alive: BTreeSet<PeerId> = holders.filter(|peer| self.brain.members().state(peer) == State::Alive).collect();
         ranked(alive, ring ^ me.ring(), HOLDERS_MAX)
     }
 
     /// The first `count` live machines for a place on the ring: all that see the same machines reckon the same.
     pub fn nearest(&self, ring: u64, count: usize) -> Vec<PeerId> {
-        ranked(self.brain.members.live(), ring, count)
+        ranked(self.brain.members().live(), ring, count)
     }
 }
 

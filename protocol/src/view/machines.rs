@@ -26,7 +26,7 @@ impl View<'_> {
     /// For how long so many replacements are held back, and why.
     fn gate_remark(&self, held: u32) -> Option<String> {
         let seconds = |until: u64| until.saturating_sub(self.now.ms).div_ceil(1000);
-        let members = &self.brain.members;
+        let members = self.brain.members();
         let time = match (members.held(self.now), members.pace(self.now)) {
             (Some(Held { sees, of, until_ms: Some(until) }), _) => {
                 format!("for {} s: sees {sees} of {of}", seconds(until))
@@ -52,7 +52,7 @@ impl View<'_> {
     /// When the gate lets go what it holds back: monotonic, ms; `Some(None)`: never by itself. `None`: it holds nothing
     /// back.
     fn gate_opens_ms(&self) -> Option<Option<u64>> {
-        let members = &self.brain.members;
+        let members = self.brain.members();
         let held = members.held(self.now).map(|held| held.until_ms);
         held.or_else(|| members.pace(self.now).map(|pace| Some(pace.until_ms)))
             .or_else(|| self.brain.awaits_until(self.now.ms).map(Some))
@@ -62,7 +62,7 @@ impl View<'_> {
     /// for their machine as long without it, or for a volume. And those that wait for theirs to be switched on.
     fn held_back(&self) -> u32 {
         let Some(opens_ms) = self.gate_opens_ms() else { return 0 };
-        let members = &self.brain.members;
+        let members = self.brain.members();
         let is_held = |entry: &ClaimEntry, lost_after_ms: u64| {
             let loss = members.loss(self.now, &entry.owner, 0);
             let lost_ms = members.since(&entry.owner).unwrap_or(0).saturating_add(lost_after_ms);
@@ -86,8 +86,8 @@ impl View<'_> {
 
     /// Every machine that is known, by name.
     pub fn machines(&self) -> Vec<MachineRow> {
-        let right_ms = self.brain.clocks.majority_ms(self.now);
-        let machines = self.brain.readings.machines.keys();
+        let right_ms = self.brain.majority_offset_ms(self.now);
+        let machines = self.brain.index().machines.keys();
         let mut rows: Vec<MachineRow> = machines.filter_map(|peer| self.machine_row(peer, right_ms)).collect();
         rows.sort_by(|one, two| (&one.name, &one.id).cmp(&(&two.name, &two.id)));
         rows
@@ -95,13 +95,13 @@ impl View<'_> {
 
     /// `right_ms`: how far what most clocks show is ahead of this peer's.
     fn machine_row(&self, peer: &PeerId, right_ms: i64) -> Option<MachineRow> {
-        let machine = self.brain.readings.machines.get(peer)?;
-        let used = self.brain.readings.used(peer);
+        let machine = self.brain.index().machines.get(peer)?;
+        let used = self.brain.index().used(peer);
         let reason = match &machine.executor {
             Executor::None(reason) => Some(reason.clone()),
             _ => None,
         };
-        let state = match self.brain.members.state(peer) {
+        let state = match self.brain.members().state(peer) {
             State::Left => "left",
             State::Down => "down",
             State::Suspect => "suspect",
@@ -126,7 +126,7 @@ impl View<'_> {
             age_seconds: self.now.wall.saturating_sub(machine.life_since) / 1000,
             clock_offset_ms: self.brain.clock_offset_ms(self.now, peer, right_ms),
             reason,
-            this: *peer == self.brain.me,
+            this: *peer == self.brain.me(),
             written: self.brain.complete(peer),
         })
     }
@@ -134,26 +134,26 @@ impl View<'_> {
     /// A machine by name, by identity, or by a unique beginning of the identity. Of several of one
     /// name one that lives is meant, and this one before others.
     pub fn machine(&self, name: &str) -> Option<(PeerId, MachineRow)> {
-        let machines = &self.brain.readings.machines;
-        let rank = |peer: &PeerId| (self.brain.members.state(peer), *peer != self.brain.me, *peer);
+        let machines = &self.brain.index().machines;
+        let rank = |peer: &PeerId| (self.brain.members().state(peer), *peer != self.brain.me(), *peer);
         let named = machines.iter().filter(|(_, machine)| machine.name == name).map(|(peer, _)| *peer);
         let peer = named.min_by_key(rank).or_else(|| {
             let mut by_id = machines.keys().filter(|peer| name.len() >= 6 && peer.hex().starts_with(name));
             by_id.next().copied().filter(|_| by_id.next().is_none())
         })?;
-        Some((peer, self.machine_row(&peer, self.brain.clocks.majority_ms(self.now))?))
+        Some((peer, self.machine_row(&peer, self.brain.majority_offset_ms(self.now))?))
     }
 
     /// The cluster as this peer sees it. Warnings and counts of bad input are the driver's to add.
     pub fn status(&self) -> Status {
-        let claims = self.brain.readings.all_claims();
+        let claims = self.brain.index().all_claims();
         let running = claims.filter(|entry| entry.claim.state == ClaimState::Running && self.absence(entry).is_none());
         Status {
-            cluster_id: self.brain.config.cluster.hex(),
-            machine: self.brain.machine_name(&self.brain.me),
-            version: self.brain.readings.machines.get(&self.brain.me).map_or(String::new(), |m| m.version.clone()),
+            cluster_id: self.brain.config().cluster.hex(),
+            machine: self.brain.state().machine_name(&self.brain.me()),
+            version: self.brain.index().machines.get(&self.brain.me()).map_or(String::new(), |m| m.version.clone()),
             machines_alive: self.members_seen(),
-            machines_known: self.brain.members.known_count() as u32,
+            machines_known: self.brain.members().known_count() as u32,
             tasks_running: running.count() as u32,
             tasks_pending: self.pending(),
             holding_back: self.held_back(),
@@ -168,7 +168,7 @@ impl View<'_> {
     /// Sentences about machines that write more than anybody takes of one.
     fn floods(&self) -> Vec<String> {
         let flood = |(peer, refused): (PeerId, u64)| {
-            let name = self.brain.machine_name(&peer);
+            let name = self.brain.state().machine_name(&peer);
             format!(
                 "{name} writes more than its budget: {refused} of its messages were refused lately, and not handed on"
             )
@@ -179,8 +179,8 @@ impl View<'_> {
     /// Sentences about machines that nobody can tell apart by name.
     fn namesakes(&self) -> Vec<String> {
         let mut names: BTreeMap<&str, u32> = BTreeMap::new();
-        let members = self.brain.readings.machines.iter();
-        for (_, machine) in members.filter(|(peer, _)| self.brain.members.state(peer) <= State::Suspect) {
+        let members = self.brain.index().machines.iter();
+        for (_, machine) in members.filter(|(peer, _)| self.brain.members().state(peer) <= State::Suspect) {
             *names.entry(&machine.name).or_default() += 1;
         }
         let shared = names.into_iter().filter(|(_, count)| *count > 1);

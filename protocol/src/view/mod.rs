@@ -42,7 +42,7 @@ impl Brain {
 impl View<'_> {
     /// Machines held for alive, this one included.
     pub fn members_seen(&self) -> u32 {
-        self.brain.members.live_count() as u32
+        self.brain.members().live_count() as u32
     }
 
     /// Whether a task has finished: the document says so, or a claim of which it does not tell yet. `revision`: of the
@@ -55,7 +55,7 @@ impl View<'_> {
         }
         // What finished before another revision did says nothing of this one, even where the same was deployed before.
         let floor = outcome.map(|outcome| outcome.attempt);
-        let entries = self.brain.readings.slots(&document.app, service).and_then(|slots| slots.get(slot));
+        let entries = self.brain.index().slots(&document.app, service).and_then(|slots| slots.get(slot));
         entries.into_iter().flatten().any(|entry| {
             let claim = &entry.claim;
             claim.state == ClaimState::Exited
@@ -71,17 +71,17 @@ impl View<'_> {
     }
 
     pub(crate) fn living(&self) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
-        self.brain.documents.iter().filter(|(_, document)| !document.deleted && !document.is_empty())
+        self.brain.documents().iter().filter(|(_, document)| !document.deleted && !document.is_empty())
     }
 
     /// The name people know a machine by.
     pub fn name_of(&self, peer: &PeerId) -> String {
-        self.brain.machine_name(peer)
+        self.brain.state().machine_name(peer)
     }
 
     /// Whether a peer was a member and is none any more.
     pub fn has_departed(&self, peer: &PeerId) -> bool {
-        self.brain.readings.departed.contains_key(peer)
+        self.brain.index().departed.contains_key(peer)
     }
 }
 

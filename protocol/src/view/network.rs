@@ -65,12 +65,12 @@ pub struct TaskNet {
 impl View<'_> {
     /// The machines of the network.
     pub fn network_machines(&self) -> Machines {
-        let readings = &self.brain.readings;
-        let own = readings.machines.get(&self.brain.me).and_then(|own| own.network);
+        let readings = self.brain.index();
+        let own = readings.machines.get(&self.brain.me()).and_then(|own| own.network);
         let others = readings.machines.iter().filter_map(|(peer, machine)| {
             let subnet = machine.network?.subnet?;
-            let is_its_own = readings.owner_of(subnet) == Some(*peer) && *peer != self.brain.me;
-            let is_there = self.brain.members.state(peer) <= State::Suspect;
+            let is_its_own = readings.owner_of(subnet) == Some(*peer) && *peer != self.brain.me();
+            let is_there = self.brain.members().state(peer) <= State::Suspect;
             (is_its_own && is_there).then(|| MachineNet {
                 peer: *peer,
                 name: machine.name.clone(),
@@ -85,7 +85,7 @@ impl View<'_> {
     pub fn network_apps(&self, only: Option<&BTreeSet<String>>) -> BTreeMap<String, AppNet> {
         let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
         let wanted = |app: &&AppId| only.is_none_or(|only| only.contains(&app.name));
-        for app in self.brain.readings.claims.keys().filter(wanted) {
+        for app in self.brain.index().claims.keys().filter(wanted) {
             self.add_members(app, apps.entry(app.name.clone()).or_default());
         }
         for (app, document) in self.living() {
@@ -112,22 +112,22 @@ impl View<'_> {
     }
 
     fn add_members(&self, app: &AppId, net: &mut AppNet) {
-        let services = self.brain.readings.claims.get(app);
+        let services = self.brain.index().claims.get(app);
         let claims = services.into_iter().flat_map(|services| services.values()).flat_map(|slots| slots.values());
         for entry in claims.flatten() {
             let claim = &entry.claim;
             let Some(address) = claim.address.filter(|_| !claim.state.has_ended()) else { continue };
-            if self.brain.members.state(&entry.owner) > State::Suspect {
+            if self.brain.members().state(&entry.owner) > State::Suspect {
                 continue;
             }
-            let document = self.brain.documents.get(app);
+            let document = self.brain.documents().get(app);
             let service = document.and_then(|document| document.spec.services.get(&claim.task.service));
             let shared = service.into_iter().flat_map(|service| &service.networks).map(|name| format!("shared {name}"));
             let networks: Vec<String> = std::iter::once(format!("app {}", app.name)).chain(shared).collect();
             for network in &networks {
                 net.members.entry(network.clone()).or_default().insert(address);
             }
-            if entry.owner == self.brain.me {
+            if entry.owner == self.brain.me() {
                 let lent = claim.ports.iter().filter(|port| !port.ingress && runs(entry)).cloned().collect();
                 net.here.push(TaskNet { claim: claim.id, address, networks, lent });
             }
@@ -139,9 +139,9 @@ impl View<'_> {
     /// only while there are no others.
     pub(crate) fn answering(&self, app: &AppId, service: &str) -> Vec<&ClaimEntry> {
         let (mut sure, mut doubtful) = (Vec::new(), Vec::new());
-        let slots = self.brain.readings.slots(app, service);
+        let slots = self.brain.index().slots(app, service);
         for entry in slots.into_iter().flat_map(|slots| slots.values()).flatten().filter(|entry| runs(entry)) {
-            match self.brain.members.state(&entry.owner) {
+            match self.brain.members().state(&entry.owner) {
                 State::Alive if entry.claim.health.serves() => sure.push(entry),
                 // One that fails its check where another's machine is silent: either may be the better.
                 State::Alive | State::Suspect => doubtful.push(entry),

@@ -15,15 +15,15 @@ impl View<'_> {
     pub fn rebalance(&self) -> (Rebalance, Vec<Relocation>) {
         let brain = self.brain;
         let mut places: BTreeMap<PeerId, Place> = BTreeMap::new();
-        for (peer, machine) in brain.readings.machines.iter() {
+        for (peer, machine) in brain.index().machines.iter() {
             let runs = !matches!(machine.executor, Executor::None(_)) && !machine.draining;
-            if runs && brain.members.state(peer) == State::Alive {
-                let (capacity, used) = (machine.capacity.clone(), brain.readings.used(peer).clone());
+            if runs && brain.members().state(peer) == State::Alive {
+                let (capacity, used) = (machine.capacity.clone(), brain.index().used(peer).clone());
                 places.insert(*peer, Place { capacity, used, services: BTreeMap::new() });
             }
         }
         let mut tasks = Vec::new();
-        for entry in brain.readings.all_claims().filter(|entry| !entry.claim.state.has_ended()) {
+        for entry in brain.index().all_claims().filter(|entry| !entry.claim.state.has_ended()) {
             let claim = &entry.claim;
             let Some(place) = places.get_mut(&entry.owner) else { continue };
             *place.services.entry((claim.task.app.name.clone(), claim.task.service.clone())).or_default() += 1;
@@ -37,7 +37,7 @@ impl View<'_> {
                 tasks.push(Movable { owner: entry.owner, claim: claim.id, task: claim.task.clone(), need, takes });
             }
         }
-        let mix = brain.readings.mix_now();
+        let mix = brain.index().mix_now();
         let before = evenness(&places, &mix);
         let may = |task: &Movable, to: &PeerId, place: &Place| self.may_go(task, to, place).unwrap_or(false);
         let moves = plan(&mut places, tasks, &mix, may);
@@ -48,8 +48,8 @@ impl View<'_> {
         };
         let told = moves.iter().map(|one| MoveRow {
             task: one.task.to_string(),
-            from: brain.machine_name(&one.from),
-            to: brain.machine_name(&one.to),
+            from: brain.state().machine_name(&one.from),
+            to: brain.state().machine_name(&one.to),
             pays: one.pays,
         });
         let told =
@@ -62,7 +62,7 @@ impl View<'_> {
     /// spread over labels stays where it is counted.
     fn may_go(&self, task: &Movable, to: &PeerId, place: &Place) -> Option<bool> {
         let (brain, app, service) = (self.brain, &task.task.app, self.service_of(&task.task)?);
-        let (here, there) = (brain.readings.machines.get(&task.owner)?, brain.readings.machines.get(to)?);
+        let (here, there) = (brain.index().machines.get(&task.owner)?, brain.index().machines.get(to)?);
         let count = |app: &str, service: &str| {
             place.services.get(&(app.to_string(), service.to_string())).copied().unwrap_or(0)
         };
@@ -76,7 +76,7 @@ impl View<'_> {
     }
 
     fn service_of(&self, task: &crate::base::ids::TaskId) -> Option<&ServiceSpec> {
-        let document = self.brain.documents.get(&task.app).filter(|document| !document.deleted)?;
+        let document = self.brain.documents().get(&task.app).filter(|document| !document.deleted)?;
         document.spec.services.get(&task.service)
     }
 }

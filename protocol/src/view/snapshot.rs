@@ -74,17 +74,17 @@ impl View<'_> {
     /// Everything that this peer holds; records are shared, not copied.
     pub fn snapshot(&self) -> Snapshot {
         let brain = self.brain;
-        let owners = || brain.ledger.owners();
+        let owners = || brain.ledger().owners();
         Snapshot {
             format: FORMAT,
-            cluster: brain.config.cluster,
-            peer: brain.me,
+            cluster: brain.config().cluster,
+            peer: brain.me(),
             as_of: self.now.wall,
-            minority_hold_ms: brain.config.minority_hold_ms,
-            live: brain.members.live().collect(),
+            minority_hold_ms: brain.config().minority_hold_ms,
+            live: brain.members().live().collect(),
             owners: owners().map(|owner| (owner.id, owner.complete, owner.floor)).collect(),
             records: owners().flat_map(|owner| owner.records()).cloned().collect(),
-            membership: brain.members.remembered(),
+            membership: brain.members().remembered(),
         }
     }
 }

@@ -8,7 +8,7 @@ use super::View;
 use crate::api::{PortRow, TaskRow};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::rfc3339;
-use crate::brain::planning::revision_of;
+use crate::brain::revision_of;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -90,7 +90,7 @@ impl View<'_> {
             }
             if entry.claim.state.has_ended() {
                 finished.push(Finished::Claim(entry));
-            } else if self.brain.members.state(&entry.owner) <= State::Suspect {
+            } else if self.brain.members().state(&entry.owner) <= State::Suspect {
                 live.push(self.claim_row(entry));
                 shown.insert((task.app.clone(), task.service.clone(), task.slot.clone()));
             }
@@ -149,7 +149,7 @@ impl View<'_> {
     /// The ended claim that an outcome is of, where it is still known. A copy of the same attempt may have been
     /// superseded: that is not how the task ended.
     fn claim_of(&self, app: &AppId, service: &str, outcome: &Outcome) -> Option<ClaimId> {
-        let claims = self.brain.readings.slots(app, service)?.get(&outcome.slot)?;
+        let claims = self.brain.index().slots(app, service)?.get(&outcome.slot)?;
         let is_it = |entry: &&ClaimEntry| {
             let claim = &entry.claim;
             claim.state.has_ended()
@@ -162,7 +162,7 @@ impl View<'_> {
     /// The row of an outcome whose claim is forgotten, or was never seen to end.
     fn outcome_row(&self, app: &AppId, service: &str, outcome: &Outcome) -> TaskRow {
         let mut row = self.row(app, service, &outcome.slot);
-        row.machine = outcome.machine.map(|peer| self.brain.machine_name(&peer));
+        row.machine = outcome.machine.map(|peer| self.brain.state().machine_name(&peer));
         row.state = if outcome.exit_code.is_some() { "exited" } else { "failed" }.into();
         row.attempt = outcome.attempt;
         row.exit_code = outcome.exit_code;
@@ -198,10 +198,10 @@ impl View<'_> {
     }
 
     fn pending_row(&self, app: &AppId, service: &str, slot: &str, reasons: &[String]) -> TaskRow {
-        let absent = self.brain.readings.slots(app, service).and_then(|slots| slots.get(slot));
+        let absent = self.brain.index().slots(app, service).and_then(|slots| slots.get(slot));
         let absent = absent.into_iter().flatten().filter_map(|entry| Some((self.absence(entry)?, entry.owner)));
         let reasons: Vec<String> = absent
-            .map(|(why, owner)| format!("it ran on {}; {why}", self.brain.machine_name(&owner)))
+            .map(|(why, owner)| format!("it ran on {}; {why}", self.brain.state().machine_name(&owner)))
             .chain(reasons.iter().cloned())
             .collect();
         let reason = (!reasons.is_empty()).then(|| reasons.join("; "));
@@ -219,9 +219,9 @@ impl View<'_> {
             ingress: port.ingress,
         });
         TaskRow {
-            machine: Some(self.brain.machine_name(&entry.owner)),
+            machine: Some(self.brain.state().machine_name(&entry.owner)),
             state: claim.state.word().into(),
-            address: claim.address.map(|own| own.to_string()).or_else(|| self.brain.address_of(&entry.owner)),
+            address: claim.address.map(|own| own.to_string()).or_else(|| self.brain.state().address_of(&entry.owner)),
             ports: ports.collect(),
             attempt: claim.attempt,
             started_at: claim.started_at.map(rfc3339),
@@ -240,15 +240,15 @@ impl View<'_> {
     /// Claims of the apps of one name, or of all.
     fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
         let id = |name: &str, generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
-        let named = app.map(|name| self.brain.readings.claims.range(id(name, 0)..=id(name, u32::MAX)));
-        let all = app.is_none().then(|| self.brain.readings.claims.iter());
+        let named = app.map(|name| self.brain.index().claims.range(id(name, 0)..=id(name, u32::MAX)));
+        let all = app.is_none().then(|| self.brain.index().claims.iter());
         let services = named.into_iter().flatten().chain(all.into_iter().flatten()).flat_map(|(_, held)| held.values());
         services.flat_map(|slots| slots.values()).flatten()
     }
 
     pub(crate) fn is_outdated(&self, entry: &ClaimEntry) -> bool {
         let task = &entry.claim.task;
-        let document = self.brain.documents.get(&task.app);
+        let document = self.brain.documents().get(&task.app);
         let named = |document: &Arc<Document>| {
             let service = document.spec.services.get(&task.service)?;
             Some(revision_of(document, &task.service, service))
@@ -261,7 +261,7 @@ impl View<'_> {
         if entry.claim.state.has_ended() {
             return None;
         }
-        match self.brain.members.state(&entry.owner) {
+        match self.brain.members().state(&entry.owner) {
             State::Alive => None,
             State::Suspect => Some("its machine does not answer".into()),
             State::Down | State::Left => Some("its machine is down".into()),
@@ -270,7 +270,7 @@ impl View<'_> {
 
     fn reasons(&self, app: &AppId, service: &str) -> Vec<String> {
         let steward = self.brain.steward_of(app);
-        let all = self.brain.readings.stewardships.get(app);
+        let all = self.brain.index().stewardships.get(app);
         let record = all.and_then(|all| steward.and_then(|peer| all.get(&peer)).or_else(|| all.values().next()));
         let pending = record.and_then(|record| record.pending.iter().find(|pending| pending.service == service));
         pending.map(|pending| pending.reasons.clone()).unwrap_or_default()
@@ -278,8 +278,9 @@ impl View<'_> {
 
     /// The living app of one name, or all.
     pub(super) fn living_of(&self, app: Option<&str>) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
-        let named =
-            app.and_then(|name| self.brain.app_named(name)).and_then(|app| self.brain.documents.get_key_value(app));
+        let named = app
+            .and_then(|name| self.brain.state().app_named(name))
+            .and_then(|app| self.brain.documents().get_key_value(app));
         let all = app.is_none().then(|| self.living());
         named.into_iter().chain(all.into_iter().flatten())
     }
@@ -297,7 +298,7 @@ impl View<'_> {
         };
         let mut found: Vec<&ClaimEntry> = self.claims_of(Some(app)).filter(by_name).collect();
         if found.is_empty() && name.len() >= 8 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let readings = &self.brain.readings;
+            let readings = self.brain.index();
             found = match ClaimId::from_hex(name) {
                 // Peers name claims whole, and often.
                 Some(id) => readings.machines.keys().filter_map(|owner| readings.find(owner, &id)).collect(),
@@ -310,15 +311,15 @@ impl View<'_> {
         // The app that lives comes first, then whatever was begun last.
         found.sort_by_key(|entry| {
             let claim = &entry.claim;
-            let lives = self.brain.documents.get(&claim.task.app).is_some_and(|document| !document.deleted);
+            let lives = self.brain.documents().get(&claim.task.app).is_some_and(|document| !document.deleted);
             let begun = if lives { 0 } else { claim.accepted_at };
             (Reverse((lives, begun, claim.attempt, claim.accepted_at)), entry.owner)
         });
         let at = |entry: &ClaimEntry| ClaimAt {
             claim: entry.claim.id,
             owner: entry.owner,
-            owner_name: self.brain.machine_name(&entry.owner),
-            reachable: matches!(self.brain.members.state(&entry.owner), State::Alive | State::Suspect),
+            owner_name: self.brain.state().machine_name(&entry.owner),
+            reachable: matches!(self.brain.members().state(&entry.owner), State::Alive | State::Suspect),
             row: self.claim_row(entry),
         };
         found.into_iter().map(at).collect()
@@ -326,19 +327,19 @@ impl View<'_> {
 
     /// The task of one of this machine's own claims.
     pub fn own_task(&self, claim: &ClaimId) -> Option<&TaskId> {
-        self.brain.readings.find(&self.brain.me, claim).map(|entry| &entry.claim.task)
+        self.brain.index().find(&self.brain.me(), claim).map(|entry| &entry.claim.task)
     }
 
     /// The claims of each slot of a service that waits: it is wanted, not finished, and no machine that is there has it.
     pub(crate) fn waiting(&self, document: &Document, service: &str) -> impl Iterator<Item = &[ClaimEntry]> {
         let spec = &document.spec.services[service];
         let revision = revision_of(document, service, spec);
-        let slots = self.brain.readings.slots(&document.app, service);
+        let slots = self.brain.index().slots(&document.app, service);
         let shown = self.brain.shown_slots(&document.app, document, service, spec);
         shown.into_iter().filter_map(move |slot| {
             let claims = slots.and_then(|slots| slots.get(&slot)).map(Vec::as_slice).unwrap_or_default();
             let has = |entry: &ClaimEntry| {
-                !entry.claim.state.has_ended() && self.brain.members.state(&entry.owner) <= State::Suspect
+                !entry.claim.state.has_ended() && self.brain.members().state(&entry.owner) <= State::Suspect
             };
             let waits = !claims.iter().any(has) && !self.is_finished(document, service, revision, &slot);
             waits.then_some(claims)

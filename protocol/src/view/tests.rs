@@ -64,16 +64,16 @@ fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Cl
         }
         document.outcomes.insert("work".into(), [(outcome.slot.clone(), outcome)].into());
     }
-    brain.documents.insert(app(), Arc::new(document));
+    brain.documents_mut().insert(app(), Arc::new(document));
     for (owner, claim) in claims {
-        brain.readings.claim(NOW.ms, owner, claim.id, Some(Arc::new(claim)));
+        brain.index_mut().claim(NOW.ms, owner, claim.id, Some(Arc::new(claim)));
     }
     brain
 }
 
 /// What is told of the one service.
 fn explained(brain: &Brain) -> ServiceExplained {
-    brain.view(brain.now).explain(&Subject::of("job")).unwrap().services.remove(0)
+    brain.view(brain.now()).explain(&Subject::of("job")).unwrap().services.remove(0)
 }
 
 #[test]
@@ -101,8 +101,8 @@ fn a_run_that_is_due_here_waits_once_its_steward_has_had_time() {
     let service = ServiceSpec { schedule: Some(schedule), ..work(1) };
     for (late_ms, waits) in [(0, 0), (9_999, 0), (10_000, 1), (60_000, 1)] {
         let mut brain = peer(&service, None, vec![]);
-        brain.now = Now { ms: 1, wall: due + late_ms };
-        let rows = brain.view(brain.now).tasks(&TaskFilter::default());
+        brain.set_now(Now { ms: 1, wall: due + late_ms });
+        let rows = brain.view(brain.now()).tasks(&TaskFilter::default());
         assert_eq!(rows.len(), waits, "{late_ms}: {rows:?}");
     }
 }
@@ -126,8 +126,8 @@ fn how_long_ago_a_task_was_placed_is_told_by_its_machines_clock() {
         let claim = Claim { accepted_at: wall - 5_000, ..claim(&service, 1, ClaimState::Accepted) };
         let mut brain = peer(&service, None, vec![(machine, claim)]);
         let member = Member { id: other, rack: None, life: 1, restarting_until: None, wall: NOW.wall, draining: false };
-        brain.members.upsert(NOW, member);
-        brain.clocks.heard(NOW, other, &Stamp(NOW.wall + HOUR_MS, 7, Some((NOW.ms, 0))));
+        brain.members_mut().upsert(NOW, member);
+        brain.record_clock(NOW, other, &Stamp(NOW.wall + HOUR_MS, 7, Some((NOW.ms, 0))));
         let told = explained(&brain);
         assert!(told.tasks[0].why.contains("accepted it 5 s ago"), "{told:?}");
     }
@@ -137,7 +137,7 @@ fn how_long_ago_a_task_was_placed_is_told_by_its_machines_clock() {
 fn how_long_tasks_have_no_place_is_told_by_the_clocks_of_the_most() {
     let mut brain = peer(&work(1), None, vec![]);
     for other in [2, 3] {
-        brain.clocks.heard(NOW, PeerId([other; 32]), &Stamp(NOW.wall - HOUR_MS, 7, Some((NOW.ms, 0))));
+        brain.record_clock(NOW, PeerId([other; 32]), &Stamp(NOW.wall - HOUR_MS, 7, Some((NOW.ms, 0))));
     }
     let after = |ms| Now { ms: NOW.ms + ms, wall: NOW.wall + ms };
     let spec = AppSpec { services: [("work".to_string(), work(2))].into(), single_run: false };
@@ -152,19 +152,19 @@ fn how_long_tasks_have_no_place_is_told_by_the_clocks_of_the_most() {
 fn what_a_steward_changes_by_itself_is_not_lost_with_its_app() {
     for (author, conflicts) in [("ada", 1), (STEWARD, 0)] {
         let mut brain = peer(&work(1), None, vec![]);
-        let mut here = Document::clone(&brain.documents[&app()]);
+        let mut here = Document::clone(&brain.documents()[&app()]);
         let order = RolloutOrder { revision: work(2).revision(), word: OrderWord::Back };
         let back = Edit::Back { service: "work".into(), spec: Box::new(work(2)), order };
         let bytes = here.clone().edit(Hand::new(&GONE, 1), &back).unwrap();
         here.edit(Hand::new(&ME, 1), &Edit::Delete);
         here.apply(&bytes).unwrap();
-        brain.documents.insert(app(), Arc::new(here));
+        brain.documents_mut().insert(app(), Arc::new(here));
         let key = RecordKey { kind: Kind::CHANGE, id: "1".into() };
         let value = encode(&ChangeValue { app: app(), bytes, author: author.into(), summary: String::new() });
         let record = Record { owner: GONE, key: key.clone(), seq: 1, stamp: 0, schema: SCHEMA, value: Some(value) };
         let proof = Proof { prev: 0, path: Vec::new(), signature: Signature([0; 64]) };
-        brain.ledger.restore(Arc::new(Stored::new(Arc::new(record), proof)));
-        brain.readings.changes.insert(app(), Arc::new([(GONE, key)].into()));
+        brain.ledger_mut().restore(Arc::new(Stored::new(Arc::new(record), proof)));
+        brain.index_mut().changes.insert(app(), Arc::new([(GONE, key)].into()));
         let history = brain.view(NOW).history("job", false).unwrap();
         assert_eq!(history.conflicts.len(), conflicts, "{author}: {history:?}");
     }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::brain::auctioning::tests::{app, founder};
+use crate::brain::test_support::{app, founder};
 use crate::ledger::record::{Proof, Record, RecordKey, SCHEMA, Signature};
 
 #[test]
@@ -11,9 +11,9 @@ fn who_has_written_as_much_as_others_keep_takes_removals_alone() {
     let id: Arc<str> = "x".repeat(2 << 20).into();
     for kind in 100..228 {
         let key = RecordKey { kind: Kind(kind), id: id.clone() };
-        let record = Record { owner: brain.me, key, seq: kind.into(), stamp: 0, schema: SCHEMA, value: None };
+        let record = Record { owner: brain.cx.me(), key, seq: kind.into(), stamp: 0, schema: SCHEMA, value: None };
         let proof = Proof { prev: 0, path: Vec::new(), signature: Signature([0; 64]) };
-        brain.ledger.restore(Arc::new(Stored::new(Arc::new(record), proof)));
+        brain.ledger_mut().restore(Arc::new(Stored::new(Arc::new(record), proof)));
     }
     assert!(matches!(brain.fits(&shop, &scale), Err(Refusal::Invalid(_))));
     assert_eq!(brain.fits(&shop, &Edit::Delete), Ok(()));

@@ -509,6 +509,12 @@ impl Readings {
             self.images.get_key_value(&tagged).map(|(name, _)| name.as_str())
         })
     }
+
+    /// Whose a subnet is: of all members that say so the one that was admitted first.
+    pub fn owner_of(&self, subnet: Subnet) -> Option<PeerId> {
+        let admitted = |peer: &PeerId| self.admissions.get(peer).map_or(u64::MAX, |(_, admission)| admission.at);
+        self.subnets.get(&subnet)?.iter().copied().min_by_key(|peer| (admitted(peer), *peer))
+    }
 }
 
 /// What stands under a key, new or known; the key is copied only where it is new.

@@ -46,8 +46,8 @@ impl View<'_> {
     ) -> Vec<MachineReason> {
         let need = spec.need();
         let mut groups: BTreeMap<Why, Group> = BTreeMap::new();
-        for (peer, machine) in self.brain.readings.machines.iter() {
-            if self.brain.members.state(peer) == State::Left {
+        for (peer, machine) in self.brain.index().machines.iter() {
+            if self.brain.members().state(peer) == State::Left {
                 continue;
             }
             let has = efforts.has.get(peer).copied().unwrap_or(0);
@@ -59,7 +59,7 @@ impl View<'_> {
                 Some(passed_over) => self.passed_over_words(peer, passed_over),
                 None => self.answer_words(app, peer, machine, &need, efforts),
             };
-            let free_of = |dimension: &str| machine.capacity.free(self.brain.readings.used(peer), dimension);
+            let free_of = |dimension: &str| machine.capacity.free(self.brain.index().used(peer), dimension);
             let why = match why {
                 Why::Full(dimension) if free_of(&dimension) >= need.get(&dimension) => Why::Reserved(dimension),
                 Why::Bid if efforts.plan.together => {
@@ -85,7 +85,7 @@ impl View<'_> {
     }
 
     fn passed_over_words(&self, peer: &PeerId, passed_over: PassedOver) -> Why {
-        let since_ms = self.brain.members.since(peer).map_or(0, |since| self.now.ms.saturating_sub(since));
+        let since_ms = self.brain.members().since(peer).map_or(0, |since| self.now.ms.saturating_sub(since));
         let away = |code, text| Why::Away { code, text };
         match passed_over {
             PassedOver::Down => away("down", format!("down for {}", time(since_ms))),
@@ -104,7 +104,7 @@ impl View<'_> {
         need: &Resources,
         efforts: &Efforts<'_>,
     ) -> Why {
-        let short = machine.capacity.lacks(self.brain.readings.used(peer), need);
+        let short = machine.capacity.lacks(self.brain.index().used(peer), need);
         let too_small = machine.capacity.lacks(&Resources::default(), need);
         let why = match efforts.answers.and_then(|answers| answers.declines.get(peer)) {
             Some(reason) => declined(reason.clone()),
@@ -127,7 +127,7 @@ impl View<'_> {
 
     /// The service whose task has a dimension of a machine for itself.
     fn taker(&self, app: &AppId, peer: &PeerId, dimension: &str) -> Option<String> {
-        let mut claims = self.brain.readings.claims_of(peer);
+        let mut claims = self.brain.index().claims_of(peer);
         let task = &claims.find(|claim| !claim.state.has_ended() && claim.need.get(dimension) > 0)?.task;
         let own = if task.app == *app { "this app's " } else { "" };
         Some(format!("{own}{}/{}", task.app.name, task.service))
@@ -155,7 +155,7 @@ impl View<'_> {
             Why::Bid => ("bid", "bid, and was given other tasks of the service; to be asked again".into()),
             Why::Silent => ("silent", "was asked and did not answer in time".into()),
         };
-        let mut machines: Vec<String> = group.peers.iter().map(|peer| self.brain.machine_name(peer)).collect();
+        let mut machines: Vec<String> = group.peers.iter().map(|peer| self.brain.state().machine_name(peer)).collect();
         let count = machines.len() as u32;
         machines.sort();
         machines.truncate(NAMES_MAX);

@@ -58,8 +58,8 @@ impl View<'_> {
     /// There is no such app, service or task.
     pub fn explain(&self, subject: &Subject) -> Result<Explanation, ExplainError> {
         let missing = || ExplainError::NoApp(subject.app.clone());
-        let app = self.brain.app_named(&subject.app).ok_or_else(missing)?;
-        let document = self.brain.documents.get(app).ok_or_else(missing)?;
+        let app = self.brain.state().app_named(&subject.app).ok_or_else(missing)?;
+        let document = self.brain.documents().get(app).ok_or_else(missing)?;
         let services = &document.spec.services;
         if let Some(service) = &subject.service {
             let has = || services.keys().cloned().collect::<Vec<_>>().join(", ");
@@ -76,9 +76,9 @@ impl View<'_> {
         Ok(Explanation {
             app: app.name.clone(),
             generation: app.generation,
-            steward: self.brain.steward_of(app).map(|peer| self.brain.machine_name(&peer)),
-            told_by: self.brain.machine_name(&self.brain.me),
-            by_steward: self.brain.steward_of(app) == Some(self.brain.me),
+            steward: self.brain.steward_of(app).map(|peer| self.brain.state().machine_name(&peer)),
+            told_by: self.brain.state().machine_name(&self.brain.me()),
+            by_steward: self.brain.steward_of(app) == Some(self.brain.me()),
             services: meant
                 .map(|service| self.explain_service(app, document, service, subject.slot.as_deref()))
                 .collect(),
@@ -88,7 +88,7 @@ impl View<'_> {
 
     /// The peer that looks after the living app of this name.
     pub fn steward(&self, app: &str) -> Option<PeerId> {
-        self.brain.steward_of(self.brain.app_named(app)?)
+        self.brain.steward_of(self.brain.state().app_named(app)?)
     }
 
     fn explain_service(&self, app: &AppId, document: &Document, name: &str, slot: Option<&str>) -> ServiceExplained {

@@ -7,7 +7,7 @@ use super::words::{count, time};
 use crate::api::{ServiceExplained, WaitingTask};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::Efforts;
-use crate::brain::planning::revision_of;
+use crate::brain::revision_of;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
@@ -28,7 +28,7 @@ impl View<'_> {
     ) -> u32 {
         let spec = &document.spec.services[service];
         let revision = revision_of(document, service, spec);
-        let slots = self.brain.readings.slots(app, service);
+        let slots = self.brain.index().slots(app, service);
         let volume = self.waits_for_volume(app, spec);
         let missing: BTreeSet<&str> = efforts.plan.missing.iter().map(|missing| missing.slot.as_str()).collect();
         let mut placeless = 0;
@@ -42,7 +42,7 @@ impl View<'_> {
             }
             let entries = slots.and_then(|slots| slots.get(&slot)).map_or(&[][..], Vec::as_slice);
             let here = |entry: &&ClaimEntry| {
-                !entry.claim.state.has_ended() && self.brain.members.state(&entry.owner) <= State::Suspect
+                !entry.claim.state.has_ended() && self.brain.members().state(&entry.owner) <= State::Suspect
             };
             let live = entries.iter().filter(here).min_by_key(|entry| entry.claim.state != ClaimState::Running);
             if live.is_some_and(|entry| entry.claim.state == ClaimState::Running) {
@@ -77,7 +77,7 @@ impl View<'_> {
         all: &[ClaimEntry],
         efforts: &Efforts<'_>,
     ) -> String {
-        let name = |peer: &PeerId| self.brain.machine_name(peer);
+        let name = |peer: &PeerId| self.brain.state().machine_name(peer);
         let left = |until_ms: u64| time(until_ms.saturating_sub(self.now.ms));
         if let Some(entry) = live {
             let at = name(&entry.owner);
@@ -157,7 +157,7 @@ impl View<'_> {
 
     /// What a machine's own clock shows, as far as can be told, ms: its claims go by that.
     fn wall_at(&self, machine: &PeerId) -> u64 {
-        let right_ms = self.brain.clocks.majority_ms(self.now);
+        let right_ms = self.brain.majority_offset_ms(self.now);
         let offset_ms = self.brain.clock_offset_ms(self.now, machine, right_ms).unwrap_or(0);
         self.now.wall.saturating_add_signed(right_ms.saturating_add(offset_ms))
     }

@@ -70,13 +70,13 @@ impl View<'_> {
                 }
                 continue;
             };
-            let machine = self.brain.machine_name(&holder);
-            if self.brain.members.state(&holder) == State::Down {
-                let since = self.brain.members.since(&holder).map_or(0, |since| self.now.ms.saturating_sub(since));
+            let machine = self.brain.state().machine_name(&holder);
+            if self.brain.members().state(&holder) == State::Down {
+                let since = self.brain.members().since(&holder).map_or(0, |since| self.now.ms.saturating_sub(since));
                 let way_out = format!("`rialto volume release {name}` gives it up");
                 return Some(format!("volume {name} is on {machine}, down for {}; {way_out}", time(since)));
             }
-            if self.brain.readings.machines.get(&holder).is_some_and(|machine| machine.draining) {
+            if self.brain.index().machines.get(&holder).is_some_and(|machine| machine.draining) {
                 return Some(format!("volume {name} is on {machine}, which is being drained"));
             }
         }
@@ -87,10 +87,10 @@ impl View<'_> {
     /// there is no machine to ask.
     pub fn unallowed_folder(&self, spec: &AppSpec) -> Option<(String, String)> {
         const MACHINES_MAX: usize = 8;
-        let departed = &self.brain.readings.departed;
+        let departed = &self.brain.index().departed;
         let machines: Vec<&Machine> = self
             .brain
-            .readings
+            .index()
             .machines
             .iter()
             .filter(|(peer, machine)| {
@@ -128,7 +128,7 @@ impl View<'_> {
             Some((holder, _)) => {
                 format!(
                     "volume {name} is on {}: its tasks run there and nowhere else",
-                    self.brain.machine_name(&holder)
+                    self.brain.state().machine_name(&holder)
                 )
             }
             None => format!("volume {name} is made where the first task starts: the others go there"),
@@ -155,12 +155,12 @@ impl View<'_> {
     /// None is meant, or several are.
     pub fn volume(&self, name: &str, machine: Option<&PeerId>) -> Result<VolumeAt, NoVolume> {
         let here = |owner: &PeerId| machine.is_none_or(|machine| machine == owner);
-        let all = || self.brain.readings.volumes.iter().filter(|(owner, _)| here(owner));
+        let all = || self.brain.index().volumes.iter().filter(|(owner, _)| here(owner));
         let at = |(owner, volume): (&PeerId, &Volume)| VolumeAt {
             volume: volume.clone(),
             owner: *owner,
-            machine: self.brain.machine_name(owner),
-            reachable: self.brain.members.state(owner) <= State::Suspect,
+            machine: self.brain.state().machine_name(owner),
+            reachable: self.brain.members().state(owner) <= State::Suspect,
             counts: self.brain.volume_counts(owner, volume),
         };
         let named: Vec<VolumeAt> = all().filter(|(_, volume)| volume.name == name).map(at).collect();
@@ -186,7 +186,7 @@ impl View<'_> {
     pub fn volumes(&self) -> Vec<VolumeRow> {
         let row = |(owner, volume): (&PeerId, &Volume)| {
             let counts = self.brain.volume_counts(owner, volume);
-            let state = match self.brain.members.state(owner) {
+            let state = match self.brain.members().state(owner) {
                 State::Left => "gone",
                 _ if !counts => "given up",
                 State::Down => "down",
@@ -195,23 +195,23 @@ impl View<'_> {
             VolumeRow {
                 name: volume.name.clone(),
                 id: volume.id.hex(),
-                machine: self.brain.machine_name(owner),
+                machine: self.brain.state().machine_name(owner),
                 state: state.into(),
                 made_at: rfc3339(volume.made_at),
-                services: if counts { self.brain.services_with(&volume.name) } else { Vec::new() },
+                services: if counts { self.brain.state().services_with(&volume.name) } else { Vec::new() },
                 bytes: None,
                 files: None,
                 path: None,
             }
         };
-        let mut rows: Vec<VolumeRow> = self.brain.readings.volumes.iter().map(row).collect();
+        let mut rows: Vec<VolumeRow> = self.brain.index().volumes.iter().map(row).collect();
         rows.sort_by(|one, other| (&one.name, &one.machine, &one.id).cmp(&(&other.name, &other.machine, &other.id)));
         rows
     }
 
     /// The ids of this peer's own volumes.
     pub fn own_volumes(&self) -> Vec<Volume> {
-        self.brain.readings.volumes.of(&self.brain.me).cloned().collect()
+        self.brain.index().volumes.of(&self.brain.me()).cloned().collect()
     }
 
     /// Every secret that is set, by name.
@@ -221,7 +221,7 @@ impl View<'_> {
             set_at: rfc3339(secret.at),
             services: self.services_with_secret(&secret.name),
         };
-        let secrets = self.brain.readings.secrets.iter();
+        let secrets = self.brain.index().secrets.iter();
         secrets.filter(|secret| registry_of(&secret.name).is_none()).map(row).collect()
     }
 
@@ -230,7 +230,7 @@ impl View<'_> {
         let row = |secret: &Secret| {
             Some(LoginRow { registry: registry_of(&secret.name)?.to_string(), set_at: rfc3339(secret.at) })
         };
-        self.brain.readings.secrets.iter().filter_map(row).collect()
+        self.brain.index().secrets.iter().filter_map(row).collect()
     }
 
     fn services_with_secret(&self, name: &str) -> Vec<String> {
@@ -250,33 +250,33 @@ impl View<'_> {
 
     /// A secret, sealed, with its key as this peer can open it.
     pub fn secret(&self, name: &str) -> Option<(Secret, Option<Sealed>)> {
-        let secret = self.brain.readings.secrets.get(name)?;
+        let secret = self.brain.index().secrets.get(name)?;
         Some((secret.clone(), self.sealed_key(&secret.key)))
     }
 
     /// A key as this peer can open it.
     pub fn sealed_key(&self, key: &KeyId) -> Option<Sealed> {
-        self.brain.readings.secrets.sealed_to(key, &self.brain.me).cloned()
+        self.brain.index().secrets.sealed_to(key, &self.brain.me()).cloned()
     }
 
     /// The key to seal under; `None`: there is none yet.
     pub fn secret_key(&self) -> Option<KeyId> {
-        self.brain.current_key()
+        self.brain.state().current_key()
     }
 
     /// When a key was made; 0: it is new.
     pub fn secret_key_made(&self, key: &KeyId) -> u64 {
-        self.brain.readings.secrets.made_at(key)
+        self.brain.index().secrets.made_at(key)
     }
 
     /// A task of this machine that uses a volume.
     pub fn volume_user(&self, id: &VolumeId) -> Option<String> {
-        self.brain.user_of(id).map(|claim| self.brain.bidder.claims[&claim].claim.task.to_string())
+        self.brain.user_of(id).map(|claim| self.brain.bidder().claims[&claim].claim.task.to_string())
     }
 
     /// Those whom a new key is to be sealed to.
     pub fn secret_readers(&self) -> Vec<PeerId> {
-        self.brain.readers().into_iter().collect()
+        self.brain.state().readers().into_iter().collect()
     }
 
     /// What this peer has to seal for others.

@@ -1,0 +1,465 @@
+//! The machine's side of a bid: what it answers a steward, and an award made a durable claim, which follows what its app
+//! changes without a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::tasks::spec_key;
+use super::{Agent, GANG_HOLD_MS, HOST_IMAGE};
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
+use crate::base::injected_bug::Plant;
+use crate::base::time::rfc3339;
+use crate::brain::Brain;
+use crate::brain::context::{Context, Urgency};
+use crate::brain::resources::VOLUMES_MAX;
+use crate::brain::state::State;
+use crate::brain::steward::revision_of;
+use crate::effect::Effect;
+use crate::ledger::store_op::Local;
+use crate::market::bidder::{Answer, Doors, Images, Mine, Reservation, Waiting};
+use crate::model::app::registry_of;
+use crate::model::container::unallowed;
+use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
+use crate::model::{Claim, ClaimState, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
+use crate::steward::{array, cron};
+use crate::wire::market::{Award, Decline, DeclineReason, NackReason, Release, Slot, Solicit, Verdict};
+use crate::wire::{Message, StopReason};
+
+/// No steward waits longer than this for a bid, ms.
+const DEADLINE_MS_MAX: u64 = 1_000;
+/// Claims made within this are neighbours in a ledger, ms.
+const CLAIMS_APART_MS: u64 = 16;
+
+impl Agent {
+    /// Whether the image can be had, and whether it is here. What a registry has is for the machine to find out that
+    /// wins: a name that says where to ask counts as known.
+    fn images_of(&self, state: &State, image: &str) -> (bool, bool) {
+        let name = state.index().image_name(image);
+        let own = name.is_some_and(|name| self.images.contains(name));
+        let present = self.null || image == HOST_IMAGE || own;
+        (present || name.is_some() || registry_of(image).is_some(), present)
+    }
+
+    /// Starts an accepted claim when this is durable, unless it waits for its gang or for others to end; or asks for what
+    /// it needs before that.
+    pub(super) fn start_if_due(&mut self, cx: &mut Context, state: &State, id: &ClaimId) {
+        let spec = self.bidder.claims.get(id).and_then(|mine| mine.spec.clone());
+        if let Some(spec) = spec
+            && self.bidder.may_start(id)
+        {
+            match spec.guard {
+                Some(guard) if !cx.has(Plant::StartUnleased) => self.ask_for_lease(cx, state, id, guard),
+                _ => cx.hold(Effect::Start { claim: *id, spec }),
+            }
+        }
+    }
+}
+
+impl Brain {
+    pub(in crate::brain) fn solicited(&mut self, from: PeerId, solicit: &Arc<Solicit>) {
+        self.offer_before(solicit);
+        self.solicited_until(from, solicit, self.cx.now().ms + solicit.deadline_ms.min(DEADLINE_MS_MAX));
+    }
+
+    fn solicited_until(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
+        match self.answer_to(from, solicit, until_ms) {
+            Answer::Bid(bid) => self.cx.send(from, Message::Bid(bid)),
+            Answer::Decline(decline) => self.cx.send(from, Message::Decline(decline)),
+            Answer::Later => {}
+        }
+    }
+
+    /// What this machine's account says to a solicitation.
+    pub(super) fn answer_to(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> Answer {
+        let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
+        if let Some(reason) = astray.or_else(|| self.has_too_many_volumes(solicit)) {
+            return Answer::Decline(Decline { auction: solicit.auction, reason });
+        }
+        let (known, present) = self.agent.images_of(&self.state, &solicit.image);
+        let bid = BidId(self.cx.draw16());
+        if self.agent.bidder.capacity.has_gpus() {
+            self.agent.bidder.mix = self.state.refresh_mix();
+        }
+        let images = Images { known, present, name: &solicit.image };
+        self.agent.bidder.solicited(self.cx.now(), steward, solicit, until_ms, images, bid)
+    }
+
+    /// Why the volumes that a task would be the first to use cannot be made here; `None`: they can, or there are none.
+    fn has_too_many_volumes(&self, solicit: &Solicit) -> Option<DeclineReason> {
+        let new = solicit.volumes.iter().filter(|(name, _)| self.holder(name).is_none()).count();
+        let is_full = new > 0 && self.state.index().volumes.of(&self.cx.me()).count() + new > VOLUMES_MAX;
+        is_full.then(|| DeclineReason::Unsupported(format!("more than {VOLUMES_MAX} volumes on one machine")))
+    }
+
+    pub(in crate::brain) fn released(&mut self, release: &Release) {
+        let again = self.agent.bidder.released(&release.bid);
+        self.solicited_again(again);
+    }
+
+    pub(super) fn solicited_again(&mut self, waiting: Vec<Waiting>) {
+        for Waiting { steward, solicit, until_ms } in waiting {
+            self.solicited_until(steward, &solicit, until_ms);
+        }
+    }
+
+    /// An award: claims first, durable; then the answer, and then the start.
+    pub(in crate::brain) fn awarded(&mut self, from: PeerId, award: &Arc<Award>) {
+        let (auction, bid) = (award.auction, award.bid);
+        let nack = |reason| Message::Verdict(Verdict { auction, bid, answer: Err(reason) });
+        if let Some(claims) = self.agent.bidder.claims_of(&bid).cloned() {
+            let answer = Message::Verdict(Verdict { auction, bid, answer: Ok(claims) });
+            return self.cx.hold(Effect::Send { to: from, message: answer });
+        }
+        let Some(reservation) =
+            self.agent.bidder.reservation(&bid).filter(|r| r.expires_ms > self.cx.now().ms).cloned()
+        else {
+            return self.cx.send(from, nack(NackReason::Expired));
+        };
+        // The bid was for what the solicitation said: a key that was stolen says one thing there and another here.
+        let is_allowed = unallowed(&award.container.asks(), &self.agent.bidder.allows).is_none();
+        if award.slots.len() > reservation.count as usize || reservation.steward != from || !is_allowed {
+            return self.cx.send(from, nack(NackReason::TooMany));
+        }
+        if self.agent.bidder.closed.is_some() {
+            return self.cx.send(from, nack(NackReason::Draining));
+        }
+        if !self.agent.bidder.still_fits(&reservation, award.slots.len()) {
+            self.released(&Release { auction, bid });
+            return self.cx.send(from, nack(NackReason::NoRoom));
+        }
+        if award.container.mounts.has_named() && !self.knows_of(&award.app, &award.service) {
+            // Who is to leave its volumes first is told by the change that it came with. That is on its way, and the award
+            // will be sent again.
+            return self.gossip.request_sync(from);
+        }
+        let Some(volumes) = self.own_volumes(&award.app, &award.container) else {
+            self.released(&Release { auction, bid });
+            return self.cx.send(from, nack(NackReason::Elsewhere));
+        };
+        let claims = match self.claims_for(award, &reservation, &volumes) {
+            Ok(claims) => claims,
+            Err(reason) => {
+                self.released(&Release { auction, bid });
+                return self.cx.send(from, nack(reason));
+            }
+        };
+        let answer = claims.iter().map(|(claim, _)| (claim.task.slot.clone(), claim.id)).collect();
+        let records: Vec<(Claim, TaskSpec)> = claims.clone();
+        let waits = award.gang && !self.cx.has(Plant::StartHalfGangs);
+        let hold_until_ms = waits.then_some(self.cx.now().ms + GANG_HOLD_MS);
+        self.agent.bidder.accept(award, claims, hold_until_ms);
+        // What was offered was taken: of more room more may be offered at once.
+        self.agent.offered.remove(&(award.app.clone(), award.service.clone()));
+        let started: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
+        for (claim, spec) in records {
+            let local = Local { key: spec_key(&claim.id), value: Some(encode(&spec)) };
+            self.cx.write_local(local, Urgency::Now);
+            self.write_claim(&claim, Urgency::Now);
+        }
+        let verdict = Message::Verdict(Verdict { auction, bid, answer: Ok(answer) });
+        self.cx.hold(Effect::Send { to: from, message: verdict });
+        for claim in &started {
+            // A gang may not come together: nobody ends for it before that.
+            if !waits {
+                self.displace(claim);
+            }
+            self.agent.start_if_due(&mut self.cx, &self.state, claim);
+        }
+        let again = self.agent.bidder.look_again();
+        self.solicited_again(again);
+    }
+
+    fn knows_of(&self, app: &AppId, service: &str) -> bool {
+        self.state.documents().get(app).is_some_and(|document| document.spec.services.contains_key(service))
+    }
+
+    /// Ends those whose room a claim takes over; it starts when they are gone.
+    pub(super) fn displace(&mut self, heir: &ClaimId) {
+        let waits = |mine: &&Mine| mine.claim.state <= ClaimState::Starting;
+        let victims = self.agent.bidder.claims.get(heir).filter(waits).map(|mine| mine.claim.takes_over.clone());
+        victims.into_iter().flatten().for_each(|victim| self.stop_asked(victim, StopReason::Preempted));
+    }
+
+    /// The gang of a claim is complete.
+    pub(in crate::brain) fn gang_goes(&mut self, id: ClaimId) {
+        self.displace(&id);
+        if self.agent.bidder.go(&id) {
+            self.agent.start_if_due(&mut self.cx, &self.state, &id);
+        }
+    }
+
+    fn claims_for(
+        &mut self,
+        award: &Award,
+        reservation: &Reservation,
+        volumes: &BTreeMap<String, VolumeId>,
+    ) -> Result<Vec<(Claim, TaskSpec)>, NackReason> {
+        let mut claims = Vec::with_capacity(award.slots.len());
+        let mut taken = BTreeSet::new();
+        if award.slots.len() > self.agent.bidder.addresses_free() as usize {
+            return Err(NackReason::NoAddress);
+        }
+        for (copy, slot) in award.slots.iter().enumerate() {
+            let start = (self.cx.draw() % 10_000) as u16;
+            let doors = self.agent.bidder.doors(award.network_mode, &award.ports, start, &mut taken);
+            let mut claim = self.claim_for(award, slot, reservation.need_of(copy), doors.ok_or(NackReason::NoPort)?);
+            let live =
+                |id: &&ClaimId| self.agent.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
+            claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
+            claim.takes_over.extend(self.left_in(volumes, &award.app));
+            let spec = TaskSpec { volumes: volumes.clone(), ..self.spec_for(award, &claim) };
+            claims.push((claim, spec));
+        }
+        Ok(claims)
+    }
+
+    /// Tasks that nobody wants any more, and which still have a volume that is used now: of an app that was removed,
+    /// and made anew under its name, or of a service that its app has no more, perhaps because it has another name. Two
+    /// would write to it.
+    fn left_in(&self, volumes: &BTreeMap<String, VolumeId>, app: &AppId) -> Vec<ClaimId> {
+        if volumes.is_empty() {
+            return Vec::new();
+        }
+        let is_earlier =
+            |of: &AppId| (&of.namespace, &of.name) == (&app.namespace, &app.name) && of.generation < app.generation;
+        let is_gone = |of: &TaskId| of.app == *app && !self.knows_of(app, &of.service);
+        let has_one = |mine: &&Mine| {
+            let held = mine.spec.iter().flat_map(|spec| spec.volumes.values());
+            !mine.claim.state.has_ended()
+                && (is_earlier(&mine.claim.task.app) || is_gone(&mine.claim.task))
+                && held.into_iter().any(|id| volumes.values().any(|wanted| wanted == id))
+        };
+        self.agent.bidder.claims.values().filter(has_one).map(|mine| mine.claim.id).collect()
+    }
+
+    fn claim_for(&mut self, award: &Award, slot: &Slot, mut need: Resources, doors: Doors) -> Claim {
+        let Doors { address, ports } = doors;
+        ports.iter().filter(|port| !port.ingress).for_each(|port| need.set(Resources::port(port.host), 1));
+        // Of two copies the older one stays: by a clock that was put back this one would be it.
+        let others = self.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
+        let last = others.into_iter().flatten().map(|entry| entry.claim.accepted_at).max();
+        Claim {
+            id: self.new_claim_id(),
+            task: TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.slot.clone() },
+            attempt: slot.attempt,
+            of: slot.of,
+            bid: award.bid,
+            revision: award.revision,
+            need,
+            priority: award.priority,
+            gang: award.gang,
+            ports,
+            address,
+            accepted_at: last.map_or(self.cx.now().wall, |last| self.cx.now().wall.max(last.saturating_add(1))),
+            ..Claim::default()
+        }
+    }
+
+    /// A service's priority, and when and how its tasks are stopped, may change while these run: their claims follow.
+    pub(super) fn follow_apps(&mut self) {
+        if !self.dirty.take_specs() {
+            return;
+        }
+        let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
+        for Mine { claim, spec, .. } in self.agent.bidder.claims.values() {
+            let Some(service) = self.service_run_by(claim) else { continue };
+            once.push((claim.id, service.on_lost == OnLost::Retry(0)));
+            if claim.priority != service.priority {
+                claims.push(Claim { priority: service.priority, ..claim.clone() });
+            }
+            let (stop_when_isolated_ms, drain_ms) = (service.stop_when_isolated_ms, service.drain_ms());
+            if let Some(spec) = spec
+                && (spec.stop_when_isolated_ms, spec.drain_ms) != (stop_when_isolated_ms, drain_ms)
+            {
+                specs.push((claim.id, TaskSpec { stop_when_isolated_ms, drain_ms, ..TaskSpec::clone(spec) }));
+            }
+        }
+        for (id, once) in once {
+            self.agent.bidder.claims.get_mut(&id).into_iter().for_each(|mine| mine.once = once);
+        }
+        for claim in claims {
+            if let Some(mine) = self.agent.bidder.claims.get_mut(&claim.id) {
+                mine.claim.priority = claim.priority;
+            }
+            self.write_claim(&claim, Urgency::Ordinary);
+        }
+        for (id, spec) in specs {
+            let local = Local { key: spec_key(&id), value: Some(encode(&spec)) };
+            self.cx.write_local(local, Urgency::Ordinary);
+            if let Some(mine) = self.agent.bidder.claims.get_mut(&id) {
+                mine.spec = Some(Arc::new(spec));
+            }
+        }
+    }
+
+    /// The service of a live claim as its app wants it, where that is what the claim runs.
+    fn service_run_by(&self, claim: &Claim) -> Option<&ServiceSpec> {
+        // Of a thousand claims most have ended, and this is asked of each whenever any app changes.
+        if claim.state >= ClaimState::Stopping {
+            return None;
+        }
+        let TaskId { app, service: name, .. } = &claim.task;
+        let document = self.state.documents().get(app)?;
+        let service = document.spec.services.get(name)?;
+        (revision_of(document, name, service) == claim.revision).then_some(service)
+    }
+
+    /// Drawn, but for two bytes of the clock: claims that are made together, and change together, are then neighbours in
+    /// every ledger, where each would otherwise be a page of its own to write.
+    fn new_claim_id(&mut self) -> ClaimId {
+        let mut id = self.cx.draw16();
+        id[..2].copy_from_slice(&((self.cx.now().wall / CLAIMS_APART_MS) as u16).to_be_bytes());
+        ClaimId(id)
+    }
+
+    /// What the executor runs: the award's command, and an environment that tells the task who and
+    /// where it is.
+    fn spec_for(&self, award: &Award, claim: &Claim) -> TaskSpec {
+        let mut environment = award.environment.clone();
+        let mut set = |name: String, value: String| {
+            environment.insert(name, value);
+        };
+        // With an address of its own a task listens where its file says, without one where the machine says.
+        let listens = |port: &PortBinding| if claim.address.is_some() { port.container } else { port.host };
+        let is_told = claim.address.is_none() || !award.environment.contains_key("PORT");
+        if let Some(first) = claim.ports.first().filter(|_| is_told) {
+            set("PORT".into(), listens(first).to_string());
+        }
+        for port in claim.ports.iter().filter(|port| port.container > 0) {
+            set(format!("RIALTO_PORT_{}", port.container), listens(port).to_string());
+        }
+        if claim.need.has_gpus() {
+            let none = Resources::default();
+            let own = claim.need.gpus(&none).map(|(name, _)| name.trim_start_matches(GPU_PREFIX));
+            set("RIALTO_GPUS".into(), own.collect::<Vec<_>>().join(","));
+        }
+        let own = claim.address.map(|address| address.to_string()).or_else(|| self.state.address_of(&self.cx.me()));
+        set("RIALTO_ADDRESS".into(), own.unwrap_or_else(|| "127.0.0.1".into()));
+        set("RIALTO_MACHINE".into(), self.state.machine_name(&self.cx.me()));
+        set("RIALTO_APP".into(), claim.task.app.name.clone());
+        set("RIALTO_SERVICE".into(), claim.task.service.clone());
+        set("RIALTO_TASK".into(), claim.task.to_string());
+        let (run, index) = array::parts(&claim.task.slot);
+        set("RIALTO_TASK_INDEX".into(), index.to_string());
+        let count = if claim.of > 0 { claim.of } else { award.count.max(1) };
+        set("RIALTO_TASK_COUNT".into(), count.to_string());
+        if let Some(run) = run {
+            set("RIALTO_RUN_ID".into(), cron::run_id(&claim.task.app, &claim.task.service, run));
+        }
+        if let Some(instant) = array::instant(&claim.task.slot) {
+            set("RIALTO_SCHEDULED_AT".into(), rfc3339(instant));
+        }
+        let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp");
+        TaskSpec {
+            task: claim.task.clone(),
+            attempt: claim.attempt,
+            image: award.image.clone(),
+            image_digest: award.image_digest.clone(),
+            image_at: award.image_at.clone(),
+            pull: award.pull,
+            command: award.command.clone(),
+            environment,
+            limits: award.limits.clone(),
+            container: award.container.clone(),
+            grace_ms: award.grace_ms,
+            stop_when_isolated_ms: award.stop_when_isolated_ms,
+            address: claim.address,
+            drain_ms: award.drain_ms,
+            volumes: BTreeMap::new(),
+            takes: counted(&claim.need),
+            listens: tcp.map(listens).filter(|port| *port > 0).collect(),
+            deadline_ms: award.deadline_ms,
+            guard: award.guard,
+        }
+    }
+}
+
+/// What a claim takes of the machine's devices, if it has any for it.
+fn counted(need: &Resources) -> BTreeMap<String, u64> {
+    let is_device =
+        |name: &str| !matches!(name, CPU_MILLIS | MEMORY_BYTES | DISK_BYTES) && !name.starts_with(PORT_PREFIX);
+    need.0.iter().filter(|(name, _)| is_device(name)).map(|(name, amount)| (name.clone(), *amount)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::base::ids::ChangeId;
+    use crate::brain::test_support::{app, founder};
+    use crate::ledger::Edit;
+    use crate::model::{AppSpec, Container, Volume};
+
+    #[test]
+    fn a_file_says_where_its_task_listens_unless_the_machine_has_to() {
+        let brain = founder();
+        let port = PortBinding { container: 80, host: 20_001, ..PortBinding::default() };
+        for (own, address, told) in [
+            ("", Some(Ipv4Addr::LOCALHOST), "80"),
+            ("3000", Some(Ipv4Addr::LOCALHOST), "3000"),
+            ("", None, "20001"),
+            ("3000", None, "20001"),
+        ] {
+            let mut award = Award::default();
+            if !own.is_empty() {
+                award.environment.insert("PORT".into(), own.into());
+            }
+            let claim = Claim { ports: vec![port.clone()], address, ..Claim::default() };
+            assert_eq!(brain.spec_for(&award, &claim).environment["PORT"], told, "{own}, {address:?}");
+        }
+    }
+
+    #[test]
+    fn an_award_gives_no_task_more_than_its_machine_allows() {
+        for (privileged, claims) in [(false, 1), (true, 0)] {
+            let mut brain = founder();
+            brain.agent.bidder.closed = None;
+            let me = brain.cx.me();
+            let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), ..Solicit::default() };
+            let Answer::Bid(bid) = brain.answer_to(me, &Arc::new(solicit), 0) else { panic!("no bid") };
+            let container = Container { privileged, ..Container::default() };
+            let slots = vec![Slot::default()];
+            let award = Award { auction: bid.auction, bid: bid.bid, slots, container, ..Award::default() };
+            brain.awarded(me, &Arc::new(award));
+            assert_eq!(brain.agent.bidder.claims.len(), claims, "privileged: {privileged}");
+        }
+    }
+
+    #[test]
+    fn what_changes_without_a_restart_changes_for_what_runs() {
+        let (priority, stop_when_isolated_ms, drain_ms) = (50, Some(7), Some(9));
+        let service = ServiceSpec { priority, stop_when_isolated_ms, drain_ms, ..ServiceSpec::default() };
+        let (now, earlier) = (service.revision(), service.revision() ^ 1);
+        for (revision, expected) in [(now, (50, Some(7), 9)), (earlier, (0, None, 0))] {
+            let mut brain = founder();
+            let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
+            brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+            let (id, task) = (ClaimId([1; 16]), TaskId { app: app("shop"), service: "web".into(), slot: "1".into() });
+            let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
+            brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
+            brain.machine_turn();
+            let Mine { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else { panic!("it runs") };
+            assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
+        }
+    }
+
+    #[test]
+    fn who_cannot_make_a_tasks_volumes_does_not_bid_for_it() {
+        let mut brain = founder();
+        brain.agent.bidder.closed = None;
+        let me = brain.cx.me();
+        for n in 1..VOLUMES_MAX as u128 {
+            let id = VolumeId(n.to_be_bytes());
+            let volume = Volume { id, name: n.to_string(), made_at: 1, given_up: false };
+            brain.index_mut().volumes.take(me, id, Some(volume));
+        }
+        for (names, fits) in [(["1", "new"], true), (["new", "other"], false)] {
+            let volumes = names.map(|name| (name.to_string(), false)).into();
+            let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), volumes, ..Solicit::default() };
+            let answer = brain.answer_to(me, &Arc::new(solicit), 0);
+            assert_eq!(matches!(answer, Answer::Bid(_)), fits, "{answer:?}");
+        }
+    }
+}

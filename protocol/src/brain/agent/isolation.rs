@@ -1,0 +1,50 @@
+//! A machine that hears no other. It stops nothing by default; a service may want its tasks ended then.
+
+use super::Agent;
+use crate::base::ids::ClaimId;
+use crate::brain::Brain;
+use crate::model::ClaimState;
+use crate::wire::StopReason;
+
+impl Agent {
+    /// When the next task has to end because nobody is heard: monotonic, ms.
+    pub(in crate::brain) fn isolation_deadline(&self) -> Option<u64> {
+        self.isolated_since_ms?;
+        self.must_end().map(|(until_ms, _)| until_ms).min()
+    }
+
+    /// Tasks that have to end while nobody is heard, and when: monotonic, ms.
+    fn must_end(&self) -> impl Iterator<Item = (u64, ClaimId)> {
+        let since = self.isolated_since_ms;
+        let live = self.bidder.claims.values().filter(|mine| mine.claim.state < ClaimState::Stopping);
+        live.filter_map(move |mine| {
+            Some((since?.saturating_add(mine.spec.as_ref()?.stop_when_isolated_ms?), mine.claim.id))
+        })
+    }
+}
+
+impl Brain {
+    /// Takes note of whether others are heard of, and ends what may run no longer without.
+    pub(super) fn isolation_turn(&mut self) {
+        let now = self.cx.now().ms;
+        let alone = self.cluster.members().live_count() <= 1 && self.has_others();
+        let since = match alone {
+            true => *self.agent.isolated_since_ms.get_or_insert(now),
+            false => {
+                self.agent.isolated_since_ms = None;
+                self.agent.bidder.isolated_ms = 0;
+                return;
+            }
+        };
+        self.agent.bidder.isolated_ms = (now - since).max(1);
+        let over: Vec<ClaimId> =
+            self.agent.must_end().filter(|(until_ms, _)| *until_ms <= now).map(|(_, id)| id).collect();
+        over.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Isolated));
+    }
+
+    /// Whether there are members other than this one that have not left.
+    fn has_others(&self) -> bool {
+        let mut others = self.state.index().admissions.keys();
+        others.any(|peer| *peer != self.cx.me() && !self.state.index().departed.contains_key(peer))
+    }
+}

@@ -1,0 +1,140 @@
+//! Who is let in: invitations that this peer gives, and the newcomers that show them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Cluster;
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{ClusterId, InvitationId, PeerId};
+use crate::brain::Brain;
+use crate::brain::context::{Context, Urgency};
+use crate::brain::state::State;
+use crate::effect::{Effect, Refusal, Reply};
+use crate::ledger::index::Admission;
+use crate::ledger::record::Kind;
+use crate::ledger::store_op::Local;
+
+/// The most invitations that are kept.
+const INVITATIONS_MAX: usize = 1_000;
+
+/// An invitation that this peer gave.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Invitation {
+    secret_hash: [u8; 32],
+    uses: u32,
+    /// Wall clock, ms.
+    expires: u64,
+}
+
+/// Who may come, and who is on the way in.
+#[derive(Debug, Default)]
+pub(super) struct Admitting {
+    invitations: BTreeMap<InvitationId, Invitation>,
+    /// Admissions that wait to be durable: the request and the newcomer.
+    waiting: Vec<(u64, PeerId)>,
+}
+
+impl Cluster {
+    pub(in crate::brain) fn restore_invitations(&mut self, local: &BTreeMap<String, Vec<u8>>) {
+        for (key, value) in local {
+            let id = key.strip_prefix("invitation/").and_then(InvitationId::from_hex);
+            if let (Some(id), Ok(invitation)) = (id, decode::<Invitation>(value)) {
+                self.admitting.invitations.insert(id, invitation);
+            }
+        }
+    }
+
+    /// Newcomers whose admissions are durable here are told so.
+    pub(in crate::brain) fn answer_admitted(&mut self, cx: &mut Context, state: &State) {
+        for (request, peer) in std::mem::take(&mut self.admitting.waiting) {
+            match state.chain_of(&peer) {
+                Some(chain) => cx.emit(Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) }),
+                None => self.admitting.waiting.push((request, peer)),
+            }
+        }
+    }
+}
+
+impl Brain {
+    pub(in crate::brain) fn invite(
+        &mut self,
+        request: u64,
+        id: InvitationId,
+        secret_hash: [u8; 32],
+        uses: u32,
+        ttl_ms: u64,
+    ) -> Result<(), Refusal> {
+        if uses == 0 || ttl_ms == 0 {
+            return Err(Refusal::Invalid("an invitation needs at least one use and some time".into()));
+        }
+        let now = self.cx.now().wall;
+        let stale: Vec<InvitationId> = self
+            .cluster
+            .admitting
+            .invitations
+            .iter()
+            .filter(|(_, held)| held.expires <= now)
+            .map(|(id, _)| *id)
+            .collect();
+        for id in stale {
+            self.cluster.admitting.invitations.remove(&id);
+            self.write_invitation(&id, None);
+        }
+        if self.cluster.admitting.invitations.len() >= INVITATIONS_MAX {
+            return Err(Refusal::Denied(format!("{INVITATIONS_MAX} invitations are open; let some expire")));
+        }
+        let invitation = Invitation { secret_hash, uses, expires: now.saturating_add(ttl_ms) };
+        self.write_invitation(&id, Some(&invitation));
+        self.cluster.admitting.invitations.insert(id, invitation);
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    fn write_invitation(&mut self, id: &InvitationId, invitation: Option<&Invitation>) {
+        let local = Local { key: format!("invitation/{id}"), value: invitation.map(encode) };
+        self.cx.write_local(local, Urgency::Now);
+    }
+
+    pub(in crate::brain) fn admit(
+        &mut self,
+        request: u64,
+        key: PeerId,
+        cluster: ClusterId,
+        id: InvitationId,
+        secret_hash: [u8; 32],
+    ) -> Result<(), Refusal> {
+        let denied = |reason: &str| Err(Refusal::Denied(reason.into()));
+        if cluster != self.cx.config().cluster {
+            return denied("the invitation is for another cluster");
+        }
+        if self.state.ledger().is_admitted(&key) {
+            // It asks again: the first answer was lost.
+            self.cluster.admitting.waiting.push((request, key));
+            self.cluster.answer_admitted(&mut self.cx, &self.state);
+            return Ok(());
+        }
+        let now = self.cx.now().wall;
+        let Some(invitation) = self.cluster.admitting.invitations.get_mut(&id) else {
+            return denied("the invitation is unknown here: it was used up, has expired, or another peer gave it");
+        };
+        if invitation.secret_hash != secret_hash {
+            return denied("the invitation's secret is wrong");
+        }
+        if invitation.expires <= now {
+            return denied("the invitation has expired; ask for a new one with `rialto invite`");
+        }
+        invitation.uses -= 1;
+        let left = (invitation.uses > 0).then(|| invitation.clone());
+        if left.is_none() {
+            self.cluster.admitting.invitations.remove(&id);
+        }
+        self.write_invitation(&id, left.as_ref());
+        let admission = Admission { peer: key, cluster, invitation: Some(id), nonce: None, at: now };
+        let value = encode(&admission);
+        self.write_and_read(Kind::ADMISSION, &key.hex(), Some(value), Urgency::Now);
+        self.cluster.admitting.waiting.push((request, key));
+        self.note("admitted", key.to_string(), format!("peer {key} was admitted"));
+        Ok(())
+    }
+}

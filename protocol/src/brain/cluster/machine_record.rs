@@ -1,0 +1,67 @@
+//! This machine's own record in the ledger, and the requests that change it: describe and drain.
+
+use std::sync::Arc;
+
+use crate::base::codec::encode;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::{Refusal, Reply};
+use crate::event::Description;
+use crate::ledger::record::Kind;
+use crate::model::Machine;
+use crate::wire::PROTOCOL;
+
+impl Brain {
+    pub(in crate::brain) fn drain(&mut self, request: u64, on: bool) -> Result<(), Refusal> {
+        let Some(mut machine) = self.own_machine() else {
+            return Err(Refusal::Invalid("this machine has not described itself yet".into()));
+        };
+        if machine.draining != on || machine.switched_off {
+            (machine.draining, machine.switched_off) = (on, false);
+            self.write_machine(machine);
+        }
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    pub(in crate::brain) fn describe(&mut self, request: u64, description: Description) -> Result<(), Refusal> {
+        self.resources.set_range(description.network);
+        self.dirty.mark_subnets();
+        let held = self.state.index().machines.get(&self.cx.me()).map(Arc::as_ref);
+        let machine = Machine {
+            name: description.name,
+            addresses: description.addresses,
+            labels: description.labels,
+            capacity: description.capacity,
+            allows: description.allows,
+            protocol: PROTOCOL,
+            version: description.version,
+            life: held.map_or(1, |held| held.life),
+            life_since: held.map_or(self.cx.now().wall, |held| held.life_since),
+            draining: held.is_some_and(|held| held.draining),
+            switched_off: held.is_some_and(|held| held.switched_off),
+            restarting_until: None,
+            executor: description.executor,
+            // What is wrong with it is mended in the same turn.
+            network: held.and_then(|held| held.network).filter(|_| description.network.is_some()),
+        };
+        if held == Some(&machine) {
+            self.take_description(&machine);
+        } else {
+            self.write_machine(machine);
+        }
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    /// What this machine says of itself, to be changed and written anew.
+    pub(in crate::brain) fn own_machine(&self) -> Option<Machine> {
+        self.state.index().machines.get(&self.cx.me()).map(|machine| Machine::clone(machine))
+    }
+
+    pub(in crate::brain) fn write_machine(&mut self, machine: Machine) {
+        let value = encode(&machine);
+        self.take_description(&machine);
+        self.write_and_read(Kind::MACHINE, "", Some(value), Urgency::Now);
+    }
+}

@@ -1,0 +1,169 @@
+//! Membership's place in the brain: its orders become effects and records.
+
+use super::Cluster;
+use super::shutdown::Awaited;
+use crate::base::codec::encode;
+use crate::base::ids::PeerId;
+use crate::brain::Brain;
+use crate::brain::context::{Context, Urgency};
+use crate::brain::state::State;
+use crate::effect::Effect;
+use crate::ledger::index::Verdict;
+use crate::ledger::record::Kind;
+use crate::ledger::store_op::Local;
+use crate::membership;
+use crate::membership::{Member, Order};
+use crate::wire::Message;
+
+/// Where membership keeps its reference on disk.
+pub(in crate::brain) const REMEMBERED: &str = "membership";
+
+/// The most links to members of whom nothing but the admission is known.
+const STRANGERS_MAX: usize = 4;
+
+/// The standing links, as membership wants them and as the mesh was told.
+#[derive(Debug, Default)]
+pub(super) struct Links {
+    wanted: Vec<PeerId>,
+    told: Option<Vec<(PeerId, Vec<String>)>>,
+    /// What is wanted, or where it is, may have changed.
+    stale: bool,
+}
+
+impl Cluster {
+    /// The standing links that are wanted: membership's, and a few to members that were admitted
+    /// but have not described themselves here yet, for that is how a newcomer's first link comes.
+    fn tell_links(&mut self, cx: &mut Context, state: &State) {
+        if !std::mem::take(&mut self.links.stale) && self.links.told.is_some() {
+            return;
+        }
+        let unread = |peer: &PeerId| *peer != cx.me() && !self.links.wanted.contains(peer);
+        let strangers = state.index().strangers.iter().copied().filter(unread).take(STRANGERS_MAX);
+        let peers: Vec<_> = self.links.wanted.iter().copied().chain(strangers).collect();
+        let peers: Vec<(PeerId, Vec<String>)> = peers.into_iter().map(|peer| (peer, state.addresses(&peer))).collect();
+        if self.links.told.as_ref() != Some(&peers) {
+            self.links.told = Some(peers.clone());
+            cx.emit(Effect::Links { peers });
+        }
+    }
+
+    /// Somebody new is to be linked with, or somebody is elsewhere.
+    pub(in crate::brain) fn links_stale(&mut self) {
+        self.links.stale = true;
+    }
+}
+
+impl Brain {
+    pub(in crate::brain) fn members_turn(&mut self) {
+        if self.dirty.take_members() {
+            self.tell_members();
+        }
+        for order in self.cluster.members.tick(self.cx.now()) {
+            match order {
+                Order::Heartbeat { to, life } => {
+                    let clock = self.cluster.clocks.stamp(self.cx.now(), &to);
+                    self.cx.send(to, Message::Heartbeat { life, clock });
+                }
+                Order::Accuse { subject, life } => {
+                    let value = encode(&Verdict { subject, life });
+                    self.cx.write(Kind::VERDICT, &subject.hex(), Some(value), Urgency::Now);
+                }
+                Order::Withdraw { subject } => self.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary),
+                Order::Slept => {
+                    self.cluster.clocks.woke_ms = self.cx.now().ms;
+                    self.settle_again();
+                }
+                Order::Held(_) => self.steward.members_changed(),
+                Order::Refute { life } => self.refute(life),
+                Order::Links(peers) => {
+                    self.cluster.links.wanted = peers;
+                    self.cluster.links.stale = true;
+                }
+                Order::Changed { peer, state } => self.member_changed(peer, state),
+                Order::Remember(bytes) => {
+                    let local = Local { key: REMEMBERED.into(), value: Some(bytes) };
+                    self.cx.write_local(local, Urgency::Ordinary);
+                }
+            }
+        }
+        self.cluster.tell_links(&mut self.cx, &self.state);
+    }
+
+    /// What is down is given up, whatever the storm gate holds back, and so is what is switched off.
+    pub(in crate::brain) fn unfreeze(&mut self) {
+        self.cluster.members.unfreeze(self.cx.now());
+        self.cluster.awaited = Awaited::default();
+        self.steward.members_changed();
+        self.dirty.notify_machines();
+        self.note("unfrozen", self.state.machine_name(&self.cx.me()), "replacements that were held back go ahead");
+    }
+
+    fn member_changed(&mut self, peer: PeerId, state: membership::State) {
+        self.see_return(&peer);
+        self.dirty.notify_machines();
+        self.steward.members_changed();
+        let word = match state {
+            membership::State::Alive => "alive",
+            membership::State::Suspect => "suspect",
+            membership::State::Down => "down",
+            membership::State::Left => "left",
+        };
+        let name = self.state.machine_name(&peer);
+        self.cx.note_here(word, name.clone(), format!("machine {name} is {word}"));
+    }
+
+    /// Raises the own life: whoever held this machine for dead hears that it is not. A machine that
+    /// has just started waits until it knows which of its tasks are gone: were it alive before, its
+    /// stale claims would win over the replacements that run.
+    fn refute(&mut self, life: u64) {
+        self.cluster.refuting = Some(life);
+        self.refute_when_known();
+    }
+
+    pub(in crate::brain) fn refute_when_known(&mut self) {
+        let Some(mut machine) = self.own_machine() else { return };
+        if !self.agent.knows_its_tasks() {
+            return;
+        }
+        if let Some(life) = self.cluster.refuting.take().filter(|life| machine.life < *life) {
+            machine.life = life;
+            machine.life_since = self.cx.now().wall;
+            self.write_machine(machine);
+        }
+    }
+
+    /// A machine record was read: membership hears of it.
+    pub(in crate::brain) fn member_read(&mut self, peer: PeerId) {
+        self.dirty.mark_subnets();
+        let Some(machine) = self.state.index().machines.get(&peer) else { return };
+        let wall =
+            self.state.index().vitals.get(&peer).map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
+        let member = Member {
+            id: peer,
+            rack: machine.labels.get("rack").cloned(),
+            life: machine.life,
+            restarting_until: machine.restarting_until,
+            wall,
+            draining: machine.draining,
+        };
+        self.cluster.members.upsert(self.cx.now(), member);
+        self.see_return(&peer);
+        self.dirty.notify_machines();
+        self.steward.members_changed();
+        self.cluster.links.stale = true;
+    }
+
+    /// Who may speak to this peer, and where they are.
+    fn tell_members(&mut self) {
+        let admitted: Vec<PeerId> = self
+            .state
+            .ledger()
+            .owners()
+            .filter(|owner| owner.admitted && owner.id != self.cx.me())
+            .map(|owner| owner.id)
+            .collect();
+        // The departed, too: a peer that is a member no more is to hear of it, and nothing else (see `received`).
+        let peers = admitted.into_iter().map(|peer| (peer, self.state.addresses(&peer))).collect();
+        self.cx.emit(Effect::Members { peers });
+    }
+}

@@ -1,0 +1,237 @@
+//! The context that every component works in: identity, time, randomness and output.
+//!
+//! [`Context`] collects the effects of one call to [`Brain::handle`](super::Brain::handle), and owns the only random
+//! number generator. The order of effects and of random draws is part of the brain's deterministic behaviour.
+//!
+//! - `writer`: batches this peer's records and holds effects back until those records are durable.
+
+mod writer;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{RngCore, SeedableRng};
+
+use self::writer::{Durable, Writer};
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::Plant;
+use crate::base::time::Now;
+use crate::brain::{Config, later};
+use crate::effect::{Bad, Effect, Local, Note, Reply};
+use crate::ledger::record::{Kind, RECORD_BYTES, RecordKey, Signature, Stored, VALUE_BYTES_MAX};
+use crate::ledger::store_op::StoreOp;
+use crate::wire::Message;
+pub(super) use writer::Urgency;
+
+/// Identity, clock, random numbers and pending output of one brain.
+#[derive(Debug)]
+pub(super) struct Context {
+    config: Config,
+    now: Now,
+    rng: ChaCha8Rng,
+    /// Effects of the current call, in order.
+    out: Vec<Effect>,
+    /// Other peers' records to store at the end of this tick.
+    store: Vec<StoreOp>,
+    writer: Writer,
+    /// Another process has written under this identity, so this one must stop writing.
+    retired: bool,
+    /// Bugs that the simulator injected.
+    planted: BTreeSet<Plant>,
+}
+
+impl Context {
+    /// Creates the context of a peer whose last own record has the sequence number `last`.
+    pub(super) fn new(config: Config, last: u64, now: Now) -> Self {
+        Self {
+            now,
+            rng: ChaCha8Rng::seed_from_u64(config.seed),
+            out: Vec::new(),
+            store: Vec::new(),
+            writer: Writer::new(config.me, last, now),
+            retired: false,
+            planted: BTreeSet::new(),
+            config,
+        }
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// This peer's identity.
+    pub(super) fn me(&self) -> PeerId {
+        self.config.me
+    }
+
+    /// The time of the current event.
+    pub(super) fn now(&self) -> Now {
+        self.now
+    }
+
+    pub(super) fn writer(&self) -> &Writer {
+        &self.writer
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.retired
+    }
+
+    /// Whether the simulator injected this bug.
+    pub(super) fn has(&self, plant: Plant) -> bool {
+        self.planted.contains(&plant)
+    }
+
+    /// Sets the time of the next event. Monotonic time never moves backwards.
+    pub(super) fn advance(&mut self, now: Now) {
+        self.now = Now { ms: now.ms.max(self.now.ms), wall: now.wall };
+    }
+
+    /// Takes the admission chain of a joining machine out of the configuration.
+    pub(super) fn take_chain(&mut self) -> Vec<Arc<Stored>> {
+        std::mem::take(&mut self.config.chain)
+    }
+
+    /// Injects a bug for the simulator.
+    pub(super) fn inject(&mut self, plant: Plant) {
+        if plant == Plant::RewriteOnRestart {
+            self.writer.rewind();
+        }
+        self.planted.insert(plant);
+    }
+
+    /// Draws a random number.
+    pub(super) fn draw(&mut self) -> u64 {
+        self.rng.next_u64()
+    }
+
+    /// Emits an effect without waiting for pending writes.
+    pub(super) fn emit(&mut self, effect: Effect) {
+        self.out.push(effect);
+    }
+
+    /// Emits several effects without waiting for pending writes.
+    pub(super) fn emit_all(&mut self, effects: impl IntoIterator<Item = Effect>) {
+        self.out.extend(effects);
+    }
+
+    /// Takes the effects emitted so far.
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.out)
+    }
+
+    /// Takes the messages that this peer addressed to itself out of the effects.
+    pub(super) fn take_loopback(&mut self) -> Vec<Effect> {
+        let me = self.me();
+        self.out.extract_if(.., |effect| matches!(effect, Effect::Send { to, .. } if *to == me)).collect()
+    }
+
+    /// Emits the held effects that match, although the writes that they wait for are not durable.
+    pub(super) fn release_held(&mut self, matches: impl Fn(&Effect) -> bool) {
+        self.out.extend(self.writer.release(matches));
+    }
+
+    /// Writes a value to this peer's disk only. It is not replicated.
+    pub(super) fn write_local(&mut self, local: Local, urgency: Urgency) {
+        self.writer.write_local(self.now, local, urgency);
+    }
+
+    /// Queues an operation on the stored records.
+    pub(super) fn store(&mut self, op: StoreOp) {
+        self.store.push(op);
+    }
+
+    /// Queues several operations on the stored records.
+    pub(super) fn store_all(&mut self, ops: impl IntoIterator<Item = StoreOp>) {
+        self.store.extend(ops);
+    }
+
+    /// Emits the queued store operations. With a token, the driver reports when they are durable.
+    pub(super) fn flush_store(&mut self, token: Option<u64>) {
+        let ops = std::mem::take(&mut self.store);
+        self.out.push(Effect::Store { ops, token });
+    }
+
+    /// Ends a tick: emits the queued store operations, then this peer's own writes if they are due.
+    pub(super) fn flush(&mut self, live_members: usize) {
+        if !self.store.is_empty() {
+            self.flush_store(None);
+        }
+        self.writer.refill(self.now, live_members);
+        let flush = self.writer.flush(self.now);
+        self.out.extend(flush);
+    }
+
+    /// Completes a commit. Returns `None` if it is not the commit in flight.
+    pub(super) fn complete_commit(&mut self, commit: u64, signatures: &[Signature]) -> Option<Durable> {
+        self.writer.committed(commit, signatures)
+    }
+
+    /// Suspends own writes until `until_ms` or [`Context::resume_writes`], because the disk may be an old copy.
+    pub(super) fn suspend_writes(&mut self, until_ms: u64) {
+        self.writer.doubt(until_ms);
+    }
+
+    /// Resumes own writes: another peer has confirmed this peer's last sequence number.
+    pub(super) fn resume_writes(&mut self) {
+        self.writer.trust();
+    }
+
+    /// Writes an own record. One that is too large stays unwritten: others would not take it, nor what stands beside it.
+    pub(super) fn write(&mut self, kind: Kind, id: &str, mut value: Option<Vec<u8>>, urgency: Urgency) {
+        if value.as_ref().is_some_and(|value| value.len() + id.len() + RECORD_BYTES > VALUE_BYTES_MAX) {
+            return self.report(Some(self.me()), Bad::Malformed);
+        }
+        if self.has(Plant::LaterVersion) {
+            value = value.map(later::with_a_new_field);
+            self.writer.write(self.now, later::new_record(kind, id), Some(vec![0xf6]), Urgency::Ordinary);
+        }
+        self.writer.write(self.now, RecordKey { kind, id: id.into() }, value, urgency);
+    }
+
+    /// Performs an effect when everything written so far is durable.
+    pub(super) fn hold(&mut self, effect: Effect) {
+        if self.has(Plant::AnswerTwice) && matches!(effect, Effect::Reply { .. }) {
+            self.out.push(effect.clone());
+        }
+        let at_once = self.writer.hold(effect);
+        self.out.extend(at_once);
+    }
+
+    pub(super) fn send(&mut self, to: PeerId, message: Message) {
+        self.out.push(Effect::Send { to, message });
+    }
+
+    pub(super) fn report(&mut self, peer: Option<PeerId>, what: Bad) {
+        self.out.push(Effect::Report { peer, what });
+    }
+
+    /// Tells people at this peer alone of what every peer sees for itself: were each to write it down, one change would
+    /// be as many records as there are peers.
+    pub(super) fn note_here(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
+        self.out.push(Effect::Note { note: Note { what, subject: subject.into(), text: text.into() } });
+    }
+
+    pub(super) fn draw16(&mut self) -> [u8; 16] {
+        let mut bytes = [0; 16];
+        self.rng.fill_bytes(&mut bytes);
+        bytes
+    }
+
+    pub(super) fn reply_when_durable(&mut self, request: u64, reply: Reply) {
+        self.hold(Effect::Reply { request, reply: Ok(reply) });
+    }
+
+    pub(super) fn retire(&mut self, reason: String) {
+        self.retired = true;
+        self.out.push(Effect::Retire { reason });
+    }
+}
+
+#[cfg(test)]
+impl Context {
+    pub(super) fn set_now(&mut self, now: Now) {
+        self.now = now;
+    }
+}

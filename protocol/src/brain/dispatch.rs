@@ -1,0 +1,81 @@
+//! Routes peer messages and completed commits to the components that handle them.
+
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::Plant;
+use crate::brain::Brain;
+use crate::effect::{Bad, Effect};
+use crate::ledger::record::Signature;
+use crate::wire::Message;
+
+impl Brain {
+    pub(super) fn received(&mut self, from: PeerId, message: Message, verified: bool) {
+        if !self.state.ledger().is_admitted(&from) {
+            return self.cx.report(Some(from), Bad::Unadmitted);
+        }
+        if self.state.index().departed.contains_key(&from) {
+            return self.gossip.tell_of_departure(&mut self.cx, &self.state, from);
+        }
+        if !verified && !self.cx.has(Plant::TrustUnverified) {
+            return self.cx.report(Some(from), Bad::Signature);
+        }
+        match message {
+            Message::Heartbeat { life, clock } => self.cluster.record_heartbeat(self.cx.now(), from, life, &clock),
+            Message::Frame(frame) => self.take_frame(from, &frame),
+            Message::Vitals(vitals) => self.take_vitals(from, vitals),
+            Message::Prune => self.gossip.pruned(&mut self.cx, from),
+            Message::Have(have) => self.gossip.take_have(&mut self.cx, &self.state, from, &have),
+            Message::Graft { after } => self.take_graft(from, &after),
+            Message::Want(rings) => self.vitals_wanted(from, &rings),
+            Message::Compare { sums, yours } => self.take_compare(from, &sums, yours),
+            Message::Digest { of, ranges, owners } => self.take_digest(from, of, &ranges, &owners),
+            Message::Pull { after, on } => self.answer_pull(from, &after, on),
+            Message::Records(records) => self.take_records(from, records),
+            Message::Keep { token, records } => self.keep(from, token, &records),
+            Message::Kept { token, applicable } => self.kept_there(from, token, applicable),
+            Message::Told(records) => self.take_told(&records),
+            Message::Solicit(solicit) => self.solicited(from, &solicit),
+            Message::Release(release) => self.released(&release),
+            Message::Award(award) => self.awarded(from, &award),
+            Message::Offer(offer) => self.offered(from, offer),
+            Message::Go { claim, .. } => self.gang_goes(claim),
+            Message::Stop { claim, why, .. } => self.stop_told(from, claim, why),
+            Message::Move { app, claim, to } => self.move_asked(app, claim, to),
+            Message::Unfreeze => self.unfreeze(),
+            Message::Bid(bid) => self.steward.bid_came(&mut self.cx, from, bid),
+            Message::Decline(decline) => self.steward.decline_came(&self.cx, from, decline),
+            Message::Verdict(verdict) => self.verdict_came(from, verdict),
+        }
+    }
+
+    /// A steward's own machine bids like any other: what is sent to oneself is received at once.
+    pub(super) fn hear_oneself(&mut self) {
+        // Solicit, bid, award and verdict are the longest conversation one has with oneself.
+        for _ in 0..16 {
+            let me = self.cx.me();
+            let own = self.cx.take_loopback();
+            if own.is_empty() {
+                return;
+            }
+            for effect in own {
+                if let Effect::Send { message, .. } = effect {
+                    self.received(me, message, true);
+                }
+            }
+            self.turn();
+        }
+    }
+
+    /// Own records are durable: they join the ledger, are pushed, and free what waited for them.
+    pub(super) fn committed(&mut self, commit: u64, signatures: &[Signature]) {
+        let Some(durable) = self.cx.complete_commit(commit, signatures) else { return };
+        let forgotten = self.state.insert_own(&durable.stored);
+        self.changes_forgotten(&forgotten);
+        let me = self.cx.me();
+        for frame in durable.frames {
+            self.gossip.push(&mut self.cx, &self.cluster, &frame, &me);
+        }
+        self.cx.emit_all(durable.held);
+        self.kept_here(&durable.stored);
+        self.steward.look_at_gangs(&self.cx);
+    }
+}

@@ -1,0 +1,369 @@
+//! Anti-entropy: what the push has missed is made whole, with one random peer at a time.
+//!
+//! Two peers compare a few hashes; where these differ, what each holds of the owners concerned; and
+//! then each sends what the other lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Gossip;
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::Plant;
+use crate::brain::Brain;
+use crate::brain::cluster::Cluster;
+use crate::brain::context::Context;
+use crate::brain::state::State;
+use crate::ledger::replica::EXCHANGE_BYTES_MAX;
+use crate::ledger::sync::{Mark, Records, Stand};
+use crate::membership;
+use crate::wire::Message;
+
+/// The most messages of one answer: what waits for a peer has room for some hundreds more.
+const PARTS_MAX: usize = 256;
+/// With one random peer, this often on average, ms.
+const COMPARE_MS: u64 = 10_000;
+/// One peer is compared with at most this often, ms.
+const COMPARE_AGAIN_MS: u64 = 250;
+/// When so many peers were compared with, those of long ago are forgotten.
+const COMPARED_MAX: usize = 64;
+/// One message tells of about so many owners at most, which take some 250 KiB.
+const OWNERS_TOLD: usize = 3_000;
+/// A gap is asked about at most this often, ms; where that does not fill it, half as often each time, and in the end no
+/// more often than peers compare anyway: a member gone mad may have left one that nobody can fill, and all answer with
+/// everything that it wrote since.
+const PULL_AGAIN_MS: u64 = 300;
+/// An owner is asked at most this often what it holds of its own, ms; in large clusters less, see
+/// [`ITSELF_MS_PER_PEER`].
+const ITSELF_AGAIN_MS: u64 = 1_000;
+/// Each of N peers asks the same owner every N × this at most: a liar may have all of them ask.
+const ITSELF_MS_PER_PEER: u64 = 20;
+/// And no more owners than these are asked within a second: a liar may say that it differs on all.
+const ITSELF_MAX: usize = 16;
+
+/// Whom to compare with, and what was asked for.
+#[derive(Debug)]
+pub(super) struct Comparing {
+    random_ms: u64,
+    /// Peers to compare with as soon as may be.
+    wanted: BTreeSet<PeerId>,
+    /// When each peer was last compared with.
+    last: BTreeMap<PeerId, u64>,
+    /// Owners whose gap was asked about.
+    asked: BTreeMap<PeerId, Asked>,
+    /// Owners that were asked what they hold of their own, and when.
+    itself: BTreeMap<PeerId, u64>,
+}
+
+/// The last question about a gap.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    at_ms: u64,
+    /// Through where the owner was complete then: while it still is, the gap is not filled.
+    complete: u64,
+    /// How long the answer is given time to fill it, ms.
+    wait_ms: u64,
+}
+
+impl Asked {
+    fn until_ms(&self, complete: u64) -> u64 {
+        self.at_ms + if self.complete == complete { self.wait_ms } else { PULL_AGAIN_MS }
+    }
+}
+
+impl Comparing {
+    pub fn new(now_ms: u64, draw: u64) -> Self {
+        let random_ms = now_ms + draw % COMPARE_MS;
+        Self {
+            random_ms,
+            wanted: BTreeSet::new(),
+            last: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            itself: BTreeMap::new(),
+        }
+    }
+
+    pub fn deadline(&self) -> u64 {
+        self.wanted.iter().map(|peer| self.again_ms(peer)).fold(self.random_ms, u64::min)
+    }
+
+    /// When a peer may be compared with again.
+    fn again_ms(&self, peer: &PeerId) -> u64 {
+        self.last.get(peer).map_or(0, |last| last + COMPARE_AGAIN_MS)
+    }
+
+    fn take_due(&mut self, now_ms: u64) -> Vec<PeerId> {
+        let due: Vec<PeerId> = self.wanted.iter().copied().filter(|peer| self.again_ms(peer) <= now_ms).collect();
+        for peer in &due {
+            self.wanted.remove(peer);
+            self.last.insert(*peer, now_ms);
+        }
+        if self.last.len() > COMPARED_MAX {
+            self.last.retain(|_, last| *last + COMPARE_AGAIN_MS > now_ms);
+        }
+        due
+    }
+
+    pub fn with(&mut self, peer: PeerId) {
+        self.wanted.insert(peer);
+    }
+
+    /// Whether the gap of an owner, which is complete through this number, is to be asked about now; if so, it is.
+    fn ask(&mut self, now_ms: u64, owner: PeerId, complete: u64) -> bool {
+        let before = self.asked.get(&owner).copied();
+        if before.is_some_and(|asked| now_ms < asked.until_ms(complete)) {
+            return false;
+        }
+        let fruitless = before.filter(|asked| asked.complete == complete);
+        let wait_ms = fruitless.map_or(PULL_AGAIN_MS, |asked| (asked.wait_ms * 2).min(COMPARE_MS));
+        self.asked.retain(|_, asked| now_ms < asked.at_ms + 2 * asked.wait_ms);
+        self.asked.insert(owner, Asked { at_ms: now_ms, complete, wait_ms });
+        true
+    }
+
+    /// Which of these owners are to be asked now what they hold of their own; they are. `members`: how many may ask.
+    fn ask_itself(&mut self, now_ms: u64, members: usize, owners: impl Iterator<Item = PeerId>) -> Vec<PeerId> {
+        let again_ms = ITSELF_AGAIN_MS.max(members as u64 * ITSELF_MS_PER_PEER);
+        self.itself.retain(|_, asked_ms| now_ms < *asked_ms + again_ms);
+        let lately = self.itself.values().filter(|asked_ms| now_ms < **asked_ms + ITSELF_AGAIN_MS).count();
+        let others = owners.filter(|owner| !self.itself.contains_key(owner));
+        let asked: Vec<PeerId> = others.take(ITSELF_MAX.saturating_sub(lately)).collect();
+        self.itself.extend(asked.iter().map(|owner| (*owner, now_ms)));
+        asked
+    }
+
+    /// Whether others were asked about this gap more than once lately, and did not fill it.
+    pub fn is_fruitless(&self, now_ms: u64, owner: &PeerId, complete: u64) -> bool {
+        let asked = self.asked.get(owner);
+        asked.is_some_and(|asked| asked.wait_ms > PULL_AGAIN_MS && now_ms < asked.until_ms(complete))
+    }
+
+    /// A link is new: whatever was compared before, it is time to do it again.
+    pub fn with_at_once(&mut self, peer: PeerId) {
+        self.wanted.insert(peer);
+        self.last.remove(&peer);
+    }
+}
+
+impl Gossip {
+    /// Two hold different things of these owners though nothing seems to be missing: one was lied to, or missed a tombstone that
+    /// others have forgotten. Which of them, the owner knows.
+    fn ask_owners(&mut self, cx: &mut Context, cluster: &Cluster, from: PeerId, owners: &BTreeSet<PeerId>) {
+        let members = cluster.members();
+        let there =
+            owners.iter().copied().filter(|owner| *owner != from && members.state(owner) == membership::State::Alive);
+        for owner in self.comparing.ask_itself(cx.now().ms, members.live_count(), there) {
+            cx.send(owner, Message::Pull { after: vec![(owner, 0)], on: false });
+        }
+    }
+
+    /// An answer was too long for one exchange. A list goes on where it ended; anything else with what a comparison
+    /// finds. Either brings something each time, so that nobody is kept asking for nothing.
+    pub(super) fn pull_rest(&mut self, cx: &mut Context, from: PeerId, answer: &Records, brought: bool) {
+        let is_list = answer.replaces_below > 0;
+        if answer.cut && is_list && answer.through > answer.after && !answer.records.is_empty() {
+            cx.send(from, Message::Pull { after: vec![(answer.owner, answer.through)], on: true });
+        } else if brought && (answer.cut || (is_list && !answer.more)) {
+            self.comparing.with(from);
+        }
+    }
+
+    pub(super) fn pull_gap(&mut self, cx: &mut Context, state: &State, from: PeerId, owner: PeerId) {
+        let complete = state.complete(&owner);
+        if !self.budgets.is_spent(cx.now().ms, &owner) && self.comparing.ask(cx.now().ms, owner, complete) {
+            cx.send(from, Message::Pull { after: vec![(owner, complete)], on: false });
+        }
+    }
+}
+
+impl Brain {
+    pub(super) fn compare_turn(&mut self) {
+        if self.gossip.comparing.random_ms <= self.cx.now().ms {
+            let again_ms = COMPARE_MS * 4 / 5 + self.cx.draw() % (COMPARE_MS * 2 / 5);
+            self.gossip.comparing.random_ms = self.cx.now().ms + again_ms;
+            if let Some(peer) = self.cluster.members().random(self.cx.draw()) {
+                self.gossip.comparing.with(peer);
+            }
+        }
+        if self.gossip.comparing.wanted.is_empty() {
+            return;
+        }
+        let due = self.gossip.comparing.take_due(self.cx.now().ms);
+        let sums = if due.is_empty() { Vec::new() } else { self.state.ledger().sums() };
+        for peer in due {
+            let yours = self.state.ledger().mark(&peer);
+            self.cx.send(peer, Message::Compare { sums: sums.clone(), yours });
+            self.announce_vitals(peer);
+        }
+    }
+
+    pub(in crate::brain) fn take_compare(&mut self, from: PeerId, theirs: &[u64], yours: Mark) {
+        self.look_at_mark(from, yours);
+        let ranges = self.state.ledger().differing(theirs);
+        if ranges.is_empty() {
+            return;
+        }
+        // Who knows of few owners has few ranges, and what is held in one of them may be too much for one message.
+        let finer = (self.state.ledger().sums().len() / theirs.len()).max(1) as u16;
+        let of = theirs.len() as u16 * finer;
+        let ranges: Vec<u16> = ranges.iter().flat_map(|range| range * finer..(range + 1) * finer).collect();
+        // Owners are spread evenly over the ring.
+        let together = OWNERS_TOLD * usize::from(of) / self.state.ledger().owner_count().max(1);
+        for some in ranges.chunks(together.max(1)) {
+            let owners = self.state.ledger().digest(some, of);
+            self.cx.send(from, Message::Digest { of, ranges: some.to_vec(), owners });
+        }
+    }
+
+    /// What two hold differently is exchanged both ways: what is missing after a number, or, where the numbers are the
+    /// same and what is held is not, everything.
+    pub(in crate::brain) fn take_digest(&mut self, from: PeerId, of: u16, ranges: &[u16], theirs: &[(PeerId, Stand)]) {
+        // What jumped a gap would be found by this, too.
+        let numbers_alone = self.cx.has(Plant::NumbersAlone) || self.cx.has(Plant::JumpGaps);
+        let disagree = |one: &Stand, other: &Stand| {
+            !numbers_alone && (one.complete, one.loose) == (other.complete, other.loose) && one.held != other.held
+        };
+        let (mut pull, mut apart) = (Vec::new(), BTreeSet::new());
+        for (owner, stand) in theirs {
+            if *owner == self.cx.me() {
+                // A number alone proves nothing: the record itself would. Where the numbers are the same and what is held
+                // is not, one may have been given twice, by a disk that was put back.
+                let own = self.state.ledger().owner(owner).map(|held| held.stand());
+                if stand.complete > self.cx.writer().last() {
+                    pull.push((self.cx.me(), self.cx.writer().last()));
+                } else if own.is_some_and(|own| disagree(stand, &own)) {
+                    pull.push((self.cx.me(), 0));
+                }
+                continue;
+            }
+            let Some(held) = self.state.ledger().owner(owner).filter(|held| held.admitted) else { continue };
+            // Nothing is asked for that would be refused.
+            if self.gossip.budgets.is_spent(self.cx.now().ms, owner) {
+                continue;
+            }
+            if held.lacks(stand.complete) || (stand.loose != 0 && stand.loose != held.loose()) {
+                pull.push((*owner, held.complete));
+            } else if disagree(stand, &held.stand()) {
+                pull.push((*owner, 0));
+                apart.insert(*owner);
+            }
+        }
+        if !pull.is_empty() {
+            self.cx.send(from, Message::Pull { after: pull, on: false });
+        }
+        self.gossip.ask_owners(&mut self.cx, &self.cluster, from, &apart);
+        let theirs: BTreeMap<PeerId, Stand> = theirs.iter().copied().collect();
+        // Each range once, however often it is named.
+        let ranges: BTreeSet<u16> = ranges.iter().copied().filter(|range| *range < of).collect();
+        let ranges: Vec<u16> = ranges.into_iter().collect();
+        let mut behind: Vec<(PeerId, u64)> = Vec::new();
+        for (owner, stand) in self.state.ledger().digest(&ranges, of).into_iter().filter(|(owner, _)| *owner != from) {
+            let their = theirs.get(&owner).copied().unwrap_or_default();
+            if their.complete < stand.complete || (stand.loose != 0 && stand.loose != their.loose) {
+                behind.push((owner, their.complete));
+            } else if disagree(&stand, &their) {
+                behind.push((owner, 0));
+            }
+        }
+        self.answer_pull(from, &behind, false);
+    }
+
+    pub(in crate::brain) fn answer_pull(&mut self, to: PeerId, wanted: &[(PeerId, u64)], on: bool) {
+        let mut bytes = EXCHANGE_BYTES_MAX;
+        // Where little is missing comes first: nobody starves the others by writing much.
+        let above =
+            |(owner, after): &(PeerId, u64)| self.state.ledger().owner(owner).map_or(0, |held| held.above(*after));
+        // Each owner once, however often it is named.
+        let wanted: BTreeMap<PeerId, u64> = wanted.iter().copied().collect();
+        let mut wanted: Vec<(PeerId, u64)> = wanted.into_iter().collect();
+        wanted.sort_by_cached_key(above);
+        let mut parts: Vec<Records> = Vec::new();
+        for (owner, after) in wanted {
+            if parts.len() >= PARTS_MAX {
+                bytes = 0;
+                break;
+            }
+            parts.extend(self.state.ledger().answer(&owner, after, on, &mut bytes));
+        }
+        // There may be more of other owners. The end of a list has its receiver ask again where it brought something.
+        if let Some(last) = parts.last_mut().filter(|last| bytes == 0 && last.replaces_below == 0) {
+            last.cut = true;
+        }
+        parts.into_iter().for_each(|part| self.cx.send(to, Message::Records(part)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::codec::{MESSAGE_BYTES_MAX, encode};
+    use crate::brain::test_support::founder;
+    use crate::effect::Effect;
+    use crate::ledger::Ledger;
+    use crate::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature};
+
+    /// What a brain wants said.
+    fn said(brain: &mut Brain) -> Vec<Message> {
+        let message = |effect| if let Effect::Send { message, .. } = effect { Some(message) } else { None };
+        brain.cx.take_effects().into_iter().filter_map(message).collect()
+    }
+
+    #[test]
+    fn a_newcomer_is_told_of_very_many_owners_in_messages_that_it_takes() {
+        let mut brain = founder();
+        for n in 0..20_000u64 {
+            brain.ledger_mut().restore_owner(PeerId(*blake3::hash(&n.to_le_bytes()).as_bytes()), 1_000_000 + n, 0);
+        }
+        brain.take_compare(PeerId([2; 32]), &Ledger::default().sums(), Mark::default());
+        let (mut told, mut named) = (0, BTreeSet::new());
+        for message in said(&mut brain) {
+            assert!(encode(&message).len() < MESSAGE_BYTES_MAX / 2);
+            let Message::Digest { of, ranges, owners } = message else { panic!("it is no digest") };
+            assert_eq!(brain.state.ledger().digest(&ranges, of), owners);
+            told += owners.len();
+            named.extend(ranges.into_iter().map(|range| (of, range)));
+        }
+        assert_eq!((told, named.len()), (20_000, 256), "each once");
+    }
+
+    #[test]
+    fn whoever_gets_less_than_it_lacks_is_told_to_ask_again() {
+        let mut brain = founder();
+        let owners: Vec<PeerId> = (2..50).map(|n| PeerId([n; 32])).collect();
+        for owner in owners.iter().copied() {
+            let key = RecordKey { kind: Kind::EVENT, id: "1".into() };
+            let record = Record { owner, key, seq: 1, stamp: 0, schema: SCHEMA, value: Some(vec![0; 60_000]) };
+            let draft = Draft { owner, prev: 0, records: vec![Arc::new(record)] };
+            draft.seal(Signature([0; 64])).1.into_iter().for_each(|one| drop(brain.ledger_mut().restore(one)));
+            brain.ledger_mut().restore_owner(owner, 1, 0);
+        }
+        for (lacks, is_cut) in [(10, false), (owners.len(), true)] {
+            let wanted: Vec<(PeerId, u64)> = owners.iter().take(lacks).map(|owner| (*owner, 0)).collect();
+            brain.answer_pull(PeerId([99; 32]), &wanted, false);
+            let last = said(&mut brain).pop();
+            assert!(matches!(&last, Some(Message::Records(part)) if part.cut == is_cut), "{lacks} owners");
+        }
+    }
+
+    #[test]
+    fn owners_are_asked_what_they_hold_and_not_too_often() {
+        for (members, asked) in [(3, [16, 0, 16, 0, 16]), (1_000, [16, 0, 4, 0, 16])] {
+            let mut comparing = Comparing::new(0, 1);
+            let owners = || (0..20).map(|n| PeerId([n; 32]));
+            let asks = |now_ms| comparing.ask_itself(now_ms, members, owners()).len();
+            assert_eq!([0, 999, 1_000, 1_999, 20_000].map(asks), asked, "{members} members");
+        }
+    }
+
+    #[test]
+    fn a_gap_that_nobody_fills_is_asked_about_ever_less() {
+        let (mut comparing, owner) = (Comparing::new(0, 1), PeerId([1; 32]));
+        let asks = |comparing: &mut Comparing, from_ms: u64, complete| -> Vec<u64> {
+            (from_ms..from_ms + 30_000).step_by(100).filter(|ms| comparing.ask(*ms, owner, complete)).collect()
+        };
+        assert_eq!(asks(&mut comparing, 0, 7), [0, 300, 900, 2_100, 4_500, 9_300, 18_900, 28_900]);
+        assert!(comparing.is_fruitless(30_000, &owner, 7) && !comparing.is_fruitless(30_000, &owner, 8));
+        // The next gap is another.
+        assert_eq!(asks(&mut comparing, 30_000, 8)[..3], [30_000, 30_300, 30_900]);
+    }
+}

@@ -1,0 +1,298 @@
+//! How vitals spread: made now and then, and when the clock that they show was set; announced on each hop that needs
+//! it, and asked for once. They are never pushed, for nobody waits for them, and never written down.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Gossip, gather_ms};
+use crate::base::ids::{PeerId, PeerIx};
+use crate::base::time::Now;
+use crate::brain::Brain;
+use crate::brain::cluster::Cluster;
+use crate::brain::context::Context;
+use crate::brain::state::State;
+use crate::brain::steward::{CLOCKS_MS, maturity_ms};
+use crate::effect::{Bad, Effect};
+use crate::ledger::index::Heard;
+use crate::ledger::record::Signature;
+use crate::ledger::vitals::SignedVitals;
+use crate::model::Vitals;
+use crate::wire::{Have, Message};
+
+/// Vitals are made this often, ms; in large clusters less, see [`VITALS_MS_PER_PEER`].
+const VITALS_MS: u64 = 10_000;
+/// Vitals of N peers are made every N × this, ms.
+const VITALS_MS_PER_PEER: u64 = 40;
+/// They are made at once where the clock was set, but no sooner than this after the last, ms.
+const VITALS_MS_MIN: u64 = 2_000;
+/// The vitals of so many are announced with an anti-entropy exchange.
+const EXCHANGED: usize = 256;
+/// The most vitals in one message.
+const VITALS_MAX: usize = 256;
+/// What the vitals of one peer take on the wire beside the names of its images, about,
+const VITALS_BYTES: usize = 512;
+/// and what those in one message may.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// What was asked for and did not come is asked for again after this, ms.
+const ASK_AGAIN_MS: u64 = 2_000;
+/// The most names of images in one peer's vitals.
+const IMAGES_MAX: usize = 64;
+/// Vitals from after this are nobody's, wall clock, ms: the year 3000.
+const CLOCK_MS_MAX: u64 = 32_503_680_000_000;
+/// Vitals of one peer are taken at most this often, ms.
+const TAKEN_MS: u64 = 500;
+
+/// Vitals on their way.
+#[derive(Debug, Default)]
+pub(super) struct Spreading {
+    due_ms: u64,
+    /// The clocks as the last were made.
+    shown: Now,
+    /// Made, and not signed yet.
+    unsigned: Option<Vitals>,
+    counter: u64,
+    /// Wall clock at the start, ms, or what goes beyond the vitals of earlier starts.
+    started: u64,
+    /// To be announced with the next flush: place on the ring and age.
+    fresh: BTreeMap<u64, u64>,
+    /// What was asked for, and when.
+    asked: BTreeMap<u64, u64>,
+    /// How new the vitals are that are held of each peer, by its index in the ledger; 0: none are. Ten others announce
+    /// them, and each time this is all that is looked at.
+    ages: Vec<u64>,
+}
+
+impl Spreading {
+    pub fn new(now: Now) -> Self {
+        Self { started: now.wall, due_ms: now.ms, shown: now, ..Self::default() }
+    }
+
+    /// When vitals are made next.
+    pub fn deadline(&self) -> u64 {
+        self.due_ms
+    }
+
+    /// Whether the clock was set since vitals showed it.
+    fn is_set(&self, now: Now) -> bool {
+        let passed_ms = now.ms - self.shown.ms;
+        passed_ms >= VITALS_MS_MIN && now.wall.abs_diff(self.shown.wall.saturating_add(passed_ms)) > CLOCKS_MS
+    }
+
+    /// How new the vitals are that are held of a peer; 0: none are.
+    fn age(&self, peer: PeerIx) -> u64 {
+        self.ages.get(peer.at()).copied().unwrap_or(0)
+    }
+
+    fn held(&mut self, peer: PeerIx, age: u64) {
+        if self.ages.len() <= peer.at() {
+            self.ages.resize(peer.at() + 1, 0);
+        }
+        self.ages[peer.at()] = age;
+    }
+
+    /// The machine has described itself, without which nobody needs its vitals: the first are made at once, for in a
+    /// large cluster others would miss them for minutes.
+    pub fn described(&mut self, now_ms: u64) {
+        if self.counter == 0 {
+            self.due_ms = now_ms;
+        }
+    }
+}
+
+/// How often each of so many peers makes vitals, ms.
+pub(in crate::brain) fn every_ms(members: usize) -> u64 {
+    VITALS_MS.max(members as u64 * VITALS_MS_PER_PEER)
+}
+
+/// Where vitals stand among those of the same peer: a later start goes before any count.
+pub(super) fn age(vitals: &Vitals) -> u64 {
+    vitals.started.saturating_add(vitals.counter)
+}
+
+impl Gossip {
+    pub(in crate::brain) fn is_newer(&self, cx: &Context, state: &State, signed: &SignedVitals) -> bool {
+        let held = state.ledger().index_of(&signed.owner).map_or(0, |peer| self.vitals.age(peer));
+        signed.owner != cx.me() && held < age(&signed.vitals)
+    }
+
+    /// What is to be announced of vitals, for all links: no more than is listened to; the rest goes next time.
+    pub(super) fn fresh_vitals(&mut self, cx: &Context, cluster: &Cluster) -> Vec<(u64, u64)> {
+        let fresh = &mut self.vitals.fresh;
+        let next = fresh.keys().nth(VITALS_MAX).copied();
+        let rest = next.map(|next| fresh.split_off(&next)).unwrap_or_default();
+        let now = std::mem::replace(fresh, rest);
+        if next.is_some() {
+            self.gather(cx.now().ms, cluster.members().live_count());
+        }
+        now.into_iter().collect()
+    }
+
+    /// Others announce vitals: those that are newer than what is here are asked for, of the first who has them.
+    pub(super) fn want_vitals(&mut self, cx: &mut Context, state: &State, from: PeerId, there: &[(u64, u64)]) {
+        let (now, me) = (cx.now().ms, cx.me().ring());
+        let mut want = Vec::new();
+        for (ring, age) in there.iter().take(VITALS_MAX) {
+            if *ring == me {
+                self.outlive(cx, *age);
+                continue;
+            }
+            // Most are known, and most others were asked for: that is looked at first.
+            let newer = state.ledger().peer_at(*ring).filter(|(_, peer)| self.vitals.age(*peer) < *age);
+            let asked = &mut self.vitals.asked;
+            let is_due = || asked.get(ring).is_none_or(|asked_ms| asked_ms + ASK_AGAIN_MS <= now);
+            if newer.is_some_and(|(owner, _)| is_due() && state.ledger().is_admitted(owner)) {
+                asked.insert(*ring, now);
+                want.push(*ring);
+            }
+        }
+        if !want.is_empty() {
+            cx.send(from, Message::Want(want));
+        }
+    }
+
+    /// Others hold own vitals of this age. If they are newer than any of this start, then the clock was put back before
+    /// it, and nobody would take what is made now.
+    fn outlive(&mut self, cx: &Context, age: u64) {
+        let spreading = &mut self.vitals;
+        let own = spreading.started.saturating_add(spreading.counter);
+        if age > own && age < CLOCK_MS_MAX {
+            spreading.started = age;
+            spreading.due_ms = cx.now().ms;
+        }
+    }
+}
+
+impl Brain {
+    pub(in crate::brain) fn vitals_turn(&mut self) {
+        if self.gossip.vitals.due_ms <= self.cx.now().ms || self.gossip.vitals.is_set(self.cx.now()) {
+            // Not all at the same time, though all may have been switched on together: the second come at any.
+            let every_ms = every_ms(self.cluster.members().live_count());
+            let (least, span) = match self.gossip.vitals.counter {
+                0 => (every_ms / 4, every_ms),
+                _ => (every_ms * 3 / 4, every_ms / 2),
+            };
+            self.gossip.vitals.due_ms = self.cx.now().ms + least + self.cx.draw() % span;
+            self.make_vitals();
+        }
+    }
+
+    fn make_vitals(&mut self) {
+        if self.agent.bidder().capacity.0.is_empty() {
+            return;
+        }
+        self.gossip.vitals.counter += 1;
+        self.gossip.vitals.shown = self.cx.now();
+        let right_ms = self.cluster.majority_offset_ms(self.cx.now());
+        let vitals = Vitals {
+            started: self.gossip.vitals.started,
+            counter: self.gossip.vitals.counter,
+            at: self.cx.now().wall,
+            ahead_ms: Some(right_ms.saturating_neg()).filter(|ahead_ms| *ahead_ms != 0),
+            ..Vitals::default()
+        };
+        self.gossip.vitals.unsigned = Some(vitals.clone());
+        self.cx.emit(Effect::SignVitals { vitals });
+    }
+
+    pub(in crate::brain) fn vitals_signed(&mut self, counter: u64, signature: Signature) {
+        let unsigned = &mut self.gossip.vitals.unsigned;
+        let Some(vitals) = unsigned.take_if(|vitals| vitals.counter == counter) else { return };
+        let signed = Arc::new(SignedVitals::new(self.cx.me(), vitals, signature));
+        self.hear_vitals(signed);
+    }
+
+    /// Takes vitals, and announces them with the next flush.
+    fn hear_vitals(&mut self, signed: Arc<SignedVitals>) {
+        self.gossip.gather(self.cx.now().ms, self.cluster.members().live_count());
+        let ring = signed.owner.ring();
+        self.gossip.vitals.asked.remove(&ring);
+        self.gossip.vitals.fresh.insert(ring, age(&signed.vitals));
+        if let Some(peer) = self.state.ledger().index_of(&signed.owner) {
+            self.gossip.vitals.held(peer, age(&signed.vitals));
+        }
+        let owner = signed.owner;
+        // They were gathered on each hop, these longer than those before, or less long.
+        let late_ms = 2 * gather_ms(self.cluster.members().live_count());
+        let shows = signed.vitals.at;
+        let before = self.state.record_vitals(owner, Heard { signed, read_ms: self.cx.now().ms });
+        let believed = before.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
+        // A clock that shows another time than was believed makes its machine's life older or younger, and others the
+        // stewards.
+        if let Some(machine) = self.state.index().machines.get(&owner)
+            && maturity_ms(machine, shows).abs_diff(maturity_ms(machine, believed)) > CLOCKS_MS + late_ms
+        {
+            self.steward.members_changed();
+        }
+    }
+
+    /// Whether a peer's vitals came only just now: nobody needs others so soon.
+    fn is_rash(&self, owner: &PeerId) -> bool {
+        self.state.index().vitals.get(owner).is_some_and(|heard| self.cx.now().ms < heard.read_ms + TAKEN_MS)
+    }
+
+    pub(in crate::brain) fn take_vitals(&mut self, from: PeerId, all: Vec<Arc<SignedVitals>>) {
+        for signed in all.into_iter().take(VITALS_MAX) {
+            if signed.vitals.images.len() > IMAGES_MAX {
+                self.cx.report(Some(from), Bad::Malformed);
+            } else if age(&signed.vitals) == 0 {
+                self.cx.report(Some(signed.owner), Bad::Unreadable);
+            } else if self.gossip.is_newer(&self.cx, &self.state, &signed)
+                && self.state.ledger().is_admitted(&signed.owner)
+                && !self.is_rash(&signed.owner)
+            {
+                self.hear_vitals(signed);
+            }
+        }
+    }
+
+    pub(in crate::brain) fn vitals_wanted(&mut self, from: PeerId, rings: &[u64]) {
+        let held = |ring: &u64| self.state.index().vitals.get(self.state.ledger().peer_at(*ring)?.0);
+        let held = rings.iter().take(VITALS_MAX).filter_map(held).map(|heard| heard.signed.clone());
+        let mut parts: Vec<(usize, Vec<Arc<SignedVitals>>)> = Vec::new();
+        for one in held.collect::<Vec<_>>() {
+            let bytes = VITALS_BYTES + one.vitals.images.iter().map(|name| name.len() + 8).sum::<usize>();
+            match parts.last_mut().filter(|(sum, _)| sum + bytes <= MESSAGE_BYTES_MAX) {
+                Some((sum, part)) => {
+                    *sum += bytes;
+                    part.push(one);
+                }
+                None => parts.push((bytes, vec![one])),
+            }
+        }
+        parts.into_iter().for_each(|(_, part)| self.cx.send(from, Message::Vitals(part)));
+    }
+
+    /// The ages of some vitals, beside every anti-entropy exchange.
+    pub(super) fn announce_vitals(&mut self, peer: PeerId) {
+        let known = self.state.index().vitals.len();
+        let skip = if known > EXCHANGED { self.cx.draw() as usize % known } else { 0 };
+        let some = self.state.index().vitals.values().cycle().skip(skip).take(EXCHANGED.min(known));
+        let vitals: Vec<_> = some.map(|heard| (heard.signed.owner.ring(), age(&heard.signed.vitals))).collect();
+        if !vitals.is_empty() {
+            self.cx.send(peer, Message::Have(Arc::new(Have { frames: Vec::new(), vitals })));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_was_set_is_shown_soon() {
+        let at = |ms, wall| Now { ms, wall };
+        let spreading = Spreading::new(at(1_000, 50_000));
+        for (now, is_set) in [
+            (at(1_000, 50_000), false),
+            (at(9_000, 58_000), false),
+            (at(9_000, 58_080), false),
+            (at(9_000, 59_100), true),
+            (at(9_000, 56_900), true),
+            (at(9_000, 3_658_000), true),
+            (at(9_000, 0), true),
+            (at(2_900, 3_658_000), false),
+        ] {
+            assert_eq!(spreading.is_set(now), is_set, "{now:?}");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! What names of images mean in an app. A name becomes a digest once, when the app is deployed, and what runs does not change
+//! under a name that comes to mean something else.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::ids::AppId;
+use crate::brain::Brain;
+use crate::brain::agent::HOST_IMAGE;
+use crate::model::app::registry_of;
+use crate::model::{AppSpec, PullPolicy, ServiceSpec};
+
+impl Brain {
+    /// A name that stays keeps the digest that it has, and also that it has none: what runs goes on. A new name means what
+    /// machines have under it, where nobody has found out more.
+    pub(super) fn with_digests(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
+        for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image != HOST_IMAGE) {
+            if service.image_digest.is_some() {
+                continue;
+            }
+            service.image_digest = match self.same_image(app, name, service) {
+                Some(held) => held.image_digest.clone(),
+                None => self.state.index().image(&service.image).map(|image| image.digest.clone()),
+            };
+        }
+        spec
+    }
+
+    /// The digest by which a service's tasks are to run. Where none could be had at the deploy it is that of the first task
+    /// that ran, or else what machines have by now.
+    pub(in crate::brain) fn digest_to_run(&self, app: &AppId, service: &str, spec: &ServiceSpec) -> Option<String> {
+        let of_first = || {
+            let revision = spec.revision();
+            let entries = self.state.index().slots(app, service)?.values().flatten();
+            let ran = entries.filter(|entry| entry.claim.revision == revision && entry.claim.image_digest.is_some());
+            ran.min_by_key(|entry| (entry.claim.accepted_at, entry.owner))?.claim.image_digest.clone()
+        };
+        let of_machines = || self.state.index().image(&spec.image).map(|image| image.digest.clone());
+        spec.image_digest.clone().or_else(of_first).or_else(of_machines)
+    }
+
+    /// The service as it is, if its image has the same name. Where two people set that or its digest at once, the name
+    /// that one set may stand beside the digest of the other.
+    fn same_image(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Option<&ServiceSpec> {
+        let document = self.state.documents().get(app)?;
+        let is_of_image = |conflict: &String| {
+            let field = conflict.strip_prefix("services.").and_then(|rest| rest.strip_prefix(name));
+            field.is_some_and(|field| field.starts_with(".image is ") || field.starts_with(".image_digest is "))
+        };
+        let held = document.spec.services.get(name).filter(|held| held.image == service.image)?;
+        (!document.conflicts.iter().any(is_of_image)).then_some(held)
+    }
+
+    /// Names that a registry is to be asked for before an app is deployed: new ones that mean nothing here, or several
+    /// things, and those that are to be read `anew`.
+    pub(crate) fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
+        let app = self.state.app_named(app);
+        let asks = |(name, service): &(&String, &ServiceSpec)| self.is_to_ask(app, name, service, anew);
+        spec.services.iter().filter(asks).map(|(_, service)| service.image.clone()).collect()
+    }
+
+    fn is_to_ask(&self, app: Option<&AppId>, name: &str, service: &ServiceSpec, anew: bool) -> bool {
+        let has_registry = registry_of(&service.image).is_some() && !service.image.contains('@');
+        let is_held = || app.is_some_and(|app| self.same_image(app, name, service).is_some());
+        let is_open = || !is_held() && !self.state.index().is_clear(&service.image);
+        has_registry
+            && service.image_digest.is_none()
+            && service.pull != PullPolicy::Never
+            && (is_anew(service, anew) || is_open())
+    }
+
+    /// The same app with the digests that names have come to mean by what registries `told`.
+    pub(crate) fn with_told(
+        &self,
+        app: &str,
+        mut spec: AppSpec,
+        anew: bool,
+        told: &BTreeMap<String, String>,
+    ) -> AppSpec {
+        let app = self.state.app_named(app);
+        for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image_digest.is_none()) {
+            // Another service with the same name may have been asked for: this one keeps what it has.
+            let found = told.get(&service.image).filter(|_| self.is_to_ask(app, name, service, anew));
+            let found = found.cloned().or_else(|| {
+                // A name without a registry means what was brought in under it last.
+                let is_own = service.image != HOST_IMAGE && registry_of(&service.image).is_none();
+                let image = self.state.index().image(&service.image).filter(|_| is_own && is_anew(service, anew));
+                image.map(|image| image.digest.clone())
+            });
+            let held = app.and_then(|app| Some((app, self.same_image(app, name, service)?)));
+            // What runs already without a digest is no other image for being given one.
+            let runs = held.and_then(|(app, held)| self.digest_to_run(app, name, held));
+            service.image_digest = found.filter(|found| runs.as_ref() != Some(found));
+        }
+        spec
+    }
+}
+
+fn is_anew(service: &ServiceSpec, anew: bool) -> bool {
+    anew || service.pull == PullPolicy::Always
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::PeerId;
+    use crate::brain::test_support::{app, founder};
+    use crate::ledger::document::Hand;
+    use crate::ledger::{Document, Edit};
+
+    fn with(image: &str, digest: Option<&str>) -> AppSpec {
+        let web = ServiceSpec { image: image.into(), image_digest: digest.map(Into::into), ..ServiceSpec::default() };
+        AppSpec { services: [("web".to_string(), web)].into(), single_run: false }
+    }
+
+    #[test]
+    fn a_name_keeps_its_digest_unless_two_were_set_at_once() {
+        let (mut brain, shop) = (founder(), app("shop"));
+        let [mine, theirs] = [1, 2].map(|peer| Hand::new(&PeerId([peer; 32]), 1));
+        let deploy = |image, digest| Edit::Spec(with(image, Some(digest)));
+        let first = brain.state.document_mut(&shop).edit(mine, &deploy("web:1", "sha256:01")).unwrap();
+        let mut other = Document::new(shop.clone());
+        other.apply(&first).unwrap();
+        let second = other.edit(theirs, &deploy("web:2", "sha256:02")).unwrap();
+        brain.state.document_mut(&shop).edit(mine, &deploy("web:3", "sha256:03")).unwrap();
+        let kept = |brain: &Brain| {
+            let again = with(&brain.state.documents()[&shop].spec.services["web"].image, None);
+            brain.with_digests(&shop, again).services["web"].image_digest.clone()
+        };
+        assert_eq!(kept(&brain).as_deref(), Some("sha256:03"));
+        brain.state.document_mut(&shop).apply(&second).unwrap();
+        assert_eq!(kept(&brain), None);
+    }
+}

@@ -1,0 +1,434 @@
+//! What people and programs ask for. A change is answered when it is durable here and at two other
+//! peers, or after a second with the number of copies reached.
+
+mod images;
+mod rollout;
+
+use std::sync::Arc;
+
+use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
+use crate::base::ids::{AppId, ChangeId, PeerId};
+use crate::base::injected_bug::Plant;
+use crate::brain::Brain;
+use crate::brain::context::{Context, Urgency};
+use crate::effect::{Effect, Refusal, Reply};
+use crate::event::Request;
+use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
+use crate::ledger::document::{ChangeValue, Hand};
+use crate::ledger::index::Image;
+use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
+use crate::ledger::{Document, Edit};
+use crate::membership::State;
+use crate::model::app::NAMESPACE;
+use crate::model::{AppSpec, Mode, ServiceSpec};
+use crate::wire::Message;
+
+/// How long an answer waits for copies, ms.
+const COPIES_MS: u64 = 1_000;
+/// How many other peers are to hold a change before it is answered.
+const COPIES: usize = 2;
+/// The most bytes of a document's history that are sent along with a change.
+const COPY_BYTES_MAX: usize = 512 << 10;
+/// What a change record takes beside the change itself, in bytes, at most.
+const CHANGE_BYTES: usize = 4 << 10;
+/// The most changes that wait for copies; one more is refused.
+const WAITING_MAX: usize = 4_096;
+
+/// A change on its way to its copies.
+#[derive(Debug)]
+struct Copying {
+    request: u64,
+    app: AppId,
+    /// The change record's id.
+    id: Arc<str>,
+    token: u64,
+    copies: u32,
+    asked: Vec<PeerId>,
+    /// Those that were sent the whole document, for a change alone did not apply.
+    sent_all: Vec<PeerId>,
+    done_ms: u64,
+}
+
+/// Requests under way.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    copying: Vec<Copying>,
+    next_token: u64,
+}
+
+impl Requests {
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.copying.iter().map(|copying| copying.done_ms).min()
+    }
+
+    pub(super) fn requests_turn(&mut self, cx: &mut Context) {
+        let now = cx.now().ms;
+        let (done, copying) = std::mem::take(&mut self.copying)
+            .into_iter()
+            .partition(|c: &Copying| c.copies > 0 && (c.asked.is_empty() || c.done_ms <= now));
+        self.copying = copying;
+        for copying in done {
+            let Copying { request, app, copies, .. } = copying;
+            cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies, changed: true }) });
+        }
+        // A disk that takes longer than the wait: the answer comes when it is done.
+        for copying in self.copying.iter_mut().filter(|c| c.done_ms <= now) {
+            copying.done_ms = now + COPIES_MS;
+        }
+    }
+}
+
+impl Brain {
+    pub(super) fn requested(&mut self, id: u64, request: Request) {
+        let refused = match request {
+            Request::Deploy { change, author, app, spec } => self.deploy(id, change, &author, &app, spec, false),
+            Request::Scale { change, author, app, service, replicas } => {
+                self.scale(id, change, &author, &app, service, replicas)
+            }
+            Request::Renew { change, author, app, service } => self.renew(id, change, &author, &app, service),
+            Request::Remove { change, author, app } => self.remove(id, change, &author, &app),
+            Request::Rollback { change, author, app, to } => self.roll_back(id, change, &author, &app, &to),
+            Request::Run { change, author, app, service } => self.run_once(id, change, &author, &app, &service),
+            Request::Rollout { change, author, app, service, word } => {
+                self.order_rollout(id, change, &author, &app, service.as_deref(), word)
+            }
+            Request::Unfreeze => {
+                self.unfreeze();
+                let others: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != self.cx.me()).collect();
+                others.into_iter().for_each(|peer| self.cx.send(peer, Message::Unfreeze));
+                self.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+            Request::Depart { peer, force, last } => self.depart(id, peer, force, last),
+            Request::Drain { on } => self.drain(id, on),
+            Request::Relocate(all) => {
+                self.relocate(all);
+                self.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+            Request::Restart(claim) => self.restart(id, claim),
+            Request::ShutDown => {
+                self.shut_down();
+                self.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+            Request::Invite { invitation, secret_hash, uses, ttl_ms } => {
+                self.invite(id, invitation, secret_hash, uses, ttl_ms)
+            }
+            Request::Admit { key, cluster, invitation, secret_hash } => {
+                self.admit(id, key, cluster, invitation, secret_hash)
+            }
+            Request::Image { name, digest, bytes, layers, present, brought } => {
+                let at = if brought { self.cx.now().wall } else { self.state.index().brought(&name, &digest) };
+                let value = present.then(|| encode(&Image { digest, bytes, at, layers }));
+                self.write_and_read(Kind::IMAGE, &name, value, Urgency::Now);
+                self.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+            Request::VolumeMake { name } => self.volume_make(id, &name),
+            Request::VolumeRemove { id: volume, force } => self.volume_remove(id, &volume, force),
+            Request::VolumeRelease { name } => self.volume_release(id, &name),
+            Request::Secret { secret, anew } => self.secret_put(id, secret, anew),
+            Request::Seal(seal) => self.seal_put(id, seal),
+            Request::Describe(description) => self.describe(id, description),
+            Request::Restarting { until } => {
+                if let Some(mut machine) = self.own_machine() {
+                    machine.restarting_until = Some(until);
+                    self.write_machine(machine);
+                }
+                self.cx.reply_when_durable(id, Reply::Done);
+                Ok(())
+            }
+        };
+        if let Err(refusal) = refused {
+            self.cx.emit(Effect::Reply { request: id, reply: Err(refusal) });
+        }
+    }
+
+    fn deploy(
+        &mut self,
+        request: u64,
+        change: ChangeId,
+        author: &str,
+        name: &str,
+        spec: AppSpec,
+        is_back: bool,
+    ) -> Result<(), Refusal> {
+        let app = match self.state.app_named(name) {
+            Some(app) => app.clone(),
+            None => {
+                let last = self.state.generations_of(name).rfind(|app| !app.is_drawn()).map_or(0, |app| app.generation);
+                let generation = if spec.single_run { AppId::draw_generation(&change) } else { last + 1 };
+                let app = AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
+                if app.is_drawn() != spec.single_run {
+                    let message = format!("app {name} has had its last generation: choose another name");
+                    return Err(Refusal::Invalid(message));
+                }
+                app
+            }
+        };
+        if let Some(clash) = self.port_clash(&app, &spec) {
+            return Err(Refusal::Invalid(clash));
+        }
+        if let Some(fault) = spec.dependency_fault() {
+            return Err(Refusal::Invalid(fault.message));
+        }
+        let spec = self.with_digests(&app, self.with_restarts(&app, spec));
+        let spec = self.with_addresses(&app, self.with_times(&app, spec));
+        let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
+        self.change(request, change, author, app, &edit, word)
+    }
+
+    /// A file does not know of restarts: it undoes none.
+    fn with_restarts(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
+        let before = self.state.documents().get(app).map(|document| &document.spec.services);
+        for (name, service) in &mut spec.services {
+            let held = before.and_then(|services| services.get(name)).map_or(0, |held| held.restarts);
+            service.restarts = service.restarts.max(held);
+        }
+        spec
+    }
+
+    /// Nor does a file know since when its schedules hold.
+    fn with_times(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
+        spec.services.iter_mut().for_each(|(name, service)| self.begin_schedule(app, name, service));
+        spec
+    }
+
+    /// A schedule holds from when it was deployed; one that stays as it is goes on, unless it was stopped until now.
+    pub(super) fn begin_schedule(&self, app: &AppId, name: &str, service: &mut ServiceSpec) {
+        let Some(schedule) = &mut service.schedule else { return };
+        let before = self.state.documents().get(app).and_then(|document| document.spec.services.get(name));
+        let before = before.filter(|before| before.replicas > 0 || service.replicas == 0);
+        let held = before.and_then(|before| before.schedule.as_ref());
+        let held = held.filter(|held| held.is_same(schedule) && held.since > 0);
+        // By the clock that runs are due by: this peer's own may be off.
+        schedule.since = held.map_or(self.civil_now().wall, |held| held.since);
+    }
+
+    fn scale(
+        &mut self,
+        request: u64,
+        change: ChangeId,
+        author: &str,
+        name: &str,
+        service: Option<String>,
+        replicas: u32,
+    ) -> Result<(), Refusal> {
+        let app = self.state.app_named(name).cloned().ok_or_else(|| Refusal::NotFound(format!("app {name}")))?;
+        if let Some(service) = &service
+            && !self.state.documents()[&app].spec.services.contains_key(service)
+        {
+            return Err(Refusal::NotFound(format!("service {service} of app {name}")));
+        }
+        let services = self.state.documents()[&app].spec.services.iter();
+        let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
+        for (name, spec) in meant {
+            if spec.mode == Mode::Global && replicas > 1 {
+                let said =
+                    format!("{name} runs on each machine that meets its constraints: it has no number of replicas");
+                return Err(Refusal::Invalid(said));
+            }
+            let scaled = ServiceSpec { replicas, ..spec.clone() };
+            if let Some((_, fault)) = scaled.guard_fault() {
+                return Err(Refusal::Invalid(format!("{name}: {fault}")));
+            }
+        }
+        let at = self.civil_now().wall;
+        self.change(request, change, author, app, &Edit::Replicas { service, replicas, at }, "scaled")
+    }
+
+    fn roll_back(&mut self, request: u64, change: ChangeId, author: &str, name: &str, to: &str) -> Result<(), Refusal> {
+        let spec = self.spec_after(name, to)?;
+        let Some(app) = self.state.app_named(name).cloned() else {
+            // What is deleted stays so: the next generation begins with what this one was.
+            return self.deploy(request, change, author, name, spec, true);
+        };
+        if let Some(clash) = self.port_clash(&app, &spec) {
+            return Err(Refusal::Invalid(clash));
+        }
+        let spec = self.with_addresses(&app, self.with_times(&app, spec));
+        self.change(request, change, author, app, &Edit::Again(spec), "rolled back")
+    }
+
+    /// What an app was after the revision whose name begins so, in whatever generation that was.
+    fn spec_after(&mut self, name: &str, to: &str) -> Result<AppSpec, Refusal> {
+        let living = self.state.app_named(name);
+        // No single run is an earlier state of an app, nor the other way round.
+        let is_alike = |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn());
+        let changes =
+            self.state.generations_of(name).rev().filter(is_alike).flat_map(|app| self.state.index().changes_of(app));
+        let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
+        // One change, sent twice, may be there under two owners, or in two generations: the later counts.
+        meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
+        meant.dedup_by(|(_, one), (_, other)| one.id == other.id);
+        let (owner, key) = match meant[..] {
+            [found] => found.clone(),
+            [] => return Err(Refusal::NotFound(format!("revision {to} of app {name}"))),
+            _ => return Err(Refusal::Invalid(format!("{to} begins several revisions of {name}"))),
+        };
+        let value = self.state.ledger().get(&owner, &key).and_then(|stored| stored.record.value.clone());
+        let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
+        let unreadable =
+            || Refusal::Invalid(format!("revision {to} of {name} cannot be read: deploy the app's file again"));
+        let ChangeValue { app, bytes, .. } = value.ok_or_else(unreadable)?;
+        self.state.spec_at(&app, &bytes).ok_or_else(unreadable)
+    }
+
+    fn remove(&mut self, request: u64, change: ChangeId, author: &str, name: &str) -> Result<(), Refusal> {
+        let Some(app) = self.state.app_named(name).cloned() else {
+            // Sent twice: the first has removed it.
+            let gone = self.state.generations_of(name).find(|app| self.state.is_made(app, &change)).cloned();
+            let app = gone.ok_or_else(|| Refusal::NotFound(format!("app {name}")))?;
+            self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies: 1, changed: false }) });
+            return Ok(());
+        };
+        self.change(request, change, author, app, &Edit::Delete, "removed")
+    }
+
+    /// Makes a change, and answers when it has its copies.
+    fn change(
+        &mut self,
+        request: u64,
+        change: ChangeId,
+        author: &str,
+        app: AppId,
+        edit: &Edit,
+        word: &'static str,
+    ) -> Result<(), Refusal> {
+        if self.requests.copying.len() >= WAITING_MAX {
+            return Err(Refusal::Busy);
+        }
+        // Of a run that was removed meanwhile it may be forgotten that this was asked for.
+        let is_gone = self.state.documents().get(&app).is_some_and(|document| document.deleted);
+        let is_known = is_gone || self.state.is_made(&app, &change);
+        if !is_known {
+            self.fits(&app, edit)?;
+        }
+        if is_known || !self.edit(&app, edit, author, change, Urgency::Now) {
+            self.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
+            return Ok(());
+        }
+        self.note(word, app.name.clone(), format!("{author} {word} {}", app.name));
+        if self.cx.has(Plant::AnswerEarly) {
+            let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
+            self.cx.emit(Effect::Reply { request, reply });
+            return Ok(());
+        }
+        self.requests.next_token += 1;
+        let token = self.requests.next_token;
+        let done_ms = self.cx.now().ms + COPIES_MS;
+        let id = change.hex().into();
+        self.requests.copying.push(Copying {
+            request,
+            app,
+            id,
+            token,
+            copies: 0,
+            asked: Vec::new(),
+            sent_all: Vec::new(),
+            done_ms,
+        });
+        Ok(())
+    }
+
+    /// A change has to fit beside what this peer has written, and into one record: what is near that is tried on a
+    /// copy.
+    fn fits(&self, app: &AppId, edit: &Edit) -> Result<(), Refusal> {
+        let written = self.state.ledger().owner(&self.cx.me()).map_or(0, |own| own.bytes);
+        if written > CHANGED_BYTES_MAX && !matches!(edit, Edit::Delete) {
+            return Err(Refusal::Invalid(format!(
+                "this peer's records take {} MiB, and others keep {} of one peer: ask another one for this change",
+                written >> 20,
+                HELD_BYTES_MAX >> 20
+            )));
+        }
+        let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return Ok(()) };
+        if encode(spec).len() < VALUE_BYTES_MAX / 2 {
+            return Ok(());
+        }
+        // An award carries a service whole, in one message.
+        let is_large = |service: &ServiceSpec| encode(service).len() > MESSAGE_BYTES_MAX / 2;
+        if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_large(service)) {
+            return Err(Refusal::Invalid(format!(
+                "service {name} is too large: large files belong into images or volumes"
+            )));
+        }
+        let known = self.state.documents().get(app).map(|document| Document::clone(document));
+        let mut trial = known.unwrap_or_else(|| Document::new(app.clone()));
+        let bytes = trial.edit(Hand::new(&self.cx.me(), self.cx.config().seed), edit).map_or(0, |change| change.len());
+        if bytes + CHANGE_BYTES <= VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Refusal::Invalid(format!(
+            "the app is too large: this change of it takes {} KiB, and {} are the most; large files belong into images or \
+             volumes",
+            bytes >> 10,
+            VALUE_BYTES_MAX >> 10
+        )))
+    }
+
+    /// Own records are durable here: changes among them go to their copies, admissions are answered.
+    pub(super) fn kept_here(&mut self, stored: &[Arc<Stored>]) {
+        self.gossip.buried(&self.cx, stored);
+        for one in stored.iter().filter(|one| one.record.key.kind == Kind::CHANGE) {
+            let Some(at) = self.requests.copying.iter().position(|c| c.copies == 0 && c.id == one.record.key.id) else {
+                continue;
+            };
+            let asked = self.copy_holders();
+            let copying = &mut self.requests.copying[at];
+            copying.copies = 1;
+            copying.asked = asked.clone();
+            let token = copying.token;
+            for peer in asked {
+                self.cx.send(peer, Message::Keep { token, records: vec![one.clone()] });
+            }
+        }
+        self.cluster.answer_admitted(&mut self.cx, &self.state);
+    }
+
+    /// Two peers to hold copies: linked ones before others, at random.
+    fn copy_holders(&mut self) -> Vec<PeerId> {
+        let away = |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
+        let alive =
+            |peer: &PeerId| *peer != self.cx.me() && self.cluster.members().state(peer) == State::Alive && !away(peer);
+        let mut peers: Vec<PeerId> = self.gossip.links().filter(alive).collect();
+        if peers.len() < COPIES {
+            peers = self.cluster.members().live().filter(|peer| alive(peer)).collect();
+        }
+        while peers.len() > COPIES {
+            let at = (self.cx.draw() % peers.len() as u64) as usize;
+            peers.swap_remove(at);
+        }
+        peers
+    }
+
+    pub(super) fn kept_there(&mut self, from: PeerId, token: u64, applicable: bool) {
+        let Some(copying) = self.requests.copying.iter_mut().find(|c| c.token == token && c.asked.contains(&from))
+        else {
+            return;
+        };
+        if applicable {
+            copying.asked.retain(|peer| *peer != from);
+            copying.copies += 1;
+            return;
+        }
+        // It lacks what the change depends on: it gets all the document's changes, once.
+        if copying.sent_all.contains(&from) {
+            copying.asked.retain(|peer| *peer != from);
+            return;
+        }
+        copying.sent_all.push(from);
+        let changes = self.state.index().changes_of(&copying.app);
+        let records: Vec<Arc<Stored>> =
+            changes.filter_map(|(owner, key)| self.state.ledger().get(owner, key)).cloned().collect();
+        if records.iter().map(|one| one.record.size()).sum::<usize>() > COPY_BYTES_MAX {
+            // Too long a history for one message: anti-entropy brings it.
+            return self.gossip.request_sync(from);
+        }
+        self.cx.send(from, Message::Keep { token, records });
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,41 @@
+//! Cluster-wide resources that tasks use: volumes, secrets and network addresses.
+//!
+//! - `volumes`: creates named volumes and pins the tasks that use them to their machine.
+//! - `secrets`: stores sealed secrets and their keys in the ledger.
+//! - `subnets`: assigns subnets and virtual addresses, and detects port conflicts.
+
+mod secrets;
+mod subnets;
+mod volumes;
+
+use std::collections::BTreeMap;
+
+use crate::base::ids::AppId;
+use crate::model::Range;
+pub(super) use volumes::VOLUMES_MAX;
+
+/// Local state for volumes and subnets. The resources themselves are records in the ledger.
+#[derive(Debug, Default)]
+pub(super) struct ResourceState {
+    /// The address range of the task network, from this machine's description.
+    range: Option<Range>,
+    /// Apps that wait for another app to create a shared volume, with the monotonic start of the wait in ms.
+    makers_awaited: BTreeMap<AppId, u64>,
+}
+
+impl ResourceState {
+    /// The address range of the task network, if this machine has one.
+    pub(super) fn range(&self) -> Option<Range> {
+        self.range
+    }
+
+    /// Adopts the address range from a new description of this machine.
+    pub(super) fn set_range(&mut self, range: Option<Range>) {
+        self.range = range;
+    }
+
+    /// Ends the wait of all apps that wait for a shared volume, and returns them.
+    pub(super) fn take_waiting_apps(&mut self) -> impl Iterator<Item = AppId> + use<> {
+        std::mem::take(&mut self.makers_awaited).into_keys()
+    }
+}

@@ -1,0 +1,94 @@
+//! Secrets on their way through the ledger: read, written and dropped as they are, sealed. Whoever feeds the brain seals
+//! and opens them.
+
+use crate::base::codec::encode;
+use crate::base::ids::PeerId;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::{Refusal, Reply};
+use crate::ledger::record::Kind;
+use crate::membership::State;
+use crate::model::secret::{Duty, SEALED_TO_MAX, Seal, Secret};
+use crate::model::volume::STAMP_MS_MAX;
+
+/// The most secrets.
+const SECRETS_MAX: usize = 4_096;
+
+impl Brain {
+    pub(in crate::brain) fn secrets_changed(&mut self) {
+        self.dirty.mark_secrets();
+        self.dirty.notify_machines();
+    }
+
+    /// Own records that are of no use any more are dropped.
+    pub(in crate::brain) fn secrets_turn(&mut self) {
+        if !self.dirty.take_secrets() {
+            return;
+        }
+        let (names, keys) = self.state.index().secrets.spent(&self.cx.me(), &self.state.readers(), self.cx.now().wall);
+        for name in names {
+            self.state.remove_secret(self.cx.me(), &name);
+            self.cx.write(Kind::SECRET, &name, None, Urgency::Ordinary);
+        }
+        for key in keys {
+            self.state.remove_seal(self.cx.me(), key);
+            self.cx.write(Kind::SEAL, &key.hex(), None, Urgency::Ordinary);
+        }
+    }
+
+    /// Takes a sealed secret, or that one is removed, into the ledger. A person's word is the last one; what is only
+    /// sealed anew keeps its stamp.
+    pub(in crate::brain) fn secret_put(&mut self, request: u64, mut secret: Secret, anew: bool) -> Result<(), Refusal> {
+        if let Some(fault) = secret.fault() {
+            return Err(Refusal::Invalid(fault));
+        }
+        if !anew {
+            let held = self.state.index().secrets.get(&secret.name);
+            if held.is_none() && secret.sealed.is_none() {
+                return Err(Refusal::NotFound(format!("secret {}", secret.name)));
+            }
+            if held.is_none() && self.state.index().secrets.iter().count() >= SECRETS_MAX {
+                return Err(Refusal::Denied(format!("there are {SECRETS_MAX} secrets, and no more can be")));
+            }
+            secret.at = self.cx.now().wall.max(self.state.index().secrets.after(&secret.name)).min(STAMP_MS_MAX);
+        }
+        let value = encode(&secret);
+        self.read_own(Kind::SECRET, &secret.name, Some(&value));
+        self.cx.write(Kind::SECRET, &secret.name, Some(value), Urgency::Now);
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    /// Takes a key, sealed to some, into the ledger.
+    pub(in crate::brain) fn seal_put(&mut self, request: u64, mut seal: Seal) -> Result<(), Refusal> {
+        if seal.at == 0 {
+            seal.at = self.cx.now().wall.max(self.state.index().secrets.after_keys()).min(STAMP_MS_MAX);
+        }
+        let own = self
+            .state
+            .index()
+            .secrets
+            .own_seal(&self.cx.me(), &seal.key)
+            .map(|own| own.sealed.clone())
+            .unwrap_or_default();
+        let mut new = std::mem::replace(&mut seal.sealed, own);
+        // Whoever made the key can open it, whatever becomes of the others.
+        let mine = new.remove_entry(&self.cx.me());
+        for (peer, sealed) in mine.into_iter().chain(new) {
+            if seal.sealed.len() < SEALED_TO_MAX || seal.sealed.contains_key(&peer) {
+                seal.sealed.insert(peer, sealed);
+            }
+        }
+        let value = encode(&seal);
+        self.read_own(Kind::SEAL, &seal.key.hex(), Some(&value));
+        self.cx.write(Kind::SEAL, &seal.key.hex(), Some(value), Urgency::Now);
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    /// What this peer has to seal for the others.
+    pub(crate) fn duty(&self) -> Duty {
+        let is_live = |peer: &PeerId| *peer == self.cx.me() || self.cluster.members().state(peer) == State::Alive;
+        self.state.index().secrets.duty(&self.cx.me(), &self.state.readers(), is_live)
+    }
+}

@@ -1,0 +1,297 @@
+//! Which addresses this machine's tasks have: a subnet of the cluster's range, found by hash of the identity.
+//!
+//! Nobody hands subnets out. A machine takes the first that nobody it knows has, and says so in its record. Where two
+//! took the same, not knowing of each other, the one that was admitted first keeps it (of two at the same moment the
+//! lower identity) and the other moves on, with everybody of the same opinion at once. So a newcomer takes nothing from
+//! those that run tasks. If it has started tasks by then, they are started anew, with addresses that are theirs.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use super::ResourceState;
+use crate::base::ids::{AppId, ClaimId};
+use crate::base::injected_bug::Plant;
+use crate::brain::Brain;
+use crate::brain::context::Context;
+use crate::brain::state::State;
+use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
+use crate::wire::StopReason;
+
+impl ResourceState {
+    /// Until the machine is described, what its last life said of its network holds: a subnet that is given up may not be
+    /// the one that is found next, and its tasks would end for that.
+    pub(in crate::brain) fn restore_range(&mut self, cx: &Context, state: &State) {
+        let own = state.index().machines.get(&cx.me());
+        self.range = own.and_then(|own| own.network).map(|network| network.range);
+    }
+}
+
+impl Brain {
+    /// Sees to it that this machine's subnet is its own, when who has which may have changed.
+    pub(in crate::brain) fn subnets_turn(&mut self) {
+        if !self.dirty.take_subnets() {
+            return;
+        }
+        let Some(mut machine) = self.own_machine() else { return };
+        let network = self.resources.range.map(|range| TaskNetwork { range, subnet: self.subnet_in(range) });
+        if machine.network != network {
+            let name = machine.name.clone();
+            match network {
+                Some(TaskNetwork { subnet: Some(subnet), .. }) => {
+                    self.note("subnet", name.clone(), format!("tasks of {name} have addresses of {subnet}"));
+                }
+                Some(TaskNetwork { range, .. }) => {
+                    self.note("subnet", name.clone(), format!("{range} has no subnet left for {name}"));
+                }
+                None => {}
+            }
+            machine.network = network;
+            self.write_machine(machine);
+        }
+        self.leave_lost_addresses(network.and_then(|network| network.subnet));
+    }
+
+    /// The subnet that this machine has, or should have; `None`: all are taken.
+    fn subnet_in(&self, range: Range) -> Option<Subnet> {
+        let held = self.state.index().machines.get(&self.cx.me()).and_then(|machine| machine.network?.subnet);
+        let is_own =
+            |held: &Subnet| self.cx.has(Plant::KeepSubnet) || self.state.index().owner_of(*held) == Some(self.cx.me());
+        if let Some(held) = held.filter(|held| range.has(*held) && is_own(held)) {
+            return Some(held);
+        }
+        let begin = number("rialto subnet 1", &self.cx.me().0);
+        let mut all = (0..u64::from(range.subnets())).map(|n| range.subnet(begin.wrapping_add(n)));
+        all.find(|subnet| self.state.index().owner_of(*subnet).is_none_or(|owner| owner == self.cx.me()))
+    }
+
+    /// Tasks with addresses of another subnet than this machine's, or with any where it has none, are started anew.
+    fn leave_lost_addresses(&mut self, subnet: Option<Subnet>) {
+        let is_lost = |address: Ipv4Addr| subnet.is_none_or(|subnet| !subnet.contains(address));
+        let live = self.agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
+        let lost: Vec<ClaimId> =
+            live.filter(|mine| mine.claim.address.is_some_and(is_lost)).map(|mine| mine.claim.id).collect();
+        lost.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Readdressed));
+    }
+
+    /// Gives each service that lacks one its virtual address. One that it has had stays.
+    pub(in crate::brain) fn with_addresses(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
+        let own = self.state.index().machines.get(&self.cx.me());
+        let range = own.filter(|own| own.executor == Executor::Container).and_then(|own| own.network);
+        let before = self.state.documents().get(app).map(|document| document.spec.clone());
+        let single_run = spec.single_run;
+        let mut given: Vec<Ipv4Addr> = Vec::new();
+        for (name, service) in &mut spec.services {
+            service.address = None;
+            let Some(TaskNetwork { range, .. }) = range else { continue };
+            if single_run || service.network_mode == NetworkMode::Host {
+                continue;
+            }
+            let held = before.as_ref().and_then(|before| before.services.get(name)?.address);
+            let key = format!("{}/{}/{name}", app.namespace, app.name);
+            let begin = number("rialto service 1", key.as_bytes());
+            let probes = (0..PROBES_MAX).map(|n| range.service(begin.wrapping_add(n)));
+            let mut wanted = held.filter(|held| range.is_service(*held)).into_iter().chain(probes);
+            service.address = wanted.find(|address| !given.contains(address) && !self.is_given(app, *address));
+            given.extend(service.address);
+        }
+        spec
+    }
+
+    /// Whether a service of another app has this virtual address.
+    fn is_given(&self, app: &AppId, address: Ipv4Addr) -> bool {
+        let others = self.state.documents().iter().filter(|(other, document)| *other != app && !document.deleted);
+        others.flat_map(|(_, document)| document.spec.services.values()).any(|one| one.address == Some(address))
+    }
+
+    /// Why a port that an app wants to publish is not to be had: two services want it, or another app has it.
+    pub(in crate::brain) fn port_clash(&self, app: &AppId, spec: &AppSpec) -> Option<String> {
+        let mut seen: Vec<(u16, &str, &str)> = Vec::new();
+        for (name, service) in &spec.services {
+            for (port, protocol, _) in service.ingress() {
+                if let Some((.., other)) = seen.iter().find(|(number, kind, _)| (*number, *kind) == (port, protocol)) {
+                    return Some(format!(
+                        "port {port}/{protocol} is published by {other} and by {name}: one may have it"
+                    ));
+                }
+                seen.push((port, protocol, name));
+            }
+        }
+        let mine: Vec<_> =
+            spec.services.iter().flat_map(|(name, one)| ports(one).map(move |port| (name, port))).collect();
+        if mine.is_empty() {
+            // Most want none, and there may be thousands of apps.
+            return None;
+        }
+        for (other, published) in self.publishers().filter(|(other, _)| *other != app) {
+            for (theirs, service) in &published.services {
+                // Only those that are open on every machine exclude all others.
+                for &(name, (number, protocol, everywhere)) in &mine {
+                    let clash = ports(service)
+                        .any(|(port, kind, all)| (port, kind) == (number, protocol) && (all || everywhere));
+                    if clash {
+                        let other = &other.name;
+                        return Some(format!(
+                            "port {number}/{protocol} of {name} is published by app {other} (service {theirs}) already: choose another"
+                        ));
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Sentences about ports of every machine that several services publish, for neither was known of when the other
+    /// was deployed. The first by name has the port, at all machines, also where a task wants it of its machine alone.
+    pub(crate) fn shared_ports(&self) -> Vec<String> {
+        const SENTENCES_MAX: usize = 5;
+        // Where tasks have no addresses of their own, each listens at its machine, and has what comes there.
+        if self.state.index().machines.values().all(|machine| machine.network.is_none()) {
+            return Vec::new();
+        }
+        let published = self.publishers().flat_map(|(app, spec)| {
+            // Nothing is lent to what uses its machine's network: it listens there by itself.
+            let services = spec.services.iter().filter(|(_, service)| service.network_mode == NetworkMode::Task);
+            services.flat_map(move |(name, service)| {
+                let publisher = [app.name.as_str(), name.as_str()];
+                ports(service).map(move |(port, kind, everywhere)| (everywhere, (port, kind), publisher))
+            })
+        });
+        let (open, lent): (Vec<_>, Vec<_>) = published.partition(|(everywhere, ..)| *everywhere);
+        let mut holders = BTreeMap::new();
+        let said = open.into_iter().chain(lent).filter_map(|(everywhere, (port, kind), publisher)| {
+            let holder = match everywhere {
+                true => *holders.entry((port, kind)).or_insert(publisher),
+                false => *holders.get(&(port, kind))?,
+            };
+            (holder != publisher).then(|| {
+                let (one, other) = (holder.join("."), publisher.join("."));
+                format!(
+                    "port {port}/{kind} is published by {one} and {other}: connections go to {one}; change one of them"
+                )
+            })
+        });
+        said.take(SENTENCES_MAX).collect()
+    }
+
+    /// The apps that have a use for their ports, by name: a run that has finished is only remembered for a while.
+    fn publishers(&self) -> impl Iterator<Item = (&AppId, &AppSpec)> {
+        let living = self.state.documents().iter().filter(|(_, document)| !document.deleted);
+        let busy = living.filter(|(_, document)| !document.spec.single_run || document.outcomes.is_empty());
+        busy.map(|(app, document)| (app, &*document.spec))
+    }
+}
+
+/// The most virtual addresses that are tried for one service.
+const PROBES_MAX: u64 = 4_096;
+
+/// The fixed ports of machines that a service takes: number, protocol, and whether it is so on every machine.
+fn ports(service: &crate::model::ServiceSpec) -> impl Iterator<Item = (u16, &str, bool)> {
+    let fixed = service.ports.iter();
+    fixed.filter_map(|port| Some((port.host?, port.protocol.as_str(), !service.takes(port))))
+}
+
+/// A number that only depends on what is named.
+fn number(context: &str, bytes: &[u8]) -> u64 {
+    let mut hash = blake3::Hasher::new_derive_key(context);
+    hash.update(bytes);
+    let mut first = [0; 8];
+    first.copy_from_slice(&hash.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::Restored;
+    use crate::base::codec::encode;
+    use crate::base::ids::TaskId;
+    use crate::brain::test_support::{app, founder};
+    use crate::event::{Description, Event, Request};
+    use crate::ledger::document::Hand;
+    use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
+    use crate::ledger::{Document, Edit};
+    use crate::model::{Claim, ClaimState, PortMode, PortSpec, Resources, ServiceSpec};
+
+    fn describe(brain: &mut Brain, network: Option<Range>) {
+        let description = Description {
+            name: "m1".into(),
+            addresses: Vec::new(),
+            labels: Default::default(),
+            capacity: Resources::default(),
+            allows: Vec::new(),
+            version: String::new(),
+            executor: Executor::Container,
+            network,
+        };
+        brain.handle(brain.cx.now(), Event::Request { id: 1, request: Request::Describe(description) });
+    }
+
+    /// The peer's next life, in which it finds this task.
+    fn restarted(brain: &Brain, claim: &Claim) -> Brain {
+        let values = [
+            (Kind::ADMISSION, brain.cx.me().hex(), encode(&brain.state.index().admissions[&brain.cx.me()].1)),
+            (Kind::MACHINE, String::new(), encode(&brain.own_machine().unwrap())),
+            (Kind::CLAIM, claim.id.hex(), encode(claim)),
+        ];
+        let stored = |(seq, (kind, id, value)): (u64, (Kind, String, Vec<u8>))| {
+            let key = RecordKey { kind, id: id.into() };
+            let record = Record { owner: brain.cx.me(), key, seq, stamp: 0, schema: SCHEMA, value: Some(value) };
+            let proof = Proof { prev: 0, path: Vec::new(), signature: Signature([0; 64]) };
+            Arc::new(Stored::new(Arc::new(record), proof))
+        };
+        let records = (1..).zip(values).map(stored).collect();
+        Brain::new(brain.cx.config().clone(), Restored { records, ..Restored::default() }, brain.cx.now()).0
+    }
+
+    #[test]
+    fn a_restart_leaves_the_subnet_and_its_tasks_as_they_are() {
+        let mut brain = founder();
+        describe(&mut brain, Some(Range::DEFAULT));
+        let network = brain.own_machine().unwrap().network;
+        let subnet = network.and_then(|network| network.subnet).unwrap();
+        let (state, address) = (ClaimState::Running, subnet.tasks_after(None).next());
+        let task = TaskId { app: app("shop"), service: "web".into(), slot: "1".into() };
+        let claim = Claim { id: ClaimId([1; 16]), task, state, address, ..Claim::default() };
+        let mut brain = restarted(&brain, &claim);
+        let state = |brain: &Brain| brain.agent.bidder().claims[&claim.id].claim.state;
+        assert_eq!((brain.own_machine().unwrap().network, state(&brain)), (network, ClaimState::Running));
+        for (range, expected) in [(Some(Range::DEFAULT), ClaimState::Running), (None, ClaimState::Stopping)] {
+            describe(&mut brain, range);
+            assert_eq!(state(&brain), expected, "{range:?}");
+        }
+    }
+
+    #[test]
+    fn of_several_that_publish_a_port_the_first_by_name_is_said_to_have_it() {
+        let publishes = |(name, protocol): (&str, &str)| {
+            let mode = if name == "lent" { PortMode::Host } else { PortMode::Ingress };
+            let port = PortSpec { host: Some(8080), protocol: protocol.into(), mode, ..PortSpec::default() };
+            (name.to_string(), ServiceSpec { ports: vec![port], ..ServiceSpec::default() })
+        };
+        let told = |other: &str| {
+            let (port, way_out) = ("port 8080/tcp is published by", "change one of them");
+            format!("{port} bank.api and {other}: connections go to bank.api; {way_out}")
+        };
+        let all = vec![told("bank.web"), told("shop.web"), told("a-door.lent")];
+        for (range, expected) in [(Some(Range::DEFAULT), all), (None, vec![])] {
+            let mut brain = founder();
+            describe(&mut brain, range);
+            for (name, services, single_run) in [
+                ("a-door", vec![("lent", "tcp")], false),
+                ("a-run", vec![("run", "tcp")], true),
+                ("bank", vec![("api", "tcp"), ("names", "udp"), ("web", "tcp")], false),
+                ("shop", vec![("web", "tcp")], false),
+            ] {
+                let services = services.into_iter().map(publishes).collect();
+                let mut document = Document::new(app(name));
+                document.edit(Hand::new(&brain.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
+                // Something of each has finished: only a single run is over by that.
+                document.outcomes.insert("run".into(), BTreeMap::new());
+                brain.documents_mut().insert(app(name), Arc::new(document));
+            }
+            assert_eq!(brain.view(brain.cx.now()).remarks(), expected, "{range:?}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The event log of each app: what this peer saw happen to it, as records that all peers hold.
+//!
+//! Each peer keeps the last [`EVENTS_MAX`] events of an app, one record for each place in a ring, so that the log is
+//! bounded whatever happens; what comes faster than it may be written is counted and told of with the next.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::codec::encode;
+use crate::base::ids::PeerId;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::{Effect, Note};
+use crate::ledger::record::Kind;
+use crate::model::event_log::{EVENTS_MAX, Happening};
+
+/// Events that may be written at once, and how many more each second.
+const BURST: u64 = 100;
+const PER_SECOND: u64 = 5;
+/// Events of apps that are gone are kept so long, ms, but for those of single runs, which are forgotten whole;
+const GONE_MS: u64 = 86_400_000;
+/// and those of others.
+const OLD_MS: u64 = 30 * 86_400_000;
+
+/// What one owner saw happen to an app.
+fn of_owner(
+    events: &BTreeMap<(PeerId, u64), Arc<Happening>>,
+    owner: PeerId,
+) -> impl Iterator<Item = &Happening> + Clone + use<'_> {
+    events.range((owner, 0)..(owner, EVENTS_MAX)).map(|(_, one)| one.as_ref())
+}
+
+/// How much this peer may write.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    last: BTreeMap<String, u64>,
+    /// Thousandths of an event, and when they were counted: monotonic, ms.
+    tokens: Option<(u64, u64)>,
+    unwritten: u64,
+}
+
+impl Brain {
+    /// Writes down what happened to an app; what is of machines alone is no app's.
+    fn write_down(&mut self, note: &Note) {
+        let app = note.subject.split('.').next().unwrap_or_default();
+        if self.state.generations_of(app).next().is_none() {
+            return;
+        }
+        let (app, now) = (app.to_string(), self.cx.now());
+        let (tokens, at_ms) = self.retention.event_log.tokens.unwrap_or((BURST * 1000, now.ms));
+        let tokens = (tokens + now.ms.saturating_sub(at_ms).saturating_mul(PER_SECOND)).min(BURST * 1000);
+        if tokens < 1000 {
+            self.retention.event_log.tokens = Some((tokens, now.ms));
+            self.retention.event_log.unwritten += 1;
+            return;
+        }
+        self.retention.event_log.tokens = Some((tokens - 1000, now.ms));
+        let held = self.retention.event_log.last.get(&app).copied();
+        let held = held.or_else(|| {
+            let events = self.state.index().happenings.get(&app)?;
+            of_owner(events, self.cx.me()).map(|one| one.number).max()
+        });
+        let number = held.unwrap_or(0) + 1;
+        self.retention.event_log.last.insert(app.clone(), number);
+        let text = match std::mem::take(&mut self.retention.event_log.unwritten) {
+            0 => note.text.clone(),
+            more => format!("{} (and {more} events before it that came too fast to be kept)", note.text),
+        };
+        let id = format!("{app}/{}", number % EVENTS_MAX);
+        let (what, subject) = (note.what.to_string(), note.subject.clone());
+        let at = self.civil_now().wall;
+        let value = encode(&Happening { app, number, at, what, subject, text });
+        self.read_own(Kind::EVENT, &id, Some(&value));
+        self.cx.write(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
+    }
+
+    /// Whether somebody has written this down of a task.
+    pub(in crate::brain) fn is_written(&self, what: &str, task: &str) -> bool {
+        let app = task.split('.').next().unwrap_or_default();
+        let mut events = self.state.index().happenings.get(app).into_iter().flat_map(BTreeMap::values);
+        events.any(|one| one.what == what && one.subject == task)
+    }
+
+    /// What happened long ago, or to apps that are gone, is forgotten by whoever wrote it.
+    pub(in crate::brain) fn tidy_journal(&mut self) {
+        let wall = self.civil_now().wall;
+        let mut old: Vec<String> = Vec::new();
+        for (app, events) in &self.state.index().happenings {
+            let own = of_owner(events, self.cx.me());
+            let since = |one: &Happening| wall.saturating_sub(one.at);
+            let mut forget = |one: &Happening| old.push(format!("{app}/{}", one.number % EVENTS_MAX));
+            if self.state.app_named(app).is_some() {
+                // The last stays: it says how many there were.
+                let last = own.clone().map(|one| one.number).max();
+                own.filter(|one| since(one) > OLD_MS && Some(one.number) != last).for_each(&mut forget);
+            } else if self.state.generations_of(app).next().is_none() || own.clone().all(|one| since(one) > GONE_MS) {
+                // All at once, and how many they were: the next app of that name begins anew, and whoever reads on sees it.
+                own.for_each(&mut forget);
+                self.retention.event_log.last.remove(app);
+            }
+        }
+        for id in old {
+            self.read_own(Kind::EVENT, &id, None);
+            self.cx.write(Kind::EVENT, &id, None, Urgency::Ordinary);
+        }
+    }
+
+    /// Tells people at this peer, and writes it down for all.
+    pub(in crate::brain) fn note(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
+        let note = Note { what, subject: subject.into(), text: text.into() };
+        self.write_down(&note);
+        self.cx.emit(Effect::Note { note });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::brain::test_support::{app, founder};
+    use crate::ledger::Document;
+
+    #[test]
+    fn what_happened_to_a_single_run_goes_with_the_rest_of_it() {
+        let mut brain = founder();
+        for name in ["run", "shop"] {
+            brain.documents_mut().insert(app(name), Arc::new(Document::remains(app(name))));
+            brain.note("removed", name, "somebody removed it");
+        }
+        // Of an app it stays for ever that it was there.
+        brain.documents_mut().remove(&app("run"));
+        brain.tidy_journal();
+        assert_eq!(brain.state.index().happenings.keys().collect::<Vec<_>>(), ["shop"]);
+    }
+}

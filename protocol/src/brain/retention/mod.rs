@@ -1,0 +1,25 @@
+//! Retention: keeps the ledger bounded.
+//!
+//! - `event_log`: writes each app's events to a ring of records and expires old ones.
+//! - `gc`: garbage-collects the records of removed apps.
+
+mod event_log;
+mod gc;
+
+use self::event_log::Journal;
+use self::gc::Forgetting;
+pub use gc::FORGET_AFTER_MS;
+
+/// State of the event log and of garbage collection.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    event_log: Journal,
+    gc: Forgetting,
+}
+
+impl Retention {
+    /// The monotonic time of the next garbage collection, in ms.
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.gc.deadline()
+    }
+}

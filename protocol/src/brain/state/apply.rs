@@ -1,0 +1,518 @@
+//! Reading records as they come: what each kind means to this peer. A value that does not read is
+//! counted, and the last good reading stays in force.
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+
+use super::State;
+use crate::api::plan;
+use crate::base::codec::{decode, encode};
+use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, KeyId, PeerId, VolumeId};
+use crate::base::injected_bug::Plant;
+use crate::brain::context::{Context, Urgency};
+use crate::brain::steward::SETTLE_MS;
+use crate::brain::{Brain, Restored};
+use crate::effect::Bad;
+use crate::ledger::document::{DocumentError, Hand};
+use crate::ledger::index::{Admission, Departure, Image, Reading, Stewardship, Verdict};
+use crate::ledger::record::{Kind, Record, RecordKey, Stored};
+use crate::ledger::store_op::StoreOp;
+use crate::ledger::{ChangeValue, Document, Edit};
+use crate::model::app::rolled_back;
+use crate::model::event_log::{EVENTS_MAX, Happening};
+use crate::model::secret::{Seal, Secret};
+use crate::model::volume::{Released, whole_name_fault};
+use crate::model::{Machine, Volume};
+use crate::wire::PROTOCOL_MIN;
+
+/// What a record says, as it is read: nothing any more, the bytes that this peer is about to write, or
+/// a record with its reading.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::brain) enum Value<'a> {
+    Gone,
+    Own(&'a [u8]),
+    Stored(&'a Stored),
+}
+
+impl<'a> Value<'a> {
+    fn bytes(self) -> Option<&'a [u8]> {
+        match self {
+            Value::Gone => None,
+            Value::Own(bytes) => Some(bytes),
+            Value::Stored(stored) => stored.record.value.as_deref(),
+        }
+    }
+
+    fn reading(self, kind: Kind) -> Reading {
+        match self {
+            Value::Gone => Reading::Gone,
+            Value::Own(bytes) => Reading::of_value(kind, bytes),
+            Value::Stored(stored) => stored.reading().clone(),
+        }
+    }
+}
+
+/// The app that a change record's value belongs to.
+pub(in crate::brain) fn app_of_change(value: &[u8]) -> Option<AppId> {
+    decode::<ChangeValue>(value).ok().map(|change| change.app)
+}
+
+impl State {
+    /// A founder admits itself, once.
+    pub(in crate::brain) fn found(&mut self, cx: &mut Context) {
+        let Some(nonce) = cx.config().founding else { return };
+        if self.ledger.is_admitted(&cx.me()) {
+            return;
+        }
+        let admission = Admission {
+            peer: cx.me(),
+            cluster: cx.config().cluster,
+            invitation: None,
+            nonce: Some(nonce),
+            at: cx.now().wall,
+        };
+        cx.write(Kind::ADMISSION, &cx.me().hex(), Some(encode(&admission)), Urgency::Now);
+        self.ledger.admit(cx.me());
+        self.index.admission(cx.me(), admission);
+    }
+
+    /// Whether something that was asked for, since its frame was missed, is so new that there is nothing to wait for: what
+    /// others did about it is no older. By its author's clock, for ours may show anything.
+    fn is_young(&self, cx: &Context, owner: &PeerId, value: Value<'_>) -> bool {
+        let (Value::Stored(stored), Some(heard)) = (value, self.index.vitals.get(owner)) else { return false };
+        heard.wall(cx.now().ms).saturating_sub(stored.record.stamp) < SETTLE_MS
+    }
+}
+
+impl Brain {
+    /// Takes back what the disk remembers: all records first, then who is admitted, then the rest.
+    pub(in crate::brain) fn restore(&mut self, mut restored: Restored) {
+        // An earlier version of the program may have kept what is not taken any more.
+        restored.records.retain(|one| self.spares_members(&one.record));
+        for (owner, complete, floor) in restored.owners {
+            self.state.ledger.restore_owner(owner, complete, floor);
+        }
+        for stored in restored.records {
+            let forgotten = self.state.ledger.restore(stored);
+            self.cx.store_all(forgotten.iter().map(|one| one.deletion()));
+        }
+        let admissions: Vec<Arc<Stored>> = self
+            .state
+            .ledger
+            .owners()
+            .flat_map(|owner| owner.records())
+            .filter(|one| one.record.key.kind == Kind::ADMISSION)
+            .cloned()
+            .collect();
+        let chain = self.cx.take_chain();
+        let mut waiting: Vec<Arc<Stored>> = admissions.into_iter().chain(chain).collect();
+        loop {
+            let before = waiting.len();
+            waiting.retain(|one| !self.admit_restored(one));
+            if waiting.len() == before || waiting.is_empty() {
+                break;
+            }
+        }
+        let admitted = self.state.ledger.owners().filter(|owner| owner.admitted);
+        let records = admitted.flat_map(|owner| owner.records()).cloned().collect();
+        self.read_held(records);
+        self.state.close_documents();
+    }
+
+    /// Reads what is held already, admissions aside.
+    fn read_held(&mut self, mut records: Vec<Arc<Stored>>) {
+        records.retain(|one| one.record.key.kind != Kind::ADMISSION);
+        // Machines before verdicts about them, changes before claims: those of one app together, and the older first, for a
+        // change waits until those that it builds on are there.
+        records.sort_by_cached_key(|one| {
+            let (kind, value) = (one.record.key.kind, one.record.value.as_deref());
+            let change = value.filter(|_| kind == Kind::CHANGE).map(|value| (app_of_change(value), one.record.stamp));
+            (kind != Kind::MACHINE, kind != Kind::CHANGE, change)
+        });
+        self.gossip.buried(&self.cx, &records);
+        for one in records {
+            self.read(one.record.owner, &one.record.key, Value::Stored(&one), None);
+        }
+    }
+
+    /// Reads an admission that was stored or handed over at `hello`; `true` where it now counts.
+    fn admit_restored(&mut self, one: &Arc<Stored>) -> bool {
+        let Some(value) = one.record.value.as_deref() else { return false };
+        let Ok(admission) = decode::<Admission>(value) else { return false };
+        if !self.counts(one.record.owner, &admission) {
+            return false;
+        }
+        if self.state.ledger.get(&one.record.owner, &one.record.key).is_none() {
+            self.state.ledger.take_alone(one);
+            self.cx.store(StoreOp::Put(one.clone()));
+        }
+        self.state.ledger.admit(admission.peer);
+        self.state.index.admission(one.record.owner, admission);
+        true
+    }
+
+    /// Whether an admission by `owner` makes its peer a member: an admitted peer wrote it, or it is
+    /// the founder's own and the cluster's name proves it.
+    fn counts(&self, owner: PeerId, admission: &Admission) -> bool {
+        self.lets_in(&owner, admission) && (admission.peer == owner || self.state.ledger.is_admitted(&owner))
+    }
+
+    /// Whether it does so if `owner` is a member: nobody but the founder lets itself in.
+    fn lets_in(&self, owner: &PeerId, admission: &Admission) -> bool {
+        let is_proved = match &admission.nonce {
+            Some(nonce) => admission.peer == *owner && ClusterId::of_founder(owner, nonce) == self.cx.config().cluster,
+            None => admission.peer != *owner,
+        };
+        admission.cluster == self.cx.config().cluster && is_proved
+    }
+
+    /// Whether a record leaves everybody a member who is one. No admission is ever taken back: one that lets nobody in
+    /// could only stand in the place of one that did, and whoever starts or joins after that would not know of it.
+    pub(in crate::brain) fn spares_members(&self, record: &Record) -> bool {
+        let lets_in = |value: &[u8]| {
+            let admission = decode::<Admission>(value);
+            admission.is_ok_and(|one| *record.key.id == *one.peer.hex() && self.lets_in(&record.owner, &one))
+        };
+        record.key.kind != Kind::ADMISSION || record.value.as_deref().is_some_and(lets_in)
+    }
+
+    /// Reads one record of an admitted owner.
+    pub(in crate::brain) fn read(&mut self, owner: PeerId, key: &RecordKey, value: Value<'_>, from: Option<PeerId>) {
+        match key.kind {
+            Kind::MACHINE => match value.reading(Kind::MACHINE) {
+                Reading::Machine(machine) => {
+                    let is_relief = self.cluster.members().is_relief(&owner, machine.life);
+                    // The mesh is told of all members at once: not for each drain and each refutation.
+                    if self.state.addresses(&owner) != machine.addresses {
+                        self.dirty.mark_members();
+                    }
+                    self.state.index.machine(owner, machine);
+                    self.member_read(owner);
+                    self.steward.room_may_be_free();
+                    if is_relief {
+                        self.gossip.pass_on(&mut self.cx, &self.state, owner, key, from);
+                    }
+                }
+                Reading::Gone => {}
+                _ => self.cx.report(Some(owner), Bad::Unreadable),
+            },
+            Kind::CLAIM => self.read_claim(owner, &key.id, value),
+            Kind::VERDICT => {
+                if let Some(verdict) = self.typed::<Verdict>(owner, value.bytes()) {
+                    let is_charge = self.cluster.members().is_charge(&verdict.subject, verdict.life);
+                    self.cluster.record_suspicion(self.cx.now(), &owner, &verdict.subject, verdict.life);
+                    if is_charge {
+                        self.gossip.pass_on(&mut self.cx, &self.state, owner, key, from);
+                    }
+                }
+            }
+            Kind::CHANGE => self.read_change(owner, key, value),
+            Kind::STEWARDSHIP => self.read_stewardship(owner, &key.id, value.bytes()),
+            Kind::ADMISSION => self.read_admission(owner, value.bytes(), from),
+            Kind::DEPARTURE => self.read_departure(owner, value.bytes()),
+            Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
+            Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
+            Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
+            Kind::SECRET => self.read_secret(owner, &key.id, value.bytes()),
+            Kind::SEAL => self.read_seal(owner, &key.id, value.bytes()),
+            Kind::EVENT => match value.reading(Kind::EVENT) {
+                Reading::Event(happening) => self.read_event(owner, &key.id, Some(happening)),
+                Reading::Gone => self.read_event(owner, &key.id, None),
+                _ => {
+                    self.cx.report(Some(owner), Bad::Unreadable);
+                    self.read_event(owner, &key.id, None);
+                }
+            },
+            // Kinds of later versions are kept and forwarded, and mean nothing here.
+            _ => {}
+        }
+    }
+
+    /// An own record is read as it is written, before it is durable.
+    pub(in crate::brain) fn read_own(&mut self, kind: Kind, id: &str, value: Option<&[u8]>) {
+        let key = RecordKey { kind, id: id.into() };
+        self.read(self.cx.me(), &key, value.map_or(Value::Gone, Value::Own), None);
+    }
+
+    /// A peer is no member any more; of a stolen key nothing above the number that is named counts.
+    fn read_departure(&mut self, owner: PeerId, value: Option<&[u8]>) {
+        let Some(departure) = self.typed::<Departure>(owner, value) else { return };
+        let peer = departure.peer;
+        self.cluster.record_departure(self.cx.now(), &peer);
+        // Nobody can have an image from there any more.
+        self.state.index.images.retain(|_, machines| {
+            machines.remove(&peer);
+            !machines.is_empty()
+        });
+        if let Some(last) = self.state.index.departure(&departure) {
+            for one in self.state.ledger.cut(&peer, last) {
+                self.cx.store(one.deletion());
+                if one.record.key.kind == Kind::CHANGE
+                    && let Some(app) = one.record.value.as_deref().and_then(app_of_change)
+                {
+                    self.state.index.no_change(&app, peer, &one.record.key);
+                }
+                self.read(peer, &one.record.key, Value::Gone, None);
+            }
+            self.cx.store_all(self.state.ledger.numbers(&peer));
+        }
+        self.dirty.mark_subnets();
+        self.dirty.mark_volumes();
+        if peer == self.cx.me() {
+            self.stop_everything();
+        }
+        self.dirty.mark_members();
+        self.dirty.notify_machines();
+    }
+
+    /// A value as its kind's type; unreadable ones are counted.
+    fn typed<T: DeserializeOwned>(&mut self, owner: PeerId, value: Option<&[u8]>) -> Option<T> {
+        let read = decode(value?);
+        if read.is_err() {
+            self.cx.report(Some(owner), Bad::Unreadable);
+        }
+        read.ok()
+    }
+
+    fn read_claim(&mut self, owner: PeerId, id: &str, value: Value<'_>) {
+        let Some(id) = ClaimId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let claim = match value.reading(Kind::CLAIM) {
+            Reading::Gone => None,
+            Reading::Claim(claim) if claim.id == id => Some(claim),
+            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+        };
+        let ends = claim.as_ref().is_none_or(|claim| claim.state.has_ended());
+        let frees = ends && self.state.index.find(&owner, &id).is_some_and(|held| !held.claim.state.has_ended());
+        let shared = if let Value::Stored(stored) = value { Some(&stored.posting) } else { None };
+        let shared = shared.filter(|_| self.state.shared);
+        if let Some(app) = self.state.index.claim_shared(self.cx.now().ms, owner, id, claim, shared) {
+            self.dirty.mark_app(app);
+        }
+        if frees {
+            self.steward.task_ended();
+        }
+    }
+
+    fn read_change(&mut self, owner: PeerId, key: &RecordKey, value: Value<'_>) {
+        let is_old = self.state.syncing && !self.state.is_young(&self.cx, &owner, value);
+        let Some(change) = self.typed::<ChangeValue>(owner, value.bytes()) else { return };
+        if !self.state.record_change(&change.app, owner, key.clone()) {
+            return;
+        }
+        let stored = if let Value::Stored(stored) = value { Some(stored) } else { None };
+        match self.state.change_document(&change, stored) {
+            Ok(true) => {
+                if is_old {
+                    self.steward.not_new(&change.app);
+                }
+                self.dirty.mark_specs();
+                self.dirty.mark_app(change.app);
+            }
+            Ok(false) => {}
+            Err(DocumentError::Unreadable(_) | DocumentError::Inapplicable(_)) => {
+                // What is no change makes no app.
+                let empty = |document: &Arc<Document>| document.is_empty() && !document.has_waiting();
+                if self.state.documents.get(&change.app).is_some_and(empty) {
+                    self.state.remove_document(&change.app);
+                }
+                self.cx.report(Some(owner), Bad::Inapplicable);
+            }
+        }
+    }
+
+    fn read_stewardship(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
+        if value.is_none() {
+            AppId::from_text(id).into_iter().for_each(|app| self.state.index.no_stewardship(owner, &app));
+        }
+        let Some((app, stewardship)) = self.typed::<(AppId, Stewardship)>(owner, value) else { return };
+        self.state.index.stewardship(owner, app.clone(), stewardship);
+        self.dirty.notify_app(app);
+    }
+
+    fn read_admission(&mut self, owner: PeerId, value: Option<&[u8]>, from: Option<PeerId>) {
+        let Some(admission) = self.typed::<Admission>(owner, value) else { return };
+        if !self.counts(owner, &admission) {
+            return self.cx.report(Some(owner), Bad::Unadmitted);
+        }
+        let peer = admission.peer;
+        self.state.index.admission(owner, admission);
+        self.cluster.links_stale();
+        if self.state.ledger.admit(peer) {
+            self.dirty.mark_members();
+            // The disk may have kept what it wrote, and whom it let in, and not by whose word it was a member.
+            let held: Vec<Arc<Stored>> =
+                self.state.ledger.owner(&peer).into_iter().flat_map(|owner| owner.records()).cloned().collect();
+            for one in held.iter().filter(|one| one.record.key.kind == Kind::ADMISSION) {
+                self.read(peer, &one.record.key, Value::Stored(one), from);
+            }
+            self.read_held(held);
+            // Records of the newcomer may have been refused a moment ago.
+            from.into_iter().for_each(|from| self.gossip.request_sync(from));
+        }
+    }
+
+    fn read_image(&mut self, owner: PeerId, name: &str, value: Option<&[u8]>) {
+        match value {
+            None => {
+                if let Some(machines) = self.state.index.images.get_mut(name) {
+                    machines.remove(&owner);
+                    if machines.is_empty() {
+                        self.state.index.images.remove(name);
+                    }
+                }
+            }
+            Some(_) if self.state.index.departed.contains_key(&owner) => {}
+            Some(_) => {
+                let Some(image) = self.typed::<Image>(owner, value) else { return };
+                self.state.index.images.entry(name.to_string()).or_default().insert(owner, image);
+                self.steward.room_may_be_free();
+            }
+        }
+        self.dirty.notify_machines();
+    }
+
+    /// Edits a document and writes the change as a record; `false` where it reads so already.
+    pub(in crate::brain) fn edit(
+        &mut self,
+        app: &AppId,
+        edit: &Edit,
+        author: &str,
+        change: ChangeId,
+        urgency: Urgency,
+    ) -> bool {
+        let hand = Hand::new(&self.cx.me(), self.cx.config().seed);
+        let document = self.state.document(app);
+        let before = document.spec.clone();
+        let Some(bytes) = document.edit(hand, edit) else { return false };
+        let summary = match edit {
+            Edit::Spec(spec) => plan::summary("deploy", &before, spec),
+            Edit::Again(spec) => plan::summary("roll back", &before, spec),
+            Edit::Replicas { service: Some(service), replicas, .. } => format!("scale {service} to {replicas}"),
+            Edit::Replicas { service: None, replicas, .. } => format!("scale to {replicas}"),
+            Edit::Restart { service: Some(service) } => format!("restart {service}"),
+            Edit::Restart { service: None } => "restart".to_string(),
+            Edit::Delete => "remove".to_string(),
+            Edit::Outcomes { outcomes, cursors, .. } if outcomes.is_empty() => {
+                format!("{} up to date", cursors.keys().cloned().collect::<Vec<_>>().join(", "))
+            }
+            Edit::Outcomes { outcomes, .. } if outcomes.len() > 3 => {
+                let tasks: usize = outcomes.values().map(Vec::len).sum();
+                format!("{tasks} of {} services finished", outcomes.len())
+            }
+            Edit::Outcomes { outcomes, .. } => {
+                let of = |(service, some): (&String, &Vec<_>)| format!("{} of {service}", some.len());
+                format!("{} finished", outcomes.iter().map(of).collect::<Vec<_>>().join(", "))
+            }
+            Edit::Run { service, .. } => format!("run {service}"),
+            Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
+            Edit::Back { service, .. } => rolled_back(service),
+        };
+        let value = ChangeValue { app: app.clone(), bytes, author: author.into(), summary };
+        let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
+        self.state.record_change(app, self.cx.me(), key.clone());
+        self.cx.write(Kind::CHANGE, &key.id, Some(encode(&value)), urgency);
+        self.dirty.mark_specs();
+        self.dirty.mark_app(app.clone());
+        true
+    }
+
+    fn read_volume(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
+        let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let volume = match value.map(decode::<Volume>) {
+            Some(Ok(volume)) if volume.id == id && volume.fault().is_none() => Some(volume),
+            None => None,
+            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+        };
+        let shared = volume.as_ref().is_some_and(|volume| !volume.name.contains('/'));
+        self.state.index.volumes.take(owner, id, volume);
+        self.volumes_changed();
+        // Of apps that share it some may have waited until it is made.
+        if shared {
+            self.resources.take_waiting_apps().for_each(|app| self.dirty.mark_app(app));
+        }
+    }
+
+    fn read_release(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
+        let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let released = match value.map(decode::<Released>) {
+            Some(Ok(released)) if released.id == id && whole_name_fault(&released.name).is_none() => Some(released),
+            None => None,
+            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+        };
+        self.state.index.volumes.release(owner, id, released);
+        self.volumes_changed();
+    }
+
+    fn read_secret(&mut self, owner: PeerId, name: &str, value: Option<&[u8]>) {
+        let secret = match value.map(decode::<Secret>) {
+            Some(Ok(secret)) if secret.name == name && secret.fault().is_none() => Some(secret),
+            None => None,
+            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+        };
+        self.state.index.secrets.take(owner, name, secret);
+        self.secrets_changed();
+    }
+
+    fn read_seal(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
+        let Some(key) = KeyId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let seal = match value.map(decode::<Seal>) {
+            Some(Ok(seal)) if seal.key == key && seal.fault().is_none() => Some(seal),
+            None => None,
+            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+        };
+        self.state.index.secrets.seal(owner, key, seal);
+        self.secrets_changed();
+    }
+
+    /// Reads what somebody saw happen.
+    fn read_event(&mut self, owner: PeerId, id: &str, happening: Option<Arc<Happening>>) {
+        let Some((app, place)) = id.rsplit_once('/') else { return };
+        let place: u64 = place.parse().unwrap_or(0);
+        let events = self.state.index.happenings.entry(app.to_string()).or_default();
+        match happening.filter(|one| one.app == app && one.number % EVENTS_MAX == place) {
+            Some(happening) => drop(events.insert((owner, place), happening)),
+            None => drop(events.remove(&(owner, place))),
+        }
+        if events.is_empty() {
+            self.state.index.happenings.remove(app);
+        }
+        let app = self.state.generations_of(app).next_back().cloned();
+        app.into_iter().for_each(|app| self.dirty.notify_app(app));
+    }
+
+    /// Writes an own record that counts here at once, before it is durable.
+    pub(in crate::brain) fn write_and_read(
+        &mut self,
+        kind: Kind,
+        id: &str,
+        mut value: Option<Vec<u8>>,
+        urgency: Urgency,
+    ) {
+        if kind == Kind::MACHINE && self.cx.has(Plant::EarlierVersion) {
+            let own = value.and_then(|value| decode::<Machine>(&value).ok());
+            value = own.map(|own| encode(&Machine { protocol: PROTOCOL_MIN, ..own }));
+        }
+        self.read_own(kind, id, value.as_deref());
+        self.cx.write(kind, id, value, urgency);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::brain::test_support::founder;
+
+    #[test]
+    fn images_of_a_machine_that_was_taken_out_count_no_more() {
+        let (mut brain, gone) = (founder(), PeerId([9; 32]));
+        let image = encode(&Image { digest: "sha256:01".into(), bytes: 1, at: 1, layers: Vec::new() });
+        let departure = encode(&Departure { peer: gone, last: None });
+        brain.read_image(gone, "web:1", Some(&image));
+        assert!(brain.state.index.image("web:1").is_some());
+        brain.read_departure(brain.cx.me(), Some(&departure));
+        assert_eq!(brain.state.index.image("web:1"), None);
+        brain.read_image(gone, "web:1", Some(&image));
+        assert_eq!(brain.state.index.image("web:1"), None, "it was heard of later");
+    }
+}

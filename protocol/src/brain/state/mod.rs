@@ -1,0 +1,264 @@
+//! The replicated state: the ledger, the index built from its records, and each app's document.
+//!
+//! Other components read this state through [`State::ledger`], [`State::index`] and [`State::documents`], and change it
+//! only through the methods here.
+//!
+//! - `apply`: decodes each kind of record, updates the index and the documents, and notifies other components.
+//! - `queries`: lookups that several components and the views share.
+
+mod apply;
+mod queries;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::base::ids::{AppId, KeyId, PeerId};
+use crate::base::table::Table;
+use crate::ledger::document::DocumentError;
+use crate::ledger::index::{Heard, Queued, Readings, Stewardship};
+use crate::ledger::record::{Edition, Frame, RecordKey, Stored};
+use crate::ledger::replica::Taken;
+use crate::ledger::store_op::StoreOp;
+use crate::ledger::sync::Records;
+use crate::ledger::{ChangeValue, Document, Ledger, Teller};
+use crate::model::{AppSpec, ServiceSpec};
+use crate::placement::mix::Mix;
+pub(super) use apply::{Value, app_of_change};
+
+/// How many documents stay open in memory.
+const OPEN_DOCUMENTS_MAX: usize = 64;
+
+/// This peer's copy of the replicated state.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    ledger: Ledger,
+    index: Readings,
+    documents: Table<AppId, Arc<Document>>,
+    /// Documents that are open in memory, least recently used first.
+    open: VecDeque<AppId>,
+    /// The records being applied came by anti-entropy, so related records may still be in transit.
+    syncing: bool,
+    /// Other brains in this process hold the same records, and data derived from those is shared.
+    shared: bool,
+}
+
+impl State {
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    pub(super) fn index(&self) -> &Readings {
+        &self.index
+    }
+
+    pub(super) fn documents(&self) -> &Table<AppId, Arc<Document>> {
+        &self.documents
+    }
+
+    /// Whether the records being applied came by anti-entropy.
+    pub(super) fn is_syncing(&self) -> bool {
+        self.syncing
+    }
+
+    /// Marks the records applied until [`State::end_sync`] as received by anti-entropy.
+    pub(super) fn begin_sync(&mut self) {
+        self.syncing = true;
+    }
+
+    pub(super) fn end_sync(&mut self) {
+        self.syncing = false;
+    }
+
+    /// Restores the last sequence number that this peer used.
+    pub(super) fn restore_own(&mut self, me: PeerId, last: u64) {
+        self.ledger.restore_own(me, last);
+    }
+
+    /// Adds this peer's durable records to the ledger. Returns the changes that they garbage-collect.
+    pub(super) fn insert_own(&mut self, stored: &[Arc<Stored>]) -> Vec<Arc<Stored>> {
+        self.ledger.take_own(stored)
+    }
+
+    /// Adds a pushed frame to the ledger.
+    pub(super) fn insert_frame(&mut self, frame: &Frame) -> Taken {
+        self.ledger.take_frame(frame)
+    }
+
+    /// Adds an anti-entropy response to the ledger.
+    pub(super) fn insert_records(&mut self, records: &Records, sender: Teller) -> Taken {
+        self.ledger.take_records(records, sender)
+    }
+
+    /// Adds a record that arrived outside a frame to the ledger.
+    pub(super) fn insert_single(&mut self, stored: &Arc<Stored>) -> Taken {
+        self.ledger.take_alone(stored)
+    }
+
+    /// Marks an owner's records as complete through `seq` despite a gap. Only an injected bug calls this.
+    pub(super) fn skip_gap(&mut self, owner: PeerId, seq: u64) {
+        self.ledger.restore_owner(owner, seq, 0);
+    }
+
+    /// Drops an expired tombstone. Returns the matching store operations.
+    pub(super) fn purge_tombstone(&mut self, owner: &PeerId, key: &RecordKey, seq: u64) -> Vec<StoreOp> {
+        self.ledger.forget(owner, key, seq)
+    }
+
+    /// Records a peer's latest vitals. Returns the previous ones.
+    pub(super) fn record_vitals(&mut self, owner: PeerId, vitals: Heard) -> Option<Heard> {
+        self.index.vitals.insert(owner, vitals)
+    }
+
+    /// Records a steward's status for an app.
+    pub(super) fn record_stewardship(&mut self, owner: PeerId, app: AppId, stewardship: Stewardship) {
+        self.index.stewardship(owner, app, stewardship);
+    }
+
+    /// Adds a change record to an app's history. Returns `false` if it was there already.
+    pub(super) fn record_change(&mut self, app: &AppId, owner: PeerId, key: RecordKey) -> bool {
+        Arc::make_mut(self.index.changes.entry(app, Arc::default)).insert((owner, key))
+    }
+
+    /// Removes a change record from an app's history.
+    pub(super) fn remove_change(&mut self, app: &AppId, owner: PeerId, key: &RecordKey) {
+        self.index.no_change(app, owner, key);
+    }
+
+    /// Removes one owner's version of a secret from the index.
+    pub(super) fn remove_secret(&mut self, owner: PeerId, name: &str) {
+        self.index.secrets.take(owner, name, None);
+    }
+
+    /// Removes one owner's sealed copies of a key from the index.
+    pub(super) fn remove_seal(&mut self, owner: PeerId, key: KeyId) {
+        self.index.secrets.seal(owner, key, None);
+    }
+
+    /// Returns the typical needs of the cluster's tasks, and recomputes them first if they are out of date.
+    pub(super) fn refresh_mix(&mut self) -> Arc<Mix> {
+        self.index.mix()
+    }
+
+    /// Takes the pending services of unreachable stewards out of the queue.
+    pub(super) fn park_pending(&mut self, pending: Vec<Queued>) {
+        self.index.pass_over(pending);
+    }
+
+    /// Requeues the parked services of stewards that are reachable again, if the membership epoch has changed.
+    pub(super) fn requeue_parked(&mut self, epoch: u64, is_reachable: impl Fn(&PeerId) -> bool) {
+        self.index.look_again(epoch, is_reachable);
+    }
+
+    /// Opens an app's document and returns the spec as it was after `change`.
+    pub(super) fn spec_at(&mut self, app: &AppId, change: &[u8]) -> Option<AppSpec> {
+        self.document(app).spec_at(change)
+    }
+
+    /// Opens an app's document and returns a service as it was at `revision`.
+    pub(super) fn service_at(&mut self, app: &AppId, service: &str, revision: u64) -> Option<ServiceSpec> {
+        self.document(app).service_at(service, revision)
+    }
+
+    /// Opens an app's document and returns the revision of a service that preceded `revision`.
+    pub(super) fn revision_before(&mut self, app: &AppId, service: &str, revision: u64) -> Option<u64> {
+        self.document(app).revision_before(service, revision)
+    }
+
+    /// Replaces an app's document with a stub that says only that the app was deleted.
+    pub(super) fn truncate_document(&mut self, app: &AppId) {
+        self.open.retain(|open| open != app);
+        self.documents.insert(app.clone(), Arc::new(Document::remains(app.clone())));
+    }
+
+    /// Removes an app's document.
+    pub(super) fn remove_document(&mut self, app: &AppId) {
+        self.open.retain(|open| open != app);
+        self.documents.remove(app);
+    }
+
+    /// Deduplicates memory with the state of another brain in this process.
+    pub(super) fn share(&mut self, other: &Self) {
+        self.close_documents();
+        self.ledger.share(&other.ledger);
+        self.index.share(&other.index);
+        self.documents.share(&other.documents);
+    }
+
+    /// Starts from the state of another brain in this process, and shares its memory.
+    pub(super) fn start_from(&mut self, other: &Self) {
+        self.shared = true;
+        self.ledger = other.ledger.clone();
+        self.index = other.index.clone();
+        self.documents = other.documents.clone();
+        self.close_documents();
+        if self.index.vitals.is_empty() {
+            // The vitals of all machines are about to arrive.
+            self.index.vitals = Table::like(&self.index.machines);
+        }
+    }
+
+    /// A document, open or new, and room for it in memory.
+    fn document(&mut self, app: &AppId) -> &mut Document {
+        if let Some(at) = self.open.iter().position(|open| open == app) {
+            self.open.remove(at);
+        }
+        self.open.push_back(app.clone());
+        if self.open.len() > OPEN_DOCUMENTS_MAX
+            && let Some(oldest) = self.open.pop_front()
+            && let Some(document) = self.documents.get_mut(&oldest)
+        {
+            Arc::make_mut(document).close();
+        }
+        Arc::make_mut(self.documents.entry(app, || Arc::new(Document::new(app.clone()))))
+    }
+
+    /// Has a document take a change. Of the peers in one process that had the same document only the first works out
+    /// what it becomes.
+    fn change_document(&mut self, change: &ChangeValue, stored: Option<&Stored>) -> Result<bool, DocumentError> {
+        let Some(stored) = stored.filter(|_| self.shared) else {
+            return self.document(&change.app).apply(&change.bytes);
+        };
+        let before = self.documents.get(&change.app).cloned();
+        let same = |edition: &&Edition| edition.before.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
+        if let Some(edition) = stored.edition.known().filter(same) {
+            self.open.retain(|open| *open != change.app);
+            self.documents.insert(change.app.clone(), edition.after.clone());
+            return Ok(true);
+        }
+        let moved = self.document(&change.app).apply(&change.bytes)?;
+        if moved && stored.edition.known().is_none() {
+            self.open.retain(|open| *open != change.app);
+            let document = self.documents.entry(&change.app, || Arc::new(Document::new(change.app.clone())));
+            Arc::make_mut(document).close();
+            let after = document.clone();
+            stored.edition.get(|| Edition { before, after });
+        }
+        Ok(moved)
+    }
+
+    /// Closes all: each is opened again when somebody looks at it.
+    fn close_documents(&mut self) {
+        for app in std::mem::take(&mut self.open) {
+            self.documents.get_mut(&app).map(Arc::make_mut).into_iter().for_each(Document::close);
+        }
+    }
+}
+
+#[cfg(test)]
+impl State {
+    pub(super) fn ledger_mut(&mut self) -> &mut Ledger {
+        &mut self.ledger
+    }
+
+    pub(super) fn index_mut(&mut self) -> &mut Readings {
+        &mut self.index
+    }
+
+    pub(super) fn documents_mut(&mut self) -> &mut Table<AppId, Arc<Document>> {
+        &mut self.documents
+    }
+
+    pub(super) fn document_mut(&mut self, app: &AppId) -> &mut Document {
+        self.document(app)
+    }
+}

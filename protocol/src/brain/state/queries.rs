@@ -1,0 +1,114 @@
+//! Lookups in the replicated state that several components and the views share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::State;
+use crate::base::ids::{AppId, ChangeId, KeyId, PeerId};
+use crate::ledger::index::Slots;
+use crate::ledger::record::{Kind, RecordKey, Stored};
+use crate::model::app::NAMESPACE;
+use crate::model::rollout::Progress;
+
+impl State {
+    /// The name people know a machine by.
+    pub(crate) fn machine_name(&self, peer: &PeerId) -> String {
+        self.index.machines.get(peer).map_or_else(|| peer.to_string(), |machine| machine.name.clone())
+    }
+
+    /// The number through which this peer holds everything that `owner` wrote.
+    pub(in crate::brain) fn complete(&self, owner: &PeerId) -> u64 {
+        self.ledger.owner(owner).map_or(0, |held| held.complete)
+    }
+
+    /// Where a peer says that it is.
+    pub(in crate::brain) fn addresses(&self, peer: &PeerId) -> Vec<String> {
+        self.index.machines.get(peer).map_or_else(Vec::new, |machine| machine.addresses.clone())
+    }
+
+    /// A machine's first address, without the port.
+    pub(crate) fn address_of(&self, peer: &PeerId) -> Option<String> {
+        let address = self.index.machines.get(peer)?.addresses.first()?;
+        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+        Some(host.trim_start_matches('[').trim_end_matches(']').to_string())
+    }
+
+    /// The generation of an app that lives, if one does.
+    pub(crate) fn app_named(&self, name: &str) -> Option<&AppId> {
+        self.generations_of(name)
+            .rfind(|app| self.documents.get(app).is_some_and(|doc| !doc.deleted && !doc.is_empty()))
+    }
+
+    pub(in crate::brain) fn generations_of(&self, name: &str) -> impl DoubleEndedIterator<Item = &AppId> {
+        let id = |generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
+        self.documents.range(id(0)..=id(u32::MAX)).map(|(app, _)| app)
+    }
+
+    /// Whether a change of this id was made here or came from elsewhere.
+    pub(crate) fn is_made(&self, app: &AppId, change: &ChangeId) -> bool {
+        let id = change.hex();
+        self.index.changes.get(app).is_some_and(|changes| changes.iter().any(|(_, key)| *key.id == *id))
+    }
+
+    /// How the change of a service stands, by the latest word of any steward.
+    pub(crate) fn progress_of(&self, app: &AppId, service: &str) -> Option<Progress> {
+        let records = self.index.stewardships.get(app)?.values();
+        let held = records.filter_map(|record| record.rollouts.get(service));
+        held.max_by_key(|progress| progress.turn).cloned()
+    }
+
+    /// The admissions from the founder's own to a peer's; `None` until all are durable here.
+    pub(in crate::brain) fn chain_of(&self, peer: &PeerId) -> Option<Vec<Arc<Stored>>> {
+        let mut chain = Vec::new();
+        let mut peer = *peer;
+        for _ in 0..=self.index.admissions.len() {
+            let (by, _) = self.index.admissions.get(&peer)?;
+            let key = RecordKey { kind: Kind::ADMISSION, id: peer.hex().into() };
+            chain.push(self.ledger.get(by, &key)?.clone());
+            if *by == peer {
+                chain.reverse();
+                return Some(chain);
+            }
+            peer = *by;
+        }
+        None
+    }
+
+    /// Whether a claim of an app has not ended, by what is known.
+    pub(in crate::brain) fn may_run(&self, app: &AppId) -> bool {
+        let lives = |slots: &Slots| slots.values().flatten().any(|entry| !entry.claim.state.has_ended());
+        self.index.claims.get(app).is_some_and(|held| held.values().any(lives))
+    }
+
+    /// Those who may read secrets.
+    pub(crate) fn readers(&self) -> BTreeSet<PeerId> {
+        let departed = &self.index.departed;
+        self.index.admissions.keys().filter(|peer| !departed.contains_key(*peer)).copied().collect()
+    }
+
+    /// The key to seal under: one that some member can open.
+    pub(crate) fn current_key(&self) -> Option<KeyId> {
+        self.index.secrets.current(&self.readers())
+    }
+
+    /// Services of living apps that name a volume and want tasks: `app/service`.
+    pub(crate) fn services_with(&self, name: &str) -> Vec<String> {
+        let mut found = Vec::new();
+        for (app, document) in self.documents.iter().filter(|(_, document)| !document.deleted) {
+            for (service, spec) in document.spec.services.iter().filter(|(_, spec)| spec.replicas > 0) {
+                if spec.container.mounts.names(app).any(|(used, _)| used == name) {
+                    found.push(format!("{}/{service}", app.name));
+                }
+            }
+        }
+        found
+    }
+
+    pub(in crate::brain) fn is_switched_off(&self, peer: &PeerId) -> bool {
+        self.index.machines.get(peer).is_some_and(|machine| machine.switched_off)
+    }
+
+    pub(in crate::brain) fn is_gone(&self, app: &AppId) -> bool {
+        self.documents.get(app).is_some_and(|document| document.deleted)
+    }
+}

@@ -1,0 +1,162 @@
+use super::*;
+use crate::base::ids::{ChangeId, ClaimId, TaskId};
+use crate::base::time::Now;
+use crate::brain::context::Urgency;
+use crate::brain::steward::Tended;
+use crate::brain::test_support::{app, founder, machine};
+use crate::ledger::Edit;
+use crate::membership::Member;
+use crate::model::{AppSpec, Claim, Placement, Restart};
+use crate::placement::preemption::Cost;
+
+#[test]
+fn an_award_that_may_be_refused_for_ever_is_not_given_again_at_once() {
+    let (app, bid) = (app("shop"), BidId([1; 16]));
+    for (reason, waits) in [(NackReason::NoPort, true), (NackReason::NoRoom, false), (NackReason::Expired, false)] {
+        let mut brain = founder();
+        let machine = brain.cx.me();
+        brain.steward.tended.insert(app.clone(), Tended::default());
+        let (service, slots) = ("web".to_string(), vec![Slot::default()]);
+        let award = Award { app: app.clone(), service: service.clone(), slots, ..Award::default() };
+        let (app, award) = (app.clone(), Arc::new(award));
+        let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
+        brain.steward.outstanding.insert(bid, out);
+        brain.verdict_came(machine, Verdict { auction: 0, bid, answer: Err(reason) });
+        let tended = brain.steward.tended.values().next().unwrap();
+        let waiting = tended.waiting.get("web").filter(|waiting| waiting.again_ms > brain.cx.now().ms);
+        assert_eq!(waiting.is_some(), waits, "{:?}", tended.waiting);
+        assert!(brain.steward.outstanding.is_empty());
+    }
+}
+
+/// Time goes on, and the others are heard: who hears nobody replaces nothing.
+fn beat(brain: &mut Brain, now: Now) {
+    (10..13).for_each(|n| brain.members_mut().heard(now, &PeerId([n; 32]), 1));
+    brain.members_mut().tick(now);
+}
+
+#[test]
+fn an_award_without_an_answer_stands_until_its_machine_is_lost() {
+    for (restart, lost_after_ms, waits_ms) in
+        [(Restart::Always, None, 2_000), (Restart::No, None, 30_000), (Restart::Always, Some(600_000), 600_000)]
+    {
+        // One that is a member no more will not begin it, whatever its service waits for.
+        for (leaves, waits_ms) in [(false, waits_ms), (true, 2_000)] {
+            let (mut brain, machine) = (founder(), PeerId([9; 32]));
+            let web = ServiceSpec { restart, lost_after_ms, ..ServiceSpec::default() };
+            let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
+            brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+            let (app, service, award) = (app("shop"), "web".to_string(), Arc::default());
+            let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
+            brain.steward.outstanding.insert(BidId([1; 16]), out);
+            let mut now = brain.cx.now();
+            for id in (9..13).map(|n| PeerId([n; 32])) {
+                let member =
+                    Member { id, rack: None, life: 1, restarting_until: None, wall: now.wall, draining: false };
+                brain.members_mut().upsert(now, member);
+            }
+            match leaves {
+                true => brain.members_mut().depart(now, &machine),
+                false => brain.members_mut().verdict(now, &PeerId([10; 32]), &machine, 1),
+            }
+            while matches!(brain.cluster.members().state(&machine), State::Alive | State::Suspect) {
+                assert!(now.ms < 10_000, "it is neither down nor gone");
+                now.ms += 500;
+                beat(&mut brain, now);
+            }
+            let since_ms = if leaves { brain.cx.now().ms } else { now.ms };
+            for (passed_ms, stands) in [(waits_ms - 1, true), (waits_ms + AWARD_RETRY_MS, false)] {
+                brain.set_now(Now { ms: since_ms + passed_ms, ..brain.cx.now() });
+                while now.ms + 500 < brain.cx.now().ms {
+                    now.ms += 500;
+                    beat(&mut brain, now);
+                }
+                brain.award_again();
+                let loss = brain.cluster.members().loss(brain.cx.now(), &machine, waits_ms);
+                let is_there = !brain.steward.outstanding.is_empty();
+                assert_eq!(
+                    is_there, stands,
+                    "{restart:?}, leaves: {leaves}, {passed_ms} ms after {since_ms}: {loss:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn work_that_ends_is_packed_on_gpus_unless_it_is_to_be_spread() {
+    let brain = founder();
+    let has = BTreeMap::from([(brain.cx.me(), 3)]);
+    for (restart, gpu_milli, spread, crowd) in [
+        (Restart::No, 500, "", vec![0]),
+        (Restart::No, 0, "", vec![3]),
+        (Restart::No, 500, "zone", vec![0, 3]),
+        (Restart::Always, 500, "", vec![3]),
+    ] {
+        let mut reservations = Resources::of(100, 1);
+        reservations.set("gpu_milli", gpu_milli);
+        let spread = Some(spread.to_string()).filter(|label| !label.is_empty()).into_iter().collect();
+        let placement = Placement { spread, ..Placement::default() };
+        let spec = ServiceSpec { restart, reservations, placement, ..ServiceSpec::default() };
+        let found = brain.crowd_of(&app("train"), "work", &spec, &has).at(&brain.cx.me(), &BTreeMap::new());
+        assert_eq!(found, crowd, "{restart:?}, {gpu_milli}");
+    }
+}
+
+#[test]
+fn what_had_to_leave_its_room_waits_since_then_however_long_it_ran() {
+    let (mut brain, ran_ms) = (founder(), 3_600_000);
+    let (app, slot, left) = (app("shop"), "1".to_string(), brain.cx.now());
+    let task = TaskId { app: app.clone(), service: "web".into(), slot: slot.clone() };
+    let (accepted_at, ended_at) = (left.wall - ran_ms, Some(left.wall));
+    let state = ClaimState::Preempted;
+    let claim = Claim { id: ClaimId([1; 16]), task, state, accepted_at, ended_at, ..Claim::default() };
+    brain.write_claim(&claim, Urgency::Now);
+    for (minutes, level) in [(0, 0), (4, 0), (11, 2)] {
+        let waited_ms = minutes * 60_000;
+        brain.set_now(Now { ms: left.ms + waited_ms, wall: left.wall + waited_ms });
+        let rank = brain.rank_of(&app, "web", 0, &[Slot { slot: slot.clone(), ..Slot::default() }]);
+        assert_eq!(rank, Rank { level, since: left.wall, ran_ms }, "after {minutes} minutes");
+    }
+}
+
+/// The auction that is held for so many tasks of a service, where this machine alone can be asked.
+fn auction_for(brain: &mut Brain, service: &ServiceSpec, tasks: u32, alone: bool) -> (u64, Auction) {
+    let me = brain.me();
+    brain.index_mut().machines.insert(me, machine(0).into());
+    let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
+    brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
+    let slots = (1..=tasks).map(|slot| Slot { slot: slot.to_string(), ..Slot::default() }).collect();
+    brain.call_for_bids(&app("shop"), "web", service, slots, service.gang, alone);
+    brain.steward.auctions.pop_first().unwrap()
+}
+
+#[test]
+fn nobody_has_to_leave_while_others_may_have_room() {
+    let bid = |n: u8, count, cost| (PeerId([n; 32]), Bid { bid: BidId([n; 16]), count, cost, ..Bid::default() });
+    let both = [bid(2, 1, None), bid(3, 9, Some(Cost::default()))];
+    for (gang, over_others, bids, unasked, expected) in [
+        (false, false, &both[..], None, [1, 0]),
+        (false, true, &both[..], None, [1, 2]),
+        (true, false, &both[..], None, [1, 2]),
+        (false, false, &both[1..], None, [0, 3]),
+        (false, false, &both[1..], Some(PeerId([4; 32])), [0, 0]),
+    ] {
+        let mut brain = founder();
+        let (id, auction) = auction_for(&mut brain, &ServiceSpec { gang, ..ServiceSpec::default() }, 3, false);
+        let (bids, next) = (bids.iter().cloned().collect(), unasked.into_iter().collect());
+        brain.decide(id, Auction { over_others, bids, next, ..auction });
+        let awarded = |n| brain.steward.outstanding.get(&BidId([n; 16])).map_or(0, |out| out.award.slots.len());
+        assert_eq!([2, 3].map(awarded), expected, "gang: {gang}, over others: {over_others}, unasked: {unasked:?}");
+    }
+}
+
+#[test]
+fn a_single_run_takes_the_first_room_unless_it_is_packed_on_gpus() {
+    for (gpu_milli, alone) in [(0, true), (500, false)] {
+        let mut reservations = Resources::of(100, 1);
+        reservations.set("gpu_milli", gpu_milli);
+        let service = ServiceSpec { reservations, ..ServiceSpec::default() };
+        assert_eq!(auction_for(&mut founder(), &service, 1, true).1.alone, alone, "{gpu_milli}");
+    }
+}

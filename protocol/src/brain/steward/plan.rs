@@ -1,0 +1,390 @@
+//! What a steward knows of a service when it plans for it, and what it keeps in mind of the plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Steward;
+use crate::base::ids::{AppId, ChangeId, PeerId};
+use crate::base::injected_bug::Plant;
+use crate::base::time::{Now, rfc3339};
+use crate::brain::Brain;
+use crate::brain::cluster::ALIKE_WITHIN_MS;
+use crate::brain::context::Urgency;
+use crate::ledger::index::Slots;
+use crate::ledger::{Document, Edit};
+use crate::market::reasons::PassedOver;
+use crate::membership::Loss;
+use crate::model::app::STEWARD;
+use crate::model::rollout::{Phase, Progress};
+use crate::model::{AppSpec, Mode, OrderWord, Outcome, Pace, RolloutOrder, ServiceSpec};
+use crate::steward::reconcile::{Plan, Work, reconcile};
+use crate::steward::rollout::Watch;
+use crate::steward::{array, cron, global, graph};
+
+static NO_SLOTS: Slots = Slots::new();
+static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
+
+/// By service, the slots with an auction or award under way.
+pub(super) type Given = BTreeMap<String, BTreeSet<String>>;
+
+/// What a steward has in mind of one service.
+#[derive(Debug, Default)]
+pub(super) struct Mind {
+    pub watch: Watch,
+    pub progress: Option<Progress>,
+    /// Instants through here that nothing ran at were told of: wall clock, ms.
+    passed: u64,
+    /// Runs that are known to have run twice: that was told.
+    twice: BTreeSet<String>,
+    /// What was settled last: wall clock, ms.
+    pub settled: u64,
+    /// Whether that clock can be relied on.
+    clock: cron::Steady,
+    /// What the service was before a change that rests.
+    former: Option<(u64, Arc<ServiceSpec>)>,
+}
+
+impl Steward {
+    /// The slots of an app that are about to be claimed.
+    pub(super) fn given(&self, app: &AppId) -> Given {
+        let auctions = self.auctions.values().filter(|auction| auction.app == *app);
+        let asked = auctions.map(|auction| (&auction.service, &auction.slots));
+        let awards = self.outstanding.values().filter(|out| out.app == *app);
+        let awarded = awards.map(|out| (&out.service, &out.award.slots));
+        let mut given = Given::new();
+        for (service, slots) in asked.chain(awarded) {
+            given.entry(service.clone()).or_default().extend(slots.iter().map(|slot| slot.slot.clone()));
+        }
+        given
+    }
+}
+
+impl Brain {
+    pub(super) fn plan(&self, app: &AppId, spec: &AppSpec, service: &str) -> Plan {
+        self.plan_among(app, spec, service, self.steward.given(app).get(service).unwrap_or(&BTreeSet::new()))
+    }
+
+    pub(super) fn plan_among(&self, app: &AppId, spec: &AppSpec, name: &str, given: &BTreeSet<String>) -> Plan {
+        let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
+        let document = self.state.documents().get(app);
+        let (Some(service), Some(document)) = (spec.services.get(name), document) else {
+            return reconcile(self.cx.now(), None, claims, self);
+        };
+        let revision = revision_of(document, name, service);
+        let outcomes = document.outcomes.get(name).filter(|_| !self.cx.has(Plant::ForgetFinished));
+        let outcomes = outcomes.unwrap_or(&NO_OUTCOMES);
+        let machines = (service.mode == Mode::Global).then(|| self.machine_slots(app, name, service));
+        let gate = self.gate(app, spec, service, revision, claims, outcomes);
+        let mind = self.steward.tended.get(app).and_then(|tended| tended.minds.get(name));
+        let cursor = document.cursors.get(name).copied().unwrap_or(0);
+        let planted = self.planted_for(service);
+        let service = planted.as_ref().unwrap_or(service);
+        let work = Work {
+            spec: service,
+            revision,
+            outcomes,
+            runs: document.runs.get(name),
+            cursor: if self.cx.has(Plant::ForgetInstants) {
+                self.cx.now().wall.saturating_sub(1_000).max(cursor)
+            } else {
+                cursor
+            },
+            gate: gate.as_deref(),
+            machines: machines.as_ref(),
+            given,
+            order: document.orders.get(name),
+            progress: mind.and_then(|mind| mind.progress.as_ref()),
+            watch: mind.map(|mind| mind.watch).unwrap_or_default(),
+        };
+        let now = if service.schedule.is_some() { self.civil_now() } else { self.cx.now() };
+        reconcile(now, Some(work), claims, self)
+    }
+
+    /// Of the simulator alone.
+    fn planted_for(&self, service: &ServiceSpec) -> Option<ServiceSpec> {
+        let (at_once, holds) = (self.cx.has(Plant::RollAllAtOnce), self.cx.has(Plant::HoldChanges));
+        let mut planted = (at_once || holds).then(|| service.clone())?;
+        if at_once {
+            planted.rollout.update = Some(Pace { parallelism: 0, ..Pace::unsaid() });
+        }
+        if holds {
+            planted.rollout.canary = 1;
+        }
+        Some(planted)
+    }
+
+    /// What a service still waits for; `None`: nothing, or it has begun already.
+    fn gate(
+        &self,
+        app: &AppId,
+        spec: &AppSpec,
+        service: &ServiceSpec,
+        revision: u64,
+        claims: &Slots,
+        outcomes: &BTreeMap<String, Outcome>,
+    ) -> Option<String> {
+        if service.depends_on.is_empty()
+            || graph::has_begun(revision, claims, outcomes)
+            || self.cx.has(Plant::JumpGates)
+        {
+            return None;
+        }
+        let document = self.state.documents().get(app)?;
+        let is_away = |machine: &PeerId| self.cluster.members().loss(self.cx.now(), machine, 0) != Loss::No;
+        service.depends_on.iter().find_map(|(name, condition)| {
+            let Some(other) = spec.services.get(name) else { return Some(format!("it waits for {name}")) };
+            let slots = self.wanted_slots(app, name, other);
+            let other = graph::Other {
+                name,
+                spec: other,
+                revision: revision_of(document, name, other),
+                claims: self.state.index().slots(app, name).unwrap_or(&NO_SLOTS),
+                outcomes: document.outcomes.get(name),
+                slots,
+                is_away: &is_away,
+            };
+            graph::unmet(*condition, &other)
+        })
+    }
+
+    /// The slots that a service wants by itself: not those of its runs at given times, or that somebody asked for.
+    fn wanted_slots(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
+        match service.mode {
+            Mode::Global => self.machine_slots(app, name, service).into_keys().collect(),
+            Mode::Replicated if service.schedule.is_some() => Vec::new(),
+            Mode::Replicated => graph::own_slots(service),
+        }
+    }
+
+    /// All slots of a service that people should see: its own, and those of runs that are not over.
+    pub(crate) fn shown_slots(
+        &self,
+        app: &AppId,
+        document: &Document,
+        name: &str,
+        service: &ServiceSpec,
+    ) -> Vec<String> {
+        let mut slots = self.wanted_slots(app, name, service);
+        let runs = document.runs.get(name).into_iter().flatten();
+        slots.extend(runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)));
+        if let Some(schedule) = &service.schedule {
+            let cursor = document.cursors.get(name).copied().unwrap_or(0);
+            let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
+            let now = self.civil_now();
+            let due = cron::due(now, service, schedule, cursor, claims, |machine| {
+                self.cluster.members().loss(self.cx.now(), machine, service.lost_after_ms()) == Loss::Lost
+            });
+            // What is due here is so for its steward in a moment, whose clock is another: only then does it wait.
+            let soon_ms = schedule.starting_deadline_ms.map_or(ALIKE_WITHIN_MS, |most| ALIKE_WITHIN_MS.min(most / 2));
+            for instant in &due.run {
+                let names = due.slots(*instant, service);
+                let is_late = instant.saturating_add(soon_ms) <= now.wall;
+                if is_late || names.iter().any(|slot| claims.contains_key(slot)) {
+                    slots.extend(names);
+                }
+            }
+        }
+        slots
+    }
+
+    /// Of a service on each machine: the slot of every machine that will do.
+    pub(super) fn machine_slots(&self, app: &AppId, name: &str, service: &ServiceSpec) -> BTreeMap<String, PeerId> {
+        if service.replicas == 0 {
+            // It was stopped, and is to stay known.
+            return BTreeMap::new();
+        }
+        let fit = |peer: PeerId| {
+            let machine = self.state.index().machines.get(&peer)?;
+            let fits = match self.passed_over(app, &peer, machine, service, 0) {
+                // It is away for a moment, and its task is where it was.
+                None | Some(PassedOver::Suspect | PassedOver::Restarting) => true,
+                Some(_) => false,
+            };
+            fits.then_some((peer, machine.name.as_str()))
+        };
+        let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
+        let outcomes =
+            self.state.documents().get(app).and_then(|document| document.outcomes.get(name)).unwrap_or(&NO_OUTCOMES);
+        // What it has finished is its own as well: a namesake has that still to do.
+        let runs = |peer: &PeerId, slot: &str| {
+            let of = claims.get(slot).into_iter().flatten();
+            of.filter(|entry| entry.owner == *peer).any(|entry| !entry.claim.state.has_ended())
+                || outcomes.get(slot).is_some_and(|outcome| outcome.machine == Some(*peer))
+        };
+        global::slots(self.cluster.members().live().filter_map(fit), runs)
+    }
+
+    /// Takes up what the stewards before this one wrote of rollouts: of each the latest word.
+    pub(super) fn take_over_minds(&self, app: &AppId) -> BTreeMap<String, Mind> {
+        let mut minds: BTreeMap<String, Mind> = BTreeMap::new();
+        let records = self.state.index().stewardships.get(app).into_iter().flat_map(|all| all.values());
+        for (service, progress) in records.flat_map(|record| &record.rollouts) {
+            let mind = minds.entry(service.clone()).or_default();
+            if mind.progress.as_ref().is_none_or(|held| held.turn < progress.turn) {
+                mind.progress = Some(progress.clone());
+            }
+        }
+        minds
+    }
+
+    /// While the cluster was split, or until a moment ago, another peer was the steward, too. Who is it now has the last word
+    /// of how a change stands, and begins with theirs where it has none.
+    pub(super) fn heed_others(&mut self, app: &AppId, name: &str) {
+        let Some(records) = self.state.index().stewardships.get(app) else { return };
+        let others = records.iter().filter(|(owner, _)| **owner != self.cx.me());
+        let theirs = others.filter_map(|(_, record)| record.rollouts.get(name)).max_by_key(|progress| progress.turn);
+        let (Some(theirs), passed) = (theirs, self.civil_now().wall) else { return };
+        let Some(tended) = self.steward.tended.get_mut(app) else { return };
+        let Some(mind) = tended.minds.get_mut(name) else {
+            let mind = Mind { passed, progress: Some(theirs.clone()), ..Mind::default() };
+            tended.minds.insert(name.to_string(), mind);
+            return;
+        };
+        match &mut mind.progress {
+            None => mind.progress = Some(theirs.clone()),
+            Some(mine) if mine.turn < theirs.turn || mine.turn == theirs.turn && *mine != *theirs => {
+                mine.turn = theirs.turn.saturating_add(1);
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Keeps in mind how a rollout and a schedule stand, and tells people what they should know.
+    pub(super) fn keep_in_mind(&mut self, app: &AppId, name: &str, plan: &mut Plan) {
+        let wall = self.civil_now().wall;
+        let Some(tended) = self.steward.tended.get_mut(app) else { return };
+        let (progress, due, twice) = (plan.progress.take(), plan.due.take(), std::mem::take(&mut plan.twice));
+        let is_idle = progress.is_none() && due.is_none() && plan.watch == Watch::default();
+        if is_idle && !tended.minds.contains_key(name) {
+            return;
+        }
+        let mind = tended.minds.entry(name.to_string()).or_insert_with(|| Mind { passed: wall, ..Mind::default() });
+        mind.watch = plan.watch;
+        let mut notes: Vec<(&'static str, String)> = Vec::new();
+        if let Some(mut progress) = progress {
+            let before = mind.progress.as_ref();
+            if before != Some(&progress) {
+                let moved = before.is_none_or(|before| before.phase != progress.phase || before.to != progress.to);
+                progress.turn = before.map_or(0, |before| before.turn).saturating_add(1);
+                notes.extend(moved.then(|| words(&progress)).flatten());
+                mind.progress = Some(progress);
+            }
+        }
+        if let Some(due) = due {
+            for (instant, why) in due.passed.iter().filter(|(instant, _)| *instant > mind.passed) {
+                notes.push(("missed", format!("the run of {} is passed over: {why}", rfc3339(*instant))));
+            }
+            mind.passed = due.passed.iter().map(|(instant, _)| *instant).max().unwrap_or(0).max(mind.passed);
+            let is_steady = mind.clock.look(Now { wall, ..self.cx.now() });
+            mind.settled = if due.write && is_steady { due.settled } else { 0 };
+            if let Some(next) = due.next {
+                self.steward.agenda.look_by(app, self.cx.now().ms.saturating_add(next.saturating_sub(wall).max(1)));
+            }
+        }
+        let Some(mind) = self.steward.tended.get_mut(app).and_then(|tended| tended.minds.get_mut(name)) else {
+            return;
+        };
+        // What is not known any more cannot come to be told again.
+        let before = std::mem::replace(&mut mind.twice, twice.into_iter().collect());
+        let fresh: Vec<String> = mind.twice.difference(&before).cloned().collect();
+        let hushed = self.cx.has(Plant::HushOverlaps);
+        for task in fresh.into_iter().map(|slot| format!("{}.{name}.{slot}", app.name)).filter(|_| !hushed) {
+            // The steward before this one may have told of it.
+            if !self.is_written("overlap", &task) {
+                self.note("overlap", task, "it ran twice: a machine or its steward was not heard at its time");
+            }
+        }
+        notes.into_iter().for_each(|(what, text)| self.note(what, format!("{}.{name}", app.name), text));
+    }
+
+    /// What a service was when it had this revision.
+    pub(super) fn former(&mut self, app: &AppId, name: &str, revision: u64) -> Option<Arc<ServiceSpec>> {
+        let known = self.steward.tended.get(app)?.minds.get(name).and_then(|mind| mind.former.as_ref());
+        if let Some((_, former)) = known.filter(|(of, _)| *of == revision) {
+            return Some(former.clone());
+        }
+        let former = Arc::new(self.state.service_at(app, name, revision)?);
+        let passed = self.civil_now().wall;
+        let minds = &mut self.steward.tended.get_mut(app)?.minds;
+        let mind = minds.entry(name.to_string()).or_insert_with(|| Mind { passed, ..Mind::default() });
+        mind.former = Some((revision, former.clone()));
+        Some(former)
+    }
+
+    /// A service as bids are called for, where it is not as it is wanted now. `revision`: its own.
+    pub(super) fn former_of(
+        &self,
+        app: &AppId,
+        name: &str,
+        service: &ServiceSpec,
+        revision: u64,
+    ) -> Option<Arc<ServiceSpec>> {
+        let is_wanted = self.state.documents().get(app).is_some_and(|doc| revision_of(doc, name, service) == revision);
+        (!is_wanted).then(|| Arc::new(service.clone()))
+    }
+
+    /// A change failed, and what was before comes back, as a change like any other.
+    pub(super) fn revert(&mut self, app: &AppId, name: &str, revision: u64) {
+        let Some(spec) = self.service_again(app, name, revision) else {
+            let mind = self.steward.tended.get_mut(app).and_then(|tended| tended.minds.get_mut(name));
+            if let Some(progress) = mind.and_then(|mind| mind.progress.as_mut()) {
+                progress.phase = Phase::Failed;
+            }
+            let task = format!("{}.{name}", app.name);
+            return self.note("rollout", task, "what ran before is not known any more: deploy it again");
+        };
+        let conflicts = self.state.documents().get(app).map_or(&[][..], |document| &document.conflicts[..]);
+        let settled = settled_by_back(name, conflicts);
+        if !settled.is_empty() {
+            let text = format!("the rollback settles what several had changed at once: {}", settled.join(", "));
+            self.note("conflict", format!("{}.{name}", app.name), text);
+        }
+        let order = RolloutOrder { revision, word: OrderWord::Back };
+        let edit = Edit::Back { service: name.to_string(), spec: Box::new(spec), order };
+        let change = ChangeId(self.cx.draw16());
+        self.edit(app, &edit, STEWARD, change, Urgency::Urgent);
+    }
+
+    /// What a service was when it had this revision, to be that again: as often as it is wanted now, for that says nothing of
+    /// what runs, unless it may not be so many.
+    pub(in crate::brain) fn service_again(&mut self, app: &AppId, name: &str, revision: u64) -> Option<ServiceSpec> {
+        let before = self.state.service_at(app, name, revision)?;
+        let now = self.state.documents()[app].spec.services.get(name).filter(|now| now.mode == before.mode);
+        let scaled = ServiceSpec { replicas: now.map_or(before.replicas, |now| now.replicas), ..before.clone() };
+        let is_sound = scaled.guard_fault().is_none() && scaled.placement_fault().is_none();
+        let mut again = if is_sound { scaled } else { before };
+        self.begin_schedule(app, name, &mut again);
+        Some(again)
+    }
+}
+
+/// [`ServiceSpec::revision`], which costs a hash where the document does not know it.
+pub(crate) fn revision_of(document: &Document, name: &str, service: &ServiceSpec) -> u64 {
+    document.revisions.get(name).copied().unwrap_or_else(|| service.revision())
+}
+
+/// The fields of which a conflict ends when a service is again what it was: its own, or all where the services do not go
+/// together. What they hold may be secret.
+fn settled_by_back<'a>(service: &str, conflicts: &'a [String]) -> Vec<&'a str> {
+    let fields = || conflicts.iter().filter_map(|text| text.strip_prefix("services.")?.split(' ').next());
+    let is_torn = fields().count() < conflicts.len();
+    let is_of_it = |field: &&str| field.split('.').next() == Some(service);
+    let all = is_torn.then_some("all services");
+    fields().filter(|field| is_torn || is_of_it(field)).chain(all).collect()
+}
+
+/// What people hear of a rollout.
+fn words(progress: &Progress) -> Option<(&'static str, String)> {
+    let reason = progress.reason.as_deref().unwrap_or_default();
+    let (updated, total) = (progress.updated, progress.total);
+    let text = match progress.phase {
+        Phase::Going if progress.back => "what ran before is brought back".to_string(),
+        Phase::Going => "a change is brought about".to_string(),
+        Phase::Canary => format!("{updated} of {total} are changed and wait for `rialto rollout promote`"),
+        Phase::Paused => format!("paused with {updated} of {total} changed"),
+        Phase::Failed => format!("stopped with {updated} of {total} changed: {reason}; resume it or roll it back"),
+        Phase::Reverting => format!("{reason}: what ran before comes back"),
+        Phase::Done => format!("all {total} are changed"),
+    };
+    Some(("rollout", text))
+}
