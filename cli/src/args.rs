@@ -1,13 +1,13 @@
 //! What can be said on the command line.
 
 mod apps;
-mod hands;
+mod containers;
 mod images;
 mod locks;
 mod logins;
 mod machines;
-mod questions;
 mod rollouts;
+mod scheduling;
 mod volumes;
 
 use std::ffi::OsString;
@@ -20,14 +20,14 @@ use rialto_protocol::model::{NetworkMode, PortSpec};
 
 use crate::human;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
-pub use hands::{Attach, Cp, Exec, Port, Stats};
+pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use images::Image;
 use images::image;
 pub use locks::{Elect, Lock, Locks};
 pub use logins::{Login, Logout};
 pub use machines::{Invite, Machine};
-pub use questions::{Explain, Foresee, Rebalance};
 pub use rollouts::{Job, Rollout, RolloutStatus};
+pub use scheduling::{Explain, Foresee, Rebalance};
 pub use volumes::{OneVolume, Secret, Volume};
 
 const ABOUT_CODES: &str = "\
