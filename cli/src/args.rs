@@ -1,11 +1,18 @@
-//! What can be said on the command line.
+//! The command-line grammar.
+//!
+//! Doc comments on these types are the help text and the source of `docs/cli-reference.md`. This file defines the
+//! global options and the most common commands. `help` groups the commands under headings, and `reference` generates
+//! the reference page. The other submodules each define a family of commands.
 
 mod apps;
 mod containers;
+mod help;
 mod images;
 mod locks;
 mod logins;
 mod machines;
+#[cfg(test)]
+mod reference;
 mod rollouts;
 mod scheduling;
 mod volumes;
@@ -21,6 +28,7 @@ use rialto_protocol::model::{NetworkMode, PortSpec};
 use crate::human;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
 pub use containers::{Attach, Cp, Exec, Port, Stats};
+pub use help::parse;
 pub use images::Image;
 use images::image;
 pub use locks::{Elect, Lock, Locks};
@@ -30,39 +38,26 @@ pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use scheduling::{Explain, Foresee, Rebalance};
 pub use volumes::{OneVolume, Secret, Volume};
 
-const ABOUT_CODES: &str = "\
-Exit codes:
-  0 done   1 failed   2 wrong command line   3 not found   4 refused or invalid
-  5 no peer reachable   6 timed out   7 cannot be placed
-  'rialto run', 'exec', 'lock' and 'elect' exit with the code of what they ran; 128+n: ended by signal n;
-  124: the lock was not had in time; 125: Rialto's own failure; 126, 127: the program could not be
-  started, or found.
-
-Environment:
-  RIALTO_API        as --api; several, separated by commas, are tried in turn
-  RIALTO_SOCKET     as --socket
-  RIALTO_API_TOKEN  the token for --api: what is in the peer's DATA/api-token";
-
-/// Runs containers on machines that need no master. Any verb works at any peer.
+/// Run containers on a masterless cluster. Every command works through any peer.
 #[derive(Debug, Parser)]
-#[command(name = "rialto", version, after_help = ABOUT_CODES, max_term_width = 100, disable_help_subcommand = true)]
+#[command(name = "rialto", version, max_term_width = 100, disable_help_subcommand = true)]
 pub struct Args {
     #[command(flatten)]
     pub door: Door,
-    /// How data is printed on stdout.
+    /// Output format of the data on stdout.
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Format,
     #[command(subcommand)]
     pub verb: Verb,
 }
 
-/// Which peer is asked.
+/// The options that select the peer to connect to.
 #[derive(Debug, Group)]
 pub struct Door {
-    /// A peer's address, http://HOST:PORT; needs RIALTO_API_TOKEN.
+    /// Connect to the peer at `http://HOST:PORT`; requires `RIALTO_API_TOKEN`.
     #[arg(long, global = true, value_name = "URL", conflicts_with = "socket")]
     pub api: Option<String>,
-    /// A peer's Unix socket [default: this machine's peer].
+    /// Connect to the peer at this Unix socket [default: the local peer].
     #[arg(long, global = true, value_name = "PATH")]
     pub socket: Option<PathBuf>,
 }
@@ -123,153 +118,165 @@ pub enum Verb {
     Completion(Completion),
 }
 
-/// Runs one command on some machine, and exits with its code.
+/// Run a one-off command on any machine.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto run host true                         the machine's own programs, in a container
-  rialto run host -- sh -c 'echo hello'        everything behind -- is the command
-  rialto run --memory 512m -e N=5 web:1 work   an imported image
-  rialto run -d host sleep 1h                  print the task's name, and do not wait
+  rialto run host true                          # one of the machine's own programs, in a container
+  rialto run host -- sh -c 'echo hello'         # everything after -- is the command
+  rialto run --memory 512m -e N=5 web:1 work    # an imported image
+  rialto run -d host sleep 1h                   # print the task's name and return
 
-Ctrl-C stops the task; a second one exits at once.")]
+The command prints the task's output and exits with its exit code. Ctrl-C or SIGTERM stops the task
+and waits for it; a second signal exits at once. The task is also stopped when stdout is closed.")]
 pub struct Run {
-    /// The run's name [default: run- and some letters].
+    /// Name of the run [default: `run-` and a random suffix].
     #[arg(long)]
     pub name: Option<String>,
-    /// Cores that it may use and that are set aside for it: 0.5, 2.
+    /// CPU cores to reserve, which is also the limit, such as `0.5` or `2`.
+    ///
+    /// Without this flag, 0.1 cores are reserved and there is no limit.
     #[arg(long, value_name = "N", value_parser = compose::cpus_limit)]
     pub cpus: Option<u64>,
-    /// Memory that it may use and that is set aside for it: 512m, 2g.
+    /// Memory to reserve, which is also the limit, such as `512m` or `2g`.
+    ///
+    /// Without this flag, 64 MiB are reserved and there is no limit.
     #[arg(long, value_name = "SIZE", value_parser = compose::memory_limit)]
     pub memory: Option<u64>,
-    /// Sets a variable; a name alone takes its value from here.
+    /// Set an environment variable; a name without a value copies it from your environment.
     #[arg(short, long, value_name = "K=V", action = ArgAction::Append, value_parser = variable)]
     pub env: Vec<Variable>,
-    /// Publishes a port: 80, 8080:80, 5353:53/udp.
+    /// Publish a port, such as `80`, `8080:80` or `5353:53/udp`.
     #[arg(short, long, value_name = "PORT", action = ArgAction::Append, value_parser = compose::port)]
     pub publish: Vec<PortSpec>,
-    /// `host`: it uses its machine's network, and has none of its own.
+    /// Network mode; `host` shares the machine's network namespace.
     #[arg(long, value_name = "bridge|host", value_parser = compose::network_mode)]
     pub network: Option<NetworkMode>,
-    /// Stops it when this long has passed since the start of this command.
+    /// Stop the task and exit with 125 this long after the command starts.
     #[arg(long, value_name = "TIME", value_parser = human::duration, conflicts_with = "detach")]
     pub timeout: Option<Duration>,
-    /// Starts it again up to N times where its machine is lost.
+    /// Start the task again up to N times if its machine is lost.
+    ///
+    /// Use this only if the command is safe to run twice. It also allows tasks of a higher priority to preempt the run.
+    /// Without retries, a lost machine gives exit code 125.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub retries: u32,
-    /// Prints the task's name and does not wait.
+    /// Print the task's name and return without waiting.
     #[arg(short, long)]
     pub detach: bool,
-    /// 'host', or an image: an imported one, HOST/NAME of a registry, or Docker Hub's.
+    /// Imported or registry image, or `host` for the machine's own programs, read-only.
     #[arg(value_parser = image)]
     pub image: String,
-    /// The command and its arguments [default: the image's own].
+    /// Command and arguments [default: the image's command].
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD")]
     pub command: Vec<String>,
 }
 
-/// A variable and its value; without one it comes from here.
+/// An environment variable from `--env`. Without a value, it is copied from the caller's environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Variable {
     pub name: String,
     pub value: Option<String>,
 }
 
-/// Lists tasks: all live ones, and the last hundred that finished.
+/// List live tasks and the last 100 finished ones.
 #[derive(Debug, Group)]
 #[command(
     visible_alias = "ls",
     after_help = "\
 Examples:
   rialto ps
-  rialto ps shop            of one app
-  rialto ps shop.web -a     of one service, with every finished one that is kept (an hour)
-  rialto ps shop.web.1      one task
-  rialto ps --watch shop    as it goes on, until Ctrl-C
-  rialto ps -o json         for programs"
+  rialto ps shop            # one app
+  rialto ps shop.web -a     # one service, with all retained finished tasks
+  rialto ps shop.web.1      # one task
+  rialto ps --watch shop    # refresh until Ctrl-C
+  rialto ps -o json         # for scripts"
 )]
 pub struct Ps {
-    /// An app, a service of it, or a task.
+    /// Show only this app, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: Option<String>,
-    /// Shows every finished task that is kept.
+    /// Show all finished tasks that are retained (for one hour).
     #[arg(short, long)]
     pub all: bool,
-    /// Goes on, and shows the list again whenever something happens.
+    /// Refresh the list on every event, until Ctrl-C.
     #[arg(short, long)]
     pub watch: bool,
 }
 
-/// Prints the output of a task, of a service's tasks, or of an app's.
+/// Print the output of a task, a service or an app.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto logs shop.web.1          one task
-  rialto logs -f shop.web         all tasks of a service, and what they still write
-  rialto logs --tail 20 shop      the last lines of each task
-  rialto logs --since 10m -t shop what was written in the last ten minutes, with its time
+  rialto logs shop.web.1             # one task
+  rialto logs -f shop.web            # follow all tasks of a service
+  rialto logs --tail 20 shop         # the last 20 lines of each task
+  rialto logs --since 10m -t shop    # the last ten minutes, with timestamps
   rialto logs --since 2026-11-22T10:00:00Z --until 2026-11-22T10:05:00Z shop
 
-What several tasks have printed is in the order of its times; with -f what follows is as it comes.")]
+Past output of several tasks is merged by timestamp. With `-f`, new output is printed as it arrives.")]
 pub struct Logs {
-    /// Goes on as long as they run.
+    /// Keep printing new output while the tasks run.
     #[arg(short, long)]
     pub follow: bool,
-    /// Begins so many lines before the end.
+    /// Start this many lines before the end of each task's output.
     #[arg(short = 'n', long, value_name = "LINES")]
     pub tail: Option<u32>,
-    /// Only what was written since then: 10m ago, or 2026-11-22T10:00:00Z.
+    /// Show output from this time on: an age such as `10m`, RFC 3339 or Unix seconds.
     #[arg(long, value_name = "TIME", value_parser = human::moment)]
     pub since: Option<human::Moment>,
-    /// Only what was written before: 10m ago, or 2026-11-22T10:00:00Z.
+    /// Show output before this time: an age such as `10m`, RFC 3339 or Unix seconds.
     #[arg(long, value_name = "TIME", value_parser = human::moment)]
     pub until: Option<human::Moment>,
-    /// Puts the time before each line.
+    /// Prefix each line with its timestamp.
     #[arg(short, long)]
     pub timestamps: bool,
-    /// A task, a service or an app.
+    /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
 }
 
-/// Stops an app or a service, which stays known, with no replicas.
+/// Scale an app or a service to zero replicas.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto stop shop            every service of the app
-  rialto stop shop.web        one service; 'rialto scale shop.web=3' starts it again
-  rialto stop run-3f9a2c71d0  a run")]
+  rialto stop shop              # every service of the app
+  rialto stop shop.web          # one service; rialto scale shop.web=3 starts it again
+  rialto stop run-3f9a2c71d0    # a task started by rialto run
+
+The app stays deployed. The command waits until the tasks have stopped.")]
 pub struct Stop {
+    /// Apps or services to stop.
     #[arg(value_name = "APP[.SERVICE]", required = true)]
     pub names: Vec<String>,
-    /// Does not wait until the tasks have ended.
+    /// Do not wait for the tasks to stop.
     #[arg(long)]
     pub detach: bool,
-    /// Waits no longer than this.
+    /// Maximum time to wait.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = human::duration)]
     pub timeout: Duration,
 }
 
-/// Removes apps: their tasks end, and they are forgotten.
+/// Remove apps and stop their tasks.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto rm shop          asks first, on a terminal
+  rialto rm shop              # asks for confirmation on a terminal
   rialto rm --yes shop blog
-  rialto rm --volumes shop     its volumes, too, with everything in them")]
+  rialto rm --volumes shop    # also delete its volumes and secrets")]
 pub struct Rm {
+    /// Apps to remove.
     #[arg(value_name = "APP", required = true, value_parser = app_to_remove)]
     pub apps: Vec<String>,
-    /// Deletes their own volumes and secrets, too.
+    /// Also delete the apps' own volumes and secrets.
     #[arg(short, long)]
     pub volumes: bool,
-    /// Asks nothing.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
 }
 
-/// Sets how many replicas a service has.
+/// Set the number of replicas of a service.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
@@ -278,39 +285,52 @@ Examples:
   rialto scale shop.web 3
   rialto scale shop web 3")]
 pub struct Scale {
+    /// Services and their replica counts; `APP=N` scales every service of an app.
     #[arg(value_name = "APP.SERVICE=N", required = true)]
     pub words: Vec<String>,
 }
 
-/// Shows who changed an app, and when.
+/// Show who changed an app, and when.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto history shop
-  rialto history --all shop      also earlier generations, and what stewards wrote down")]
+  rialto history --all shop    # include earlier generations and the steward's bookkeeping
+
+Each row gives the time, by the clock of the machine that accepted the change, and the author: a
+user of that machine, `token` for a request over TCP, or `steward` for an automatic rollback. Image
+names are shown. Other text values may be secret, so only the fact that they changed is shown.
+
+Conflicts between concurrent changes are printed on stderr. The next deploy resolves them.")]
 pub struct History {
+    /// Name of the app.
     #[arg(value_name = "APP", value_parser = app_with_history)]
     pub app: String,
+    /// Include earlier generations of the app and the steward's records of finished work.
     #[arg(short, long)]
     pub all: bool,
 }
 
-/// Makes an app as it was before its last change, or after an earlier one, even if it was removed.
+/// Restore an app to an earlier revision.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto rollback shop                 takes the last change back, also a removal
-  rialto history shop                  names the revisions, with --all those of all generations
-  rialto rollback shop --to 5f3a09")]
+  rialto rollback shop               # undo the last change, including a removal
+  rialto history --all shop          # list the revisions of all generations
+  rialto rollback shop --to 5f3a09
+
+Restarts, dispatched jobs and rollout commands other than `rollback` do not count as changes. A
+removed app can be restored for as long as its history is retained.")]
 pub struct Rollback {
+    /// Name of the app.
     #[arg(value_name = "APP", value_parser = app_to_roll_back)]
     pub app: String,
-    /// A revision, or the last digits of its name as `rialto history` shows them [default: the one before the last].
+    /// Revision to restore, or its last digits from `rialto history` [default: the previous one].
     #[arg(long, value_name = "REVISION")]
     pub to: Option<String>,
 }
 
-/// Shows how the cluster fares.
+/// Show a summary of the cluster as the peer sees it.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
@@ -318,53 +338,61 @@ Examples:
   rialto status --watch
   rialto status -o json")]
 pub struct Status {
-    /// Goes on, and shows it again whenever something happens.
+    /// Refresh the output on every event, until Ctrl-C.
     #[arg(short, long)]
     pub watch: bool,
 }
 
-/// Shows what happened: to an app, as all peers saw it; without one as the peer that is asked saw it.
+/// Show the events of an app or of the connected peer.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto events shop            who changed it, what was placed where, ended, missed, ran twice
+  rialto events shop           # changes, placements, exits, missed runs and duplicates
   rialto events shop -f
-  rialto events shop.web.1      of one task; shop.web: of one service
-  rialto events
-  rialto events -f              and what happens from now on
-  rialto events --after 120     what came after the event 120")]
+  rialto events shop.web.1     # one task
+  rialto events                # everything that the connected peer has seen
+  rialto events -f
+  rialto events --after 120    # events after the one with ID 120
+
+For an app, the list holds the last 100 events that each peer recorded. Without an app, it holds
+only the connected peer's events since its start.")]
 pub struct Events {
-    /// An app, a service of it, or a task.
+    /// Show only this app, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: Option<String>,
-    /// Goes on for ever.
+    /// Keep printing new events, until Ctrl-C.
     #[arg(short, long)]
     pub follow: bool,
-    /// Begins behind the event of this id; of an app, give the `next` of the last one that you have (`-o json`).
+    /// Start after this event ID.
+    ///
+    /// For an app, pass the `next` field of the last event that you received with `-o json`.
     #[arg(long, value_name = "ID")]
     pub after: Option<String>,
 }
 
-/// Looks at this machine and says what a peer lacks: cgroups, ports, rights, clock.
+/// Check the peer's cgroups, ports, privileges and clock.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto doctor               exits 1 where a check failed
-  rialto doctor -o json")]
+  rialto doctor
+  rialto doctor -o json
+
+The exit code is 1 if a check fails.")]
 pub struct Doctor {}
 
-/// Prints the version of this program and of the peer.
+/// Print the versions of this program and of the peer.
 #[derive(Debug, Group)]
 #[command(after_help = "Example:\n  rialto version -o json")]
 pub struct Version {}
 
-/// Prints a script that completes commands in a shell.
+/// Print a shell completion script.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   source <(rialto completion bash)
   rialto completion zsh > ~/.zfunc/_rialto")]
 pub struct Completion {
+    /// Shell to generate the script for.
     pub shell: clap_complete::Shell,
 }
 
@@ -374,12 +402,12 @@ fn variable(text: &str) -> Result<Variable, String> {
         None => (text, None),
     };
     if name.is_empty() || name.chars().any(char::is_whitespace) {
-        return Err("a variable is NAME=VALUE".into());
+        return Err("expected NAME=VALUE or NAME, with no whitespace in the name".into());
     }
     Ok(Variable { name: name.into(), value })
 }
 
-/// Reads the name of an app.
+/// Parses an app name.
 pub fn app(text: &str) -> Result<String, String> {
     if rialto_protocol::model::app::is_dns_label(text) && text != "machine" {
         return Ok(text.into());
@@ -387,16 +415,16 @@ pub fn app(text: &str) -> Result<String, String> {
     let like = compose::label_like(text);
     Err(match like.as_str() {
         "" | "machine" => {
-            "an app's name has 1 to 63 lower-case letters, digits and hyphens, and is not 'machine'".into()
+            "an app name must have 1 to 63 lower-case letters, digits and hyphens, and must not be 'machine'".into()
         }
-        like => format!("no app can have this name; '{like}' is one"),
+        like => format!("not a valid app name; try '{like}'"),
     })
 }
 
-/// Reads the name of an app where a service of one will not do; `instead` says what does the same for a service.
+/// Parses an app name and rejects a service name. `instead` describes the equivalent command for a service.
 fn whole_app(text: &str, instead: impl Fn(&str, &str) -> String) -> Result<String, String> {
     match text.split_once('.') {
-        Some((name, _)) if app(name).is_ok() => Err(format!("this is done with a whole app: {}", instead(name, text))),
+        Some((name, _)) if app(name).is_ok() => Err(format!("this command takes a whole app; {}", instead(name, text))),
         _ => app(text),
     }
 }
@@ -404,24 +432,23 @@ fn whole_app(text: &str, instead: impl Fn(&str, &str) -> String) -> Result<Strin
 fn app_to_remove(text: &str) -> Result<String, String> {
     whole_app(text, |app, service| {
         format!(
-            "'rialto stop {service}' ends a service; to remove it, take it out of the file of {app} and deploy that"
+            "stop the service with `rialto stop {service}`, or remove it from the Compose file of {app} and \
+                 deploy again"
         )
     })
 }
 
 fn app_with_history(text: &str) -> Result<String, String> {
     whole_app(text, |app, service| {
-        format!("see 'rialto history {app}', or 'rialto events {service}' for what happened to a part of it")
+        format!("use `rialto history {app}`, or `rialto events {service}` for one service or task")
     })
 }
 
 fn app_to_roll_back(text: &str) -> Result<String, String> {
-    whole_app(text, |_, service| {
-        format!("'rialto rollout rollback {service}' brings back what ran of a service before")
-    })
+    whole_app(text, |_, service| format!("roll back one service with `rialto rollout rollback {service}`"))
 }
 
-/// Whether a command line that could not be read was to be a run, whose exit codes are the task's.
+/// Returns whether an invalid command line names a command that passes on its child's exit code.
 pub fn means_run(mut words: impl Iterator<Item = OsString>) -> bool {
     words.next();
     while let Some(word) = words.next() {

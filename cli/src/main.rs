@@ -14,14 +14,12 @@ mod terminal;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
-use args::{Args, Format, Verb};
+use args::{Format, Verb};
 use exit::{Exit, Failure};
 use output::Output;
 
 fn main() -> ExitCode {
-    let args = match Args::try_parse() {
+    let args = match args::parse() {
         Ok(args) => args,
         Err(error) => {
             // Nobody may be there to read it; the exit code says it all the same.

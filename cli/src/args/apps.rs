@@ -1,4 +1,4 @@
-//! What is said to have apps run: their files, and what is done with them.
+//! Arguments of the commands that deploy apps from Compose files and wait for them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,138 +8,159 @@ use clap::{ArgAction, Args as Group, ValueEnum};
 use super::app;
 use crate::human;
 
-/// The files of an app, and how they are read.
+/// The Compose files of an app and the options for loading them.
 #[derive(Clone, Debug, Default, Group)]
 pub struct AppFiles {
-    /// The app file, in Compose format; - reads stdin; further ones go over it [default: those that COMPOSE_FILE names, or
-    /// compose.yaml, compose.yml, docker-compose.yml or docker-compose.yaml, and an override file].
+    /// Compose file, or `-` for stdin; repeat to override earlier files.
+    ///
+    /// The default is the files in `COMPOSE_FILE`. Without that variable, it is the first of `compose.yaml`,
+    /// `compose.yml`, `docker-compose.yml` and `docker-compose.yaml` in the current directory, plus an override file if
+    /// there is one.
     #[arg(short, long, value_name = "FILE", action = ArgAction::Append)]
     pub file: Vec<PathBuf>,
-    /// The app's name.
+    /// Name of the app.
+    ///
+    /// The default is `COMPOSE_PROJECT_NAME`, then the file's `name:`, then the name of the file's directory converted
+    /// to a DNS label.
     #[arg(long, value_name = "NAME", value_parser = app)]
     pub app: Option<String>,
-    /// Runs the services of this profile, too; * is all [default: COMPOSE_PROFILES].
+    /// Also run the services of this profile; `*` selects all [default: `COMPOSE_PROFILES`].
     #[arg(long, value_name = "NAME", action = ArgAction::Append)]
     pub profile: Vec<String>,
-    /// Variables for the file, in place of the .env beside it.
+    /// Read variables from this file instead of the `.env` next to the Compose file.
     #[arg(long, value_name = "FILE", action = ArgAction::Append)]
     pub env_file: Vec<PathBuf>,
-    /// Refuses what is otherwise warned about.
+    /// Treat warnings about the file as errors.
     #[arg(long)]
     pub strict: bool,
 }
 
-/// Makes an app run as its file says.
+/// Create or update an app from its Compose file.
 #[derive(Debug, Group)]
 #[command(
     visible_alias = "up",
     after_help = "\
 Examples:
-  rialto deploy                                the Compose file in this folder
+  rialto deploy                              # the Compose file in the current directory
   rialto deploy -f shop.yaml --app shop
-  rialto deploy -f base.yaml -f more.yaml      the second goes over the first
+  rialto deploy -f base.yaml -f more.yaml    # the second file overrides the first
   rialto deploy --profile debug
   generate | rialto deploy -f - --app shop --detach
 
-The app's name is --app, or COMPOSE_PROJECT_NAME, or the file's 'name:', or that of the file's folder. Shows what would
-change, and asks, on a terminal. Waits until every replica runs; exits 6 when the time is over first, 7 where no machine
-could hold it."
+On a terminal, the command shows the plan and asks for confirmation, unless nothing changes. It
+then waits until every replica is ready. A task is ready when it is healthy or, without a health
+check, when it has run for one second. A rollout with canaries is waited for until they are ready.
+
+The exit code is 1 if a task exits three times, or if the rollout is stopped or rolled back. It is
+6 on timeout, and 7 if no known machine could ever run the app."
 )]
 pub struct Deploy {
     #[command(flatten)]
     pub files: AppFiles,
-    /// Asks nothing.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
-    /// Does not wait until it runs.
+    /// Do not wait for the app to run.
     #[arg(short, long)]
     pub detach: bool,
-    /// Runs what the names of images mean now, and not what they meant when the app was first deployed.
+    /// Resolve image tags again instead of keeping the digests that the app already uses.
     #[arg(long)]
     pub resolve: bool,
-    /// Waits no longer than this.
+    /// Maximum time to wait; the cluster keeps trying afterwards.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = human::duration)]
     pub timeout: Duration,
 }
 
-/// Shows what a deploy would change, and changes nothing.
+/// Show the changes that a deploy would make.
 #[derive(Debug, Group)]
 #[command(
     visible_alias = "diff",
     after_help = "\
 Examples:
-  rialto plan                        the Compose file in this folder, beside what runs
+  rialto plan                           # compare the Compose file here with the deployed app
   rialto plan -f shop.yaml -o json
-  rialto plan --offline -f shop.yaml checks the file alone; no peer is asked
-  rialto plan --offline --strict     what is passed over is refused, too
+  rialto plan --offline -f shop.yaml    # validate the file without a peer
+  rialto plan --offline --strict        # also reject keys that would be ignored
 
-Exits 4 where the file is refused, with line, column and reason."
+The plan marks each service and field as created (`+`), changed (`~`) or removed (`-`), and counts
+the tasks that restart, start and stop. With `-o json`, the field `app` holds the app after
+variables, overrides and `extends` have been applied.
+
+An invalid file gives exit code 4, with the line, column and cause of each error. With `-o json`,
+stdout then holds `mistakes`, a list of `{file, line, column, key, message, hint}`."
 )]
 pub struct Plan {
     #[command(flatten)]
     pub files: AppFiles,
-    /// Judges the file alone: no peer is asked.
+    /// Validate the file without contacting a peer.
+    ///
+    /// Settings that a machine has to allow are reported as warnings.
     #[arg(long)]
     pub offline: bool,
-    /// As deploy --resolve.
+    /// Resolve image tags again, like `deploy --resolve`.
     #[arg(long)]
     pub resolve: bool,
 }
 
-/// Removes an app: the one that is named, or else the one of the file in this folder.
+/// Remove an app, by default the one in the local Compose file.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto down                 the app of the Compose file in this folder
-  rialto down shop --yes      as 'rialto rm shop --yes'")]
+  rialto down               # the app of the Compose file in the current directory
+  rialto down shop --yes    # same as rialto rm shop --yes")]
 pub struct Down {
+    /// Apps to remove [default: the app of the Compose file].
     #[arg(value_name = "APP", value_parser = super::app_to_remove)]
     pub apps: Vec<String>,
     #[command(flatten)]
     pub files: AppFiles,
-    /// Asks nothing.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
 }
 
-/// Starts the tasks of a service, or of all of an app's, anew; or one task.
+/// Restart the tasks of an app or a service, or one task.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto restart shop.web
-  rialto restart shop           every service
-  rialto restart shop.web.2     one task; it may start elsewhere
+  rialto restart shop          # every service
+  rialto restart shop.web.2    # one task, which may start on another machine
   rialto restart shop --detach
 
-Services are replaced as if the app had been changed, and waited for.")]
+A service is restarted by a rollout, as if it had been changed. The command waits until the new
+tasks are ready.")]
 pub struct Restart {
+    /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
-    /// Does not wait until they run.
+    /// Do not wait for the new tasks to run.
     #[arg(short, long)]
     pub detach: bool,
-    /// Waits no longer than this.
+    /// Maximum time to wait; the cluster keeps trying afterwards.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = human::duration)]
     pub timeout: Duration,
 }
 
-/// Waits until an app runs as it should, or has finished.
+/// Wait until an app, service or task is running or finished.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto wait shop                          every replica runs
-  rialto wait shop.web                      those of one service do
-  rialto wait shop.web.1 --until finished   one task has ended
-  rialto wait job --timeout 1h              of an app of batches alone: all has finished
+  rialto wait shop                           # until every replica is running
+  rialto wait shop.web                       # the same for one service
+  rialto wait shop.web.1 --until finished    # until one task has finished
+  rialto wait job --timeout 1h               # until an app of batch services has finished
 
-Exits 6 when the time is over first; 1 where what finished, or a task that was to run, has failed.")]
+The exit code is 6 on timeout. It is 1 if a finished task failed, or if the named task failed
+instead of running.")]
 pub struct Wait {
+    /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
-    /// What is waited for [default: finished for batches, running for all else].
+    /// State to wait for [default: finished for batch services, otherwise running].
     #[arg(long, value_enum)]
     pub until: Option<Until>,
-    /// Waits no longer than this.
+    /// Maximum time to wait; the cluster keeps trying afterwards.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = human::duration)]
     pub timeout: Duration,
 }

@@ -1,80 +1,91 @@
-//! What is said to look into containers and work in them.
+//! Arguments of the commands that access running containers: `exec`, `attach`, `cp`, `port` and `stats`.
 
 use clap::{ArgAction, Args as Group};
 
 use super::{Variable, variable};
 
-/// Runs a command in the container of a running task, wherever it runs.
+/// Run a command in the container of a running task.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto exec shop.web.1 -- ls -l /
-  rialto exec -it shop.web.1 -- sh          a shell on a terminal
-  rialto exec -i shop.db.1 -- psql < dump   what comes on stdin
-  rialto exec -u root -e A=1 shop.web id    a service with one task needs no number
+  rialto exec -it shop.web.1 -- sh           # an interactive shell
+  rialto exec -i shop.db.1 -- psql < dump    # forward stdin
+  rialto exec -u root -e A=1 shop.web id     # the slot is optional if the service has one task
 
-It has the container's user, limits and rights, and exits with the command's code; 126, 127: it could not be
-started, or found.")]
+The task may be on any machine. The command runs with the container's user, limits and
+capabilities, and `rialto` exits with its exit code: 126 if it could not be started, 127 if it was
+not found.")]
 pub struct Exec {
-    /// Sends what comes on stdin.
+    /// Forward stdin to the command.
     #[arg(short, long)]
     pub interactive: bool,
-    /// On a terminal.
+    /// Allocate a pseudo-terminal.
     #[arg(short, long)]
     pub tty: bool,
-    /// As another user: a name of the container, or a number; USER[:GROUP].
+    /// Run as `USER[:GROUP]`, given as names in the container or as numeric IDs.
     #[arg(short, long, value_name = "USER")]
     pub user: Option<String>,
-    /// In this folder.
+    /// Working directory in the container.
     #[arg(short, long, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// Sets a variable; a name alone takes its value from here.
+    /// Set an environment variable; a name without a value copies it from your environment.
     #[arg(short, long, value_name = "K=V", action = ArgAction::Append, value_parser = variable)]
     pub env: Vec<Variable>,
+    /// Task, such as `shop.web.1`.
     #[arg(value_name = "TASK")]
     pub task: String,
+    /// Command and arguments.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD", required = true)]
     pub command: Vec<String>,
 }
 
-/// Shows what a running task writes from now on, and sends it what comes on stdin.
+/// Attach to the input and output of a running task.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto attach shop.web.1
-  rialto attach --no-stdin shop.web.1     only looks
+  rialto attach --no-stdin shop.web.1    # output only
 
-Input reaches services with stdin_open: true; of one with tty: true the terminal is handed over, and Ctrl-P Ctrl-Q
-leaves it. Signals are handed on; ending rialto otherwise leaves the task as it is.")]
+Output is shown from the time of attaching. Input reaches only services with `stdin_open: true`.
+With `tty: true`, your terminal is connected to the task's; press Ctrl-P Ctrl-Q to detach. Signals
+are forwarded to the task. If `rialto` ends in any other way, the task keeps running.
+
+The exit code is the task's, or 0 after detaching.")]
 pub struct Attach {
-    /// Sends nothing.
+    /// Do not forward stdin.
     #[arg(long)]
     pub no_stdin: bool,
+    /// Task, such as `shop.web.1`.
     #[arg(value_name = "TASK")]
     pub task: String,
 }
 
-/// Copies files and folders between a container and here.
+/// Copy files between a container and the local machine.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto cp shop.web.1:/etc/hosts .
-  rialto cp site shop.web.1:/srv           the folder site into /srv
-  rialto cp shop.db.1:/data - > data.tar   a tar archive on stdout; - as the first one is read from stdin")]
+  rialto cp site shop.web.1:/srv            # copy the directory site into /srv
+  rialto cp shop.db.1:/data - > data.tar    # write a tar archive to stdout
+
+Exactly one side must be `TASK:PATH`. Write a local path that contains a colon as `./PATH`. Hard
+links and the extended attributes `user.*` and `security.capability` are preserved.")]
 pub struct Cp {
-    /// PATH here, TASK:PATH, or -.
+    /// Source: a local path, `TASK:PATH`, or `-` for a tar archive on stdin.
     #[arg(value_name = "FROM")]
     pub from: String,
-    /// PATH here, TASK:PATH, or -.
+    /// Destination: a local path, `TASK:PATH`, or `-` for a tar archive on stdout.
     #[arg(value_name = "TO")]
     pub to: String,
-    /// Keep owners and times, as the archive has them: without it what is copied into a container is root's there, and
-    /// what is copied out is yours
+    /// Preserve the owners and times in the archive.
+    ///
+    /// Without this flag, files copied into a container belong to root, and files copied out belong to you.
     #[arg(short, long)]
     pub archive: bool,
 }
 
-/// Shows where the ports of running tasks are reached.
+/// List the published ports of running tasks.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
@@ -82,15 +93,15 @@ Examples:
   rialto port shop.web 80
   rialto port shop.dns 53/udp")]
 pub struct Port {
-    /// A task, a service or an app.
+    /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
-    /// Only this port of the container.
+    /// Show only this container port.
     #[arg(value_name = "PORT[/udp]", value_parser = number)]
     pub port: Option<ContainerPort>,
 }
 
-/// A port as a container knows it.
+/// A port number and protocol inside a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerPort {
     pub number: u16,
@@ -101,22 +112,22 @@ fn number(text: &str) -> Result<ContainerPort, String> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     match (number.parse(), protocol) {
         (Ok(number), "tcp" | "udp") => Ok(ContainerPort { number, protocol: protocol.into() }),
-        _ => Err(format!("'{text}' is no port: write 80 or 53/udp")),
+        _ => Err(format!("'{text}' is not a port; expected a value such as 80 or 53/udp")),
     }
 }
 
-/// Shows what running tasks use: processor, memory, disk, network.
+/// Show the CPU, memory, disk and network usage of tasks.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto stats                     all tasks of the cluster, until Ctrl-C
+  rialto stats                       # all tasks in the cluster, until Ctrl-C
   rialto stats shop.web --no-stream
   rialto stats -o json --no-stream")]
 pub struct Stats {
-    /// A task, a service or an app.
+    /// Show only this app, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: Option<String>,
-    /// Looks once.
+    /// Print one sample and exit.
     #[arg(long)]
     pub no_stream: bool,
 }

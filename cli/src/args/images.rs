@@ -1,4 +1,4 @@
-//! What is said about images.
+//! Arguments of `rialto image`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use rialto_protocol::compose;
 
 use crate::human;
 
-/// Pulls, imports, lists and removes images.
+/// Pull, import, list and remove images.
 #[derive(Debug, Subcommand)]
 #[command(
     visible_alias = "images",
@@ -20,71 +20,79 @@ Examples:
   rialto image ls"
 )]
 pub enum Image {
-    /// Brings an image from its registry to the machine that is asked; the others have it from there.
+    /// Pull an image from its registry.
     #[command(after_help = "\
 Examples:
   rialto image pull registry.example/shop/web:1
   rialto image pull 127.0.0.1:5000/web@sha256:...
   rialto image pull redis:7
-A name without a registry means what machines have under it, or else Docker Hub's (docker.io/library/redis:7).
-'default' in the machine's configuration names another registry.
-What a pull that broke off has brought is kept, and the next one goes on from there.")]
+
+The connected peer pulls the image, and the other machines fetch it from that peer. An interrupted
+pull resumes where it stopped.
+
+Progress is one bar per layer on a terminal, and one line per step otherwise. With `-o json`, only
+the final result is printed.")]
     Pull {
-        /// HOST[:PORT]/NAME[:TAG][@DIGEST].
+        /// Image reference, `HOST[:PORT]/NAME[:TAG][@DIGEST]`.
+        ///
+        /// A name without a registry refers to the cluster's image of that name, or else to Docker Hub: `redis:7` is
+        /// `docker.io/library/redis:7`. The setting `default` in the machine's configuration selects another registry.
         #[arg(value_parser = image)]
         name: String,
     },
-    /// Imports an image into the cluster: an OCI image layout, as a folder or a tar archive, or what 'docker save' writes.
+    /// Import an OCI image layout or a `docker save` archive.
     #[command(after_help = "\
 Examples:
-  rialto image import ./web                 named as its index names it, or else as the folder
+  rialto image import ./web    # named by its index, or else after the directory
   rialto image import web.tar --name web:1
   docker save web:1 | rialto image import -")]
     Import {
-        /// The folder, or the archive; '-' is the standard input.
+        /// Layout directory or tar archive, or `-` for stdin; gzip and zstd are supported.
         #[arg(value_name = "DIR|FILE|-")]
         path: PathBuf,
-        /// The image's name.
+        /// Name for the image; also selects the image if the archive holds several.
         #[arg(long, value_parser = image)]
         name: Option<String>,
     },
-    /// Lists the images that the machines have.
+    /// List images and the machines that have them.
     #[command(visible_alias = "list", after_help = "Example:\n  rialto image ls -o json")]
     Ls,
-    /// Shows what an image says of itself: its program, ports, labels, health check.
+    /// Show an image's command, ports, volumes, labels and health check.
     #[command(after_help = "Examples:\n  rialto image inspect web:1\n  rialto image inspect web:1 -o json")]
     Inspect {
+        /// Name of the image.
         #[arg(value_parser = image)]
         name: String,
     },
-    /// Removes images from every machine that has them; tasks that run keep what they are made of.
+    /// Remove images from all machines; running tasks keep their layers.
     #[command(visible_alias = "remove", after_help = "Example:\n  rialto image rm web:1")]
     Rm {
+        /// Names of the images.
         #[arg(value_parser = image, required = true)]
         names: Vec<String>,
-        /// Even if an app wants it.
+        /// Remove an image even if an app uses it.
         #[arg(short, long)]
         force: bool,
     },
-    /// Has every machine give back what no image and no running task needs.
+    /// Delete layers that no image or running task needs, on all machines.
     #[command(
         visible_alias = "prune",
         after_help = "\
 Examples:
   rialto image gc
-  rialto image gc --unused 7d         and images of registries that no task has used for a week"
+  rialto image gc --unused 7d    # also registry images that no task has used for a week"
     )]
     Gc {
-        /// Also images that no task has used for so long and that a registry has: 24h, 7d.
+        /// Also delete images that can be pulled again and were unused for this long, such as `7d`.
         #[arg(long, value_name = "TIME", value_parser = human::duration)]
         unused: Option<Duration>,
     },
 }
 
-/// Reads the name of an image.
+/// Parses an image name.
 pub fn image(text: &str) -> Result<String, String> {
     match compose::is_image_name(text) {
         true => Ok(text.into()),
-        false => Err("no image can have this name".into()),
+        false => Err("not a valid image name".into()),
     }
 }

@@ -1,4 +1,4 @@
-//! The verbs of the lock group.
+//! Arguments of `rialto lock`, `rialto elect` and `rialto locks`.
 
 use std::time::Duration;
 
@@ -6,65 +6,72 @@ use clap::{Args as Group, Subcommand};
 
 use crate::human;
 
-/// Runs a command while it holds a lock: one at a time, in the whole cluster.
+/// Run a command while holding a cluster-wide lock.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto lock nightly -- ./backup
-  rialto lock --no-wait nightly -- ./backup        not at all, where somebody has it
+  rialto lock --no-wait nightly -- ./backup    # skip the backup if the lock is held
   rialto lock --wait 10m --ttl 30s deploy -- sh -c 'echo token $RIALTO_FENCE_TOKEN'
 
-It waits in the queue, and holds the lock on a lease that it renews. The command finds its fencing token in
-RIALTO_FENCE_TOKEN, which rises with each holder: what the lock protects should refuse a lower one than the highest
-that it has seen. Where the lease cannot be renewed the command gets SIGTERM, and SIGKILL before the lease ends.
-Ctrl-Z does not suspend it.
+`rialto` queues for the lock, then holds it with a lease that it renews. If the lease cannot be
+renewed, the command receives SIGTERM, and SIGKILL before the lease expires. Ctrl-Z is ignored.
+`etcdctl lock NAME` uses the same lock.
 
-It exits with the command's code; 124: the lock was not had in time; 125: Rialto's own failure, or the lock was lost.
-'etcdctl lock NAME' and this exclude each other.")]
+The command gets the lock's name in `RIALTO_LOCK` and a fencing token in `RIALTO_FENCE_TOKEN`. The
+token increases with each holder. The protected resource should reject a token that is lower than
+the highest it has seen.
+
+The exit code is the command's. It is 124 if the lock was not acquired in time, and 125 if the lock
+was lost or Rialto failed.")]
 pub struct Lock {
     #[command(flatten)]
     pub lease: Lease,
-    /// Waits no longer than this [default: for ever].
+    /// Maximum time to wait for the lock [default: no limit].
     #[arg(long, value_name = "TIME", value_parser = human::duration)]
     pub wait: Option<Duration>,
-    /// Does not wait: it has it at once, or not at all.
+    /// Fail at once if the lock is held.
     #[arg(long, conflicts_with = "wait")]
     pub no_wait: bool,
+    /// Name of the lock.
     #[arg(value_name = "NAME", value_parser = name)]
     pub name: String,
+    /// Command to run while the lock is held.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD", required = true)]
     pub command: Vec<String>,
 }
 
-/// Stands for an election, and leads until it ends.
+/// Campaign in a leader election, or observe one.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto elect db --value $(hostname)                    prints a line when it leads; Ctrl-C resigns
-  rialto elect db --value $(hostname) -- ./primary       runs a command while it leads
-  rialto elect db --observe                              who leads, and whoever does after that
+  rialto elect db --value $(hostname)                 # print a line when elected; Ctrl-C resigns
+  rialto elect db --value $(hostname) -- ./primary    # run a command while leading
+  rialto elect db --observe                           # print the leader and every change
 
-A command finds its fencing token in RIALTO_FENCE_TOKEN, and ends as with 'rialto lock'. 'etcdctl elect NAME VALUE' stands
-for the same election.")]
+The command gets a fencing token in `RIALTO_FENCE_TOKEN`. It is stopped, and the exit code is set,
+as with `rialto lock`. `etcdctl elect NAME VALUE` takes part in the same election.")]
 pub struct Elect {
     #[command(flatten)]
     pub lease: Lease,
+    /// Name of the election.
     #[arg(value_name = "NAME", value_parser = name)]
     pub name: String,
-    /// What others see of whoever leads: a name, an address.
+    /// Value that observers see while this candidate leads, such as a name or an address.
     #[arg(long, required_unless_present = "observe")]
     pub value: Option<String>,
-    /// Only tells who leads, whenever that changes.
+    /// Print the leader whenever it changes, without campaigning.
     #[arg(long, conflicts_with_all = ["value", "command"])]
     pub observe: bool,
+    /// Command to run while leading; without one, lead until Ctrl-C.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD")]
     pub command: Vec<String>,
 }
 
-/// What is held by.
+/// Options of the lease that holds a lock or a leadership.
 #[derive(Debug, Group)]
 pub struct Lease {
-    /// How long it lives on when nothing is heard of it: whole seconds, 3s to 24h.
+    /// Time until the lease expires if it is not renewed: whole seconds from `3s` to `24h`.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     pub ttl: u32,
 }
@@ -73,18 +80,18 @@ fn ttl(text: &str) -> Result<u32, String> {
     let time = human::duration(text)?;
     match time.as_secs() {
         seconds @ 3..=86_400 if time.subsec_nanos() == 0 => Ok(seconds as u32),
-        _ => Err("a lease is for whole seconds, 3s to 24h".into()),
+        _ => Err("the TTL must be a whole number of seconds from 3s to 24h".into()),
     }
 }
 
 fn name(text: &str) -> Result<String, String> {
     match text.is_empty() || text.chars().any(char::is_control) {
         false => Ok(text.into()),
-        true => Err("a lock's name is any text without control characters".into()),
+        true => Err("a lock name must not be empty or contain control characters".into()),
     }
 }
 
-/// Locks, and the group that keeps them: who holds what, who votes, and how it is.
+/// Inspect and repair locks and the lock group.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -92,55 +99,61 @@ Examples:
   rialto locks show nightly
   rialto locks voters -o json")]
 pub enum Locks {
-    /// Lists locks and elections that somebody holds or waits for.
+    /// List locks and elections with their holders and queue lengths.
     #[command(visible_alias = "list", after_help = "Example:\n  rialto locks ls -o json")]
     Ls,
-    /// Shows who holds a lock, or leads, and who waits.
+    /// Show the holder and the queue of a lock or election.
     #[command(after_help = "Example:\n  rialto locks show nightly")]
     Show {
+        /// Name of the lock or election.
         #[arg(value_name = "NAME", value_parser = name)]
         name: String,
     },
     Break(Break),
-    /// Tells whether locks can be had, and what the group holds.
+    /// Show whether the lock group has a quorum, and how much it stores.
     #[command(after_help = "Example:\n  rialto locks status")]
     Status,
-    /// Tells who votes and who leads.
+    /// List the voters and the leader of the lock group.
     #[command(after_help = "Example:\n  rialto locks voters -o json")]
     Voters,
     ForceNewGroup(ForceNewGroup),
 }
 
-/// Makes the group anew from what the asked peer has, when most of the voters are gone for good.
+/// Recreate the lock group after most voters are permanently lost.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto locks voters                                 see first who is left
-  rialto locks force-new-group --yes-i-lose-leases    on the machine that is left
+  rialto locks voters                                 # check which voters remain
+  rialto locks force-new-group --yes-i-lose-leases    # run this on a surviving machine
 
-The asked peer is the only voter then; others join it as they live. Revisions, and with them fencing tokens, go on far
-above the old ones. What the old group granted and this peer has not seen is forgotten: should old voters live
-somewhere after all, two may hold one lock.")]
+The new group starts from the connected peer's copy of the state, with that peer as its only voter.
+Other live peers join it afterwards. Revisions, and therefore fencing tokens, continue far above
+their old values.
+
+Leases that the old group granted and this peer never saw are lost. If the old voters are in fact
+still running, two clients may hold the same lock.")]
 pub struct ForceNewGroup {
-    /// Says that what was granted last may be lost.
+    /// Confirm that recently granted leases may be lost.
     #[arg(long)]
     pub yes_i_lose_leases: bool,
 }
 
-/// Takes a lock from whoever holds it: the holder's lease ends at once, and the next in the queue has it.
+/// Take a lock from its holder by revoking the lease.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto locks show nightly           see first who holds it
-  rialto locks break nightly          asks, on a terminal
+  rialto locks show nightly     # check the holder first
+  rialto locks break nightly    # asks for confirmation on a terminal
   rialto locks break --yes nightly
 
-The holder hears of it when it next renews its lease, within a third of its time: until then both may run. Whatever else
-hangs on the same lease ends, too.")]
+The lease is revoked at once, and the next client in the queue acquires the lock. The old holder
+finds out at its next renewal, within a third of its TTL; until then both may run. Everything else
+attached to that lease is released too.")]
 pub struct Break {
+    /// Name of the lock or election.
     #[arg(value_name = "NAME", value_parser = name)]
     pub name: String,
-    /// Asks nothing.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
 }

@@ -1,4 +1,4 @@
-//! What is said about machines.
+//! Arguments of `rialto machine` and `rialto invite`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use clap::{Args as Group, Subcommand};
 
 use crate::human;
 
-/// Lists machines, and has them take no more work.
+/// List, drain and remove machines.
 #[derive(Debug, Subcommand)]
 #[command(
     visible_alias = "machines",
@@ -16,50 +16,70 @@ Examples:
   rialto machine drain m2"
 )]
 pub enum Machine {
-    /// Lists the machines.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto machine ls -o json")]
+    /// List machines with their state and free resources.
+    #[command(
+        visible_alias = "list",
+        after_help = "\
+Example:
+  rialto machine ls -o json
+
+The CLOCK column appears if a machine's clock differs from the majority by a second or more.
+Removed machines are listed only with `-o json`, in the state `left`."
+    )]
     Ls,
-    /// Has a machine take no more work and hand over what it has.
+    /// Stop placing tasks on a machine and move its tasks elsewhere.
     #[command(after_help = "Example:\n  rialto machine drain m2")]
-    Drain { machine: String },
-    /// Lets a drained machine take work again.
+    Drain {
+        /// Name or ID of the machine.
+        machine: String,
+    },
+    /// Let a drained machine accept tasks again.
     #[command(after_help = "Example:\n  rialto machine undrain m2")]
-    Undrain { machine: String },
-    /// Takes a machine out of the cluster for good: what it ran is replaced, and it is not let in again.
+    Undrain {
+        /// Name or ID of the machine.
+        machine: String,
+    },
+    /// Remove a machine from the cluster permanently.
     #[command(after_help = "\
 Examples:
-  rialto machine rm m2             a machine that is down, or was drained and stopped
-  rialto machine rm 3f9a2c71d0e4   the one of this id, where several are called the same
-  rialto machine rm --force m2     though it is up: it stops its tasks when it hears of it
-  rialto machine rm --force --last 4711 m2
-                                   its key was stolen: nothing counts that it wrote after its record 4711
-                                   (`rialto machine ls -o json` shows how many each has written)")]
+  rialto machine rm m2                        # a machine that is down, or drained and stopped
+  rialto machine rm 3f9a2c71d0e4              # by ID, if several machines share a name
+  rialto machine rm --force m2                # a machine that is still up
+  rialto machine rm --force --last 4711 m2    # its key was stolen after record 4711
+
+The machine's tasks are replaced, and the machine cannot rejoin. If two machines share the name,
+the one that is down is removed.")]
     Rm {
+        /// Name or ID of the machine.
         machine: String,
-        /// Though it is up.
+        /// Remove the machine even if it is up; it stops its tasks when it learns of the removal.
         #[arg(long)]
         force: bool,
-        /// Its key was stolen: everybody ignores what it wrote after this record.
+        /// For a stolen key: ignore the machine's records after this sequence number.
+        ///
+        /// Machines that it admitted after that record are removed too. Its changes to apps remain, because later
+        /// changes build on them; review them with `rialto history`. `rialto machine ls -o json` shows how many records
+        /// each machine has written.
         #[arg(long, value_name = "SEQ")]
         last: Option<u64>,
     },
-    /// Has replacements go ahead that are held back because too many machines are gone.
+    /// Start the replacements that are held back after a mass failure.
     #[command(after_help = "Example:\n  rialto machine unfreeze")]
     Unfreeze,
 }
 
-/// Prints a token that lets machines join.
+/// Create a token that lets machines join the cluster.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto invite                          for a day and up to ten machines
+  rialto invite                    # valid for one day and ten machines
   rialto invite --ttl 1h --uses 1
-  rialtod --join TOKEN                   on the new machine")]
+  rialtod --join TOKEN             # on the new machine")]
 pub struct Invite {
-    /// How long it is good.
+    /// Time until the token expires.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = human::duration)]
     pub ttl: Duration,
-    /// How many machines it lets in.
+    /// Number of machines that may join with the token.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: u32,
 }

@@ -1,38 +1,42 @@
-//! `rialto rollout` and `rialto job`.
+//! Arguments of `rialto rollout` and `rialto job`.
 
 use clap::{Args as Group, Subcommand};
 
-/// Shows and steers how a changed service is brought about.
+/// Show, pause, resume, promote or roll back a rolling update.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
   rialto rollout status shop
-  rialto rollout status --watch shop    as it goes on, until Ctrl-C
+  rialto rollout status --watch shop    # refresh until Ctrl-C
   rialto rollout pause shop.web
-  rialto rollout resume shop.web        goes on after a pause, or though it has failed
-  rialto rollout promote shop.web       beyond its canaries (x-rialto.canary)
-  rialto rollout rollback shop.web      to what ran before")]
+  rialto rollout resume shop.web        # continue after a pause or a failure
+  rialto rollout promote shop.web       # continue past the canaries (x-rialto.canary)
+  rialto rollout rollback shop.web      # return to the previous revision")]
 pub enum Rollout {
-    /// Shows how the last change of each service stands.
+    /// Show the state of each service's latest rollout.
     #[command(after_help = "Example:\n  rialto rollout status shop")]
     Status(RolloutStatus),
-    /// Stops it where it is.
+    /// Pause a rollout.
     #[command(after_help = "Example:\n  rialto rollout pause shop.web")]
     Pause(RolloutTarget),
-    /// Has it go on: as before its pause, or, where it had failed, whatever fails.
-    #[command(after_help = "Example:\n  rialto rollout resume shop.web")]
+    /// Resume a paused or failed rollout.
+    #[command(after_help = "\
+Example:
+  rialto rollout resume shop.web
+
+A paused rollout continues as before. A failed rollout continues and ignores further failures.")]
     Resume(RolloutTarget),
-    /// Has it go on beyond its canaries.
+    /// Continue a rollout past its canaries.
     #[command(after_help = "Example:\n  rialto rollout promote shop.web")]
     Promote(RolloutTarget),
-    /// Brings back what ran before.
+    /// Return a service to its previous revision.
     #[command(after_help = "Example:\n  rialto rollout rollback shop.web")]
     Rollback(RolloutTarget),
 }
 
 #[derive(Debug, Group)]
 pub struct RolloutTarget {
-    /// An app, or one service of it: needed where several are being changed.
+    /// App or service; the service is required if several are being updated.
     #[arg(value_name = "APP[.SERVICE]")]
     pub name: String,
 }
@@ -41,24 +45,25 @@ pub struct RolloutTarget {
 pub struct RolloutStatus {
     #[command(flatten)]
     pub target: RolloutTarget,
-    /// Goes on, and shows it again whenever something happens.
+    /// Refresh the output on every event, until Ctrl-C.
     #[arg(short, long)]
     pub watch: bool,
 }
 
-/// Runs work that ends once more.
+/// Run batch and scheduled services on demand.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Example:
   rialto job dispatch shop.report")]
 pub enum Job {
-    /// Runs a batch, or what otherwise runs at given times, once now.
+    /// Run a batch or scheduled service once, now.
     #[command(after_help = "Example:\n  rialto job dispatch shop.report")]
     Dispatch(Dispatch),
 }
 
 #[derive(Debug, Group)]
 pub struct Dispatch {
+    /// Service to run.
     #[arg(value_name = "APP.SERVICE")]
     pub name: String,
 }

@@ -1,67 +1,75 @@
-//! The verbs that ask why, and what if.
+//! Arguments of the commands that explain, simulate and rebalance placement.
 
 use std::path::PathBuf;
 
 use clap::{ArgAction, Args as Group};
 
-/// Tells why tasks wait: machine by machine, in the words of whoever decided.
+/// Explain why tasks are pending.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto explain shop           every service of an app
-  rialto explain shop.web       one service
-  rialto explain shop.web.3     one task
-  rialto explain shop -o json")]
+  rialto explain shop          # every service of an app
+  rialto explain shop.web      # one service
+  rialto explain shop.web.3    # one task
+  rialto explain shop -o json
+
+The app's steward reports why each machine declined the tasks. If the steward is unreachable, the
+connected peer reports from its own copy of the ledger.")]
 pub struct Explain {
+    /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
 }
 
-/// Tells what would happen, and changes nothing: runs every machine's brain on the cluster's own ledger in simulation.
+/// Simulate machine failures, deploys or new machines.
 #[derive(Debug, Group)]
 #[command(
     group = clap::ArgGroup::new("questions").multiple(true).required(true).args(["lose", "deploy", "add"]),
     after_help = "\
 Examples:
-  rialto foresee --lose m3                         what would move, what would wait and why, how long it takes
-  rialto foresee --lose m2 m3                      both at once
-  rialto foresee --deploy shop.yaml --lose m3      whether the app would fit, and survive that
+  rialto foresee --lose m3                       # which tasks move or stay pending, and how soon
+  rialto foresee --lose m2 m3                    # lose both at once
+  rialto foresee --deploy shop.yaml --lose m3    # whether the app fits and survives the loss
   rialto foresee --deploy big.yaml --add 2 --like m1
   rialto foresee --lose m3 -o json
 
-Newcomers join first, then apps are deployed, then machines are lost, all at one moment. Tasks that run are taken as
-running on; nothing ends by itself. One ledger and one --seed have one answer; another seed may place otherwise."
+The command copies the ledger and runs the scheduler of every machine in a local simulation. It
+does not change the cluster. At one simulated moment, new machines join, then apps are deployed,
+then machines are lost. Running tasks are assumed to keep running."
 )]
 pub struct Foresee {
-    /// Machines that lose power; may be repeated.
+    /// Simulate a power loss of these machines.
     #[arg(long, value_name = "MACHINE", num_args = 1.., action = ArgAction::Append)]
     pub lose: Vec<String>,
-    /// An app that is deployed as its file says; may be repeated.
+    /// Simulate a deploy of this Compose file.
     #[arg(long, value_name = "FILE", action = ArgAction::Append)]
     pub deploy: Vec<PathBuf>,
-    /// So many machines that join, each as the one that --like names; both may be repeated.
+    /// Simulate N new machines, 1 to 200; each `--add` needs its own `--like`.
     #[arg(long, value_name = "N", action = ArgAction::Append, requires = "like", value_parser = clap::value_parser!(u16).range(1..=200))]
     pub add: Vec<u16>,
-    /// The machine whose cores, memory, resources and labels newcomers have.
+    /// Machine whose CPUs, memory, other resources and labels the new machines copy.
     #[arg(long, value_name = "MACHINE", action = ArgAction::Append, requires = "add")]
     pub like: Vec<String>,
-    /// What chance does in the simulation.
+    /// Random seed of the simulation.
+    ///
+    /// The same ledger and seed give the same result. Another seed may choose differently between equally good
+    /// machines.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 }
 
-/// Moves tasks of services so that machines are evenly loaded, or whole GPUs are free; each when its replacement runs.
+/// Move tasks to even out load or to free whole GPUs.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto rebalance --dry-run    what would be moved, and what that comes to
-  rialto rebalance              move it, of each app one task at a time
+  rialto rebalance --dry-run    # show the moves and the resulting load
+  rialto rebalance              # move tasks, one per app at a time
 
-Only moves that pay more than a restart costs are made: PAYS is what they pay beyond that, in thousandths of a machine
-or of a GPU. A task's replacement runs before the task is stopped; where there is no room, the task stays. Batches are
-not moved.")]
+A task moves only if the gain exceeds the cost of a restart. The PAYS column shows the net gain, in
+thousandths of a machine or of a GPU. The replacement starts before the old task stops; if it does
+not fit, the task stays. Batch tasks are never moved.")]
 pub struct Rebalance {
-    /// Moves nothing.
+    /// Show the moves without making them.
     #[arg(long)]
     pub dry_run: bool,
 }

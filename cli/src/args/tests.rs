@@ -1,3 +1,5 @@
+//! Tests of argument parsing and of the help text.
+
 use super::*;
 use clap::CommandFactory;
 
@@ -6,12 +8,12 @@ fn read(line: &str) -> Result<Args, clap::Error> {
 }
 
 #[test]
-fn the_grammar_is_sound() {
-    Args::command().debug_assert();
+fn clap_definitions_are_consistent() {
+    help::command().debug_assert();
 }
 
 #[test]
-fn everything_behind_the_image_is_the_command() {
+fn arguments_after_the_image_are_the_command() {
     for (line, image, command) in [
         ("run host true", "host", vec!["true"]),
         ("run host -- true", "host", vec!["true"]),
@@ -26,7 +28,7 @@ fn everything_behind_the_image_is_the_command() {
 }
 
 #[test]
-fn flags_of_a_run_are_read() {
+fn run_flags_are_parsed() {
     let line = "run --name job --cpus 0.5 --memory 128m -e A=1 -e B=x=y -e C -p 8080:80 -p 53/udp --timeout 30s web";
     let Verb::Run(run) = read(line).unwrap().verb else { panic!() };
     assert_eq!((run.name.as_deref(), run.cpus, run.memory), (Some("job"), Some(500), Some(128 << 20)));
@@ -38,13 +40,13 @@ fn flags_of_a_run_are_read() {
 }
 
 #[test]
-fn global_flags_stand_anywhere_before_a_command() {
+fn global_flags_may_follow_the_command() {
     let args = read("ps -o json --socket /x").unwrap();
     assert_eq!((args.output, args.door.socket), (Format::Json, Some("/x".into())));
 }
 
 #[test]
-fn bad_flags_are_refused() {
+fn invalid_arguments_are_rejected() {
     for line in [
         "",
         "nothing",
@@ -97,12 +99,12 @@ fn bad_flags_are_refused() {
 }
 
 #[test]
-fn what_is_done_with_whole_apps_says_what_does_it_for_a_service() {
+fn app_commands_suggest_the_equivalent_for_a_service() {
     for (line, way_out) in [
-        ("rm shop.web", "'rialto stop shop.web'"),
-        ("down shop.web", "'rialto stop shop.web'"),
-        ("rollback shop.web --to 5f3a", "'rialto rollout rollback shop.web'"),
-        ("history shop.web.1", "'rialto events shop.web.1'"),
+        ("rm shop.web", "`rialto stop shop.web`"),
+        ("down shop.web", "`rialto stop shop.web`"),
+        ("rollback shop.web --to 5f3a", "`rialto rollout rollback shop.web`"),
+        ("history shop.web.1", "`rialto events shop.web.1`"),
     ] {
         let said = read(line).unwrap_err().to_string();
         assert!(said.contains(way_out), "{line}: {said}");
@@ -120,7 +122,7 @@ fn aliases_mean_the_same() {
 }
 
 #[test]
-fn a_bad_run_is_known_for_one() {
+fn an_invalid_run_command_is_recognized() {
     let means = |line: &str| means_run(std::iter::once("rialto").chain(line.split_whitespace()).map(Into::into));
     assert!(means("run --bogus"));
     assert!(means("-o json --api=http://run:1 run"));
@@ -131,7 +133,7 @@ fn a_bad_run_is_known_for_one() {
 }
 
 #[test]
-fn every_verb_shows_examples() {
+fn every_command_has_examples() {
     fn look(command: &clap::Command) {
         for verb in command.get_subcommands() {
             let help = verb.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -143,7 +145,7 @@ fn every_verb_shows_examples() {
 }
 
 #[test]
-fn locks_and_elections_are_read() {
+fn lock_and_elect_arguments_are_parsed() {
     let Verb::Lock(lock) = read("lock --ttl 20s --wait 1m a/b -- sh -c x --wait 2s").unwrap().verb else { panic!() };
     assert_eq!((lock.lease.ttl, lock.wait, lock.name.as_str()), (20, Some(Duration::from_secs(60)), "a/b"));
     assert_eq!(lock.command, ["sh", "-c", "x", "--wait", "2s"]);

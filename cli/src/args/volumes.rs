@@ -1,113 +1,121 @@
-//! What is said about volumes and secrets.
+//! Arguments of `rialto volume` and `rialto secret`.
 
 use std::path::PathBuf;
 
 use clap::{Args as Group, Subcommand};
 
-/// Looks after named volumes: each lies on one machine, and its tasks run there.
+/// Manage named volumes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
   rialto volume ls
   rialto volume backup shop/pgdata > pgdata.tar
-  rialto volume release shop/pgdata      its machine is down for good: the task begins anew elsewhere
+  rialto volume release shop/pgdata    # its machine is lost; start over elsewhere
 
-A volume of an app is APP/NAME, one that apps share is NAME.")]
+A volume is stored on one machine, and the tasks that use it run there. An app's own volume is
+named `APP/NAME`; a volume that apps share is named `NAME`.")]
 pub enum Volume {
-    /// Lists the volumes of the cluster, and where each lies.
+    /// List volumes and their machines.
     #[command(visible_alias = "list", after_help = "Example:\n  rialto volume ls -o json")]
     Ls,
-    /// Shows one volume: who names it, what it takes, where it lies.
+    /// Show a volume's services, size and location.
     #[command(after_help = "Example:\n  rialto volume inspect shop/pgdata")]
     Inspect(OneVolume),
-    /// Makes a volume before anything uses it; `external: true` needs that.
+    /// Create a volume in advance, as `external: true` requires.
     #[command(after_help = "Example:\n  rialto volume create media --machine m3")]
     Create {
+        /// Name of the volume.
         #[arg(value_name = "NAME")]
         name: String,
-        /// Where it is to lie [default: the machine that is asked].
+        /// Machine that stores the volume [default: the connected peer's].
         #[arg(long, value_name = "MACHINE")]
         machine: Option<String>,
     },
-    /// Deletes volumes that nothing uses, with everything in them.
+    /// Delete unused volumes and their data.
     #[command(
         visible_alias = "remove",
         after_help = "\
 Examples:
   rialto volume rm shop/pgdata
-  rialto volume rm shop/pgdata --machine m3      the one there that was given up
-  rialto volume rm 018f6b2c9a7d4e51b3c20a4f5d6e7f80      any of them, by the id that 'ls -o json' shows"
+  rialto volume rm shop/pgdata --machine m3            # the released copy on m3
+  rialto volume rm 018f6b2c9a7d4e51b3c20a4f5d6e7f80    # by the ID from volume ls -o json"
     )]
     Rm {
+        /// Names or IDs of the volumes.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// The machine whose volume of that name is meant, where it is not the one that counts: of two on one machine it is
-        /// the one that was given up.
+        /// Select the copy on this machine instead of the active one.
+        ///
+        /// If the machine has two volumes of that name, the released one is selected.
         #[arg(long, value_name = "MACHINE")]
         machine: Option<String>,
-        /// Though an app names it.
+        /// Delete a volume even if an app refers to it.
         #[arg(short, long)]
         force: bool,
-        /// Asks nothing.
+        /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,
     },
-    /// Gives up a volume whose machine is down: its tasks start elsewhere, with an empty one.
+    /// Abandon a volume whose machine is down, so that its tasks can move.
     #[command(after_help = "\
 Example:
   rialto volume release shop/pgdata
 
-When the machine comes back its data is still there; it counts no more, and 'rialto volume rm --machine' deletes it.")]
+The volume's tasks start on another machine with a new, empty volume. If the old machine returns,
+its data is still on disk but no longer used. Delete it with `rialto volume rm --machine`.")]
     Release {
+        /// Name of the volume.
         #[arg(value_name = "NAME")]
         name: String,
-        /// Asks nothing.
+        /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,
     },
-    /// Writes everything in a volume as a tar archive, to a file or stdout.
+    /// Write the contents of a volume to a tar archive.
     #[command(after_help = "\
 Examples:
   rialto volume backup shop/pgdata pgdata.tar
   rialto volume backup shop/pgdata | zstd > pgdata.tar.zst
 
-A program that writes meanwhile may leave files half written: scale it to 0 first, or use its own way.")]
+The archive is not a snapshot: files that a task writes during the backup may be incomplete. Scale
+the service to 0 first, or use the program's own backup tool.")]
     Backup {
         #[command(flatten)]
         volume: OneVolume,
-        /// '-' is stdout.
+        /// Archive to write, or `-` for stdout.
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
     },
-    /// Replaces all that a volume holds with what a tar archive holds.
+    /// Replace the contents of a volume with a tar archive.
     #[command(after_help = "\
 Examples:
   rialto volume restore shop/pgdata pgdata.tar
   zstd -d < pgdata.tar.zst | rialto volume restore shop/pgdata -
 
-It is replaced in one step when the whole archive has come: a restore that breaks off changes nothing. No task may use
-the volume meanwhile. One that is not there is made, on the machine that is asked or on --machine.")]
+The contents are replaced atomically once the whole archive has arrived, so an interrupted restore
+changes nothing. No task may use the volume during the restore. A missing volume is created on the
+connected peer's machine, or on `--machine`.")]
     Restore {
         #[command(flatten)]
         volume: OneVolume,
-        /// '-' is stdin.
+        /// File to read, or `-` for stdin.
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
     },
 }
 
-/// One volume.
+/// The arguments that select one volume.
 #[derive(Debug, Group)]
 pub struct OneVolume {
-    /// Its name, or its id.
+    /// Name or ID of the volume.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The machine whose volume of that name is meant, where it is not the one that counts.
+    /// Select the copy on this machine instead of the active one.
     #[arg(long, value_name = "MACHINE")]
     pub machine: Option<String>,
 }
 
-/// Looks after secrets: what tasks get as files and nobody else is shown.
+/// Manage secrets, which tasks receive as files.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -115,27 +123,30 @@ Examples:
   pwgen 32 1 | tr -d '\\n' | rialto secret set mail-token
   rialto secret ls
 
-A secret of an app is APP/NAME, one that apps share ('external: true') is NAME. It lies sealed on every machine, and is
-opened by the machine that runs a task which gets it. Tasks that run keep what they were started with.")]
+An app's own secret is named `APP/NAME`; a secret that apps share (`external: true`) is named
+`NAME`. Secrets are stored encrypted on every machine. A machine decrypts one when it runs a task
+that uses it. Running tasks keep the value that they started with.")]
 pub enum Secret {
-    /// Sets a secret to what a file or stdin holds, to the last byte.
+    /// Set a secret to the exact bytes of a file or stdin.
     #[command(after_help = "\
 Examples:
   rialto secret set shop/db-password password.txt
   printf %s \"$TOKEN\" | rialto secret set mail-token")]
     Set {
+        /// Name of the secret.
         #[arg(value_name = "NAME")]
         name: String,
-        /// '-' is stdin.
+        /// File to read, or `-` for stdin.
         #[arg(value_name = "FILE|-", default_value = "-")]
         file: PathBuf,
     },
-    /// Lists the secrets that are set, never what they say.
+    /// List secrets without their values.
     #[command(visible_alias = "list", after_help = "Example:\n  rialto secret ls -o json")]
     Ls,
-    /// Removes secrets; tasks that run keep them.
+    /// Remove secrets; running tasks keep their copies.
     #[command(visible_alias = "remove", after_help = "Example:\n  rialto secret rm shop/db-password")]
     Rm {
+        /// Names of the secrets.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },

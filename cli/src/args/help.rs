@@ -1,0 +1,169 @@
+//! The top-level help page: command headings, exit codes and environment variables.
+//!
+//! clap lists all subcommands under one heading, so this module supplies its own help template.
+
+use std::fmt::Write;
+
+use clap::{Arg, Command, CommandFactory, FromArgMatches};
+
+use super::Args;
+
+/// The headings of `rialto --help` and the commands under each, in display order.
+pub(super) const HEADINGS: &[(&str, &[&str])] = &[
+    ("Apps", &["deploy", "plan", "scale", "restart", "stop", "rm", "down", "wait"]),
+    ("Revisions", &["history", "rollback", "rollout"]),
+    ("Tasks", &["run", "job", "ps", "logs", "exec", "attach", "cp", "port", "stats"]),
+    ("Images and data", &["image", "login", "logout", "volume", "secret"]),
+    ("Cluster", &["status", "machine", "invite", "events", "explain", "foresee", "rebalance", "doctor"]),
+    ("Locks and elections", &["lock", "elect", "locks"]),
+    ("Other", &["version", "completion"]),
+];
+
+/// The exit codes of most commands.
+pub(super) const EXIT_CODES: &[(&str, &str)] = &[
+    ("0", "Success"),
+    ("1", "Failure"),
+    ("2", "Invalid command line"),
+    ("3", "App, task, machine, image or file not found"),
+    ("4", "Request rejected or invalid"),
+    ("5", "No peer is reachable"),
+    ("6", "Timed out"),
+    ("7", "No known machine could ever run the task"),
+];
+
+/// Introduces [`CHILD_EXIT_CODES`].
+pub(super) const CHILD_EXIT: &str = "`run`, `exec`, `lock` and `elect` exit with the code of their command, or with:";
+
+/// The exit codes of the commands that run another program.
+pub(super) const CHILD_EXIT_CODES: &[(&str, &str)] = &[
+    ("124", "The lock or leadership was not acquired in time"),
+    ("125", "Rialto failed, or the lock was lost; the cause is on stderr"),
+    ("126", "The program could not be started"),
+    ("127", "The program was not found"),
+    ("128+n", "Terminated by signal n; 130 after Ctrl-C"),
+];
+
+/// The environment variables that `rialto` reads.
+pub(super) const VARIABLES: &[(&str, &str)] = &[
+    ("RIALTO_API", "Default for `--api`; comma-separated addresses are tried in order"),
+    ("RIALTO_SOCKET", "Default for `--socket`; ignored if `RIALTO_API` is set"),
+    ("RIALTO_API_TOKEN", "Token for `--api`, from the file `api-token` in the peer's data directory"),
+    ("XDG_RUNTIME_DIR", "Non-root users try `rialto/rialto.sock` here before `/run/rialto/rialto.sock`"),
+    ("XDG_DATA_HOME", "Used if `XDG_RUNTIME_DIR` is not set; defaults to `$HOME/.local/share`"),
+    ("COMPOSE_FILE", "Default for `--file`"),
+    ("COMPOSE_PROJECT_NAME", "Default for `--app`"),
+    ("COMPOSE_PROFILES", "Default for `--profile`"),
+];
+
+/// The width of an argument's long help, which clap indents by ten columns.
+const LONG_HELP_COLUMNS: usize = 90;
+
+/// Parses the command line of this process.
+pub fn parse() -> Result<Args, clap::Error> {
+    let mut command = command();
+    let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+}
+
+/// Returns the grammar with the grouped help page.
+pub(super) fn command() -> Command {
+    let command = wrap_long_help(Args::command());
+    let template = template(&command);
+    command.help_template(template)
+}
+
+fn template(command: &Command) -> String {
+    let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
+    let rows = |rows: &[(&str, &str)], width: usize| -> String {
+        rows.iter().map(|(name, text)| format!("  {literal}{name:width$}{literal:#}  {text}\n")).collect()
+    };
+    let widest = |rows: &[(&str, &str)]| rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    let name_width = command.get_subcommands().map(|one| one.get_name().len()).max().unwrap_or(0);
+
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_string();
+    for (heading, names) in HEADINGS {
+        let _ = writeln!(text, "\n{header}{heading}:{header:#}");
+        for one in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            text += &rows(&[(one.get_name(), &summary(one))], name_width);
+        }
+    }
+    let code_width = widest(CHILD_EXIT_CODES);
+    let _ = write!(text, "\n{header}Options:{header:#}\n{{options}}\n");
+    let _ = write!(text, "\n{header}Environment:{header:#}\n{}", rows(VARIABLES, widest(VARIABLES)));
+    let _ = write!(text, "\n{header}Exit codes:{header:#}\n{}", rows(EXIT_CODES, code_width));
+    let _ = write!(text, "\n  {CHILD_EXIT}\n{}", rows(CHILD_EXIT_CODES, code_width));
+    text + "\nRun `rialto COMMAND --help` for a command's options and examples."
+}
+
+/// Returns a command's one-line description, followed by its aliases.
+fn summary(command: &Command) -> String {
+    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    let aliases: Vec<&str> = command.get_visible_aliases().collect();
+    if aliases.is_empty() { about } else { format!("{about} [alias: {}]", aliases.join(", ")) }
+}
+
+/// Wraps the long help of every argument. clap wraps text only with its `wrap_help` feature.
+fn wrap_long_help(command: Command) -> Command {
+    let wrap_argument = |argument: Arg| match argument.get_long_help().map(ToString::to_string) {
+        Some(help) => argument.long_help(wrap(&help, LONG_HELP_COLUMNS)),
+        None => argument,
+    };
+    command.mut_args(wrap_argument).mut_subcommands(wrap_long_help)
+}
+
+/// Breaks each line of `text` at spaces so that it fits into `columns`.
+fn wrap(text: &str, columns: usize) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for paragraph in text.lines() {
+        let mut line = String::new();
+        for word in paragraph.split_whitespace() {
+            if !line.is_empty() && line.len() + 1 + word.len() > columns {
+                lines.push(std::mem::take(&mut line));
+            }
+            line += if line.is_empty() { "" } else { " " };
+            line += word;
+        }
+        lines.push(line);
+    }
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_visible_command_is_under_exactly_one_heading() {
+        let mut command = command();
+        let visible = command.get_subcommands().filter(|one| !one.is_hide_set());
+        let mut visible: Vec<String> = visible.map(|one| one.get_name().to_string()).collect();
+        let mut listed: Vec<&str> = HEADINGS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        visible.sort();
+        listed.sort_unstable();
+        assert_eq!(listed, visible);
+
+        let page = command.render_help().to_string();
+        for (heading, names) in HEADINGS {
+            let (_, section) = page.split_once(&format!("\n{heading}:\n")).expect(heading);
+            let shown: Vec<&str> = section.lines().map_while(|line| line.split_whitespace().next()).collect();
+            assert_eq!(shown, *names, "{page}");
+        }
+    }
+
+    #[test]
+    fn every_command_and_argument_has_help() {
+        fn check(command: &Command) {
+            assert!(command.get_about().is_some(), "{}", command.get_name());
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{} {}", command.get_name(), argument.get_id());
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&command());
+    }
+
+    #[test]
+    fn long_help_is_wrapped_between_words() {
+        assert_eq!(wrap("one two three\n\nunbreakable x", 7), "one two\nthree\n\nunbreakable\nx");
+    }
+}
