@@ -1,19 +1,19 @@
-//! Asking a person, where there is one.
+//! Confirmation prompts.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
 use crate::exit::{Exit, Failure};
 
-/// Whether a question would be answered by a person.
+/// Returns whether stdin and stderr are terminals, so that a user can answer a prompt.
 pub fn somebody_is_there() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Asks for a yes. Without a terminal nothing is asked and it goes on.
+/// Asks for confirmation. Succeeds without asking if `yes` is set or there is no terminal.
 ///
 /// # Errors
 ///
-/// The person said no.
+/// The user declined.
 pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     if yes || !somebody_is_there() {
         return Ok(());
@@ -25,6 +25,6 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     io::stdin().lock().read_line(&mut answer)?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Failed, "nothing was done")),
+        _ => Err(Failure::new(Exit::Failed, "cancelled; nothing was changed")),
     }
 }

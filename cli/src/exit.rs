@@ -1,4 +1,4 @@
-//! How it ends: exit codes, and what is said of a failure.
+//! Exit codes and error reporting.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -7,36 +7,36 @@ use rialto_client::Error;
 use rialto_protocol::api::ErrorCode;
 use serde_json::Value;
 
-/// Every exit code of `rialto`. Scripts depend on them.
+/// The exit codes of `rialto`. Scripts depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// 0: done.
+    /// 0: success.
     Done,
-    /// 1: it failed, for a reason that has no code of its own.
+    /// 1: a failure without a more specific code.
     Failed,
-    /// 2: the command line is wrong.
+    /// 2: invalid command line.
     Usage,
-    /// 3: there is no such app, task, machine or image.
+    /// 3: the app, task, machine or image does not exist.
     NotFound,
-    /// 4: refused, or what was asked for is invalid.
+    /// 4: the request was rejected or is invalid.
     Refused,
-    /// 5: no peer could be reached.
+    /// 5: no peer is reachable.
     NoPeer,
-    /// 6: the time was over first.
+    /// 6: timed out.
     TimedOut,
-    /// 7: no machine could ever hold it.
+    /// 7: no known machine could ever run the task.
     Unplaceable,
-    /// Where something is run: its code, 128 + n where signal n ended it; 126 and 127 where its
-    /// program could not be started or found.
+    /// The code of the program that was run: 128 + n after signal n, 126 if it could not be started, 127 if it was not
+    /// found.
     Task(u8),
-    /// 124, `lock` and `elect` only: not had in time.
+    /// 124: `lock` or `elect` did not acquire the lock in time.
     NotHeld,
-    /// 125, where something is run: Rialto's own failure.
+    /// 125: Rialto failed in a command that runs a program.
     Own,
 }
 
 impl Exit {
-    /// The number.
+    /// Returns the numeric code.
     pub fn code(self) -> u8 {
         match self {
             Exit::Done => 0,
@@ -53,7 +53,7 @@ impl Exit {
         }
     }
 
-    /// Whether it is what the task itself came to, or that it never began.
+    /// Returns whether a command that runs a program exits with this code instead of 125.
     pub fn is_tasks(self) -> bool {
         matches!(self, Exit::Task(_) | Exit::NotHeld)
     }
@@ -65,14 +65,14 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// A failure as people read it.
+/// An error to report to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub exit: Exit,
-    /// Empty where nothing is left to say.
+    /// Empty if the error was already reported.
     pub message: String,
     pub hint: Option<String>,
-    /// The same for programs, which is printed on stdout with `-o json`.
+    /// The machine-readable form, printed on stdout with `-o json`.
     pub data: Option<Value>,
 }
 
@@ -85,7 +85,7 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
-    /// Everything was said already.
+    /// Creates a failure that was already reported.
     pub fn silent(exit: Exit) -> Self {
         Self::new(exit, "")
     }
@@ -100,7 +100,7 @@ impl Failure {
         self
     }
 
-    /// Says it on stderr. Nobody may be there to read it.
+    /// Prints the failure on stderr, ignoring write errors.
     pub fn tell(&self) {
         if self.message.is_empty() {
             return;
@@ -125,9 +125,10 @@ impl From<Error> for Failure {
             Error::NoPeer(tried) => {
                 let forbidden = tried.iter().any(|tried| tried.forbidden);
                 let hint = if forbidden {
-                    "a peer is there, but its socket is not yours to open: become root, or join the socket's group"
+                    "no permission to open the peer's socket; run as root or join the socket's group"
                 } else {
-                    "start a peer here by 'rialtod', or name another by --api URL (RIALTO_API) or --socket PATH"
+                    "start a local peer with `rialtod`, or select another with --api URL (RIALTO_API) or \
+                         --socket PATH"
                 };
                 Failure::new(exit, Error::NoPeer(tried).to_string()).hint(hint)
             }
@@ -143,7 +144,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// The exit code of a peer's refusal.
+/// Maps an API error code to an exit code.
 pub fn of_code(code: ErrorCode) -> Exit {
     match code {
         ErrorCode::NotFound => Exit::NotFound,
@@ -155,7 +156,7 @@ pub fn of_code(code: ErrorCode) -> Exit {
     }
 }
 
-/// Writing what was asked for. A reader that went away has seen enough.
+/// Converts an output error. A closed pipe is not a failure.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {

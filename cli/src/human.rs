@@ -1,10 +1,10 @@
-//! Amounts and times as people read and write them.
+//! Formats and parses sizes, durations and times.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 
-/// Bytes in the largest unit that leaves a whole part: `64 MiB`, `1.5 GiB`.
+/// Formats bytes in the largest unit that gives at least 1: `64 MiB`, `1.5 GiB`.
 pub fn bytes(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let mut unit = 0;
@@ -17,13 +17,13 @@ pub fn bytes(bytes: u64) -> String {
     format!("{} {}", shown.strip_suffix(".0").unwrap_or(&shown), units[unit])
 }
 
-/// Thousandths of a core as cores: `0.5`, `2`.
+/// Formats millicores as cores: `0.5`, `2`.
 pub fn cores(millis: u64) -> String {
     let shown = format!("{}.{:03}", millis / 1000, millis % 1000);
     shown.trim_end_matches('0').trim_end_matches('.').to_string()
 }
 
-/// An exit code, with the signal that it stands for: `1`, `143, SIGTERM`.
+/// Formats an exit code, with its signal if it has one: `1`, `143, SIGTERM`.
 pub fn exit(code: i32) -> String {
     match nix::sys::signal::Signal::try_from(code.wrapping_sub(128)) {
         Ok(signal) if code > 128 => format!("{code}, {}", signal.as_str()),
@@ -31,7 +31,7 @@ pub fn exit(code: i32) -> String {
     }
 }
 
-/// Seconds in one or two units: `42s`, `7m`, `3h`, `5d`.
+/// Formats seconds in one unit: `42s`, `7m`, `3h`, `5d`.
 pub fn seconds(seconds: u64) -> String {
     match seconds {
         0..=119 => format!("{seconds}s"),
@@ -41,26 +41,26 @@ pub fn seconds(seconds: u64) -> String {
     }
 }
 
-/// The age of something at `now` (ms since 1970, the answering peer's clock); `None` where the time is
-/// no RFC 3339.
+/// Formats the age of `at` at `now`, which is the peer's clock in Unix milliseconds. Returns `None` if `at` is not RFC
+/// 3339.
 pub fn age(at: &str, now: u64) -> Option<String> {
     let at = at.parse::<Timestamp>().ok()?.as_millisecond();
     let now = i64::try_from(now).ok()?;
-    // The clocks of two machines may differ: nothing is younger than new.
+    // Machine clocks may differ, so clamp the age to zero.
     Some(seconds(u64::try_from(now.saturating_sub(at)).unwrap_or(0) / 1000))
 }
 
-/// A moment as people name one.
+/// A relative or absolute point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// So long ago.
+    /// This long before now.
     Ago(Duration),
-    /// Milliseconds since 1970.
+    /// Unix milliseconds.
     At(u64),
 }
 
 impl Moment {
-    /// Milliseconds since 1970, where it is `now`.
+    /// Converts to Unix milliseconds, given the current time.
     pub fn ms(self, now: u64) -> u64 {
         match self {
             Moment::Ago(ago) => now.saturating_sub(ago.as_millis() as u64),
@@ -69,11 +69,11 @@ impl Moment {
     }
 }
 
-/// Reads `10m` (ago), an RFC 3339 time, or seconds since 1970.
+/// Parses an age such as `10m`, an RFC 3339 time, or Unix seconds.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// A message that describes the expected format.
 pub fn moment(text: &str) -> Result<Moment, String> {
     if let Ok(seconds) = text.parse::<u64>() {
         return Ok(Moment::At(seconds.saturating_mul(1000)));
@@ -81,23 +81,23 @@ pub fn moment(text: &str) -> Result<Moment, String> {
     if let Ok(at) = text.parse::<Timestamp>() {
         return Ok(Moment::At(u64::try_from(at.as_millisecond()).unwrap_or(0)));
     }
-    let wrong = |_| format!("'{text}' is no time; write for example 10m, or 2026-11-22T10:00:00Z");
+    let wrong = |_| format!("'{text}' is not a time; expected a value such as 10m or 2026-11-22T10:00:00Z");
     duration(text).map(Moment::Ago).map_err(wrong)
 }
 
-/// Milliseconds since 1970 as RFC 3339.
+/// Formats Unix milliseconds as RFC 3339.
 pub fn stamp(ms: u64) -> String {
     let at = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.map_or_else(|| ms.to_string(), |at| format!("{at:.3}"))
 }
 
-/// Reads `30s`, `5m`, `24h`, `7d`, `500ms`, `1h30m`.
+/// Parses a duration such as `30s`, `5m`, `24h`, `7d`, `500ms` or `1h30m`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// A message that describes the expected format.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("'{text}' is no time; write for example 30s, 5m or 24h");
+    let wrong = || format!("'{text}' is not a positive duration; expected a value such as 30s, 5m or 24h");
     let mut rest = text;
     let mut total: u64 = 0;
     while !rest.is_empty() {
@@ -119,13 +119,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
     match total {
         0 => Err(wrong()),
-        // A year: longer is a mistake, and deadlines never overflow.
+        // More than a year is probably a typo. The limit also keeps deadlines from overflowing.
         ms if ms > 366 * 86_400_000 => Err(format!("'{text}' is longer than a year")),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
 
-/// `1 task`, `2 tasks`.
+/// Formats a count with its noun: `1 task`, `2 tasks`.
 pub fn count(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read() {
+    fn durations_are_parsed() {
         for (text, ms) in [
             ("30s", 30_000),
             ("5m", 300_000),

@@ -1,4 +1,8 @@
-//! `rialto`: the command line of a cluster.
+//! `rialto`, the command-line client of a Rialto cluster.
+//!
+//! `args` defines the grammar and the help, `commands` implements each command, and `peer` selects the peer to connect
+//! to. `exit` maps errors to exit codes, and `name` parses task names. The other modules handle terminal input and
+//! output.
 
 mod args;
 mod ask;
@@ -22,7 +26,7 @@ fn main() -> ExitCode {
     let args = match args::parse() {
         Ok(args) => args,
         Err(error) => {
-            // Nobody may be there to read it; the exit code says it all the same.
+            // If printing fails, the exit code still reports the error.
             let _ = error.print();
             return match error.use_stderr() {
                 true if args::means_run(std::env::args_os()) => Exit::Own.into(),
@@ -38,13 +42,13 @@ fn main() -> ExitCode {
     };
     let out = Output { format: args.output };
     let result = runtime.block_on(commands::perform(args));
-    // A blocked read (of an archive, of the terminal) must not hold up the end.
+    // Do not wait for threads that are blocked reading an archive or the terminal.
     runtime.shutdown_background();
     match result {
         Ok(exit) => exit.into(),
         Err(failure) => {
             if let (Some(data), Format::Json) = (&failure.data, out.format) {
-                // Nobody may be there to read it.
+                // Stdout may be closed.
                 let _ = out.json(data);
             }
             told(failure, of_run)
@@ -52,12 +56,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says what went wrong. Of the verbs that run something, every failure of Rialto's own has one code: the others are
-/// those of what they run.
+/// Prints a failure and returns the exit code. Commands that run a program report all of Rialto's failures as 125,
+/// because the other codes belong to the program.
 fn told(failure: Failure, of_run: bool) -> ExitCode {
     failure.tell();
     match failure.exit {
-        // Nobody reads any more what it writes: it ends as any program does whom SIGPIPE ends.
+        // Stdout was closed. Exit as if terminated by SIGPIPE.
         Exit::Done if of_run => Exit::Task(128 + 13).into(),
         exit if of_run && !exit.is_tasks() => Exit::Own.into(),
         exit => exit.into(),

@@ -1,4 +1,4 @@
-//! What people call things that run: an app, a service of it, or a task.
+//! Parses the names of apps, services and tasks.
 
 use rialto_protocol::api::{App, AppEvent};
 
@@ -20,30 +20,30 @@ impl<'a> Name<'a> {
         Self { whole, app, service: parts.next(), slot: parts.next() }
     }
 
-    /// Refuses a service that the app has not.
+    /// Fails if the name selects a service that the app does not have.
     pub fn check(&self, app: &App) -> Result<(), Failure> {
         match self.service {
             Some(service) if !app.spec.services.contains_key(service) => {
                 let known: Vec<&str> = app.spec.services.keys().map(String::as_str).collect();
                 let failure = Failure::new(Exit::NotFound, format!("{} has no service {service}", app.app));
-                Err(failure.hint(format!("it has {}", known.join(", "))))
+                Err(failure.hint(format!("its services are {}", known.join(", "))))
             }
             _ => Ok(()),
         }
     }
 
-    /// Whether a service of the app is meant, or a part of it.
+    /// Returns whether the name selects this service or one of its tasks.
     pub fn means(&self, service: &str) -> bool {
         self.service.is_none_or(|name| name == service)
     }
 
-    /// The service of a task; what is no task stays as it is.
+    /// Returns the service of a task name. Other names are unchanged.
     pub fn without_slot(self) -> Self {
         let end = self.slot.map_or(self.whole.len(), |slot| self.whole.len() - slot.len() - 1);
         Self { whole: &self.whole[..end], slot: None, ..self }
     }
 
-    /// Whether something happened to what is meant, or to a part of it.
+    /// Returns whether the event's subject is the named object or a part of it.
     pub fn concerns(&self, event: &AppEvent) -> bool {
         let of_part = |rest: &str| rest.is_empty() || rest.starts_with('.');
         self.service.is_none() || event.subject.strip_prefix(self.whole).is_some_and(of_part)
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_part_by_part() {
+    fn names_are_split_into_parts() {
         let parts = |whole| {
             let name = Name::of(whole);
             (name.app, name.service, name.slot)
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_concerns_what_it_happened_to_and_what_that_is_part_of() {
+    fn an_event_matches_its_subject_and_the_subjects_parents() {
         let concerns = |name: &str, subject: &str| {
             let text = |text: &str| text.to_string();
             let (id, at, machine) = (text("1"), text(""), text("m1"));

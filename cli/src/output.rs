@@ -1,4 +1,4 @@
-//! Writing: data to stdout, talk to stderr.
+//! Output helpers. Data goes to stdout and messages go to stderr.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -7,14 +7,14 @@ use serde::Serialize;
 use crate::args::Format;
 use crate::exit::Failure;
 
-/// Where a verb's data goes, and in what form.
+/// Prints a command's data in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
     pub format: Format,
 }
 
 impl Output {
-    /// Prints a value as JSON, or else the text that `table` makes of it.
+    /// Prints `value` as JSON, or else the text that `table` returns.
     pub fn data<T: Serialize + ?Sized>(&self, value: &T, table: impl FnOnce() -> String) -> Result<(), Failure> {
         match self.format {
             Format::Json => self.json(value),
@@ -22,7 +22,7 @@ impl Output {
         }
     }
 
-    /// Prints a value as JSON: indented for a person, on one line for a program.
+    /// Prints a value as JSON: indented on a terminal, on one line otherwise.
     pub fn json<T: Serialize + ?Sized>(&self, value: &T) -> Result<(), Failure> {
         let text =
             if io::stdout().is_terminal() { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
@@ -34,7 +34,7 @@ impl Output {
         self.text(&serde_json::to_string(value).map_err(io::Error::from)?)
     }
 
-    /// Prints text, which ends its last line; nothing where there is none.
+    /// Prints text with a final newline. Prints nothing for an empty string.
     pub fn text(&self, text: &str) -> Result<(), Failure> {
         if text.is_empty() {
             return Ok(());
@@ -48,12 +48,12 @@ impl Output {
     }
 }
 
-/// Says something to the person. Nobody may be there to read it.
+/// Prints a message on stderr, ignoring write errors.
 pub fn say(text: impl AsRef<str>) {
     let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
 }
 
-/// Writes a task's output as it is.
+/// Writes a task's output unchanged to the matching stream.
 pub fn pass(stream: &str, data: &[u8]) -> io::Result<()> {
     if stream == "stderr" {
         let mut err = io::stderr().lock();
@@ -66,7 +66,7 @@ pub fn pass(stream: &str, data: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Text of others, on one line and without anything that moves a terminal's cursor.
+/// Replaces control characters with spaces, so that untrusted text cannot add lines or move the cursor.
 pub fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

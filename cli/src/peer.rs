@@ -1,4 +1,4 @@
-//! Which peer is asked.
+//! Selects the peers to connect to.
 
 use std::env;
 use std::ffi::OsString;
@@ -11,12 +11,11 @@ use crate::exit::Failure;
 
 const ROOT_SOCKET: &str = "/run/rialto/rialto.sock";
 
-/// A client for the peers that a flag names, or else RIALTO_API, or else RIALTO_SOCKET; without any of
-/// them for this machine's.
+/// Creates a client from the flags, then `RIALTO_API`, then `RIALTO_SOCKET`, then the local sockets.
 ///
 /// # Errors
 ///
-/// An address that is none.
+/// An address is invalid.
 pub fn client(door: &Door) -> Result<Client, Failure> {
     let set = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
     let token = set("RIALTO_API_TOKEN").and_then(|token| token.into_string().ok());
@@ -38,13 +37,15 @@ fn named(api: &str) -> Result<Vec<Endpoint>, Failure> {
     let addresses = api.split(',').map(str::trim).filter(|address| !address.is_empty());
     let read: Result<Vec<Endpoint>, _> = addresses.map(str::parse).collect();
     match read {
-        Ok(endpoints) if endpoints.is_empty() => Err(Failure::usage("no peer is named").hint("write http://HOST:PORT")),
+        Ok(endpoints) if endpoints.is_empty() => {
+            Err(Failure::usage("the peer address is empty").hint("expected http://HOST:PORT"))
+        }
         read => read.map_err(|error| Failure::usage(error.to_string())),
     }
 }
 
-/// A person's own peer comes before the machine's; root has but the machine's. Where there is no runtime folder a
-/// peer's socket lies in its data folder.
+/// Returns the local sockets: the user's own peer, except for root, and then the system peer. Without a runtime
+/// directory, a peer's socket is in its data directory.
 fn local(runtime: Option<OsString>, data: Option<OsString>, home: Option<OsString>) -> Vec<Endpoint> {
     let home = home.map(|home| PathBuf::from(home).join(".local/share"));
     let folder = runtime.or(data).map(PathBuf::from).or(home).filter(|folder| folder.is_absolute());

@@ -1,29 +1,29 @@
-//! Lines on the terminal that are drawn over themselves as they change.
+//! A block of terminal lines that is redrawn in place.
 
 use std::io::{self, Write};
 
 use crate::terminal;
 
-/// What is drawn, on stderr. The cursor stays below it, so that whatever is said next leaves it as it is.
+/// The block on stderr. The cursor stays below it, so later messages do not overwrite it.
 #[derive(Debug, Default)]
 pub struct Picture {
-    /// How many lines it has now.
+    /// The number of lines currently drawn.
     lines: usize,
 }
 
 impl Picture {
-    /// How many lines it may have: a terminal's height, less the one that the cursor is on.
+    /// Returns the maximum number of lines: the terminal's height, less the cursor's line.
     pub fn height() -> usize {
         usize::from(terminal::size().rows).saturating_sub(1).max(1)
     }
 
-    /// Draws it anew. Nobody may be there to see it.
+    /// Redraws the block, ignoring write errors.
     pub fn draw(&mut self, lines: &[String]) {
         let text = self.over(lines, usize::from(terminal::size().columns), Self::height());
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 
-    /// What draws these lines over those that are there: each is cleared behind its end, and so is what was below.
+    /// Returns the escape sequences that replace the current block and clear any leftover text.
     fn over(&mut self, lines: &[String], columns: usize, height: usize) -> String {
         let up = if self.lines == 0 { String::new() } else { format!("\x1b[{}A", self.lines) };
         self.lines = lines.len().min(height);
@@ -32,9 +32,9 @@ impl Picture {
     }
 }
 
-/// So much of a line as fits: one that went on below would shift all that is drawn later.
+/// Truncates a line to the terminal's width. A wrapped line would offset every later redraw.
 fn cut(line: &str, columns: usize) -> String {
-    // Letters of some scripts take two places, and none takes more.
+    // Some characters are two columns wide, and none is wider.
     let places = |c: char| if c < '\u{1100}' || ('\u{2500}'..'\u{2580}').contains(&c) { 1 } else { 2 };
     if line.chars().map(places).sum::<usize>() <= columns {
         return line.into();
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_drawn_over_what_was_there() {
+    fn a_redraw_overwrites_the_previous_lines() {
         let mut picture = Picture::default();
         let lines = |lines: &[&str]| lines.iter().map(|line| line.to_string()).collect::<Vec<_>>();
         assert_eq!(picture.over(&lines(&["a", "b"]), 80, 10), "\ra\x1b[K\r\nb\x1b[K\r\n\x1b[J");
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_never_goes_on_below() {
+    fn long_lines_are_truncated() {
         assert_eq!(cut("├─ web 1/2", 10), "├─ web 1/2");
         assert_eq!(cut("├─ web 1/2", 9), "├─ web …");
         assert_eq!(cut("日本日本", 7), "日本…");

@@ -1,8 +1,8 @@
-//! Tables without lines, as wide as their content.
+//! Formats borderless tables.
 
 use comfy_table::{ContentArrangement, Table, presets};
 
-/// Rows under a header; columns that say nothing in any row are left out where `optional` names them.
+/// Formats rows under a header. A column listed in `optional` is omitted if all its cells are empty.
 pub fn table(header: &[&str], optional: &[&str], rows: &[Vec<String>]) -> String {
     let shown: Vec<usize> = (0..header.len())
         .filter(|at| {
@@ -24,7 +24,7 @@ pub fn table(header: &[&str], optional: &[&str], rows: &[Vec<String>]) -> String
     table.lines().map(|line| line.trim_end().to_string() + "\n").collect()
 }
 
-/// Names and values, one pair a line, the values below each other.
+/// Formats one name and value per line, with the values aligned.
 pub fn pairs(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 2;
     pairs.iter().map(|(name, value)| format!("{name:width$}{}\n", crate::output::one_line(value))).collect()

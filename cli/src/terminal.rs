@@ -1,4 +1,4 @@
-//! The person's own terminal, while something far away runs on it.
+//! Controls the user's terminal: its size, raw mode, password prompts and input.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::fd::AsFd;
@@ -8,12 +8,12 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcset
 use rialto_protocol::session::{FRAME_BYTES_MAX, Size};
 use tokio::sync::mpsc;
 
-/// Whether both ends of what a person sees are one.
+/// Returns whether stdin and stdout are both terminals.
 pub fn is_there() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
-/// How large it is; 80 by 24 where it does not say. Either of what is written to it may go elsewhere.
+/// Returns the terminal size of stdout or stderr, or 80 by 24 if neither has one.
 pub fn size() -> Size {
     let asked = [libc::STDOUT_FILENO, libc::STDERR_FILENO].into_iter().find_map(size_of);
     asked.unwrap_or(Size { columns: 80, rows: 24 })
@@ -21,12 +21,12 @@ pub fn size() -> Size {
 
 fn size_of(descriptor: i32) -> Option<Size> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the request fills one structure of that type.
+    // SAFETY: `TIOCGWINSZ` writes one `winsize`, and `size` is one.
     let asked = unsafe { libc::ioctl(descriptor, libc::TIOCGWINSZ, &raw mut size) };
     (asked == 0 && size.ws_col > 0).then_some(Size { columns: size.ws_col, rows: size.ws_row })
 }
 
-/// Every key goes to the other side. Dropping it gives the terminal back as it was.
+/// Raw mode, in which every key is passed through. Dropping it restores the terminal's settings.
 #[derive(Debug)]
 pub struct Raw(Termios);
 
@@ -47,7 +47,7 @@ impl Drop for Raw {
     }
 }
 
-/// Asks on stderr for a line that is typed without being shown.
+/// Prompts on stderr and reads a line without echo.
 pub fn unseen_line(question: &str) -> io::Result<String> {
     let stdin = io::stdin();
     let before = tcgetattr(stdin.as_fd())?;
@@ -62,7 +62,7 @@ pub fn unseen_line(question: &str) -> io::Result<String> {
     Ok(line)
 }
 
-/// What comes on stdin, piece by piece, until its end. The thread that reads is never waited for.
+/// Reads stdin in chunks on a detached thread, until end of file.
 pub fn input() -> mpsc::Receiver<Vec<u8>> {
     let (send, receive) = mpsc::channel(4);
     std::thread::spawn(move || {

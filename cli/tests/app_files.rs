@@ -1,11 +1,11 @@
-//! `rialto plan --offline` as a build server runs it: no peer, an exit code, and where in which file the mistake is.
+//! Tests of `rialto plan --offline` as CI would run it: without a peer, checking exit codes and error positions.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// What a file came to: the exit code, what people read, and what programs read.
+/// The exit code, stderr and JSON output for one file.
 struct Judged {
     code: i32,
     told: String,
@@ -15,7 +15,7 @@ struct Judged {
 fn judge(file: &Path) -> Judged {
     let run = |format: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rialto"));
-        // No peer is asked: there is none.
+        // No peer exists, so the command must not contact one.
         command.env_clear().env("RIALTO_SOCKET", "/nowhere").stdin(Stdio::null());
         command.args(["-o", format, "plan", "--offline", "-f"]).arg(file).output().expect("the program starts")
     };
@@ -28,7 +28,8 @@ fn judge(file: &Path) -> Judged {
     }
 }
 
-/// The folder of other people's files: `RIALTO_COMPOSE_CORPUS`, or `shared/compose-corpus` beside the repository.
+/// Returns the directory of third-party Compose files: `RIALTO_COMPOSE_CORPUS`, or `shared/compose-corpus` in a parent
+/// directory.
 fn corpus() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("RIALTO_COMPOSE_CORPUS") {
         return Some(named.into());
@@ -38,7 +39,7 @@ fn corpus() -> Option<PathBuf> {
 }
 
 #[test]
-fn other_peoples_files_pass_or_are_refused_with_the_place_of_each_mistake() {
+fn third_party_files_pass_or_report_the_position_of_each_error() {
     let Some(folder) = corpus() else {
         return rialto_test_support::skip_without_external_data(
             "the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS",
@@ -67,7 +68,7 @@ fn other_peoples_files_pass_or_are_refused_with_the_place_of_each_mistake() {
 }
 
 #[test]
-fn a_broken_file_says_line_column_and_reason() {
+fn an_invalid_file_reports_line_column_and_cause() {
     let folder = tempfile::tempdir().unwrap();
     for (text, place, reason) in [
         ("services:\n  web:\n    imgae: host\n", "3:5", "did you mean 'image'?"),

@@ -1,4 +1,4 @@
-//! The program against a peer that says what the test wants: exit codes, and what goes where.
+//! Tests of exit codes, stdout and stderr against a fake peer.
 
 mod program;
 
@@ -11,7 +11,7 @@ use program::{output, peer, rialto, row, told};
 use serde_json::{Value, json};
 
 #[test]
-fn refusals_have_their_codes() {
+fn api_errors_map_to_exit_codes() {
     for (status, code, exit) in [
         (404, "not_found", 3),
         (400, "invalid", 4),
@@ -36,7 +36,7 @@ fn refusals_have_their_codes() {
 }
 
 #[test]
-fn lists_are_bare_arrays_for_programs() {
+fn json_lists_are_bare_arrays() {
     let (_folder, peer) = peer(|asked, answer| match asked.path.as_str() {
         "/v1/tasks" => answer.json(json!({ "tasks": [row("running", json!({}))], "remarks": ["holding back 4"] })),
         "/v1/tasks?app=shop&service=web&all=true" => answer.json(json!({ "tasks": [] })),
@@ -64,7 +64,7 @@ fn lists_are_bare_arrays_for_programs() {
 }
 
 #[test]
-fn a_log_that_cannot_be_read_is_no_success() {
+fn an_unreadable_log_is_a_failure() {
     let (_folder, peer) = peer(|asked, answer| {
         if asked.is("GET", "/v1/tasks") {
             return answer.json(json!({ "tasks": [] }));
@@ -79,12 +79,12 @@ fn a_log_that_cannot_be_read_is_no_success() {
 }
 
 #[test]
-fn a_deploy_waits_and_says_why_it_waits() {
+fn deploy_waits_and_reports_pending_tasks() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("shop.yaml");
     std::fs::write(&file, "name: shop\nservices:\n  web:\n    image: host\n    deploy: {replicas: 2}\n").unwrap();
     let deploy_as = |answer_to_wait: (u16, &'static str), phase: &'static str, changed: bool| {
-        // A change before this one was stopped: that is no news.
+        // An earlier rollout failed, which must not fail this deploy.
         let deployed = AtomicBool::new(false);
         peer(move |asked, answer| match (asked.method.as_str(), asked.path.split('?').next().unwrap_or_default()) {
             ("PUT", "/v1/apps/shop") => {
@@ -117,17 +117,17 @@ fn a_deploy_waits_and_says_why_it_waits() {
     let (_folder, runs) = deploy((200, ""));
     let (code, out, err) = told(&runs, &line);
     assert_eq!((code, out.as_str()), (0, ""));
-    assert!(err.starts_with("shop is accepted; 3 peers have it on disk\n") && err.contains("shop runs after"), "{err}");
+    assert!(err.starts_with("shop accepted; stored on 3 peers\n") && err.contains("shop is running after"), "{err}");
     let (_folder, late) = deploy((504, "timed_out"));
     let (code, _, err) = told(&late, &line);
     assert_eq!(code, 6);
     assert!(err.contains("shop.web.1 is pending: no room") && err.contains("web 0/2"), "{err}");
-    // Where the same is deployed once more that is still how it stands.
+    // Deploying the same file again reports the same failed rollout.
     for changed in [true, false] {
         let (_folder, stopped) = deploy_as((200, ""), "failed", changed);
         let (code, _, err) = told(&stopped, &line);
         assert_eq!(code, 1);
-        assert!(err.contains("shop.web: stopped with 1 of 2 changed: 1 of 2 tasks failed"), "{err}");
+        assert!(err.contains("rollout of shop.web stopped with 1 of 2 tasks updated: 1 of 2 tasks failed"), "{err}");
     }
     let (_folder, never) = deploy((422, "unplaceable"));
     assert_eq!(told(&never, &line).0, 7);
@@ -156,7 +156,7 @@ fn an_image_is_packed_and_sent() {
     }
     let (code, _, err) = told(&peer, &format!("image import {}", layout.display()));
     assert_eq!(code, 0, "{err}");
-    assert!(err.starts_with("web is imported"));
+    assert!(err.starts_with("imported web"));
     let asked = peer.asked();
     let mut archive = tar::Archive::new(&asked.last().unwrap().body[..]);
     let mut names = Vec::new();
@@ -171,7 +171,7 @@ fn an_image_is_packed_and_sent() {
 }
 
 #[test]
-fn a_pull_tells_how_far_it_is() {
+fn image_commands_report_progress() {
     let row = json!({ "name": "r.example/web", "digest": "sha256:0123456789abcdef", "bytes": 5, "machines": ["m1"] });
     let layer = |state: &str| json!({"layer": {"digest": "sha256:aa", "bytes": 5, "bytes_total": 5, "state": state}});
     let lines = [layer("fetching"), layer("fetching"), layer("ready"), json!({"pulled": row})];
@@ -196,19 +196,19 @@ fn a_pull_tells_how_far_it_is() {
     });
     let (code, out, err) = told(&peer, "image pull r.example/web");
     assert_eq!((code, out.as_str()), (0, ""), "{err}");
-    assert_eq!(err, "aa: fetching (5 B)\naa: ready (5 B)\nr.example/web is here: 5 B, 0123456789ab\n");
+    assert_eq!(err, "aa: fetching (5 B)\naa: ready (5 B)\npulled r.example/web: 5 B, 0123456789ab\n");
     let (code, out, _) = told(&peer, "-o json image pull r.example/web");
     assert!(code == 0 && out.contains("sha256:0123456789abcdef"), "{out}");
     let (code, _, err) = told(&peer, "image pull none");
     assert!(code == 3 && err.contains("nobody has it"), "{err}");
     let (code, _, err) = told(&peer, "image rm --force web");
-    assert!(code == 0 && err.contains("m1: web and 1 MiB given back"), "{err}");
+    assert!(code == 0 && err.contains("m1: removed web, freed 1 MiB"), "{err}");
     let (code, _, err) = told(&peer, "image gc --unused 7d");
     assert!(code == 1 && err.contains("m2: no connection"), "{err}");
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_failure() {
+fn a_closed_stdout_is_not_a_failure() {
     let (_folder, peer) = peer(|_, answer| {
         let rows: Vec<Value> = (0..5000).map(|_| row("running", json!({}))).collect();
         answer.json(json!({ "tasks": rows }));
@@ -222,7 +222,7 @@ fn a_reader_that_goes_away_is_no_failure() {
 }
 
 #[test]
-fn stopping_and_removing_ask_nothing_of_a_script() {
+fn stop_and_rm_do_not_prompt_without_a_terminal() {
     let (_folder, peer) = peer(|asked, answer| match (asked.method.as_str(), asked.path.split('?').next().unwrap()) {
         ("POST", "/v1/apps/shop/scale") | ("DELETE", "/v1/apps/shop") => {
             answer.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
@@ -234,8 +234,8 @@ fn stopping_and_removing_ask_nothing_of_a_script() {
         }
         _ => answer.refuse(404, "not_found", "?"),
     });
-    assert_eq!(told(&peer, "stop shop"), (0, String::new(), "shop has stopped\n".into()));
-    assert_eq!(told(&peer, "rm shop"), (0, String::new(), "shop is removed\n".into()));
+    assert_eq!(told(&peer, "stop shop"), (0, String::new(), "stopped shop\n".into()));
+    assert_eq!(told(&peer, "rm shop"), (0, String::new(), "removed shop\n".into()));
     assert_eq!(told(&peer, "scale shop.web=3 shop=1").2, "shop.web: 3 replicas\nshop: 1 replica\n");
     let (code, _, err) = told(&peer, "stop shop.web.2");
     assert_eq!(code, 4);
@@ -261,12 +261,12 @@ fn a_revision_of_an_earlier_generation_can_be_named() {
         }
         _ => answer.refuse(404, "not_found", "?"),
     });
-    assert_eq!(told(&peer, "rollback shop --to 1a"), (0, String::new(), "shop is as it was after 1a\n".into()));
+    assert_eq!(told(&peer, "rollback shop --to 1a"), (0, String::new(), "rolled shop back to revision 1a\n".into()));
 }
 
-/// What others change at the same moment stays as they want it.
+/// Writing the whole spec would overwrite concurrent changes.
 #[test]
-fn a_restart_writes_no_app_back() {
+fn restart_does_not_rewrite_the_app() {
     let (_folder, peer) = peer(|asked, answer| match asked.path.split('?').next().unwrap() {
         "/v1/apps/shop/restart" => {
             answer.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
@@ -289,7 +289,7 @@ fn a_restart_writes_no_app_back() {
 }
 
 #[test]
-fn a_restart_of_a_service_is_its_own_matter() {
+fn restart_ignores_the_rollouts_of_other_services() {
     let restarted = AtomicBool::new(false);
     let (_folder, peer) = peer(move |asked, answer| match asked.path.split('?').next().unwrap() {
         "/v1/apps/shop/restart" => {
@@ -314,11 +314,11 @@ fn a_restart_of_a_service_is_its_own_matter() {
     });
     let (code, _, err) = told(&peer, "restart --timeout 300ms shop.web");
     assert_eq!(code, 0, "{err}");
-    assert!(err.contains("shop.web runs after"), "{err}");
+    assert!(err.contains("shop.web is running after"), "{err}");
 }
 
 #[test]
-fn a_task_that_failed_does_not_run() {
+fn waiting_for_a_failed_task_fails() {
     for (end, code) in [
         (row("failed", json!({ "reason": "no such image" })), 1),
         (row("exited", json!({ "exit_code": 0 })), 0),
@@ -336,7 +336,7 @@ fn a_task_that_failed_does_not_run() {
 }
 
 #[test]
-fn the_own_version_is_told_without_a_peer() {
+fn version_works_without_a_peer() {
     let folder = tempfile::tempdir().unwrap();
     let output = rialto(&folder.path().join("nobody"), "version").output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -345,7 +345,7 @@ fn the_own_version_is_told_without_a_peer() {
 }
 
 #[test]
-fn what_cannot_be_explained_or_foreseen_has_its_code() {
+fn explain_foresee_and_rebalance_map_errors_to_exit_codes() {
     let (_folder, peer) = peer(|asked, answer| match asked.path.as_str() {
         "/v1/explain/shop.web" => answer.json(json!({
             "app": "shop", "generation": 1, "steward": "m2", "told_by": "m1", "by_steward": false, "services": [],
@@ -360,7 +360,7 @@ fn what_cannot_be_explained_or_foreseen_has_its_code() {
     });
     let (code, out, err) = told(&peer, "explain shop.web");
     assert_eq!((code, err.as_str()), (0, "m2, which looks after shop, cannot be asked\n"));
-    assert_eq!(out, "shop: m2 looks after it; this is what m1 knows\n");
+    assert_eq!(out, "shop: steward is m2; reported by m1 from its own ledger\n");
     assert_eq!(told(&peer, "explain nosuch").0, 3);
     let (code, out, err) = told(&peer, "foresee --lose m1");
     assert_eq!((code, out.as_str()), (1, ""));
@@ -368,6 +368,6 @@ fn what_cannot_be_explained_or_foreseen_has_its_code() {
     assert_eq!(told(&peer, "foresee --deploy /no/such/file").0, 3);
     assert_eq!(told(&peer, "foresee --add 1 --add 2 --like m1").0, 2);
     let (code, out, err) = told(&peer, "rebalance --dry-run");
-    assert_eq!((code, out.as_str(), err.as_str()), (0, "", "no move pays more than it costs\n"));
+    assert_eq!((code, out.as_str(), err.as_str()), (0, "", "no move would gain more than a restart costs\n"));
     assert_eq!(told(&peer, "rebalance").0, 3, "it is a POST");
 }

@@ -1,4 +1,4 @@
-//! `rialto run` against a peer that says what the test wants: it ends as its task does, and does not end without it.
+//! Tests of `rialto run` against a fake peer: exit codes, signals and reconnects.
 
 mod program;
 
@@ -13,10 +13,10 @@ use program::fake::Peer;
 use program::{output, output_at, peer, rialto, row, told};
 use serde_json::{Value, json};
 
-/// Long enough for anything.
+/// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A peer whose runs print something and then come to `end`.
+/// Starts a peer whose runs print output and then reach the state `end`.
 fn running(end: Value) -> (tempfile::TempDir, Peer) {
     peer(move |asked, answer| {
         assert!(asked.is("POST", "/v1/runs"), "{asked:?}");
@@ -41,7 +41,7 @@ fn a_run_exits_with_its_tasks_code() {
             "err\nrialto: no such program\n",
         ),
         (row("failed", json!({ "reason": "no such image" })), 125, "err\nrialto: no such image\n"),
-        (row("running", json!({ "lost": true })), 125, "err\nrialto: m2 was lost, the command may have run\n"),
+        (row("running", json!({ "lost": true })), 125, "err\nrialto: m2 was lost; the command may have run\n"),
     ] {
         let (_folder, peer) = running(end);
         assert_eq!(told(&peer, "run host true"), (code, "out\n".into(), said.into()));
@@ -49,7 +49,7 @@ fn a_run_exits_with_its_tasks_code() {
 }
 
 #[test]
-fn a_run_says_what_it_wants() {
+fn run_flags_reach_the_spec() {
     let (_folder, peer) = running(row("exited", json!({ "exit_code": 0 })));
     told(&peer, "run --name job --cpus 0.5 --memory 64m -e A=1 -p 8080:80 --retries 2 web:1 -- serve -x");
     let body = peer.asked()[0].json();
@@ -85,7 +85,7 @@ fn a_detached_run_prints_its_tasks_name() {
     assert_eq!(told(&peer, "run -d --name job host sleep 9"), (0, "job.run.1\n".into(), String::new()));
 }
 
-/// A peer whose run goes on until it is scaled to nothing.
+/// Starts a peer whose run continues until it is scaled to zero.
 fn stoppable() -> (tempfile::TempDir, Peer) {
     let stopped = std::sync::Arc::new((std::sync::Mutex::new(false), std::sync::Condvar::new()));
     peer(move |asked, answer| {
@@ -120,16 +120,16 @@ fn an_interrupt_stops_the_task() {
 }
 
 #[test]
-fn a_run_stops_when_its_time_is_over() {
+fn a_run_stops_on_timeout() {
     let (_folder, peer) = stoppable();
     let (code, out, err) = told(&peer, "run --name job --timeout 100ms host work");
     assert_eq!((code, out.as_str()), (125, "go\n"));
-    assert_eq!(err, "rialto: the time is over: the task was stopped\n");
+    assert_eq!(err, "rialto: timed out; the task was stopped\n");
     assert!(peer.asked().iter().any(|asked| asked.is("POST", "/v1/apps/job/scale")));
 }
 
 #[test]
-fn a_run_stops_when_nobody_reads_it() {
+fn a_run_stops_when_stdout_is_closed() {
     let (_folder, peer) = peer(|asked, answer| {
         if asked.is("POST", "/v1/apps/job/scale") {
             return answer.json(json!({ "app": "job", "generation": 1, "copies": 1, "changed": true }));
@@ -147,7 +147,7 @@ fn a_run_stops_when_nobody_reads_it() {
 }
 
 #[test]
-fn a_peer_that_goes_away_is_found_again() {
+fn a_run_reconnects_after_losing_its_peer() {
     let (_folder, peer) = peer(|asked, answer| match asked.path.split('?').next() {
         Some("/v1/runs") => {
             let mut lines = answer.lines();
@@ -157,7 +157,7 @@ fn a_peer_that_goes_away_is_found_again() {
         }
         Some("/v1/tasks/job.run.1") => answer.json(row("exited", json!({ "exit_code": 4 }))),
         Some("/v1/logs/job.run.1") => {
-            // Its beginning is kept no longer.
+            // The beginning of the log is no longer retained.
             let mut lines = answer.lines();
             lines.line(&output_at(8, "stdout", "dHdvCg=="));
             lines.line(&output_at(9, "stdout", "dGhyZWUK"));
@@ -195,7 +195,7 @@ fn an_interrupt_stops_the_task_though_its_peer_went_away() {
 }
 
 #[test]
-fn a_run_whose_output_cannot_be_read_is_no_success() {
+fn a_run_with_unreadable_output_fails() {
     let unread = json!({ "failed": { "code": "unreachable", "message": "m2 cannot be reached" } });
     let run = |later: Option<Value>| {
         let unread = unread.clone();
@@ -206,7 +206,7 @@ fn a_run_whose_output_cannot_be_read_is_no_success() {
                 lines.line(&unread);
                 lines.line(&json!({ "state": row("exited", json!({ "exit_code": 0 })) }));
             } else {
-                // The whole of it, from its beginning.
+                // The complete log.
                 lines.line(&output("stdout", "b3V0CmVuZAo="));
                 later.iter().for_each(|line| lines.line(line));
             }
@@ -218,5 +218,5 @@ fn a_run_whose_output_cannot_be_read_is_no_success() {
     let (_folder, cut) = run(Some(unread.clone()));
     let (code, out, err) = told(&cut, "run host work");
     assert_eq!((code, out.as_str()), (125, "out\nend\n"));
-    assert!(err.contains("ended with code 0, and its output cannot be read: m2 cannot be reached"), "{err}");
+    assert!(err.contains("exited with code 0, but its output cannot be read: m2 cannot be reached"), "{err}");
 }

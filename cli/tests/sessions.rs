@@ -1,4 +1,4 @@
-//! What goes on for as long as a connection or a lease does: commands in containers, backups, locks.
+//! Tests of commands that hold a connection or a lease: `exec`, `volume backup` and `lock`.
 
 mod program;
 
@@ -17,18 +17,18 @@ use rialto_protocol::session::Frame;
 use serde_json::json;
 
 #[test]
-fn a_command_that_does_not_read_can_be_left() {
+fn exec_can_be_interrupted_while_input_is_blocked() {
     let (tell, heard) = mpsc::channel();
     let (_folder, peer) = peer(move |_, answer| {
         let mut session = answer.session();
-        // What is wanted takes less: the rest is input.
+        // This is more than the opening frame, so input has started to flow.
         session.read_exact(&mut [0; 100_000]).unwrap();
         tell.send(session).unwrap();
     });
     let mut command = rialto(&peer.socket, "exec -i shop.web.1 -- sleep 9");
     let mut child = command.stdin(File::open("/dev/zero").unwrap()).stderr(Stdio::null()).spawn().unwrap();
     let _unread = heard.recv_timeout(Duration::from_secs(10)).unwrap();
-    // Nothing tells when the connection is full.
+    // There is no way to detect that the connection is full, so keep signalling.
     let ended = (0..500).find_map(|_| {
         kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
         sleep(Duration::from_millis(10));
@@ -42,14 +42,14 @@ fn a_command_that_does_not_read_can_be_left() {
 }
 
 #[test]
-fn a_backup_takes_the_place_of_files_alone() {
+fn a_backup_replaces_only_regular_files() {
     let (folder, peer) = peer(|asked, answer| {
         assert!(asked.is("GET", "/v1/volumes/data/copy"), "{asked:?}");
         let mut session = answer.session();
         for frame in [Frame::Output(b"archive".to_vec()), Frame::Ended(0)] {
             session.write_all(&frame.encode()).unwrap();
         }
-        // It ends when the other side has heard everything.
+        // The client closes the connection once it has read everything.
         let _ = session.read_to_end(&mut Vec::new());
     });
     let (file, link) = (folder.path().join("data.tar"), folder.path().join("link"));
@@ -65,7 +65,7 @@ fn a_backup_takes_the_place_of_files_alone() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn what_holds_a_lock_is_not_suspended_from_the_keyboard() {
+fn a_lock_holder_ignores_ctrl_z() {
     let (_folder, peer) = peer(|asked, answer| match asked.path.as_str() {
         "/v1/locks/sessions" => answer.json(json!({ "session": "1", "ttl_seconds": 15 })),
         "/v1/locks/queues/nightly" => {

@@ -1,4 +1,4 @@
-//! The calls, one function each.
+//! The methods of [`Client`], one per API call.
 
 use std::io;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use rialto_protocol::snapshot::Snapshot;
 use crate::transport::Call;
 use crate::{Client, Error, Lines};
 
-/// Each machine has so long to delete images, and some are asked at once.
+/// The extra timeout of calls that delete images on every machine.
 const DELETING_MAX: Duration = Duration::from_secs(300);
 
-/// What a call may wait for.
+/// The state that a call waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     Running,
@@ -41,103 +41,105 @@ impl Wait {
     }
 }
 
-/// Which part of what tasks print is wanted; everything, unless it says otherwise.
+/// The range of a log to return. The default is the whole log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// Of the past only so many lines of each task.
+    /// Return at most this many past lines of each task.
     pub tail: Option<u32>,
-    /// Only what was printed from then on, ms since 1970,
+    /// Return output from this time on, in Unix milliseconds.
     pub since: Option<u64>,
-    /// and before then.
+    /// Return output before this time, in Unix milliseconds.
     pub until: Option<u64>,
 }
 
-/// What an imported image is to be called.
+/// How to name an imported image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Naming<'a> {
     As(&'a str),
-    /// As the archive calls it, or else so; without either it is refused.
+    /// Use the name in the archive, or else this fallback. The import is rejected if there is neither.
     OwnOr(Option<&'a str>),
 }
 
 impl Client {
-    /// `GET /v1/status`.
+    /// Returns a summary of the cluster (`GET /v1/status`).
     pub async fn status(&self) -> Result<Answer<Status>, Error> {
         self.ask(Call::get("/v1/status")).await
     }
 
-    /// `GET /v1/version`: the version of the peer's program.
+    /// Returns the peer's version (`GET /v1/version`).
     pub async fn version(&self) -> Result<serde_json::Value, Error> {
         self.ask(Call::get("/v1/version")).await
     }
 
-    /// `GET /v1/doctor`: what the peer finds when it looks at its own machine.
+    /// Runs the peer's checks of its own machine (`GET /v1/doctor`).
     pub async fn doctor(&self) -> Result<Answer<Doctor>, Error> {
         self.ask(Call::get("/v1/doctor")).await
     }
 
-    /// `GET /v1/locks`: the lock group as the peer knows it.
+    /// Returns the peer's view of the lock group (`GET /v1/locks`).
     pub async fn locks(&self) -> Result<Answer<Locks>, Error> {
         self.ask(Call::get("/v1/locks")).await
     }
 
-    /// `POST /v1/locks/force-new-group`: the peer's own part is all that is left of the lock group.
+    /// Recreates the lock group from this peer's state, which may lose leases (`POST /v1/locks/force-new-group`).
     pub async fn force_new_lock_group(&self) -> Result<(), Error> {
         let path = "/v1/locks/force-new-group?lose_leases=true";
         let _: serde_json::Value = self.ask(Call::bare(Method::POST, path)).await?;
         Ok(())
     }
 
-    /// `POST /v1/locks/sessions`: a lease, to wait and to hold by.
+    /// Creates a lease for acquiring locks (`POST /v1/locks/sessions`).
     pub async fn lock_session(&self, ttl_seconds: u32) -> Result<Answer<LockSession>, Error> {
         self.ask(Call::with(Method::POST, "/v1/locks/sessions", &LockSessionBody { ttl_seconds })).await
     }
 
-    /// `POST /v1/locks/sessions/{session}/renew`: the lease has its whole time anew.
+    /// Resets a lease to its full TTL (`POST /v1/locks/sessions/{session}/renew`).
     pub async fn renew_lock_session(&self, session: &str) -> Result<Answer<LockSession>, Error> {
         let path = format!("/v1/locks/sessions/{}/renew", escaped(session));
         self.ask(Call::bare(Method::POST, path)).await
     }
 
-    /// `DELETE /v1/locks/sessions/{session}`: the lease ends, and everything that hangs on it.
+    /// Revokes a lease and releases everything attached to it (`DELETE /v1/locks/sessions/{session}`).
     pub async fn end_lock_session(&self, session: &str) -> Result<(), Error> {
         let path = format!("/v1/locks/sessions/{}", escaped(session));
         let _: serde_json::Value = self.ask(Call::bare(Method::DELETE, path)).await?;
         Ok(())
     }
 
-    /// `POST /v1/locks/queues/{name}`: waits for a lock, or to lead. Dropping the lines before the last gives the place up.
+    /// Queues for a lock or a leadership (`POST /v1/locks/queues/{name}`).
+    ///
+    /// Dropping the stream before its last line leaves the queue.
     pub async fn wait_for_lock(&self, name: &str, body: &LockPlaceBody) -> Result<Lines<LockLine>, Error> {
         self.follow(Call::with(Method::POST, format!("/v1/locks/queues/{}", escaped(name)), body)).await
     }
 
-    /// `GET /v1/locks/queues`: all locks and elections that somebody holds or waits for.
+    /// Lists the locks and elections that have a holder or a queue (`GET /v1/locks/queues`).
     pub async fn lock_queues(&self) -> Result<Answer<LockQueues>, Error> {
         self.ask(Call::get("/v1/locks/queues")).await
     }
 
-    /// `GET /v1/locks/queues/{name}`.
+    /// Returns the holder and the queue of a lock (`GET /v1/locks/queues/{name}`).
     pub async fn lock_queue(&self, name: &str) -> Result<Answer<LockQueue>, Error> {
         self.ask(Call::get(format!("/v1/locks/queues/{}", escaped(name)))).await
     }
 
-    /// `GET /v1/locks/queues/{name}?follow=true`: as it is, and again whenever it has changed.
+    /// Streams a lock's current state and every change to it (`GET /v1/locks/queues/{name}?follow=true`).
     pub async fn follow_lock_queue(&self, name: &str) -> Result<Lines<LockQueue>, Error> {
         self.follow(Call::get(format!("/v1/locks/queues/{}?follow=true", escaped(name)))).await
     }
 
-    /// `DELETE /v1/locks/queues/{name}`: ends the session of whoever holds, or leads, by that token.
+    /// Revokes the lease of the holder that has this fencing token (`DELETE /v1/locks/queues/{name}`).
     pub async fn break_lock(&self, name: &str, token: i64) -> Result<Answer<LockPlace>, Error> {
         let path = format!("/v1/locks/queues/{}?token={token}", escaped(name));
         self.ask(Call::bare(Method::DELETE, path)).await
     }
 
-    /// `GET /v1/machines`.
+    /// Lists the machines (`GET /v1/machines`).
     pub async fn machines(&self) -> Result<Answer<Machines>, Error> {
         self.ask(Call::get("/v1/machines")).await
     }
 
-    /// `POST /v1/machines/{machine}/drain` or `undrain`: it takes no more work, or takes work again.
+    /// Drains a machine, or undrains it if `on` is false (`POST /v1/machines/{machine}/drain` or `undrain`).
     pub async fn drain(&self, machine: &str, on: bool) -> Result<(), Error> {
         let verb = if on { "drain" } else { "undrain" };
         let path = format!("/v1/machines/{}/{verb}", escaped(machine));
@@ -145,8 +147,10 @@ impl Client {
         Ok(())
     }
 
-    /// `DELETE /v1/machines/{machine}`: it is a member no more; `force`: though it is up; `last`: its key was stolen,
-    /// and what it wrote with a higher number counts no more.
+    /// Removes a machine from the cluster (`DELETE /v1/machines/{machine}`).
+    ///
+    /// `force` removes it even if it is up. `last` is for a stolen key: peers ignore the machine's records with a
+    /// higher sequence number.
     pub async fn remove_machine(
         &self,
         machine: &str,
@@ -159,30 +163,32 @@ impl Client {
         self.ask(Call::bare(Method::DELETE, query.0)).await
     }
 
-    /// `POST /v1/machines/unfreeze`: replacements that the storm gate holds back go ahead.
+    /// Releases the replacements that are held back after a mass failure (`POST /v1/machines/unfreeze`).
     pub async fn unfreeze(&self) -> Result<serde_json::Value, Error> {
         self.ask(Call::bare(Method::POST, "/v1/machines/unfreeze")).await
     }
 
-    /// `GET /v1/apps/{app}/history`; `all`: also earlier generations, and what stewards wrote down.
+    /// Lists an app's revisions (`GET /v1/apps/{app}/history`).
+    ///
+    /// `all` includes earlier generations and the steward's records of finished work.
     pub async fn history(&self, app: &str, all: bool) -> Result<Answer<History>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/history", escaped(app)));
         query.add("all", all.then_some("true"));
         self.ask(Call::get(query.0)).await
     }
 
-    /// `POST /v1/apps/{app}/rollback`: the app reads as it did after an earlier change.
+    /// Restores an app to the revision `to` (`POST /v1/apps/{app}/rollback`).
     pub async fn rollback(&self, app: &str, to: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
         let body = RollbackBody { change: change.hex(), to: to.into() };
         self.ask(Call::with(Method::POST, format!("/v1/apps/{}/rollback", escaped(app)), &body)).await
     }
 
-    /// `GET /v1/apps/{app}/rollout`: how the last changes of its services stand.
+    /// Returns the latest rollout of each service (`GET /v1/apps/{app}/rollout`).
     pub async fn rollouts(&self, app: &str) -> Result<Answer<Rollouts>, Error> {
         self.ask(Call::get(format!("/v1/apps/{}/rollout", escaped(app)))).await
     }
 
-    /// `POST /v1/apps/{app}/rollout`: `pause`, `resume`, `promote` or `rollback`.
+    /// Controls a rollout (`POST /v1/apps/{app}/rollout`). `action` is `pause`, `resume`, `promote` or `rollback`.
     pub async fn order_rollout(
         &self,
         app: &str,
@@ -194,37 +200,39 @@ impl Client {
         self.ask(Call::with(Method::POST, format!("/v1/apps/{}/rollout", escaped(app)), &body)).await
     }
 
-    /// `POST /v1/apps/{app}/run`: a service that runs to its end runs once more.
+    /// Runs a batch or scheduled service once (`POST /v1/apps/{app}/run`).
     pub async fn dispatch(&self, app: &str, service: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
         let body = DispatchBody { change: change.hex(), service: service.into() };
         self.ask(Call::with(Method::POST, format!("/v1/apps/{}/run", escaped(app)), &body)).await
     }
 
-    /// `GET /v1/explain/{name}`: why tasks of an app, a service or one task wait.
+    /// Explains why the tasks of an app or a service, or one task, are pending (`GET /v1/explain/{name}`).
     pub async fn explain(&self, name: &str) -> Result<Answer<Explanation>, Error> {
         self.ask(Call::get(format!("/v1/explain/{}", escaped(name)))).await
     }
 
-    /// `GET /v1/rebalance`: moves that would even out the load; with `begin` (`POST`) they are made.
+    /// Returns the moves that would even out load (`GET /v1/rebalance`). With `begin`, also starts them (`POST`).
     pub async fn rebalance(&self, begin: bool) -> Result<Answer<Rebalance>, Error> {
         let method = if begin { Method::POST } else { Method::GET };
         self.ask(Call::bare(method, "/v1/rebalance")).await
     }
 
-    /// `GET /v1/ledger`: everything that the peer holds.
+    /// Downloads the peer's copy of the ledger (`GET /v1/ledger`).
     pub async fn ledger(&self) -> Result<Snapshot, Error> {
         let (peer, bytes) = self.fetch(Call::get("/v1/ledger")).await?;
         Snapshot::from_bytes(&bytes).map_err(|error| Error::Unreadable { peer, why: error.to_string() })
     }
 
-    /// `POST /v1/invitations`: a token that lets machines join.
+    /// Creates a join token (`POST /v1/invitations`).
     pub async fn invite(&self, ttl: Duration, uses: u32) -> Result<Answer<Invited>, Error> {
         let body = InviteBody { ttl_seconds: ttl.as_secs(), uses };
         self.ask(Call::with(Method::POST, "/v1/invitations", &body)).await
     }
 
-    /// `GET /v1/tasks`: the tasks of everything, or of what `name` says: `app`, `app.service` or `app.service.slot`.
-    /// `all` shows every finished one that is kept, not the last hundred.
+    /// Lists tasks (`GET /v1/tasks`).
+    ///
+    /// `name` selects `app`, `app.service` or `app.service.slot`. `all` includes every retained finished task instead
+    /// of the last 100.
     pub async fn tasks(&self, name: Option<&str>, all: bool) -> Result<Answer<Tasks>, Error> {
         let mut query = Query::new("/v1/tasks");
         for (key, part) in
@@ -236,8 +244,10 @@ impl Client {
         self.ask(Call::get(query.0)).await
     }
 
-    /// `GET /v1/tasks/{task}`: one task, `app.service.slot`; with a wait not before it runs or is
-    /// finished, or [`Error::Refused`] by `timed_out` after `at_most`.
+    /// Returns the task `app.service.slot` (`GET /v1/tasks/{task}`).
+    ///
+    /// With `wait`, the call returns once the task reaches that state. If the duration passes first, it fails with
+    /// [`Error::Refused`] and the code `timed_out`.
     pub async fn task(&self, task: &str, wait: Option<(Wait, Duration)>) -> Result<Answer<TaskRow>, Error> {
         let mut query = Query::new(format!("/v1/tasks/{}", escaped(task)));
         let mut extra = Duration::ZERO;
@@ -249,18 +259,19 @@ impl Client {
         self.ask(Call::get(query.0).waiting(extra)).await
     }
 
-    /// `GET /v1/apps`.
+    /// Lists the apps (`GET /v1/apps`).
     pub async fn apps(&self) -> Result<Answer<Apps>, Error> {
         self.ask(Call::get("/v1/apps")).await
     }
 
-    /// `GET /v1/apps/{app}`.
+    /// Returns an app and its spec (`GET /v1/apps/{app}`).
     pub async fn app(&self, app: &str) -> Result<Answer<App>, Error> {
         self.ask(Call::get(format!("/v1/apps/{}", escaped(app)))).await
     }
 
-    /// `PUT /v1/apps/{app}`: makes the app read so.
-    /// `resolve`: names of images are read anew, though the app's stay the same.
+    /// Creates an app or replaces its spec (`PUT /v1/apps/{app}`).
+    ///
+    /// `resolve` resolves image tags again, even those that the app already uses.
     pub async fn deploy(
         &self,
         app: &str,
@@ -272,7 +283,7 @@ impl Client {
         self.ask(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
     }
 
-    /// The same with the digests that [`Client::image_digests`] has found: no registry is asked again.
+    /// Like [`Client::deploy`], but uses the digests from [`Client::image_digests`] without querying a registry.
     pub async fn deploy_as_planned(
         &self,
         app: &str,
@@ -283,20 +294,21 @@ impl Client {
         self.ask(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
     }
 
-    /// `POST /v1/apps/{app}/images`: what the names of images would mean to the app if it were deployed now.
-    /// `resolve`: also those that it has already.
+    /// Resolves the images in `spec` as a deploy would (`POST /v1/apps/{app}/images`).
+    ///
+    /// `resolve` resolves image tags again, even those that the app already uses.
     pub async fn image_digests(&self, app: &str, spec: AppSpec, resolve: bool) -> Result<Answer<Resolved>, Error> {
         let path = format!("/v1/apps/{}/images", escaped(app));
         self.ask(Call::with(Method::POST, path, &ImagesBody { spec, resolve })).await
     }
 
-    /// `DELETE /v1/apps/{app}`: ends the app's generation and everything that runs of it.
+    /// Removes an app, which ends its generation and stops its tasks (`DELETE /v1/apps/{app}`).
     pub async fn remove(&self, app: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
         let path = format!("/v1/apps/{}?change={}", escaped(app), change.hex());
         self.ask(Call::bare(Method::DELETE, path)).await
     }
 
-    /// `POST /v1/apps/{app}/scale`: sets the number of replicas, of one service or of all.
+    /// Sets the replica count of one service, or of all (`POST /v1/apps/{app}/scale`).
     pub async fn scale(
         &self,
         app: &str,
@@ -308,7 +320,7 @@ impl Client {
         self.ask(Call::with(Method::POST, format!("/v1/apps/{}/scale", escaped(app)), &body)).await
     }
 
-    /// `POST /v1/apps/{app}/restart`: the tasks of one service, or of all, start anew.
+    /// Restarts the tasks of one service, or of all (`POST /v1/apps/{app}/restart`).
     pub async fn restart_app(
         &self,
         app: &str,
@@ -321,8 +333,9 @@ impl Client {
         self.ask(Call::bare(Method::POST, query.0)).await
     }
 
-    /// `GET /v1/apps/{app}/wait`: answers when `app` or `app.service` runs or is finished, or is refused by
-    /// `timed_out` after `at_most`, by `unplaceable` where that can never be.
+    /// Waits until `app` or `app.service` reaches a state (`GET /v1/apps/{app}/wait`).
+    ///
+    /// Fails with the code `timed_out` after `at_most`, or with `unplaceable` if no machine could ever run it.
     pub async fn wait(&self, name: &str, until: Wait, at_most: Duration) -> Result<Answer<Tasks>, Error> {
         let (app, service) = name.split_once('.').map_or((name, None), |(app, service)| (app, Some(service)));
         let mut query = Query::new(format!("/v1/apps/{}/wait", escaped(app)));
@@ -332,19 +345,21 @@ impl Client {
         self.ask(Call::get(query.0).waiting(at_most)).await
     }
 
-    /// `POST /v1/runs?follow=true`: starts a single run and follows its output to its end.
+    /// Starts a one-off run and streams its output until it ends (`POST /v1/runs?follow=true`).
     pub async fn run(&self, body: &RunBody) -> Result<Lines<LogLine>, Error> {
-        // It answers when the run is accepted by as many peers as can be had.
+        // The response starts once the run is stored on as many peers as are available.
         self.follow(Call::with(Method::POST, "/v1/runs?follow=true", body)).await
     }
 
-    /// `POST /v1/runs`: starts a single run, and answers when it is accepted.
+    /// Starts a one-off run and returns once it is accepted (`POST /v1/runs`).
     pub async fn start(&self, body: &RunBody) -> Result<Answer<Changed>, Error> {
         self.ask(Call::with(Method::POST, "/v1/runs", body)).await
     }
 
-    /// `GET /v1/logs/{name}`: the output of a task, of a service's tasks, or of an app's; with `follow` for as long
-    /// as they run, and an output without data where a task's past ends.
+    /// Streams the output of a task, a service or an app (`GET /v1/logs/{name}`).
+    ///
+    /// With `follow`, the stream continues while the tasks run, and an output line without data marks the end of each
+    /// task's backlog.
     pub async fn logs(&self, name: &str, follow: bool, part: Part) -> Result<Lines<LogLine>, Error> {
         let mut query = Query::new(format!("/v1/logs/{}", escaped(name)));
         query.add("follow", follow.then_some("true"));
@@ -354,7 +369,7 @@ impl Client {
         self.follow(Call::get(query.0)).await
     }
 
-    /// `GET /v1/stats`: what running tasks use, of everything, of an app, or of one of its services.
+    /// Returns the resource usage of running tasks, optionally of one app or service (`GET /v1/stats`).
     pub async fn stats(&self, app: Option<&str>, service: Option<&str>) -> Result<Answer<Stats>, Error> {
         let mut query = Query::new("/v1/stats");
         query.add("app", app);
@@ -362,18 +377,19 @@ impl Client {
         self.ask(Call::get(query.0)).await
     }
 
-    /// `GET /v1/images`.
+    /// Lists the images (`GET /v1/images`).
     pub async fn images(&self) -> Result<Answer<Images>, Error> {
         self.ask(Call::get("/v1/images")).await
     }
 
-    /// `GET /v1/images/{name}`.
+    /// Returns an image and its configuration (`GET /v1/images/{name}`).
     pub async fn image(&self, name: &str) -> Result<Answer<ImageDetail>, Error> {
         self.ask(Call::get(format!("/v1/images/{}", escaped(name)))).await
     }
 
-    /// `POST /v1/images?name=&fallback=`: sends an OCI image layout, or what `docker save` wrote, as a tar archive,
-    /// piece by piece as it is made. It is sent to one peer and not repeated.
+    /// Uploads a tar archive of an OCI image layout or from `docker save` (`POST /v1/images`).
+    ///
+    /// The archive is streamed, so the request goes to one peer and is not retried.
     pub async fn import<S>(&self, name: Naming<'_>, archive: S) -> Result<Answer<ImageRow>, Error>
     where
         S: Stream<Item = io::Result<Bytes>> + Send + 'static,
@@ -387,54 +403,56 @@ impl Client {
         self.send(&query.0, body).await
     }
 
-    /// `POST /v1/images/{name}/pull`: has the peer bring an image from its registry, and follows how far it is. The
-    /// last line is [`PullLine::Pulled`] or [`PullLine::Failed`].
+    /// Pulls an image from its registry and streams the progress (`POST /v1/images/{name}/pull`).
+    ///
+    /// The last line is [`PullLine::Pulled`] or [`PullLine::Failed`].
     pub async fn pull(&self, name: &str) -> Result<Lines<PullLine>, Error> {
         let path = format!("/v1/images/{}/pull", escaped(name));
         self.follow(Call::bare(Method::POST, path)).await
     }
 
-    /// `GET /v1/pulls`: how far the images are that tasks of an app wait for.
+    /// Returns the progress of the pulls that an app's tasks are waiting for (`GET /v1/pulls`).
     pub async fn pulls(&self, app: &str) -> Result<Answer<Pulls>, Error> {
         let mut query = Query::new("/v1/pulls");
         query.add("app", Some(app));
         self.ask(Call::get(query.0)).await
     }
 
-    /// `DELETE /v1/images/{name}`: takes an image from every machine that has it; by `force` even if an app wants it.
+    /// Removes an image from all machines (`DELETE /v1/images/{name}`). `force` removes it even if an app uses it.
     pub async fn remove_image(&self, name: &str, force: bool) -> Result<Answer<Freed>, Error> {
         let mut query = Query::new(format!("/v1/images/{}", escaped(name)));
         query.add("force", force.then_some("true"));
         self.ask(Call::bare(Method::DELETE, query.0).waiting(DELETING_MAX)).await
     }
 
-    /// `POST /v1/blobs/gc`: has every machine give back what nothing needs, and by `unused_for` also the images that
-    /// no task has used for so long and that can be had again.
+    /// Deletes unreferenced layers on all machines (`POST /v1/blobs/gc`).
+    ///
+    /// `unused_for` also deletes images that can be pulled again and that no task has used for that long.
     pub async fn collect_images(&self, unused_for: Option<Duration>) -> Result<Answer<Freed>, Error> {
         let mut query = Query::new("/v1/blobs/gc");
         query.add("unused_ms", unused_for.map(|time| time.as_millis().to_string()).as_deref());
         self.ask(Call::bare(Method::POST, query.0).waiting(DELETING_MAX)).await
     }
 
-    /// `GET /v1/volumes`.
+    /// Lists the volumes (`GET /v1/volumes`).
     pub async fn volumes(&self) -> Result<Answer<Volumes>, Error> {
         self.ask(Call::get("/v1/volumes")).await
     }
 
-    /// `GET /v1/volumes/{name}`: the volume that counts, or the one of a machine.
+    /// Returns the active volume of this name, or the copy on `machine` (`GET /v1/volumes/{name}`).
     pub async fn volume(&self, name: &str, machine: Option<&str>) -> Result<Answer<VolumeRow>, Error> {
         let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
         query.add("machine", machine);
         self.ask(Call::get(query.0)).await
     }
 
-    /// `POST /v1/volumes`: makes a volume on a machine, or on the one that is asked.
+    /// Creates a volume on `machine`, by default on the connected peer's (`POST /v1/volumes`).
     pub async fn make_volume(&self, name: &str, machine: Option<&str>) -> Result<Answer<VolumeRow>, Error> {
         let body = VolumeBody { name: name.into(), machine: machine.map(Into::into) };
         self.ask(Call::with(Method::POST, "/v1/volumes", &body)).await
     }
 
-    /// `DELETE /v1/volumes/{name}`: deletes it with everything in it; `force`: though an app names it.
+    /// Deletes a volume and its data (`DELETE /v1/volumes/{name}`). `force` deletes it even if an app refers to it.
     pub async fn remove_volume(
         &self,
         name: &str,
@@ -447,64 +465,64 @@ impl Client {
         self.ask(Call::bare(Method::DELETE, query.0)).await
     }
 
-    /// `POST /v1/volumes/{name}/release`: gives up a volume whose machine is down.
+    /// Abandons a volume whose machine is down (`POST /v1/volumes/{name}/release`).
     pub async fn release_volume(&self, name: &str) -> Result<Answer<VolumeRow>, Error> {
         self.ask(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
     }
 
-    /// `POST /v1/tasks/{task}/restart`: one task starts anew; the row of what ends.
+    /// Restarts one task and returns the attempt that is being stopped (`POST /v1/tasks/{task}/restart`).
     pub async fn restart(&self, task: &str) -> Result<Answer<TaskRow>, Error> {
         self.ask(Call::bare(Method::POST, format!("/v1/tasks/{}/restart", escaped(task)))).await
     }
 
-    /// `GET /v1/logins`: the registries that people have logged in at.
+    /// Lists the registries that have stored credentials (`GET /v1/logins`).
     pub async fn logins(&self) -> Result<Answer<Logins>, Error> {
         self.ask(Call::get("/v1/logins")).await
     }
 
-    /// `PUT /v1/logins/{registry}`; `unchecked`: the registry is not asked whether it opens.
+    /// Stores registry credentials (`PUT /v1/logins/{registry}`). `unchecked` skips verifying them with the registry.
     pub async fn log_in(&self, registry: &str, login: &LoginBody, unchecked: bool) -> Result<Answer<SecretSet>, Error> {
         let mut query = Query::new(format!("/v1/logins/{}", escaped(registry)));
         query.add("unchecked", unchecked.then_some("true"));
         self.ask(Call::with(Method::PUT, query.0, login)).await
     }
 
-    /// `DELETE /v1/logins/{registry}`.
+    /// Removes registry credentials (`DELETE /v1/logins/{registry}`).
     pub async fn log_out(&self, registry: &str) -> Result<Answer<LoginRow>, Error> {
         self.ask(Call::bare(Method::DELETE, format!("/v1/logins/{}", escaped(registry)))).await
     }
 
-    /// `GET /v1/secrets`: which are set.
+    /// Lists the secrets without their values (`GET /v1/secrets`).
     pub async fn secrets(&self) -> Result<Answer<Secrets>, Error> {
         self.ask(Call::get("/v1/secrets")).await
     }
 
-    /// `PUT /v1/secrets/{name}`.
+    /// Sets a secret (`PUT /v1/secrets/{name}`).
     pub async fn set_secret(&self, name: &str, value: &[u8]) -> Result<Answer<SecretSet>, Error> {
         let body = SecretBody::of(value);
         self.ask(Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body)).await
     }
 
-    /// `DELETE /v1/secrets/{name}`.
+    /// Removes a secret (`DELETE /v1/secrets/{name}`).
     pub async fn remove_secret(&self, name: &str) -> Result<Answer<SecretSet>, Error> {
         self.ask(Call::bare(Method::DELETE, format!("/v1/secrets/{}", escaped(name)))).await
     }
 
-    /// `GET /v1/events`: what this peer saw happen after the event `after`.
+    /// Returns the connected peer's events, starting after the ID `after` (`GET /v1/events`).
     pub async fn events(&self, after: Option<u64>) -> Result<Answer<Events>, Error> {
         let mut query = Query::new("/v1/events");
         query.add("after", after.map(|id| id.to_string()).as_deref());
         self.ask(Call::get(query.0)).await
     }
 
-    /// `GET /v1/apps/{app}/events`: what happened to an app, whoever saw it; `after`: behind the event of this id.
+    /// Returns an app's events from all peers, starting after the cursor `after` (`GET /v1/apps/{app}/events`).
     pub async fn app_events(&self, app: &str, after: Option<&str>) -> Result<Answer<AppEvents>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/events", escaped(app)));
         query.add("after", after);
         self.ask(Call::get(query.0)).await
     }
 
-    /// `GET /v1/apps/{app}/events?follow=true`: the same, and everything that follows as it comes to be known.
+    /// Like [`Client::app_events`], and then streams new events as the peer receives them.
     pub async fn follow_app_events(&self, app: &str, after: Option<&str>) -> Result<Lines<AppEvent>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/events", escaped(app)));
         query.add("follow", Some("true"));
@@ -512,7 +530,7 @@ impl Client {
         self.follow(Call::get(query.0)).await
     }
 
-    /// `GET /v1/events?follow=true`: the same, and everything that follows as it happens.
+    /// Like [`Client::events`], and then streams new events as they occur.
     pub async fn follow_events(&self, after: Option<u64>) -> Result<Lines<EventRow>, Error> {
         let mut query = Query::new("/v1/events");
         query.add("follow", Some("true"));
@@ -521,7 +539,7 @@ impl Client {
     }
 }
 
-/// A path that grows a query.
+/// Builds a path with a query string.
 pub(crate) struct Query(pub String);
 
 impl Query {
@@ -552,7 +570,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_stays_one_segment_or_value() {
+    fn user_input_stays_within_one_segment_or_value() {
         let mut query = Query::new(format!("/v1/logs/{}", escaped("a/b?c")));
         query.add("tail", Some("1&2"));
         query.add("none", None);

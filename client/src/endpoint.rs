@@ -1,32 +1,32 @@
-//! Where a peer listens.
+//! Peer addresses.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// A door of a peer.
+/// The address of a peer's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// A Unix socket: whoever may open it is the administrator.
+    /// A Unix socket. Anyone who can open it has administrator access.
     Socket(PathBuf),
-    /// A TCP address, which asks for a token.
+    /// A TCP address, which requires a token.
     Tcp {
-        /// A name or an address; an IPv6 address without its brackets.
+        /// A host name or an IP address. An IPv6 address has no brackets.
         host: String,
         port: u16,
     },
 }
 
-/// A text that names no endpoint.
+/// The error for a string that is not a valid [`Endpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{text}' is no address of a peer: {why}")]
+#[error("'{text}' is not a peer address: {why}")]
 pub struct BadEndpoint {
     pub text: String,
     pub why: &'static str,
 }
 
 impl Endpoint {
-    /// What the `Host` header says.
+    /// Returns the value of the `Host` header.
     pub(crate) fn authority(&self) -> String {
         match self {
             Endpoint::Socket(_) => "localhost".into(),
@@ -36,7 +36,7 @@ impl Endpoint {
     }
 }
 
-/// Reads `http://HOST:PORT`, `unix:PATH` and a path that begins with `/` or `.`.
+/// Parses `http://HOST:PORT`, `unix:PATH`, or a path that starts with `/` or `.`.
 impl FromStr for Endpoint {
     type Err = BadEndpoint;
 
@@ -50,21 +50,23 @@ impl FromStr for Endpoint {
             return Ok(Self::Socket(text.into()));
         }
         if text.starts_with("https://") {
-            return Err(bad(
-                "peers speak plain HTTP; write http://HOST:PORT, through a tunnel where the way is not safe",
-            ));
+            return Err(bad("HTTPS is not supported; use http://HOST:PORT, through a tunnel on untrusted networks"));
         }
-        let rest = text.strip_prefix("http://").ok_or_else(|| bad("write http://HOST:PORT or unix:PATH"))?;
+        let rest = text.strip_prefix("http://").ok_or_else(|| bad("expected http://HOST:PORT or unix:PATH"))?;
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let (host, port) = rest.rsplit_once(':').ok_or_else(|| bad("the port is missing"))?;
-        let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(|| bad("the port is no number"))?;
+        let port = port
+            .parse()
+            .ok()
+            .filter(|port| *port > 0)
+            .ok_or_else(|| bad("the port must be a number from 1 to 65535"))?;
         let host = match host.strip_prefix('[') {
-            Some(inner) => inner.strip_suffix(']').ok_or_else(|| bad("the bracket is not closed"))?,
-            None if host.contains(':') => return Err(bad("write an IPv6 address in brackets")),
+            Some(inner) => inner.strip_suffix(']').ok_or_else(|| bad("the closing bracket is missing"))?,
+            None if host.contains(':') => return Err(bad("an IPv6 address must be in brackets")),
             None => host,
         };
         if host.is_empty() || host.contains(|c: char| c.is_whitespace() || c.is_control() || "/?#@[]".contains(c)) {
-            return Err(bad("the host is no name or address"));
+            return Err(bad("the host is not a valid name or address"));
         }
         Ok(Self::Tcp { host: host.to_string(), port })
     }
@@ -84,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read() {
+    fn addresses_are_parsed() {
         let tcp = |host: &str, port| Ok(Endpoint::Tcp { host: host.into(), port });
         for (text, endpoint) in [
             ("/run/r.sock", Ok(Endpoint::Socket("/run/r.sock".into()))),
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_shown_as_it_is_written() {
+    fn display_and_parse_round_trip() {
         for text in ["/run/r.sock", "http://m1:7401", "http://[::1]:80"] {
             assert_eq!(text.parse::<Endpoint>().unwrap().to_string(), text);
         }

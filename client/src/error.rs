@@ -1,15 +1,15 @@
-//! Why a call did not succeed.
+//! The errors of API calls.
 
 use std::fmt;
 
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 
-/// A peer that was tried, and why in vain.
+/// A failed attempt to connect to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
     pub endpoint: String,
     pub why: String,
-    /// Something listens there, but not to us.
+    /// Whether the connection failed for lack of permission.
     pub forbidden: bool,
 }
 
@@ -19,31 +19,31 @@ impl fmt::Display for Tried {
     }
 }
 
-/// Why a call did not succeed.
+/// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// Nothing was changed: no peer could be asked.
+    /// No peer accepted a connection, so nothing was changed.
     #[error("no peer is reachable{}", told(.0))]
     NoPeer(Vec<Tried>),
-    /// A peer answered, and refused.
+    /// A peer returned an error response.
     #[error("{}", .0.message)]
     Refused(ErrorBody),
-    /// The connection ended before the answer did. The change may have been made.
-    #[error("the answer of {peer} broke off: {why}")]
+    /// The connection closed before the response was complete. The change may have been applied.
+    #[error("lost the connection to {peer}: {why}")]
     BrokeOff { peer: String, why: String },
-    /// The change may have been made.
-    #[error("{peer} did not answer within {seconds} s")]
+    /// The peer did not respond in time. The change may have been applied.
+    #[error("{peer} did not respond within {seconds} s")]
     Silent { peer: String, seconds: u64 },
-    /// What answered is no peer, or one of another age.
-    #[error("{peer} answered with something that is not understood: {why}")]
+    /// The response could not be parsed. The server is not a peer, or runs an incompatible version.
+    #[error("cannot parse the response from {peer}: {why}")]
     Unreadable { peer: String, why: String },
-    /// What should have been sent could not be read here.
-    #[error("what was being sent could not be read: {0}")]
+    /// The request could not be built or its body could not be read locally.
+    #[error("cannot send the request: {0}")]
     Source(String),
 }
 
 impl Error {
-    /// The code of a refusal.
+    /// Returns the API error code if a peer returned an error response.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Error::Refused(body) => Some(body.code),

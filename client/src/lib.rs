@@ -1,9 +1,10 @@
-//! Speaks the HTTP API of a peer, over its Unix socket or over TCP with a token.
+//! A client for the HTTP API of a Rialto peer, over a Unix socket or over TCP with a token.
 //!
-//! A [`Client`] knows one or several peers and asks the first that can be reached: any peer answers
-//! for the whole cluster. A request that broke off is put to the next one, which is harmless: what
-//! changes something carries a [`change id`](new_change) made here, and sending it twice changes
-//! nothing twice.
+//! A [`Client`] has one or more endpoints and uses the first that is reachable, because any peer can serve the whole
+//! cluster. An interrupted request is retried on the next endpoint. Changes to apps carry a [change ID](new_change)
+//! that the caller generates, so a retry does not apply them twice.
+//!
+//! Streaming calls return [`Lines`]. Sessions with containers use a [`SessionReader`] and a [`SessionWriter`].
 //!
 //! ```no_run
 //! # async fn f() -> Result<(), rialto_client::Error> {
@@ -30,7 +31,7 @@ pub use rialto_protocol::api::RunBody;
 pub use session::{Hearing, Saying};
 pub use transport::Client;
 
-/// A new name for a change. Ids that are made later sort later (UUID version 7, RFC 9562).
+/// Generates the idempotency key of a change. IDs sort by creation time (UUID version 7, RFC 9562).
 pub fn new_change() -> ChangeId {
     ChangeId(uuid::Uuid::now_v7().into_bytes())
 }

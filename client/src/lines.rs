@@ -1,4 +1,4 @@
-//! An answer that comes line by line, one JSON value each (`application/x-ndjson`).
+//! Streaming responses with one JSON value per line (`application/x-ndjson`).
 
 use std::marker::PhantomData;
 
@@ -9,15 +9,15 @@ use serde::de::DeserializeOwned;
 
 use crate::Error;
 
-/// The longest line that is read: far above the longest that a peer writes.
+/// The maximum line length, far above the longest line that a peer writes.
 const LINE_BYTES_MAX: usize = 4 << 20;
 
-/// A stream of values; it ends when the peer has told everything.
+/// A stream of JSON values from a peer.
 pub struct Lines<T> {
     peer: String,
     body: Incoming,
     unread: BytesMut,
-    /// Up to here `unread` holds no end of a line.
+    /// `unread` has no newline before this offset.
     searched: usize,
     ended: bool,
     kind: PhantomData<fn() -> T>,
@@ -28,20 +28,18 @@ impl<T: DeserializeOwned> Lines<T> {
         Self { peer, body, unread: BytesMut::new(), searched: 0, ended: false, kind: PhantomData }
     }
 
-    /// The next value; `None` when the peer has ended the stream in good order. Nothing is lost when
-    /// the future is dropped before it is ready.
+    /// Returns the next value, or `None` once the peer has ended the stream cleanly. Cancel-safe.
     ///
     /// # Errors
     ///
-    /// [`Error::BrokeOff`] where the stream ended in the middle, [`Error::Unreadable`] where a line
-    /// is not what was expected.
+    /// [`Error::BrokeOff`] if the stream was interrupted, and [`Error::Unreadable`] if a line cannot be parsed.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
         loop {
             while let Some(at) = self.unread[self.searched..].iter().position(|byte| *byte == b'\n') {
                 let line = self.unread.split_to(self.searched + at);
                 self.unread.advance(1);
                 self.searched = 0;
-                // A blank line only keeps the connection alive.
+                // Blank lines are keep-alives.
                 if !line.trim_ascii().is_empty() {
                     return self.value(&line).map(Some);
                 }

@@ -1,4 +1,4 @@
-//! Sessions with containers: a request that becomes a connection for frames.
+//! Sessions with containers and volumes: HTTP requests that are upgraded to a two-way stream of frames.
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -9,7 +9,7 @@ use crate::calls::{Query, escaped};
 use crate::transport::Call;
 use crate::{Client, Error};
 
-/// What is heard of a session.
+/// The receiving half of a session.
 #[derive(Debug)]
 pub struct Hearing {
     peer: String,
@@ -18,7 +18,7 @@ pub struct Hearing {
     buffer: Vec<u8>,
 }
 
-/// What is said in a session.
+/// The sending half of a session.
 #[derive(Debug)]
 pub struct Saying {
     peer: String,
@@ -26,7 +26,7 @@ pub struct Saying {
 }
 
 impl Client {
-    /// `GET /v1/tasks/{task}/exec`, `copy` or `attach`: opens a session with a container, wherever it runs.
+    /// Opens a session with a task's container on any machine (`GET /v1/tasks/{task}/exec`, `copy` or `attach`).
     pub async fn session(&self, task: &str, open: Open) -> Result<(Hearing, Saying), Error> {
         let kind = match &open {
             Open::Exec(_) => "exec",
@@ -36,7 +36,7 @@ impl Client {
         self.upgraded(format!("/v1/tasks/{}/{kind}", escaped(task)), open).await
     }
 
-    /// `GET /v1/volumes/{name}/copy`: opens a session with a volume, wherever it lies.
+    /// Opens a session with a volume on any machine (`GET /v1/volumes/{name}/copy`).
     pub async fn volume_session(
         &self,
         name: &str,
@@ -63,7 +63,7 @@ impl Client {
 }
 
 impl Hearing {
-    /// The next frame; `None` when the other end has gone. Giving up in between loses nothing.
+    /// Receives the next frame, or `None` once the other end has closed the session. Cancel-safe.
     pub async fn hear(&mut self) -> Result<Option<Frame>, Error> {
         let broke = |why: String| Error::BrokeOff { peer: self.peer.clone(), why };
         loop {
@@ -80,7 +80,7 @@ impl Hearing {
 }
 
 impl Saying {
-    /// Says something.
+    /// Sends a frame and flushes it.
     pub async fn say(&mut self, frame: &Frame) -> Result<(), Error> {
         let said = async {
             self.write.write_all(&frame.encode()).await?;

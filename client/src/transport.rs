@@ -1,4 +1,4 @@
-//! One HTTP request and its answer: connecting, failing over, reading what comes back.
+//! The HTTP transport: connecting, failing over between endpoints, and reading responses.
 
 use std::future::Future;
 use std::io;
@@ -21,28 +21,28 @@ use tokio::time::timeout;
 
 use crate::{Endpoint, Error, Lines, Tried};
 
-/// A peer that takes longer to accept a connection counts as unreachable.
+/// A peer that takes longer to accept a connection is considered unreachable.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// An answer that is not waited for on purpose takes no longer.
+/// The response timeout of calls that do not long-poll.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// A peer that says nothing is probed after so long, and then as often, s.
+/// The idle time before the first TCP keepalive probe, and the interval between probes, in seconds.
 const PROBE_S: u32 = 10;
-/// The longest answer that is read into memory: a `ps` of a hundred thousand tasks is a third of it.
+/// The maximum size of a buffered response. Listing 100,000 tasks takes a third of this.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 
 /// The body of a request.
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// What is asked of a peer. It may be asked several times, of one peer after another.
+/// A request that can be sent to several peers in turn.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub method: Method,
-    /// With the query.
+    /// The path, including the query string.
     pub path: String,
     pub body: Option<Bytes>,
-    /// How long the answer may take to begin.
+    /// The timeout for the response headers.
     pub answer_max: Duration,
-    /// What the connection is to become.
+    /// The protocol to upgrade the connection to.
     pub upgrade: Option<&'static str>,
 }
 
@@ -51,25 +51,25 @@ impl Call {
         Self::bare(Method::GET, path)
     }
 
-    /// Without a body.
+    /// Creates a request without a body.
     pub fn bare(method: Method, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), body: None, answer_max: ANSWER_MAX, upgrade: None }
     }
 
     pub fn with(method: Method, path: impl Into<String>, body: &impl serde::Serialize) -> Self {
-        // The shapes of the API have text keys and finite numbers only: they always become JSON.
+        // API types have only string keys and finite numbers, so serialization cannot fail.
         let body = serde_json::to_vec(body).unwrap_or_default();
         Self { method, path: path.into(), body: Some(body.into()), answer_max: ANSWER_MAX, upgrade: None }
     }
 
-    /// The peer waits this long on purpose before it answers.
+    /// Extends the timeout by the time that the peer is expected to take.
     pub fn waiting(mut self, extra: Duration) -> Self {
         self.answer_max = ANSWER_MAX.saturating_add(extra);
         self
     }
 }
 
-/// A door to the cluster: one or several peers, asked in turn. Cheap to clone.
+/// A client for a cluster, which tries its endpoints in order. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     endpoints: Arc<[Endpoint]>,
@@ -77,31 +77,31 @@ pub struct Client {
 }
 
 impl Client {
-    /// Peers in the order in which they are to be asked; `token` is shown to those over TCP.
+    /// Creates a client that tries `endpoints` in order. `token` is sent only to TCP endpoints.
     pub fn new(endpoints: Vec<Endpoint>, token: Option<String>) -> Self {
         Self { endpoints: endpoints.into(), token: token.map(Into::into) }
     }
 
-    /// Asks the first peer that can be reached and reads its whole answer.
+    /// Sends a request to the first reachable peer and parses its JSON response.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
         let (peer, response) = self.open(call).await?;
         read(&peer, response).await
     }
 
-    /// Asks the first peer that can be reached for bytes; who answered, and what.
+    /// Sends a request to the first reachable peer, and returns that peer's address and the raw body.
     pub(crate) async fn fetch(&self, call: Call) -> Result<(String, Bytes), Error> {
         let (peer, response) = self.open(call).await?;
         let bytes = collect(&peer, response).await?;
         Ok((peer, bytes))
     }
 
-    /// Asks the first peer that can be reached, and follows what it tells line by line.
+    /// Sends a request to the first reachable peer and streams its response.
     pub(crate) async fn follow<T: DeserializeOwned>(&self, call: Call) -> Result<Lines<T>, Error> {
         let (peer, response) = self.open(call).await?;
         Ok(Lines::new(peer, response.into_body()))
     }
 
-    /// Sends a body that can be read only once, and so to one peer only.
+    /// Sends a body that can be read only once, so there is no retry after connecting.
     pub(crate) async fn send<T: DeserializeOwned>(&self, path: &str, body: Body) -> Result<T, Error> {
         let mut tried = Vec::new();
         for endpoint in self.endpoints.iter() {
@@ -141,7 +141,7 @@ impl Client {
             }
             match timeout(call.answer_max, connection.send_request(request)).await {
                 Ok(Ok(response)) => match refused_or(&peer, response).await {
-                    // A peer on its way out, or overrun: another one may do it.
+                    // The peer is shutting down or overloaded. Try the next one.
                     Err(error) if error.code() == Some(ErrorCode::Busy) => failed = Some(error),
                     Err(error) => return Err(error),
                     Ok(response) => return Ok((peer, response)),
@@ -158,8 +158,8 @@ impl Client {
         if let (Endpoint::Tcp { .. }, Some(token)) = (to, &self.token) {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
-        // Only a token that no header can carry comes out wrong here: paths are made in this crate.
-        request.body(body).map_err(|error| Error::Source(format!("the token cannot be sent: {error}")))
+        // Only the token can be invalid here, because this crate builds the paths.
+        request.body(body).map_err(|error| Error::Source(format!("the API token is not a valid header value: {error}")))
     }
 }
 
@@ -170,13 +170,13 @@ async fn connect(endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
             Endpoint::Tcp { host, port } => {
                 let stream = TcpStream::connect((host.as_str(), *port)).await?;
                 stream.set_nodelay(true)?;
-                // A kernel that cannot be told so keeps its own limits.
+                // If this fails, the kernel's default timeouts apply.
                 let _ = watch(&stream);
                 shake_hands(stream).await
             }
         }
     };
-    // Boxed once: the two kinds of stream would otherwise both live in every caller's future.
+    // Boxed so that every caller's future does not have to hold both stream types.
     let opened: Pin<Box<dyn Future<Output = io::Result<_>> + Send>> = Box::pin(opened);
     let result = timeout(CONNECT_MAX, opened).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     result.map_err(|error| Tried {
@@ -186,7 +186,7 @@ async fn connect(endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
     })
 }
 
-/// Has the kernel notice a peer whose machine is gone: whoever follows one that is silent would wait for ever.
+/// Enables TCP keepalive. Without it, a stream from a machine that died would never end.
 fn watch(stream: &TcpStream) -> io::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     #[cfg(target_os = "macos")]
@@ -203,12 +203,12 @@ where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
 {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    // It ends with the answer, or when the caller drops it; what goes wrong the caller is told.
+    // The task ends with the response or when the caller drops it. Errors reach the caller through `sender`.
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
 }
 
-/// The words of the operating system without its number.
+/// Returns the message of an OS error without its number.
 fn plain(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or(&text).to_lowercase()
@@ -216,7 +216,7 @@ fn plain(error: &io::Error) -> String {
 
 fn broke_off(peer: &str, error: &hyper::Error) -> Error {
     let source = std::error::Error::source(error);
-    // A body that could not be read here is no fault of the peer's.
+    // A failure to read the request body is a local error.
     if error.is_user() {
         return Error::Source(source.map_or_else(|| error.to_string(), ToString::to_string));
     }
@@ -255,7 +255,7 @@ mod tests {
     use nix::sys::socket::getsockopt;
 
     #[tokio::test]
-    async fn a_silent_peer_is_probed() {
+    async fn keepalive_is_enabled() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         watch(&stream).unwrap();

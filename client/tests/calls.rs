@@ -1,4 +1,4 @@
-//! Calls against a peer that behaves, and against some that do not.
+//! Tests of the client against working and failing fake peers.
 
 mod fake;
 
@@ -20,7 +20,7 @@ fn body() -> RunBody {
 }
 
 #[tokio::test]
-async fn answers_are_read() {
+async fn responses_are_parsed() {
     let folder = tempfile::tempdir().unwrap();
     let peer = Peer::start(folder.path(), |asked, answer| match asked.path.as_str() {
         "/v1/apps/shop/wait?until=running&timeout_ms=1500" => answer.json(json!({ "tasks": [] })),
@@ -35,7 +35,7 @@ async fn answers_are_read() {
 }
 
 #[tokio::test]
-async fn the_next_peer_is_asked_where_one_cannot_answer() {
+async fn requests_fail_over_to_the_next_peer() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let nobody = one.path().join("nobody.sock");
     let breaks = Peer::start(one.path(), |_, answer| drop(answer));
@@ -50,7 +50,7 @@ async fn the_next_peer_is_asked_where_one_cannot_answer() {
 }
 
 #[tokio::test]
-async fn that_no_peer_is_there_is_an_error_of_its_own() {
+async fn unreachable_peers_have_their_own_error() {
     let folder = tempfile::tempdir().unwrap();
     let nobody = folder.path().join("nobody.sock");
     let Err(Error::NoPeer(tried)) = client(&[&nobody, &nobody]).status().await else { panic!() };
@@ -61,7 +61,7 @@ async fn that_no_peer_is_there_is_an_error_of_its_own() {
 }
 
 #[tokio::test]
-async fn lines_are_followed_to_their_end() {
+async fn a_stream_is_read_to_its_end() {
     let folder = tempfile::tempdir().unwrap();
     let peer = Peer::start(folder.path(), |_, answer| {
         let mut lines = answer.lines();
@@ -77,7 +77,7 @@ async fn lines_are_followed_to_their_end() {
 }
 
 #[tokio::test]
-async fn lines_that_break_off_are_no_end() {
+async fn an_interrupted_stream_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let peer = Peer::start(folder.path(), |_, answer| {
         let mut lines = answer.lines();
@@ -89,7 +89,7 @@ async fn lines_that_break_off_are_no_end() {
 }
 
 #[tokio::test]
-async fn nonsense_is_refused() {
+async fn malformed_responses_are_errors() {
     for answer in [
         "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
         "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{",
@@ -104,7 +104,7 @@ async fn nonsense_is_refused() {
 }
 
 #[tokio::test]
-async fn an_archive_is_sent_in_pieces() {
+async fn an_archive_is_streamed() {
     let folder = tempfile::tempdir().unwrap();
     let peer = Peer::start(folder.path(), |asked, answer| {
         let bytes = asked.body.len();

@@ -1,4 +1,4 @@
-//! `rialto cp`: files out of a container, and into it.
+//! `rialto cp`: copies files into and out of a container as a tar stream.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,24 +15,24 @@ use tokio::sync::mpsc;
 use crate::args::Cp;
 use crate::exit::{self, Exit, Failure};
 
-/// Before the name of an extended attribute in an archive, as GNU tar writes it.
+/// The prefix of extended attributes in PAX headers, as GNU tar writes them.
 const ATTRIBUTE: &str = "SCHILY.xattr.";
-/// Pieces of an archive between the thread that makes or reads it and the connection.
+/// The number of chunks buffered between the archive thread and the connection.
 const PIECES: usize = 8;
 
 pub async fn cp(client: &Client, cp: Cp) -> Result<(), Failure> {
     match (remote(&cp.from), remote(&cp.to)) {
         (Some((task, path)), None) => out_of(client, task, path, &cp.to, cp.archive).await,
         (None, Some((task, path))) => into(client, &cp.from, task, path, cp.archive).await,
-        (None, None) => Err(Failure::usage("neither side is in a container: write TASK:PATH for one of them")),
+        (None, None) => Err(Failure::usage("neither path is in a container; write one of them as TASK:PATH")),
         (Some(_), Some(_)) => {
-            let failure = Failure::usage("both sides are in containers: one has to be here");
-            Err(failure.hint("rialto cp A:/x - | rialto cp - B:/y"))
+            let failure = Failure::usage("cannot copy directly between two containers");
+            Err(failure.hint("use a pipe: `rialto cp A:/x - | rialto cp - B:/y`"))
         }
     }
 }
 
-/// `TASK:PATH`; a path of this machine that has a colon is written with a `./` before it.
+/// Splits `TASK:PATH`. A local path that contains a colon must start with `./`.
 fn remote(text: &str) -> Option<(&str, &str)> {
     let (task, path) = text.split_once(':')?;
     (!task.is_empty() && !task.contains('/')).then_some((task, path))
@@ -42,7 +42,7 @@ async fn out_of(client: &Client, task: &str, path: &str, to: &str, kept: bool) -
     let (mut hearing, _saying) = client.session(task, Open::Read { path: path.into() }).await?;
     if to == "-" {
         if io::stdout().is_terminal() {
-            return Err(Failure::usage("an archive does not belong on a terminal: redirect it"));
+            return Err(Failure::usage("refusing to write an archive to a terminal; redirect stdout"));
         }
         return pour(&mut hearing, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
     }
@@ -51,7 +51,7 @@ async fn out_of(client: &Client, task: &str, path: &str, to: &str, kept: bool) -
     let unpacking = tokio::task::spawn_blocking(move || unpack(Pieces { pieces, held: Vec::new(), at: 0 }, &to, kept));
     let poured = pour(&mut hearing, |bytes| {
         let send = send.clone();
-        // Who unpacks has failed, and says why below.
+        // A closed channel means that unpacking failed. Its error is reported below.
         async move { send.send(bytes).await.map_err(|_| io::ErrorKind::BrokenPipe.into()) }
     })
     .await;
@@ -64,7 +64,7 @@ async fn out_of(client: &Client, task: &str, path: &str, to: &str, kept: bool) -
     }
 }
 
-/// Everything that is heard until the end.
+/// Passes each output frame to `put` until the session ends.
 pub(super) async fn pour<F: Future<Output = io::Result<()>>>(
     hearing: &mut Hearing,
     mut put: impl FnMut(Vec<u8>) -> F,
@@ -75,12 +75,12 @@ pub(super) async fn pour<F: Future<Output = io::Result<()>>>(
             Some(Frame::Ended(_)) => return Ok(()),
             Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
             Some(_) => {}
-            None => return Err(Failure::new(Exit::Failed, "the connection broke off before everything was copied")),
+            None => return Err(Failure::new(Exit::Failed, "the connection closed before the copy was complete")),
         }
     }
 }
 
-/// Puts an archive's one top entry at `to`, or into it where it is a folder.
+/// Extracts the archive's single top-level entry as `to`, or into `to` if that is a directory.
 fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
     let into_folder = to.is_dir();
     let mut archive = tar::Archive::new(archive);
@@ -95,24 +95,24 @@ fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
         _ => (to.to_path_buf(), None),
     };
     if !folder.is_dir() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{}: there is no such folder", folder.display())));
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{}: no such directory", folder.display())));
     }
-    // Where a name in the archive lies here; none: the folder itself.
+    // Maps a path in the archive to a local path. `None` is the destination directory itself.
     let target = |path: &Path| {
         let inner: PathBuf = path.components().filter(|part| matches!(part, Component::Normal(_))).collect();
         if path.components().any(|part| matches!(part, Component::ParentDir)) {
-            return Err(io::Error::other(format!("{}: leads out of the archive", path.display())));
+            return Err(io::Error::other(format!("{}: path escapes the archive", path.display())));
         }
         let target = match &rename {
             Some(name) => name.join(inner.components().skip(1).collect::<PathBuf>()),
             None => inner,
         };
-        // A link that the archive itself has laid must not lead anywhere either.
+        // A symlink that the archive created must not redirect later entries either.
         let mut above = folder.clone();
         for part in target.parent().into_iter().flat_map(Path::components) {
             above.push(part);
             if fs::symlink_metadata(&above)?.is_symlink() {
-                return Err(io::Error::other(format!("{}: a link is in the way", above.display())));
+                return Err(io::Error::other(format!("{}: refusing to extract through a symlink", above.display())));
             }
         }
         let whole: PathBuf = folder.join(&target).components().collect();
@@ -135,12 +135,12 @@ fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
             }
         }
         match first {
-            // Another name of a file that was copied before.
+            // A hard link to a file that was already extracted.
             Some(first) => fs::hard_link(first, &whole)?,
             None => {
                 let attributes = attributes(&mut entry);
                 entry.unpack(&whole)?;
-                // Not every file system has them, nor may everybody set them all.
+                // Best effort: the file system may lack extended attributes, or the user may lack permission.
                 attributes.iter().for_each(|(name, value)| drop(xattr::set(&whole, name, value)));
             }
         }
@@ -148,7 +148,7 @@ fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// The extended attributes that belong to an entry wherever it goes.
+/// Returns the extended attributes of an entry that a copy preserves.
 fn attributes(entry: &mut tar::Entry<'_, impl Read>) -> Vec<(String, Vec<u8>)> {
     if !matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Directory) {
         return Vec::new();
@@ -165,14 +165,14 @@ fn travels(name: &str) -> bool {
 
 async fn into(client: &Client, from: &str, task: &str, path: &str, kept: bool) -> Result<(), Failure> {
     if from != "-" && fs::symlink_metadata(from).is_err() {
-        return Err(Failure::new(Exit::NotFound, format!("{from}: there is no such file")));
+        return Err(Failure::new(Exit::NotFound, format!("{from}: no such file or directory")));
     }
     let (hearing, saying) = client.session(task, Open::Write { path: path.into(), kept }).await?;
     let from = from.to_string();
     push(hearing, saying, move |outlet| pack(&from, outlet)).await
 }
 
-/// Sends an archive as it is made, and waits until it is taken.
+/// Streams the archive that `pack` writes, and waits until the peer has extracted it.
 pub(super) async fn push(
     mut hearing: Hearing,
     mut saying: Saying,
@@ -186,7 +186,7 @@ pub(super) async fn push(
             piece = pieces.recv(), if broken.is_none() => match piece {
                 Some(bytes) => {
                     if let Err(error) = saying.say(&Frame::Input(bytes)).await {
-                        // The other side says why it reads no more, if it can.
+                        // Keep reading: the peer may still send the reason why it stopped.
                         broken = Some(error);
                     }
                 }
@@ -196,7 +196,7 @@ pub(super) async fn push(
                 Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
                 Some(_) => {}
                 None => {
-                    let why = broken.map_or_else(|| "the connection broke off".to_string(), |error| error.to_string());
+                    let why = broken.map_or_else(|| "the connection closed before the copy was complete".to_string(), |error| error.to_string());
                     return Err(Failure::new(Exit::Failed, why));
                 }
             },
@@ -207,7 +207,7 @@ pub(super) async fn push(
     pour(&mut hearing, |_| async { Ok(()) }).await
 }
 
-/// An archive of one file or folder under its own name; of `-` what comes on stdin.
+/// Writes an archive of one file or directory under its own name. For `-`, copies stdin unchanged.
 fn pack(from: &str, mut outlet: Outlet) -> io::Result<()> {
     if from == "-" {
         io::copy(&mut io::stdin().lock(), &mut outlet)?;
@@ -217,12 +217,12 @@ fn pack(from: &str, mut outlet: Outlet) -> io::Result<()> {
     let whole = path.canonicalize()?;
     let name = path.file_name().or_else(|| whole.file_name()).map(PathBuf::from).unwrap_or_else(|| "root".into());
     let mut archive = Builder::new(outlet);
-    // What is named may be a link; of what lies in it links stay links.
+    // Follow the named path if it is a symlink, but keep symlinks below it.
     add(&mut archive, path, &fs::metadata(path)?, &name, &mut HashMap::new())?;
     archive.into_inner()?.flush()
 }
 
-/// Adds a file, or a folder and all that is in it. `links`: files of several names, with the first.
+/// Adds a file, or a directory recursively. `links` maps each hard-linked inode to its first path.
 fn add(
     archive: &mut Builder<Outlet>,
     from: &Path,
@@ -255,20 +255,20 @@ fn add(
     if found.is_symlink() {
         return archive.append_link(&mut header, as_path, fs::read_link(from)?);
     }
-    // What else there is holds no data.
+    // Other file types hold no data and are skipped.
     if found.is_file() {
         let file = File::open(from).map_err(said)?;
         let bytes = file.metadata()?.len();
         header.set_size(bytes);
         add_attributes(archive, from)?;
-        // As long as its head says, however it grows or shrinks meanwhile.
+        // Write exactly the size in the header, even if the file grows or shrinks meanwhile.
         archive.append_data(&mut header, as_path, file.chain(io::repeat(0)).take(bytes))?;
     }
     Ok(())
 }
 
 fn add_attributes(archive: &mut Builder<Outlet>, from: &Path) -> io::Result<()> {
-    // A file system may have none.
+    // The file system may not support extended attributes.
     let names = xattr::list(from).into_iter().flatten().filter_map(|name| name.into_string().ok());
     let named: Vec<(String, Vec<u8>)> = (names.filter(|name| travels(name)))
         .filter_map(|name| Some((format!("{ATTRIBUTE}{name}"), xattr::get(from, &name).ok()??)))
@@ -279,7 +279,7 @@ fn add_attributes(archive: &mut Builder<Outlet>, from: &Path) -> io::Result<()> 
     }
 }
 
-/// An archive on its way to the connection.
+/// A blocking writer that passes chunks of an archive to the connection.
 pub(super) struct Outlet {
     send: mpsc::Sender<Vec<u8>>,
     held: Vec<u8>,
@@ -304,7 +304,7 @@ impl Write for Outlet {
     }
 }
 
-/// An archive on its way from the connection.
+/// A blocking reader over the chunks of an archive from the connection.
 struct Pieces {
     pieces: mpsc::Receiver<Vec<u8>>,
     held: Vec<u8>,
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_side_with_a_task_before_the_colon_is_far_away() {
+    fn a_task_before_the_colon_marks_a_remote_path() {
         assert_eq!(remote("shop.web.1:/etc"), Some(("shop.web.1", "/etc")));
         for here in ["file", "./a:b", "/a:b", ":x", "-"] {
             assert_eq!(remote(here), None, "{here}");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_is_put_beside_or_into() {
+    fn an_archive_is_extracted_as_or_into_the_destination() {
         let archive = |entries: &[(&str, &str)]| {
             let mut builder = tar::Builder::new(Vec::new());
             for (name, text) in entries {
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_comes_back_as_it_was() {
+    fn a_directory_survives_a_round_trip() {
         let from = tempfile::tempdir().unwrap();
         let site = from.path().join("site");
         fs::create_dir(&site).unwrap();
@@ -379,7 +379,7 @@ mod tests {
         }
         let to = tempfile::tempdir().unwrap();
         let copy = to.path().join("copy");
-        // The second time over the first.
+        // The second pass overwrites the first.
         for _ in 0..2 {
             unpack(&archive[..], &copy, false).unwrap();
             let of = |name: &str| fs::metadata(copy.join(name)).unwrap().ino();
@@ -387,7 +387,7 @@ mod tests {
             assert_eq!(fs::read_link(copy.join("c")).unwrap(), Path::new("a"));
             assert!(!attributes || xattr::get(copy.join("b"), "user.who").unwrap().as_deref() == Some(b"me"));
         }
-        // A hostile one names a file of this machine.
+        // A hard link must not reach a local file outside the destination.
         let mut builder = Builder::new(Vec::new());
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Link);

@@ -1,4 +1,7 @@
-//! `rialto deploy`: an app runs as its file says.
+//! `rialto deploy`: submits an app and waits until it runs.
+//!
+//! `file` loads the Compose files and `secrets` stores their secrets. While the command waits, `rollout` detects a
+//! failed rollout, `readiness` decides when tasks are ready, and `progress` and `tree` report progress.
 
 mod beside;
 pub mod fate;
@@ -27,7 +30,7 @@ use fate::{Fate, Turn};
 use progress::Progress;
 use settling::Settling;
 
-/// How often progress is looked at while the peer holds the question whether everything runs.
+/// The interval between progress updates, which is also the timeout of each long poll.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), Failure> {
@@ -36,7 +39,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), 
     let secrets = beside::secrets(&secrets, &app)?;
     let plan = plan::beside(client, &app, &mut spec, deploy.resolve).await?;
     show(&plan);
-    // That nothing changes needs no leave.
+    // An empty plan needs no confirmation.
     if !plan.is_empty() {
         ask::confirm(&format!("deploy {app}?"), deploy.yes)?;
     }
@@ -48,12 +51,12 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), 
     let before = fate::standing(client, &app).await;
     let changed = client.deploy_as_planned(&app, spec.clone(), new_change()).await?.data;
     match (changed.changed, changed.copies) {
-        (false, _) => say(format!("{app} is as the file says already")),
-        (true, 1) => say(format!("{app} is accepted; so far this peer alone has it on disk")),
-        (true, copies) => say(format!("{app} is accepted; {copies} peers have it on disk")),
+        (false, _) => say(format!("{app} is already up to date")),
+        (true, 1) => say(format!("{app} accepted; stored only on this peer so far")),
+        (true, copies) => say(format!("{app} accepted; stored on {copies} peers")),
     }
     if let Some(settling) = settling {
-        // Where nothing changes, how the last change stands is what there is to tell.
+        // If nothing changed, report the state of the previous change.
         let before = if changed.changed { before } else { BTreeMap::new() };
         let name = Name::of(&app);
         let fate = Fate::of(client, name, before).await?;
@@ -62,7 +65,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), 
     out.data(&changed, String::new)
 }
 
-/// A person sees the whole plan; in a log what does not change is left out.
+/// Prints the whole plan on a terminal, and only its notes otherwise.
 fn show(plan: &Plan) {
     if ask::somebody_is_there() {
         say(plan::tree(plan, false).trim_end());
@@ -71,15 +74,14 @@ fn show(plan: &Plan) {
     }
 }
 
-/// What is there before a change is no news after it.
+/// Starts tracking readiness. Call this before the change, so that existing tasks are ignored.
 pub async fn settling(client: &Client, app: &str, spec: &AppSpec) -> Result<Settling, Failure> {
     let mut settling = Settling::new(spec);
     settling.pass_over(&client.tasks(Some(app), true).await?.data.tasks);
     Ok(settling)
 }
 
-/// Waits until an app, or the one service that `spec` has of it, runs as it says; of a change until it is plain that it
-/// will not be brought about.
+/// Waits until the services in `spec` are ready. Fails early on a crash loop or a failed rollout.
 pub async fn settled(
     client: &Client,
     name: Name<'_>,
@@ -111,11 +113,11 @@ pub async fn settled(
                     }
                 }
                 if matches!(turn, Turn::Goes) && left > LOOK_EVERY {
-                    // All of it runs, and is still watched: it may be taken back.
+                    // All tasks run, but the rollout is still monitored and may be rolled back.
                     sleep(LOOK_EVERY).await;
                     continue;
                 }
-                say(format!("{whole} runs after {:.1} s", begun.elapsed().as_secs_f64()));
+                say(format!("{whole} is running after {:.1} s", begun.elapsed().as_secs_f64()));
                 return Ok(());
             }
             Err(error) if error.code() == Some(ErrorCode::TimedOut) => {
@@ -124,28 +126,35 @@ pub async fn settled(
                 progress.see(&tasks.tasks, &tasks.remarks, &pulls);
                 if let Some(crash) = settling.crash(&tasks.tasks) {
                     let failure = Failure::new(Exit::Failed, crash.to_string());
-                    let hint = format!("see 'rialto logs {}'; it stays deployed, and is tried on", crash.task);
+                    let hint = format!(
+                        "see `rialto logs {}`; the app stays deployed and the cluster keeps restarting the task",
+                        crash.task
+                    );
                     return Err(failure.hint(hint));
                 }
                 if let Turn::Waits(service) = &turn
                     && settling.has_canaries(service, &tasks.tasks, Instant::now().into_std())
                 {
-                    say(format!("{service} has its canaries: 'rialto rollout promote {service}' changes the others"));
+                    say(format!(
+                        "canaries of {service} are ready; update the other tasks with `rialto rollout promote \
+                         {service}`"
+                    ));
                     return Ok(());
                 }
                 if left > LOOK_EVERY {
                     continue;
                 }
-                let message = format!("{whole} does not run after {} s: {}", timeout.as_secs(), progress.summary());
+                let message = format!("{whole} is not running after {} s: {}", timeout.as_secs(), progress.summary());
                 let failure = Failure::new(Exit::TimedOut, message);
-                return Err(failure.hint(format!("it stays deployed, and is tried on; see rialto ps {whole}")));
+                return Err(failure
+                    .hint(format!("the app stays deployed and the cluster keeps trying; see `rialto ps {whole}`")));
             }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// How far images are that tasks wait for. Where that cannot be told, a task just starts.
+/// Returns the image pulls that tasks are waiting for. After an error, the tasks are shown as starting.
 async fn pulls(client: &Client, app: &str, progress: &Progress, tasks: &[TaskRow]) -> Vec<PullRow> {
     let begins = |row: &TaskRow| matches!(row.state.as_str(), "accepted" | "starting");
     match progress.is_live() && tasks.iter().any(begins) {

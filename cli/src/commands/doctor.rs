@@ -1,4 +1,4 @@
-//! `rialto doctor`.
+//! `rialto doctor`: prints the results of the peer's checks of its machine.
 
 use rialto_client::Client;
 use rialto_protocol::api::Check;

@@ -1,4 +1,4 @@
-//! `rialto elect`.
+//! `rialto elect`: campaigns in a leader election, or observes one.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::args::{Elect, Format};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, say};
 
-/// What is told of an election.
+/// The `-o json` form of an election's state.
 #[derive(Debug, Serialize)]
 struct Leads<'a> {
     name: &'a str,
-    /// None: nobody does.
+    /// `None` if there is no leader.
     leader: Option<&'a LockPlace>,
 }
 
@@ -38,11 +38,11 @@ pub async fn elect(client: &Client, out: Output, elect: Elect) -> Result<Exit, F
     tokio::select! {
         _ = signals.next() => {
             session.end().await;
-            say(format!("resigned from leading {}", elect.name));
+            say(format!("resigned as leader of {}", elect.name));
             Ok(Exit::Done)
         }
         () = session.is_about_to_end(Duration::ZERO) => {
-            Err(Failure::new(Exit::Own, format!("{} is led by this no more: its lease has ended", elect.name)))
+            Err(Failure::new(Exit::Own, format!("lost the leadership of {}: the lease ended", elect.name)))
         }
     }
 }
@@ -56,7 +56,10 @@ async fn observe(client: &Client, out: Output, name: &str) -> Result<Exit, Failu
             last = Some(holder);
         }
     }
-    Err(Failure::new(Exit::Failed, "the peer that told of it is going down, or votes no more"))
+    Err(Failure::new(
+        Exit::Failed,
+        "cannot observe the election any longer: the peer is shutting down or is no longer a voter",
+    ))
 }
 
 fn tell(out: Output, name: &str, leader: Option<&LockPlace>) -> Result<(), Failure> {
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_is_a_line() {
+    fn the_leader_is_printed_on_one_line() {
         let place =
             LockPlace { session: "1f".into(), token: 9, value: "m1\u{1b}".into(), ttl_seconds: 15, left_ms: None };
         assert_eq!(line("db", Some(&place)), "m1  leads db (token 9)\n");

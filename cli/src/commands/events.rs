@@ -1,4 +1,4 @@
-//! `rialto events`.
+//! `rialto events`: prints or follows the events of an app or of the connected peer.
 
 use rialto_client::Client;
 use rialto_protocol::api::{AppEvent, EventRow};
@@ -12,12 +12,14 @@ pub async fn events(client: &Client, out: Output, events: Events) -> Result<(), 
     if let Some(name) = &events.name {
         return of_app(client, out, Name::of(name), &events).await;
     }
-    let after = events.after.map(|id| id.parse().map_err(|_| Failure::usage(format!("'{id}' is no event's number"))));
+    let after = events
+        .after
+        .map(|id| id.parse().map_err(|_| Failure::usage(format!("'{id}' is not an event ID; expected a number"))));
     let after = after.transpose()?;
     if !events.follow {
         let rows = client.events(after).await?.data.events;
         if rows.is_empty() {
-            say("nothing has happened since this peer's start");
+            say("no events since this peer started");
         }
         return out.data(&rows, || rows.iter().map(line).collect());
     }
@@ -28,7 +30,7 @@ pub async fn events(client: &Client, out: Output, events: Events) -> Result<(), 
             Format::Table => out.text(&line(&row))?,
         }
     }
-    Err(Failure::new(crate::exit::Exit::Failed, "the peer is going down"))
+    Err(Failure::new(crate::exit::Exit::Failed, "the peer is shutting down"))
 }
 
 async fn of_app(client: &Client, out: Output, name: Name<'_>, events: &Events) -> Result<(), Failure> {
@@ -40,7 +42,7 @@ async fn of_app(client: &Client, out: Output, name: Name<'_>, events: &Events) -
             last.next = next;
         }
         if rows.is_empty() {
-            say(format!("nothing is known to have happened to {}", name.whole));
+            say(format!("no events for {}", name.whole));
         }
         return out.data(&rows, || rows.iter().map(app_line).collect());
     }
@@ -52,7 +54,7 @@ async fn of_app(client: &Client, out: Output, name: Name<'_>, events: &Events) -
             Format::Table => out.text(&app_line(&row))?,
         }
     }
-    Err(Failure::new(crate::exit::Exit::Failed, "the peer is going down"))
+    Err(Failure::new(crate::exit::Exit::Failed, "the peer is shutting down"))
 }
 
 fn app_line(row: &AppEvent) -> String {
@@ -61,7 +63,7 @@ fn app_line(row: &AppEvent) -> String {
     format!("{at}  {what:<11} {subject:<24} {} ({machine})\n", one_line(&row.text))
 }
 
-/// Two events may come hours apart, so columns are fixed and not fitted.
+/// Formats an event with fixed column widths, because followed events are printed one at a time.
 fn line(row: &EventRow) -> String {
     let at = row.at.get(..19).map(|at| at.replace('T', " ")).unwrap_or_else(|| row.at.clone());
     format!("{:>6}  {at}  {:<11} {:<24} {}\n", row.id, one_line(&row.what), one_line(&row.subject), one_line(&row.text))

@@ -1,4 +1,4 @@
-//! `rialto exec` and `rialto attach`: a person's terminal in a container.
+//! `rialto exec` and `rialto attach`: connect the user's streams and signals to a process in a container.
 
 use std::io;
 
@@ -13,13 +13,13 @@ use crate::exit::{self, Exit, Failure};
 use crate::output::{pass, say};
 use crate::terminal::{self, Raw};
 
-/// The keys that leave a terminal that is attached: Ctrl-P, Ctrl-Q.
+/// The key sequence that detaches from a terminal: Ctrl-P, Ctrl-Q.
 const DETACH: [u8; 2] = [0x10, 0x11];
 
 pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
     if exec.tty && exec.interactive && !terminal::is_there() {
-        let failure = Failure::usage("-t needs a terminal, and stdin or stdout is none");
-        return Err(failure.hint("leave -t out to send a file or a pipe"));
+        let failure = Failure::usage("-it requires stdin and stdout to be a terminal");
+        return Err(failure.hint("omit -t to use a file or a pipe"));
     }
     let environment = exec.env.iter().map(|variable| match &variable.value {
         Some(value) => format!("{}={value}", variable.name),
@@ -60,11 +60,12 @@ pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
     converse(hearing, saying, input, tty && there, Some(DETACH)).await
 }
 
-/// Signals and new sizes of the terminal that wait to be said; more are for nobody.
+/// The maximum number of queued signal and resize frames. Further ones are dropped.
 const WORDS_MAX: usize = 64;
 
-/// Says what there is to be said, while others are heard: whoever did one after the other would wait for a program that
-/// waits for it. What comes first goes before what comes second, which is the input and takes its time.
+/// Spawns the task that writes frames, and returns its control and input channels. Control frames go first.
+///
+/// Writing must not block reading: the remote program may accept no input until its output has been read.
 fn speaker(mut saying: Saying) -> (mpsc::Sender<Frame>, mpsc::Sender<Frame>) {
     let (words, mut urgent) = mpsc::channel(WORDS_MAX);
     let (input, mut patient) = mpsc::channel(1);
@@ -76,7 +77,7 @@ fn speaker(mut saying: Saying) -> (mpsc::Sender<Frame>, mpsc::Sender<Frame>) {
                 Some(frame) = patient.recv() => frame,
                 else => return,
             };
-            // Where the connection has broken off whoever hears it says so.
+            // The reading side reports a broken connection.
             if saying.say(&frame).await.is_err() {
                 return;
             }
@@ -85,7 +86,7 @@ fn speaker(mut saying: Saying) -> (mpsc::Sender<Frame>, mpsc::Sender<Frame>) {
     (words, input)
 }
 
-/// Carries everything both ways until one side has ended.
+/// Relays data in both directions until one side ends.
 async fn converse(
     mut hearing: Hearing,
     saying: Saying,
@@ -105,7 +106,7 @@ async fn converse(
                 Some(Frame::Ended(code)) => return Ok(Exit::Task(u8::try_from(code).unwrap_or(u8::MAX))),
                 Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
                 Some(_) => {}
-                None => return Err(Failure::new(Exit::Failed, "the connection broke off; the command may go on")),
+                None => return Err(Failure::new(Exit::Failed, "the connection closed; the command may still be running")),
             },
             Some((place, bytes)) = next(&inputs, &mut input) => match bytes {
                 Some(bytes) => {
@@ -126,10 +127,10 @@ async fn converse(
             },
             _ = resized.recv(), if tty => drop(words.try_send(Frame::Resize(terminal::size()))),
             number = signals.next() => {
-                // Whoever speaks is to have taken what there was to be said, if it can be said.
+                // Let the writer task send the queued frames, if the connection accepts them.
                 yield_now().await;
                 if words.capacity() < WORDS_MAX {
-                    say("the signal before this one cannot be handed on; the command may go on");
+                    say("cannot forward signals because the connection is blocked; the command may still be running");
                     return Ok(Exit::Task(128 + number));
                 }
                 drop(words.try_send(Frame::Signal(number)));
@@ -138,7 +139,8 @@ async fn converse(
     }
 }
 
-/// The next input, and a place for it among what is said; its end is `None`. Nothing at all: nobody listens any more.
+/// Reserves a slot in the input channel and reads the next chunk, which is `None` at end of file. Returns `None` if the
+/// writer task has ended.
 async fn next<'a>(
     said: &'a mpsc::Sender<Frame>,
     input: &mut Option<mpsc::Receiver<Vec<u8>>>,
@@ -148,7 +150,7 @@ async fn next<'a>(
     Some((place, input.recv().await))
 }
 
-/// Signals that are meant for the other side. Of a raw terminal the keys are: it sends none here.
+/// The signals to forward. With a TTY, Ctrl-C travels as input instead of as SIGINT.
 struct Signals(Vec<(u8, tokio::signal::unix::Signal)>);
 
 impl Signals {

@@ -1,4 +1,4 @@
-//! `rialto explain`.
+//! `rialto explain`: shows why tasks are pending, grouped by reason.
 
 use rialto_client::Client;
 use rialto_protocol::api::{Explanation, ServiceExplained};
@@ -8,7 +8,7 @@ use crate::exit::Failure;
 use crate::output::{Output, one_line, say};
 use crate::table;
 
-/// The most tasks and machines that are named in one cell.
+/// The maximum number of task or machine names in one cell.
 const NAMES: usize = 8;
 
 pub async fn explain(client: &Client, out: Output, explain: Explain) -> Result<(), Failure> {
@@ -17,29 +17,24 @@ pub async fn explain(client: &Client, out: Output, explain: Explain) -> Result<(
     out.data(&answer, || shown(&answer.data))
 }
 
-/// The whole explanation.
+/// Formats the whole explanation.
 pub fn shown(told: &Explanation) -> String {
     let steward = match &told.steward {
-        Some(steward) if told.by_steward => format!("{steward} looks after it"),
-        Some(steward) => format!("{steward} looks after it; this is what {} knows", told.told_by),
-        None => "nobody looks after it yet".into(),
+        Some(steward) if told.by_steward => format!("steward is {steward}"),
+        Some(steward) => format!("steward is {steward}; reported by {} from its own ledger", told.told_by),
+        None => "no steward yet".into(),
     };
     let services = told.services.iter().map(|service| self::service(&told.app, service));
     std::iter::once(format!("{}: {}\n", one_line(&told.app), one_line(&steward))).chain(services).collect()
 }
 
-/// One service: how it stands, and where tasks wait, why.
+/// Formats one service: its task counts and the reasons for pending tasks.
 pub fn service(app: &str, told: &ServiceExplained) -> String {
-    let counts = [(told.running, "run"), (told.finished, "have finished"), (told.waiting, "wait")];
-    let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, word)| match (count, *word) {
-        (1, "run") => "1 runs".to_string(),
-        (1, "wait") => "1 waits".to_string(),
-        (1, "have finished") => "1 has finished".to_string(),
-        (count, word) => format!("{count} {word}"),
-    });
+    let counts = [(told.running, "running"), (told.finished, "finished"), (told.waiting, "pending")];
+    let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!("{count} {state}"));
     let counts: Vec<String> = counts.collect();
     let counts = if counts.is_empty() { String::new() } else { format!(": {}", counts.join(", ")) };
-    let mut text = format!("\n{app}.{}: {} wanted{counts}\n", told.service, told.wanted);
+    let mut text = format!("\n{app}.{}: {} desired{counts}\n", told.service, told.wanted);
     text.extend(told.volumes.iter().chain(&told.steward).map(|sentence| format!("  {}\n", one_line(sentence))));
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for task in &told.tasks {
@@ -54,7 +49,7 @@ pub fn service(app: &str, told: &ServiceExplained) -> String {
         text += &indented(&table::table(&["TASKS WAIT BECAUSE", "TASKS"], &[], &rows));
     }
     if told.waiting as usize > told.tasks.len() && !told.tasks.is_empty() {
-        text += &format!("  and {} more tasks wait\n", told.waiting as usize - told.tasks.len());
+        text += &format!("  and {} more pending tasks\n", told.waiting as usize - told.tasks.len());
     }
     let row = |row: &rialto_protocol::api::MachineReason| {
         let machines: Vec<&str> = row.machines.iter().map(String::as_str).collect();
@@ -67,7 +62,7 @@ pub fn service(app: &str, told: &ServiceExplained) -> String {
     text
 }
 
-/// The first few, and how many more there are.
+/// Lists the first names and counts the rest.
 fn names(names: &[&str], count: usize) -> String {
     let shown: Vec<&str> = names.iter().copied().take(NAMES).collect();
     match count - shown.len() {

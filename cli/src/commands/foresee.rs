@@ -1,4 +1,4 @@
-//! `rialto foresee`.
+//! `rialto foresee`: simulates a change on a copy of the ledger and prints the outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, say};
 use crate::{human, table};
 
-/// Whoever waits is told this often how far it is.
+/// The interval between progress messages.
 const SAY_EVERY: Duration = Duration::from_secs(5);
 
 pub async fn foresee(client: &Client, out: Output, foresee: Foresee) -> Result<(), Failure> {
@@ -34,7 +34,7 @@ pub async fn foresee(client: &Client, out: Output, foresee: Foresee) -> Result<(
     out.data(&outlook, || shown(&outlook))
 }
 
-/// Runs the simulation, and says now and then how far it has come.
+/// Runs the simulation and reports its progress periodically.
 async fn watched(snapshot: Snapshot, questions: Questions) -> Result<Result<Outlook, ForeseeError>, Failure> {
     let (machines, lived_ms) = (human::count(snapshot.live.len() as u64, "machine"), Arc::new(AtomicU64::new(0)));
     let lived = lived_ms.clone();
@@ -54,7 +54,7 @@ fn questions(foresee: Foresee) -> Result<Questions, Failure> {
     let Foresee { lose, deploy, add, like, seed } = foresee;
     if add.len() != like.len() {
         let message =
-            format!("{} times --add and {} times --like: each --add N has its --like MACHINE", add.len(), like.len());
+            format!("each --add N needs one --like MACHINE, but got {} --add and {} --like", add.len(), like.len());
         return Err(Failure::usage(message));
     }
     let add = add.into_iter().zip(like).map(|(count, like)| Newcomers { count: usize::from(count), like }).collect();
@@ -75,7 +75,7 @@ fn shown(outlook: &Outlook) -> String {
     let mut text = format!("{}\n", headline(outlook));
     if !outlook.under_way.is_empty() {
         let count = human::count(outlook.under_way.len() as u64, "task");
-        text += &format!("\n{count} would move in any case:\n{}", moves(outlook, &outlook.under_way));
+        text += &format!("\n{count} would move even without this change:\n{}", moves(outlook, &outlook.under_way));
     }
     if !outlook.moves.is_empty() {
         text += &format!("\n{}", moves(outlook, &outlook.moves));
@@ -86,7 +86,7 @@ fn shown(outlook: &Outlook) -> String {
     text
 }
 
-/// What happens, and what it comes to, in one sentence.
+/// Summarizes the scenario and its outcome in one sentence.
 fn headline(outlook: &Outlook) -> String {
     let happens = [
         (&outlook.added, "joins", "join"),
@@ -103,8 +103,12 @@ fn headline(outlook: &Outlook) -> String {
     let ended = |one: &&Move| one.from.is_some() && one.to.is_none() && !outlook.waiting.contains(&one.task);
     let ended = outlook.moves.iter().filter(ended).count();
     let new = outlook.waiting.len() - outlook.waited_before.len();
-    let parts =
-        [(moved, "moves", "move"), (started, "starts", "start"), (ended, "ends", "end"), (new, "waits", "wait")];
+    let parts = [
+        (moved, "moves", "move"),
+        (started, "starts", "start"),
+        (ended, "stops", "stop"),
+        (new, "stays pending", "stay pending"),
+    ];
     let parts: Vec<String> = parts
         .iter()
         .filter(|(count, ..)| *count > 0)
@@ -112,12 +116,12 @@ fn headline(outlook: &Outlook) -> String {
             format!("{} {}", human::count(*count as u64, "task"), if *count == 1 { one } else { many })
         })
         .collect();
-    let parts = if parts.is_empty() { "nothing moves".to_string() } else { parts.join(", ") };
-    let settled = outlook.settled_ms.map(|ms| format!("; all is done after {}", time(Duration::from_millis(ms))));
+    let parts = if parts.is_empty() { "no task moves".to_string() } else { parts.join(", ") };
+    let settled = outlook.settled_ms.map(|ms| format!("; settled after {}", time(Duration::from_millis(ms))));
     let waited = match outlook.waited_before.len() {
         0 => String::new(),
-        1 => "; 1 task waits as before".into(),
-        count => format!("; {count} tasks wait as before"),
+        1 => "; 1 task was already pending".into(),
+        count => format!("; {count} tasks were already pending"),
     };
     format!("if {}: {parts}{}{waited}", happens.join(" and "), settled.unwrap_or_default())
 }
@@ -134,7 +138,7 @@ fn moves(outlook: &Outlook, moves: &[Move]) -> String {
     table::table(&["TASK", "FROM", "TO"], &[], &moves.iter().map(cells).collect::<Vec<_>>())
 }
 
-/// `0.8 s`, `12 s`, `2m`.
+/// Formats a duration: `0.8 s`, `12 s`, `2m`.
 fn time(time: Duration) -> String {
     match time.as_secs() {
         0..10 => format!("{:.1} s", time.as_secs_f64()),
@@ -182,6 +186,6 @@ mod tests {
         };
         insta::assert_snapshot!(shown(&deploy));
         let nothing = Outlook { moves: vec![], waiting: vec![], waited_before: vec![], settled_ms: None, ..outlook };
-        assert_eq!(shown(&nothing), "if m3 is lost: nothing moves\n");
+        assert_eq!(shown(&nothing), "if m3 is lost: no task moves\n");
     }
 }

@@ -1,4 +1,4 @@
-//! `rialto history`.
+//! `rialto history`: lists the revisions of an app.
 
 use rialto_client::Client;
 use rialto_protocol::api::{self, RevisionRow};
@@ -9,13 +9,13 @@ use crate::output::{Output, one_line, say};
 use crate::table;
 
 const HEADER: [&str; 5] = ["REVISION", "WHEN", "WHO", "AT", "WHAT"];
-/// Digits of a revision's name that people see: the last, for the first tell the time.
+/// The number of trailing digits shown of a revision ID. The leading digits are a timestamp and rarely differ.
 pub const DIGITS: usize = 10;
 
 pub async fn history(client: &Client, out: Output, history: History) -> Result<(), Failure> {
     let found = client.history(&history.app, history.all).await?.data;
     for conflict in &found.conflicts {
-        say(format!("conflict: {}; the next deploy settles it", one_line(conflict)));
+        say(format!("conflict: {}; the next deploy resolves it", one_line(conflict)));
     }
     out.data(&found, || rows(&found))
 }
@@ -32,7 +32,7 @@ fn rows(history: &api::History) -> String {
     table::table(&HEADER, &[], &history.revisions.iter().map(cells).collect::<Vec<_>>())
 }
 
-/// The end of a revision's name.
+/// Returns the short form of a revision ID.
 pub fn short(revision: &str) -> &str {
     revision.get(revision.len().saturating_sub(DIGITS)..).unwrap_or(revision)
 }

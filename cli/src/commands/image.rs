@@ -1,4 +1,4 @@
-//! `rialto image`.
+//! `rialto image`: lists, inspects and removes images. `import` and `pull` add them.
 
 mod import;
 mod pull;
@@ -17,18 +17,19 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
         Image::Ls => {
             let images = client.images().await?.data.images;
             if images.is_empty() {
-                say("no images yet; add one by 'rialto image pull NAME' or 'rialto image import DIR', or use 'host'");
+                say("no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`, or use the \
+                     image `host`");
             }
             out.data(&images, || rows(&images))
         }
         Image::Import { path, name } => {
             let image = import::import(client, &path, name).await?;
-            say(format!("{} is imported: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
+            say(format!("imported {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
             out.data(&image, String::new)
         }
         Image::Pull { name } => {
             let image = pull::pull(client, &name, matches!(out.format, Format::Json)).await?;
-            say(format!("{} is here: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
+            say(format!("pulled {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
             out.data(&image, String::new)
         }
         Image::Inspect { name } => {
@@ -40,7 +41,7 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
             for name in names {
                 match client.remove_image(&name, force).await {
                     Ok(answer) => all.extend(answer.data.machines),
-                    // The others go all the same.
+                    // Continue with the remaining images.
                     Err(error) => failed = failed.or(Some(error)),
                 }
             }
@@ -51,11 +52,11 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
     }
 }
 
-/// Says what was given back where; fails where a machine could not be asked.
+/// Prints the space freed on each machine. Fails if any machine reported an error.
 fn freed(out: Output, machines: &[FreedRow]) -> Result<(), Failure> {
     for row in machines.iter().filter(|row| row.error.is_none()) {
-        let images = if row.images.is_empty() { String::new() } else { format!("{} and ", row.images.join(", ")) };
-        say(format!("{}: {images}{} given back", row.machine, human::bytes(row.bytes)));
+        let images = if row.images.is_empty() { String::new() } else { format!("removed {}, ", row.images.join(", ")) };
+        say(format!("{}: {images}freed {}", row.machine, human::bytes(row.bytes)));
     }
     out.data(machines, String::new)?;
     let failed: Vec<String> =
@@ -74,7 +75,7 @@ fn rows(images: &[ImageRow]) -> String {
     table::table(&["NAME", "DIGEST", "SIZE", "MACHINES"], &[], &images.iter().map(cells).collect::<Vec<_>>())
 }
 
-/// What is said; what is not is left out.
+/// Formats the image's configuration, omitting empty fields.
 fn inspected(detail: &ImageDetail) -> String {
     let ImageDetail { image, says } = detail;
     let labels: Vec<String> = says.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();

@@ -1,4 +1,4 @@
-//! `rialto invite`.
+//! `rialto invite`: creates a join token.
 
 use rialto_client::Client;
 
@@ -10,6 +10,9 @@ use crate::output::{Output, say};
 pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), Failure> {
     let invited = client.invite(invite.ttl, invite.uses).await?.data;
     let uses = human::count(u64::from(invited.uses), "machine");
-    say(format!("good for {uses} until {}; on each: rialtod --join TOKEN", invited.expires_at));
+    say(format!(
+        "token is valid for {uses} until {}; on each new machine, run `rialtod --join TOKEN`",
+        invited.expires_at
+    ));
     out.data(&invited, || invited.token.clone())
 }

@@ -1,4 +1,4 @@
-//! `rialto lock`.
+//! `rialto lock`: acquires a lock and runs a command under it.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ pub async fn lock(client: &Client, lock: Lock) -> Result<Exit, Failure> {
     run(&lock.command, &wanted, token, session).await
 }
 
-/// Waits for it, unless a signal ends the waiting.
+/// Waits for the lock, unless a signal interrupts the wait.
 pub async fn had(client: &Client, wanted: &Wanted<'_>) -> Result<(Session, i64), Failure> {
     let mut signals = Signals::new()?;
     tokio::select! {
         held = lock_session::hold(client, wanted) => held.map(|(session, place)| (session, place.token)),
-        // Whoever goes away leaves the queue; the lease ends by itself.
+        // Disconnecting leaves the queue, and the lease expires by itself.
         signal = signals.next() => Err(Failure::silent(Exit::Task(128 + signal as i32 as u8))),
     }
 }
 
-/// Runs a command while it is held, and gives it up.
+/// Runs a command under the lock, then releases the lock.
 pub async fn run(command: &[String], wanted: &Wanted<'_>, token: i64, session: Session) -> Result<Exit, Failure> {
     let held = Held { name: wanted.name, token, ttl: Duration::from_secs(wanted.ttl_seconds.into()) };
     let ended = lock_program::run(command, &held, &session).await;

@@ -1,4 +1,4 @@
-//! A program that runs while something is held, and not longer.
+//! Supervises a child process that may run only while a lease is held.
 
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -14,46 +14,46 @@ use super::lock_session::Session;
 use crate::exit::{Exit, Failure};
 use crate::output::say;
 
-/// The program is asked to end so long before its lease does, or a quarter of the lease's time where that is less.
+/// The child gets SIGTERM this long before the lease expires, or a quarter of the TTL if that is less.
 const GRACE_MAX: Duration = Duration::from_secs(5);
-/// It is killed so long before: the kill takes a moment.
+/// The child gets SIGKILL this long before the lease expires, because a kill takes time.
 const MARGIN: Duration = Duration::from_millis(300);
-/// Where the lease has ended already it has so long to end itself.
+/// The time between SIGTERM and SIGKILL if the lease has already ended.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// What is held, for the program.
+/// The lock or leadership that the child runs under.
 pub struct Held<'a> {
     pub name: &'a str,
     pub token: i64,
     pub ttl: Duration,
 }
 
-/// Runs the program to its end; the lease is the caller's to end.
+/// Runs the child until it exits. The caller releases the lease.
 ///
 /// # Errors
 ///
-/// The program could not be started, or was ended because the lease could not be renewed.
+/// The child could not be started, or was terminated because the lease could not be renewed.
 pub async fn run(command: &[String], held: &Held<'_>, session: &Session) -> Result<Exit, Failure> {
-    let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("there is no command"))?;
+    let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("no command was given"))?;
     let mut signals = Signals::new()?;
-    // Ctrl-Z is to suspend neither this, which would renew the lease no more, nor the program, which inherits that and
-    // would hold on for ever.
-    // SAFETY: no function is made a handler.
+    // Ignore Ctrl-Z. If this process were suspended, it would stop renewing the lease. The child inherits the setting;
+    // if it were suspended, it would hold the lock indefinitely.
+    // SAFETY: `SigIgn` installs no handler function.
     let ignored = unsafe { nix::sys::signal::signal(Signal::SIGTSTP, SigHandler::SigIgn) };
     ignored.map_err(io::Error::from)?;
     let mut starting = Command::new(program);
     starting.args(arguments).env("RIALTO_FENCE_TOKEN", held.token.to_string()).env("RIALTO_LOCK", held.name);
-    // A group of its own: what it starts ends with it.
+    // Use a new process group, so that signals also reach the child's descendants.
     starting.process_group(0);
     #[cfg(target_os = "linux")]
-    // SAFETY: one system call, which a child may make between fork and exec.
+    // SAFETY: the closure makes one system call, which is allowed between fork and exec.
     unsafe {
-        // Should this program be killed nobody would renew the lease.
+        // If this process is killed, the lease is no longer renewed, so the child must die too.
         starting.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));
     }
     let mut child = tokio::process::Command::from(starting).spawn().map_err(|error| not_started(program, &error))?;
     let Some(group) = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw) else {
-        return Err(Failure::new(Exit::Own, format!("{program} has no process")));
+        return Err(Failure::new(Exit::Own, format!("cannot get the process ID of {program}")));
     };
     let _terminal = Foreground::give(group);
     let grace = GRACE_MAX.min(held.ttl / 4);
@@ -64,7 +64,7 @@ pub async fn run(command: &[String], held: &Held<'_>, session: &Session) -> Resu
             status = child.wait() => break status?,
             signal = signals.next() => drop(killpg(group, signal)),
             () = session.is_about_to_end(grace), if asked.is_none() => {
-                say(format!("{}: the lease {}; the command is asked to end", held.name, if session.has_ended() {
+                say(format!("{}: the lease {}; sending SIGTERM to the command", held.name, if session.has_ended() {
                     "has ended"
                 } else {
                     "cannot be renewed"
@@ -79,14 +79,14 @@ pub async fn run(command: &[String], held: &Held<'_>, session: &Session) -> Resu
         }
     };
     if asked.is_some() {
-        // Of what it started nothing may go on.
+        // No descendant may outlive the lease.
         let _ = killpg(group, Signal::SIGKILL);
-        return Err(Failure::new(Exit::Own, format!("{} was lost, and the command ended", held.name)));
+        return Err(Failure::new(Exit::Own, format!("lost the lock {}; the command was terminated", held.name)));
     }
     Ok(Exit::Task(code_of(status)))
 }
 
-/// Waits until the program can be let live no longer.
+/// Waits until the child must be killed.
 async fn too_late(session: &Session, asked: Option<Instant>) {
     session.is_about_to_end(MARGIN).await;
     if let Some(asked) = asked.filter(|_| session.has_ended()) {
@@ -99,13 +99,13 @@ fn not_started(program: &str, error: &io::Error) -> Failure {
     Failure::new(Exit::Task(code), format!("{program}: {error}"))
 }
 
-/// The code as a shell has it.
+/// Converts an exit status to a code, as a shell does.
 fn code_of(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     u8::try_from(code).unwrap_or(u8::MAX)
 }
 
-/// Signals that are meant for the program.
+/// The signals to forward to the child.
 pub struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 
 impl Signals {
@@ -127,7 +127,7 @@ impl Signals {
     }
 }
 
-/// The terminal is the program's, as a shell would have it; dropping this takes it back.
+/// Makes the child's process group the terminal's foreground group until this value is dropped.
 struct Foreground(Pid);
 
 impl Foreground {
@@ -138,7 +138,7 @@ impl Foreground {
             return None;
         }
         tcsetpgrp(&stdin, group).ok()?;
-        // It may have been stopped for reading before the terminal was its own.
+        // The child may have been stopped for reading the terminal while in the background.
         let _ = killpg(group, Signal::SIGCONT);
         Some(Self(own))
     }
@@ -146,7 +146,7 @@ impl Foreground {
 
 impl Drop for Foreground {
     fn drop(&mut self) {
-        // From the background this is asked for with the signal that would stop it.
+        // A background process that calls `tcsetpgrp` is stopped by SIGTTOU unless it blocks that signal.
         let mut stops = SigSet::empty();
         stops.add(Signal::SIGTTOU);
         if stops.thread_block().is_ok() {
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_a_shells() {
+    fn exit_codes_match_the_shell() {
         let of = |raw| code_of(ExitStatus::from_raw(raw));
         assert_eq!((of(0), of(3 << 8), of(15)), (0, 3, 143));
     }

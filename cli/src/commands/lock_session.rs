@@ -1,7 +1,8 @@
-//! A lease that is kept alive, and what is held by it.
+//! Keeps a lease alive and acquires a lock with it.
 //!
-//! Its end is reckoned from when the last renewal that was answered was asked for, less 2 % for clocks that differ, on the
-//! clock that also runs while the machine sleeps: the group, which reckons from when it heard, ends it later.
+//! The client measures the TTL from when it sent the last successful renewal, less 2% for clock drift, on a clock that
+//! keeps running during suspend. The lock group measures from when it received the renewal, so the lease always expires
+//! on the client first.
 
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ use tokio::time::{sleep, timeout};
 use crate::exit::{Exit, Failure};
 use crate::output::say;
 
-/// Whoever ends a lease at its end waits no longer for the answer.
+/// The timeout for revoking a lease.
 const FAREWELL: Duration = Duration::from_secs(3);
-/// A renewal that failed is tried again after this, and a queue that was lost joined anew.
+/// The delay before retrying a failed renewal or rejoining a queue.
 const AGAIN: Duration = Duration::from_millis(500);
-/// The clocks are looked at at least so often: timers stand still while a machine sleeps.
+/// The maximum interval between clock checks. Timers pause while the machine is suspended.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A lease, renewed until it is ended.
+/// A lease that is renewed in the background until it is revoked or dropped.
 pub struct Session {
     client: Client,
     pub id: String,
@@ -30,11 +31,11 @@ pub struct Session {
     keeper: JoinHandle<()>,
 }
 
-/// When a lease ends, unless it is renewed.
+/// When a lease expires unless it is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ends {
     At(Duration),
-    /// It has ended: its time was over, or it was broken.
+    /// The lease has expired or was revoked.
     Ended,
 }
 
@@ -48,7 +49,7 @@ impl Session {
         Ok(Self { client: client.clone(), id: granted.session, ends, keeper })
     }
 
-    /// Waits until no more than `ahead` is left of the lease.
+    /// Waits until at most `ahead` remains of the lease.
     pub async fn is_about_to_end(&self, ahead: Duration) {
         let mut ends = self.ends.clone();
         loop {
@@ -66,16 +67,16 @@ impl Session {
         }
     }
 
-    /// Whether somebody else may have it already.
+    /// Returns whether the lock group has ended the lease, so that another client may hold the lock.
     pub fn has_ended(&self) -> bool {
         matches!(*self.ends.borrow(), Ends::Ended)
     }
 
-    /// Ends the lease, and what is held by it. Where nobody hears of it, it ends by itself.
+    /// Revokes the lease, which releases its lock. If the request fails, the lease expires by itself.
     pub async fn end(self) {
         self.keeper.abort();
         if !matches!(timeout(FAREWELL, self.client.end_lock_session(&self.id)).await, Ok(Ok(()))) {
-            say("nobody heard that the lease is given up: it ends by itself");
+            say("cannot revoke the lease; it will expire at the end of its TTL");
         }
     }
 }
@@ -86,7 +87,7 @@ impl Drop for Session {
     }
 }
 
-/// Renews a lease three times in its time.
+/// Renews a lease three times per TTL.
 async fn keep(client: Client, id: String, ttl: Duration, tell: watch::Sender<Ends>) {
     let mut pause = ttl / 3;
     loop {
@@ -107,32 +108,32 @@ async fn keep(client: Client, id: String, ttl: Duration, tell: watch::Sender<End
     }
 }
 
-/// What the owner may rely on of a lease.
+/// Returns the part of a TTL that the holder may rely on.
 fn safe(ttl: Duration) -> Duration {
     ttl - ttl / 50
 }
 
-/// Time since the machine was started, its sleep included.
+/// Returns the time since boot, including time in suspend.
 fn now() -> Duration {
     #[cfg(target_os = "linux")]
     const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
     #[cfg(not(target_os = "linux"))]
     const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
-    // Every system of this kind has the clock.
+    // Every supported system has this clock.
     clock_gettime(CLOCK).map(Duration::from).unwrap_or_default()
 }
 
-/// What is to be had, and how.
+/// A request for a lock or a leadership.
 pub struct Wanted<'a> {
     pub name: &'a str,
     pub value: &'a str,
     pub ttl_seconds: u32,
-    /// How long it waits; zero: not at all; none: for ever.
+    /// The maximum wait. Zero fails at once if the lock is held, and `None` waits indefinitely.
     pub wait: Option<Duration>,
 }
 
-/// Waits until it is had. A queue that is lost with a peer is joined anew, at its end and with another lease: of the old
-/// place nobody knows what becomes.
+/// Waits until the lock is acquired. If the peer fails, the old place in the queue is in an unknown state, so this
+/// joins the end of the queue with a new lease.
 pub async fn hold(client: &Client, wanted: &Wanted<'_>) -> Result<(Session, LockPlace), Failure> {
     let began = now();
     loop {
@@ -145,21 +146,21 @@ pub async fn hold(client: &Client, wanted: &Wanted<'_>) -> Result<(Session, Lock
             return Err(lost.into());
         }
         let Failure { message, .. } = lost.into();
-        say(format!("waiting for {} goes on: {message}", wanted.name));
+        say(format!("still waiting for {}, retrying after an error: {message}", wanted.name));
         sleep(AGAIN).await;
     }
 }
 
 enum Waited {
     Held(Session, LockPlace),
-    /// It may be tried again.
+    /// The attempt failed and may be retried.
     Lost(Error),
 }
 
 async fn once(client: &Client, wanted: &Wanted<'_>, left: Option<Duration>) -> Result<Waited, Failure> {
     let session = match Session::begin(client, wanted.ttl_seconds).await {
         Ok(session) => session,
-        // Who has never been reached is told at once.
+        // Retry a transient error unless the caller does not want to wait.
         Err(error) if may_pass(&error) && left.is_none_or(|left| !left.is_zero()) => return Ok(Waited::Lost(error)),
         Err(error) => return Err(error.into()),
     };
@@ -186,7 +187,7 @@ async fn once(client: &Client, wanted: &Wanted<'_>, left: Option<Duration>) -> R
     }
 }
 
-/// Whether it is worth another try.
+/// Returns whether an error may be transient.
 fn may_pass(error: &Error) -> bool {
     match error {
         Error::Refused(body) => {
@@ -199,12 +200,12 @@ fn may_pass(error: &Error) -> bool {
 }
 
 async fn wait(client: &Client, name: &str, body: &LockPlaceBody, session: &Session) -> Result<LockPlace, Error> {
-    let broke_off = || Error::BrokeOff { peer: "the peer".into(), why: "it is going down".into() };
+    let broke_off = || Error::BrokeOff { peer: "the peer".into(), why: "it is shutting down".into() };
     let waiting = async {
         let mut lines = client.wait_for_lock(name, body).await?;
         loop {
             match lines.next().await? {
-                Some(LockLine::Waiting(before)) => say(format!("waiting for {name}: {before} before this")),
+                Some(LockLine::Waiting(before)) => say(format!("waiting for {name}: {before} ahead in the queue")),
                 Some(LockLine::Held(place)) => return Ok(place),
                 Some(LockLine::Failed(failed)) => return Err(Error::Refused(failed)),
                 None => return Err(broke_off()),
@@ -213,7 +214,7 @@ async fn wait(client: &Client, name: &str, body: &LockPlaceBody, session: &Sessi
     };
     tokio::select! {
         waited = waiting => waited,
-        // Its place is gone with it.
+        // The place in the queue ends with the lease.
         () = session.is_about_to_end(Duration::ZERO) => Err(broke_off()),
     }
 }
@@ -223,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_gives_up_first() {
+    fn the_lease_expires_on_the_client_first() {
         assert_eq!(safe(Duration::from_secs(15)), Duration::from_millis(14_700));
         assert!(now() > Duration::ZERO);
     }

@@ -1,4 +1,4 @@
-//! `rialto locks`.
+//! `rialto locks`: inspects and repairs locks and the lock group.
 
 use rialto_client::Client;
 use rialto_protocol::api::{self, LockPlace, LockQueue};
@@ -23,36 +23,37 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
         Locks::Ls => {
             let queues = client.lock_queues().await?.data;
             if queues.queues.is_empty() {
-                say("nobody holds a lock");
+                say("no locks are held");
             }
             out.data(&queues, || listed(&queues.queues))
         }
         Locks::Show { name } => {
             let queue = client.lock_queue(&name).await?.data;
             if queue.holder.is_none() {
-                return Err(Failure::new(Exit::NotFound, format!("nobody holds {name}")));
+                return Err(Failure::new(Exit::NotFound, format!("lock {name} is not held")));
             }
             out.data(&queue, || queue_shown(&queue))
         }
         Locks::Break(broken) => {
             let queue = client.lock_queue(&broken.name).await?.data;
             let Some(holder) = queue.holder else {
-                return Err(Failure::new(Exit::NotFound, format!("nobody holds {}", broken.name)));
+                return Err(Failure::new(Exit::NotFound, format!("lock {} is not held", broken.name)));
             };
-            let question = format!("take {} from {}, which may go on for a moment?", broken.name, who(&holder));
+            let question =
+                format!("take lock {} from {}? Its command may keep running briefly.", broken.name, who(&holder));
             ask::confirm(&question, broken.yes)?;
             let holder = client.break_lock(&broken.name, holder.token).await?.data;
-            say(format!("{} was taken from {}", broken.name, who(&holder)));
+            say(format!("took lock {} from {}", broken.name, who(&holder)));
             out.data(&holder, String::new)
         }
         Locks::ForceNewGroup(force) if !force.yes_i_lose_leases => {
-            let message = "a new group forgets what the old one granted and this peer has not seen";
+            let message = "recreating the lock group discards leases that this peer has not seen";
             Err(Failure::new(Exit::Refused, message)
-                .hint("if the other voters are gone for good, say --yes-i-lose-leases"))
+                .hint("if the other voters are permanently lost, pass --yes-i-lose-leases"))
         }
         Locks::ForceNewGroup(_) => {
             client.force_new_lock_group().await?;
-            say("the lock group begins anew here");
+            say("recreated the lock group with this peer as its only voter");
             Ok(())
         }
     }
@@ -98,16 +99,16 @@ struct Voters {
 
 fn shown(told: &api::Locks) -> String {
     let can = match (told.quorum, told.voters.is_empty()) {
-        (true, _) => "locks can be had",
-        (false, true) => "this peer has no part in the lock group: ask another, such as the oldest",
-        (false, false) => "no locks can be had: too few voters can be reached",
+        (true, _) => "locks are available",
+        (false, true) => "this peer is not a member of the lock group; query another peer, such as the oldest",
+        (false, false) => "locks are unavailable: too few voters are reachable",
     };
-    let leader = told.leader.as_deref().unwrap_or("nobody");
+    let leader = told.leader.as_deref().unwrap_or("none");
     let voters = human::count(told.voters.len() as u64, "voter");
     let keys = human::count(told.keys, "key");
     let leases = human::count(told.leases, "lease");
     format!(
-        "{can}\n{voters}, led by {leader} (term {}, epoch {})\n{keys} of {} bytes, {leases}, revision {}\n",
+        "{can}\n{voters}, leader {leader} (term {}, epoch {})\n{keys} in {} bytes, {leases}, revision {}\n",
         told.term, told.epoch, told.bytes, told.revision
     )
 }
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_is_told_in_order() {
+    fn a_queue_is_listed_in_order() {
         let place = |session: &str, token, left_ms| LockPlace {
             session: session.into(),
             token,
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_told_in_words() {
+    fn the_status_describes_the_quorum() {
         let told = api::Locks {
             leader: Some("m1".into()),
             voters: vec!["m1".into(), "m2".into(), "m3".into()],
@@ -157,10 +158,10 @@ mod tests {
             ..api::Locks::default()
         };
         let text = shown(&told);
-        assert!(text.starts_with("locks can be had\n3 voters, led by m1 (term 3, epoch 1)\n1 key"), "{text}");
+        assert!(text.starts_with("locks are available\n3 voters, leader m1 (term 3, epoch 1)\n1 key"), "{text}");
         assert!(voters_shown(&told).contains("leads"));
-        assert!(shown(&api::Locks::default()).contains("no part"));
+        assert!(shown(&api::Locks::default()).contains("not a member"));
         let lost = api::Locks { leader: None, quorum: false, ..told };
-        assert!(shown(&lost).contains("no locks can be had"));
+        assert!(shown(&lost).contains("locks are unavailable"));
     }
 }

@@ -1,4 +1,4 @@
-//! `rialto login` and `rialto logout`.
+//! `rialto login` and `rialto logout`: manage the cluster's registry credentials.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -10,21 +10,21 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::{table, terminal};
 
-/// No password, and no token, is longer.
+/// The maximum length of a password or token.
 const PASSWORD_BYTES_MAX: u64 = 16 << 10;
 
 pub async fn login(client: &Client, out: Output, login: Login) -> Result<(), Failure> {
     let (Some(registry), Some(user)) = (login.registry, login.user) else {
         let logins = client.logins().await?.data.logins;
         if logins.is_empty() {
-            say("nobody has logged in at a registry yet; 'rialto login REGISTRY -u NAME' does");
+            say("no registry credentials yet; add them with `rialto login REGISTRY -u NAME`");
         }
         return out.data(&logins, || rows(&logins));
     };
-    let password = password(login.password_stdin, &format!("Password of {user} at {registry}: "))?;
+    let password = password(login.password_stdin, &format!("Password for {user} at {registry}: "))?;
     let set = client.log_in(&registry, &LoginBody { user, password }, login.unchecked).await?.data;
-    let how = if login.unchecked { "; nobody has asked it whether that opens it" } else { "" };
-    say(format!("logged in at {}, for every machine{how}", set.name));
+    let how = if login.unchecked { "; the credentials were not verified" } else { "" };
+    say(format!("logged in to {} on all machines{how}", set.name));
     out.data(&set, String::new)
 }
 
@@ -34,12 +34,12 @@ pub async fn logout(client: &Client, out: Output, logout: Logout) -> Result<(), 
     out.data(&row, String::new)
 }
 
-/// What stdin holds but for the end of its line, or what somebody types unseen.
+/// Reads the password from stdin without its trailing newline, or prompts for it without echo.
 fn password(piped: bool, question: &str) -> Result<String, Failure> {
     let wrong = |error: io::Error| Failure::new(Exit::Failed, format!("stdin: {error}"));
     if !piped && !io::stdin().is_terminal() {
-        let failure = Failure::usage("the password is asked for at a terminal, and stdin is none");
-        return Err(failure.hint("--password-stdin reads it from there"));
+        let failure = Failure::usage("cannot prompt for the password: stdin is not a terminal");
+        return Err(failure.hint("pass --password-stdin to read it from stdin"));
     }
     let text = match piped {
         true => {
@@ -53,7 +53,7 @@ fn password(piped: bool, question: &str) -> Result<String, Failure> {
     match password.len() as u64 {
         0 => Err(Failure::new(Exit::Refused, "the password is empty")),
         length if length > PASSWORD_BYTES_MAX => {
-            Err(Failure::new(Exit::Refused, format!("a password has at most {PASSWORD_BYTES_MAX} bytes")))
+            Err(Failure::new(Exit::Refused, format!("the password is longer than {PASSWORD_BYTES_MAX} bytes")))
         }
         _ => Ok(password.to_owned()),
     }

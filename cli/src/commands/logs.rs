@@ -1,4 +1,4 @@
-//! `rialto logs`.
+//! `rialto logs`: prints task output, merging several tasks by timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::exit::{self, Exit, Failure};
 use crate::human;
 use crate::output::{Output, pass, say};
 
-/// How long the lines of others are held back for a machine that has not sent what its tasks printed before.
+/// When following, the maximum time to buffer lines while a machine has not sent its backlog.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Failure> {
@@ -24,7 +24,7 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     let now = Timestamp::now().as_millisecond().unsigned_abs();
     let ms = |moment: Option<human::Moment>| moment.map(|moment| moment.ms(now));
     let part = Part { tail: logs.tail, since: ms(logs.since), until: ms(logs.until) };
-    // What has an end in the past is over.
+    // There is nothing to follow if `--until` is in the past.
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
     let mut lines = client.logs(&logs.name, follows, part).await?;
     let mut shown = Shown { out, many: tasks.len() > 1, timestamps: logs.timestamps, named: Named::default() };
@@ -62,15 +62,15 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     Ok(worst)
 }
 
-/// Whether a line says nothing but that a task's past is over.
+/// Returns whether a line is the empty marker that ends a task's backlog.
 pub fn is_mark(line: &LogLine) -> bool {
     matches!(line, LogLine::Output { data, .. } if data.is_empty())
 }
 
-/// How lines are shown.
+/// Prints log lines in the selected format.
 struct Shown {
     out: Output,
-    /// Lines need the name of their task before them: one task's output is passed on as it is.
+    /// Whether to prefix lines with their task's name. The output of a single task is passed through unchanged.
     many: bool,
     timestamps: bool,
     named: Named,
@@ -92,29 +92,29 @@ impl Shown {
     }
 }
 
-/// The past of several tasks in the order of its times. Each task's own comes in order; machines' clocks may differ.
+/// Merges the backlogs of several tasks by timestamp. Each backlog arrives in order, but machine clocks may differ.
 struct Order {
     holds: bool,
-    /// Tasks whose past has not all come.
+    /// The tasks whose backlog is incomplete.
     awaited: BTreeSet<String>,
     held: Vec<LogLine>,
     bytes: usize,
 }
 
 impl Order {
-    /// More than this is not held: what has come until then is shown.
+    /// The buffer is flushed when it exceeds this size.
     const BYTES_MAX: usize = 256 << 20;
 
     fn until_the_end() -> Self {
         Self { holds: true, awaited: BTreeSet::new(), held: Vec::new(), bytes: 0 }
     }
 
-    /// Until each of these tasks has said that its past is over. One alone is in order.
+    /// Buffers until each of these tasks has sent its end-of-backlog marker. A single task needs no buffering.
     fn until_told(awaited: BTreeSet<String>) -> Self {
         Self { holds: awaited.len() > 1, awaited, ..Self::until_the_end() }
     }
 
-    /// The lines that are to be shown now.
+    /// Adds a line and returns the lines that are ready to print.
     fn add(&mut self, line: LogLine) -> Vec<LogLine> {
         let LogLine::Output { task, data, .. } = &line else { return vec![line] };
         if is_mark(&line) {
@@ -129,7 +129,7 @@ impl Order {
         if self.bytes > Self::BYTES_MAX { self.sorted() } else { Vec::new() }
     }
 
-    /// Everything, and from now on each line as it comes.
+    /// Returns all buffered lines and stops buffering.
     fn release(&mut self) -> Vec<LogLine> {
         self.holds = false;
         self.sorted()
@@ -146,15 +146,17 @@ impl Order {
     }
 }
 
-/// The bytes of an output line.
+/// Decodes the base64 data of a log line.
 pub fn decode(data: &str) -> Result<Vec<u8>, Failure> {
-    STANDARD.decode(data).map_err(|error| Failure::new(Exit::Failed, format!("the output cannot be read: {error}")))
+    STANDARD
+        .decode(data)
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot decode the task's output: {error}")))
 }
 
-/// A line longer than this is passed on in parts.
+/// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Puts the task's name before each line. Pieces end anywhere, so what has no end yet is kept back.
+/// Prefixes each line with its task's name. Chunks may end mid-line, so incomplete lines are buffered.
 #[derive(Default)]
 struct Named {
     begun: BTreeMap<(String, String), Vec<u8>>,
@@ -162,7 +164,7 @@ struct Named {
 }
 
 impl Named {
-    /// `name`: what is put before each line, if anything is; `stamp`: its time.
+    /// Returns the lines that `data` completes, prefixed with `name` and `stamp` if given.
     fn add(&mut self, name: Option<&String>, task: &str, stream: &str, stamp: Option<&str>, data: &[u8]) -> Vec<u8> {
         self.width = self.width.max(name.map_or(0, |name| name.len()));
         let width = self.width;
@@ -183,7 +185,7 @@ impl Named {
         out
     }
 
-    /// The last lines, which had no end.
+    /// Returns the remaining lines that have no newline.
     fn rest(self) -> Vec<(String, Vec<u8>)> {
         let unended = self.begun.into_iter().filter(|(_, line)| !line.is_empty());
         let whole = unended.map(|((task, stream), mut line)| {
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_named_wherever_pieces_end() {
+    fn lines_are_prefixed_across_chunk_boundaries() {
         let mut named = Named::default();
         let mut add = |task: &str, data: &[u8]| named.add(Some(&task.to_string()), task, "stdout", None, data);
         let mut out = add("a.b.1", b"one\ntw");
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_is_in_the_order_of_its_times() {
+    fn backlogs_are_merged_by_timestamp() {
         let of = |task: &str, at, data: &str| LogLine::Output {
             task: task.into(),
             stream: "stdout".into(),
@@ -236,7 +238,7 @@ mod tests {
         let mut order = Order::until_the_end();
         assert!(past.iter().all(|(task, at)| order.add(line(task, *at)).is_empty()));
         assert_eq!(order.release(), wanted);
-        // Followed, it is shown as soon as all of it is here, and then what comes as it comes.
+        // When following, the backlog is printed once it is complete, and later lines as they arrive.
         let mut order = Order::until_told(["a", "b", "c"].map(String::from).into());
         assert!(past.iter().all(|(task, at)| order.add(line(task, *at)).is_empty()));
         assert!(order.add(of("a", 5, "")).is_empty() && order.add(of("c", 3, "")).is_empty());
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_bounded() {
+    fn an_unterminated_line_is_bounded() {
         let mut named = Named::default();
         for _ in 0..100 {
             named.add(None, "a.b.1", "stdout", Some("now"), &[b'x'; 4096]);

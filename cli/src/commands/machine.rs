@@ -1,4 +1,4 @@
-//! `rialto machine`.
+//! `rialto machine`: lists, drains and removes machines.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::exit::Failure;
 use crate::output::{Output, say};
 use crate::{human, table};
 
-/// Clocks that are off by less are not worth a word, ms.
+/// Smaller clock offsets are not shown.
 const CLOCK_OFF_MS: u64 = 1_000;
 
-/// So much of an id is shown, and says whose it is.
+/// The number of digits shown of a machine's ID.
 const ID_DIGITS: usize = 12;
 
 const HEADER: [&str; 13] = [
@@ -40,34 +40,34 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
         }
         Machine::Drain { machine } => {
             client.drain(&machine, true).await?;
-            say(format!("{machine} takes no more work, and hands over what it has"));
+            say(format!("draining {machine}: it accepts no new tasks and its tasks are moving"));
             Ok(())
         }
         Machine::Rm { machine, force, last } => {
             let removed = client.remove_machine(&machine, force, last).await?;
-            say(format!("{machine} is a member no more"));
+            say(format!("removed {machine} from the cluster"));
             out.data(&removed, String::new)
         }
         Machine::Unfreeze => {
             let unfrozen = client.unfreeze().await?;
             match unfrozen["released"].as_u64().unwrap_or_default() {
-                0 => say("nothing was held back"),
-                held => say(format!("{} held back no more", human::count(held, "replacement"))),
+                0 => say("no replacements were held back"),
+                held => say(format!("released {}", human::count(held, "replacement"))),
             }
             out.data(&unfrozen, String::new)
         }
         Machine::Undrain { machine } => {
             client.drain(&machine, false).await?;
-            say(format!("{machine} takes work again"));
+            say(format!("{machine} accepts tasks again"));
             Ok(())
         }
     }
 }
 
-/// Of machines that were taken out for good `-o json` alone tells.
+/// Formats the table. Removed machines appear only with `-o json`.
 fn rows(machines: &[MachineRow]) -> String {
     let members: Vec<&MachineRow> = machines.iter().filter(|row| row.state != "left").collect();
-    // Whom a name does not tell apart from others has to be named by something else.
+    // Show the ID of machines that share a name.
     let mut named: BTreeMap<&str, u32> = BTreeMap::new();
     members.iter().for_each(|row| *named.entry(&row.name).or_default() += 1);
     let id =
@@ -102,7 +102,7 @@ fn rows(machines: &[MachineRow]) -> String {
     )
 }
 
-/// A clock that is off by so much that it shows.
+/// Formats a clock offset if it is large enough to show.
 fn clock(offset_ms: i64) -> Option<String> {
     let off_ms = offset_ms.unsigned_abs();
     let off = human::seconds(off_ms / 1000);
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(clock(999), None);
         assert_eq!(clock(-45_200).as_deref(), Some("45s behind"));
         assert_eq!(clock(3_600_000).as_deref(), Some("60m ahead"));
-        assert!(clock(i64::MIN).is_some(), "a machine may say anything of its clock");
+        assert!(clock(i64::MIN).is_some(), "a machine may report any offset");
     }
 
     #[test]

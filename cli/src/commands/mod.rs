@@ -1,4 +1,7 @@
-//! The verbs, one file each.
+//! The commands. Most submodules implement the command of the same name.
+//!
+//! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
+//! `--watch`, and `wait` also has the retry helpers that other commands use.
 
 mod cp;
 mod deploy;
@@ -44,7 +47,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::peer;
 
-/// Does what the command line asks for.
+/// Runs the parsed command.
 pub async fn perform(args: Args) -> Result<Exit, Failure> {
     let out = Output { format: args.output };
     if let Verb::Completion(completion) = &args.verb {

@@ -1,4 +1,4 @@
-//! `rialto plan`: what a deploy would change, as a tree.
+//! `rialto plan`: shows the changes that a deploy would make, as a tree.
 
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::human;
 use crate::output::{Output, one_line};
 
-/// Beside what runs.
+/// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let Wanted { app, mut spec, warnings, .. } = file::read(&plan.files)?;
     let found = beside(client, &app, &mut spec, plan.resolve).await?;
@@ -23,7 +23,7 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
     out.data(&data, || tree(&found, true))
 }
 
-/// The file alone.
+/// Validates the Compose files without a peer.
 pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let Wanted { app, spec, warnings, conditions, .. } = file::read(&plan.files)?;
     let mut found = plan::plan(&app, None, &spec);
@@ -34,7 +34,7 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     out.data(&json!({"plan": found, "app": spec, "warnings": warnings}), || tree(&found, true))
 }
 
-/// What would change of the app as it is now, whose images are named as by [`name_images`].
+/// Resolves the images in `spec` with [`name_images`] and compares it with the deployed app.
 pub async fn beside(client: &Client, app: &str, spec: &mut AppSpec, resolve: bool) -> Result<Plan, Failure> {
     let remarks = name_images(client, app, spec, resolve).await?;
     let mut found = match client.app(app).await {
@@ -53,8 +53,8 @@ pub async fn beside(client: &Client, app: &str, spec: &mut AppSpec, resolve: boo
     Ok(found)
 }
 
-/// Makes the names of an app's images whole, with the digests that they mean; what could not be found out, one sentence
-/// each. `resolve`: also of those that the app has already.
+/// Expands the image names in `spec` and pins their digests. Returns a note for each image that could not be resolved.
+/// With `resolve`, images that the app already uses are resolved again.
 pub async fn name_images(
     client: &Client,
     app: &str,
@@ -78,11 +78,11 @@ pub async fn name_images(
     Ok(remarks)
 }
 
-/// The app, its services, and of those that change the fields; `whole`: of those that are new, too.
+/// Formats the services and their changed fields. With `whole`, the fields of new services are included.
 pub fn tree(plan: &Plan, whole: bool) -> String {
     let mut text = match (plan.is_new, plan.is_empty()) {
         (true, _) => format!("{}: new\n", plan.app),
-        (false, true) => format!("{}: nothing changes\n", plan.app),
+        (false, true) => format!("{}: no changes\n", plan.app),
         (false, false) => format!("{}\n", plan.app),
     };
     let last = plan.services.len().saturating_sub(1);
@@ -118,7 +118,7 @@ fn headline(service: &ServicePlan) -> String {
     let number = [
         (service.restarts, "restarts", "restart"),
         (service.starts, "starts", "start"),
-        (service.stops, "ends", "end"),
+        (service.stops, "stops", "stop"),
     ];
     let number = number.iter().filter(|(count, ..)| *count > 0).map(|(count, one, many)| {
         format!("{} {}", human::count(u64::from(*count), "task"), if *count == 1 { one } else { many })
@@ -126,12 +126,12 @@ fn headline(service: &ServicePlan) -> String {
     let each = service.each_machine.map(|fate| match fate {
         Fate::Starts => "a task starts on each machine",
         Fate::Restarts => "the task on each machine restarts",
-        Fate::Ends => "the task on each machine ends",
+        Fate::Ends => "the task on each machine stops",
     });
     let parts: Vec<String> = number.chain(each.map(Into::into)).collect();
     let parts = match (parts.is_empty(), service.scheduled, service.change) {
         (false, ..) => parts.join(", "),
-        (_, true, _) => "it runs at its times, and not now".into(),
+        (_, true, _) => "no task starts until its scheduled time".into(),
         (.., Change::Removed) => return format!("{}: {word}", service.service),
         _ => "no task restarts".into(),
     };
@@ -196,16 +196,16 @@ shop
 │      + environment.NEW: \"x\"
 │      - limits.pids: 5
 ├─   db: unchanged
-├─ - old: removed; 1 task ends
+├─ - old: removed; 1 task stops
 ├─ + web: created; 3 tasks start
 │      + image: \"nginx\"
 ├─ + x: created; a task starts on each machine
-└─ + y: created; it runs at its times, and not now
+└─ + y: created; no task starts until its scheduled time
 note: db may run twice
 ";
         assert_eq!(tree(&plan, true), wanted);
         assert_eq!(tree(&plan, false), wanted.replace("│      + image: \"nginx\"\n", ""));
         let nothing = Plan { app: "shop".into(), ..Plan::default() };
-        assert_eq!(tree(&nothing, true), "shop: nothing changes\n");
+        assert_eq!(tree(&nothing, true), "shop: no changes\n");
     }
 }

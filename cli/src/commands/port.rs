@@ -1,4 +1,4 @@
-//! `rialto port`: where the ports of tasks are reached.
+//! `rialto port`: lists the published ports of running tasks.
 
 use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, TaskRow};
@@ -9,13 +9,13 @@ use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::Output;
 
-/// One port of one task.
+/// One published port of one task.
 #[derive(Debug, Serialize)]
 struct Row {
     task: String,
     container: u16,
     protocol: String,
-    /// The machine's; `*`: every machine's.
+    /// The machine's address, or `*` for a port published on every machine.
     address: String,
     host: u16,
 }
@@ -24,13 +24,13 @@ pub async fn port(client: &Client, out: Output, port: Port) -> Result<(), Failur
     let tasks = client.tasks(Some(&port.name), false).await?.data.tasks;
     let live: Vec<&TaskRow> = tasks.iter().filter(|row| row.state == "running").collect();
     if live.is_empty() {
-        // That an app has no ports is no answer where there is no such app.
+        // Report a missing app rather than missing tasks.
         if let Err(error) = client.app(Name::of(&port.name).app).await
             && error.code() == Some(ErrorCode::NotFound)
         {
             return Err(error.into());
         }
-        return Err(Failure::new(Exit::NotFound, format!("nothing of {} runs", port.name)));
+        return Err(Failure::new(Exit::NotFound, format!("{} has no running tasks", port.name)));
     }
     let machines = client.machines().await?.data.machines;
     let address = |task: &TaskRow| {
@@ -40,7 +40,7 @@ pub async fn port(client: &Client, out: Output, port: Port) -> Result<(), Failur
     let rows: Vec<Row> = live.iter().flat_map(|row| rows(row, &address(row))).filter(|row| takes(&port, row)).collect();
     if rows.is_empty() {
         let named = port.port.as_ref().map(|port| format!(" {}/{}", port.number, port.protocol));
-        let what = format!("no port{}", named.unwrap_or_default());
+        let what = format!("no published port{}", named.unwrap_or_default());
         return Err(Failure::new(Exit::NotFound, format!("{} has {what}", port.name)));
     }
     let one = live.len() == 1;
@@ -51,7 +51,7 @@ fn takes(port: &Port, row: &Row) -> bool {
     port.port.as_ref().is_none_or(|port| row.container == port.number && row.protocol == port.protocol)
 }
 
-/// The host of `HOST:PORT`; of an IPv6 address without its brackets.
+/// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
 fn host_of(address: &str) -> Option<String> {
     let (host, _) = address.rsplit_once(':')?;
     Some(host.trim_start_matches('[').trim_end_matches(']').to_string())

@@ -1,4 +1,4 @@
-//! `rialto ps`.
+//! `rialto ps`: lists tasks.
 
 use rialto_client::Client;
 use rialto_protocol::api::{Answer, TaskRow, Tasks};
@@ -21,13 +21,13 @@ async fn look(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     watch::clear(out, ps.watch)?;
     if answer.data.tasks.is_empty() {
         match ps.name.as_deref().map(Name::of) {
-            None => say("nothing runs yet; start something by 'rialto run host true' or 'rialto deploy'"),
-            // That there are no tasks of an app that there is not is no answer.
+            None => say("no tasks yet; start one with `rialto run host true` or `rialto deploy`"),
+            // Report a missing app or service rather than an empty list.
             Some(name) => {
                 name.check(&client.app(name.app).await?.data)?;
                 if name.slot.is_some() {
-                    let failure = Failure::new(Exit::NotFound, format!("there is no task {}", name.whole));
-                    return Err(failure.hint(format!("see rialto ps {}", name.app)));
+                    let failure = Failure::new(Exit::NotFound, format!("task {} not found", name.whole));
+                    return Err(failure.hint(format!("list the tasks with `rialto ps {}`", name.app)));
                 }
                 say(format!("{} has no tasks", name.whole));
             }
@@ -37,7 +37,7 @@ async fn look(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     out.data(&answer.data.tasks, || rows(&answer))
 }
 
-/// The table; nothing where there are no tasks.
+/// Formats the table, or returns an empty string if there are no tasks.
 pub fn rows(answer: &Answer<Tasks>) -> String {
     if answer.data.tasks.is_empty() {
         return String::new();
@@ -60,7 +60,7 @@ fn cells(row: &TaskRow, now: u64) -> Vec<String> {
     ]
 }
 
-/// The state, with the exit code where there is one: `exited (1)`.
+/// Formats a task's state with its exit code or health, such as `exited (1)`.
 pub fn state(row: &TaskRow) -> String {
     let mut state = row.state.clone();
     if row.lost {

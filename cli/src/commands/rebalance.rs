@@ -1,4 +1,4 @@
-//! `rialto rebalance`.
+//! `rialto rebalance`: shows or starts the moves that even out load.
 
 use rialto_client::Client;
 use rialto_protocol::api::{self, MoveRow};
@@ -11,9 +11,9 @@ use crate::{human, table};
 pub async fn rebalance(client: &Client, out: Output, rebalance: Rebalance) -> Result<(), Failure> {
     let told = client.rebalance(!rebalance.dry_run).await?.data;
     match (told.moves.len(), told.begun) {
-        (0, _) => say("no move pays more than it costs"),
-        (_, false) => say("nothing was moved; without --dry-run it is"),
-        (_, true) => say("moved one after the other, each when its replacement runs; 'rialto ps' shows how far it is"),
+        (0, _) => say("no move would gain more than a restart costs"),
+        (_, false) => say("dry run: no task was moved"),
+        (_, true) => say("moving tasks one at a time, each once its replacement runs; follow with `rialto ps`"),
     }
     out.data(&told, || shown(&told))
 }
@@ -34,7 +34,7 @@ fn shown(told: &api::Rebalance) -> String {
     );
     if before.stranded_gpu_milli > 0 {
         let gpus = [before, after].map(|at| human::cores(at.stranded_gpu_milli));
-        text += &format!("GPUs that typical tasks cannot use: {}, and {} afterwards\n", gpus[0], gpus[1]);
+        text += &format!("GPUs unusable by typical tasks: {} before, {} after\n", gpus[0], gpus[1]);
     }
     let cells = |row: &MoveRow| vec![row.task.clone(), row.from.clone(), row.to.clone(), row.pays.to_string()];
     let rows: Vec<Vec<String>> = told.moves.iter().map(cells).collect();

@@ -1,4 +1,4 @@
-//! `rialto rm`.
+//! `rialto rm` and `rialto down`: remove apps, and optionally their volumes and secrets.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::exit::Failure;
 use crate::output::{Output, say};
 use crate::{ask, human};
 
-/// How long tasks of an app that was removed may take to end, before its volumes are held for in use,
+/// How long to wait for a removed app's tasks to stop before reporting its volumes as in use.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
-/// and how often that is looked at.
+/// The interval between attempts to delete a volume.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
@@ -24,20 +24,20 @@ pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
             client.app(app).await?;
             let rows = client.tasks(Some(app), false).await?.data.tasks;
             let tasks = rows.iter().filter(|row| row.machine.is_some() && !has_ended(row)).count();
-            ask::confirm(&format!("remove {app} and end its {}?", human::count(tasks as u64, "task")), rm.yes)?;
+            ask::confirm(&format!("remove {app} and stop its {}?", human::count(tasks as u64, "task")), rm.yes)?;
         }
         changes.push(client.remove(app, new_change()).await?.data);
-        say(format!("{app} is removed"));
+        say(format!("removed {app}"));
         if rm.volumes {
             failures.extend(belongings(client, app).await?);
         }
     }
     out.data(&changes, String::new)?;
-    // Each was told of when it was met.
+    // Each failure was printed when it occurred.
     failures.first().map_or(Ok(()), |first| Err(Failure::silent(first.exit)))
 }
 
-/// `rialto down`: the app that is named, or that of the file here.
+/// Removes the named apps, or else the app of the local Compose file.
 pub async fn down(client: &Client, out: Output, down: Down) -> Result<(), Failure> {
     let apps = match down.apps.is_empty() {
         true => vec![file::read(&down.files)?.app],
@@ -46,14 +46,14 @@ pub async fn down(client: &Client, out: Output, down: Down) -> Result<(), Failur
     rm(client, out, Rm { apps, volumes: false, yes: down.yes }).await
 }
 
-/// Deletes what an app had for itself, once its tasks have ended; what cannot be deleted is told of, and keeps nothing
-/// else from it.
+/// Deletes an app's own volumes and secrets once its tasks have stopped. A failure is printed and does not stop the
+/// other deletions.
 async fn belongings(client: &Client, app: &str) -> Result<Vec<Failure>, Failure> {
     let own = format!("{app}/");
     let mut failures = Vec::new();
     let mut told = |what: String, removed: Result<(), Failure>| {
         if let Err(failure) = removed {
-            let failure = Failure { message: format!("{what} stays: {}", failure.message), ..failure };
+            let failure = Failure { message: format!("cannot delete {what}: {}", failure.message), ..failure };
             failure.tell();
             failures.push(failure);
         }
@@ -62,20 +62,20 @@ async fn belongings(client: &Client, app: &str) -> Result<Vec<Failure>, Failure>
         told(format!("volume {} on {}", row.name, row.machine), volume(client, &row).await);
     }
     for row in client.secrets().await?.data.secrets.into_iter().filter(|row| row.name.starts_with(&own)) {
-        let removed = client.remove_secret(&row.name).await.map(|_| say(format!("secret {} is removed", row.name)));
+        let removed = client.remove_secret(&row.name).await.map(|_| say(format!("removed secret {}", row.name)));
         told(format!("secret {}", row.name), removed.map_err(Failure::from));
     }
     Ok(failures)
 }
 
-/// Deletes a volume when the task that has it has been stopped.
+/// Deletes a volume, retrying while a stopping task still uses it.
 async fn volume(client: &Client, row: &VolumeRow) -> Result<(), Failure> {
     let ended = Instant::now() + ENDS_WITHIN;
     loop {
-        // By its id: of one name there may be several, and all are to go.
+        // Use the ID, because several volumes may share a name and all must be deleted.
         match client.remove_volume(&row.id, None, true).await {
             Ok(_) => {
-                say(format!("volume {} is deleted from {}", row.name, row.machine));
+                say(format!("deleted volume {} from {}", row.name, row.machine));
                 return Ok(());
             }
             Err(error) if error.code() == Some(ErrorCode::NotFound) => return Ok(()),

@@ -1,4 +1,4 @@
-//! `rialto rollback`.
+//! `rialto rollback`: selects an earlier revision of an app and restores it.
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::{History, RevisionRow};
@@ -11,7 +11,7 @@ use crate::output::{Output, say};
 
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
     let Rollback { app, to } = rollback;
-    // Who names a revision may mean one of an earlier generation.
+    // `--to` may name a revision of an earlier generation.
     let history = client.history(&app, to.is_some()).await?.data;
     let revision = match &to {
         Some(to) => named(&history, to)?,
@@ -19,49 +19,55 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
     };
     let changed = client.rollback(&app, revision, new_change()).await?.data;
     match changed.changed {
-        true => say(format!("{app} is as it was after {}", short(revision))),
-        false => say(format!("{app} is as it was after {} already", short(revision))),
+        true => say(format!("rolled {app} back to revision {}", short(revision))),
+        false => say(format!("{app} already matches revision {}", short(revision))),
     }
     out.data(&changed, String::new)
 }
 
-/// People name a revision by the end of its name, which differs most, or by all of it.
+/// Finds the revision whose ID is, or ends with, `to`.
 fn named<'a>(history: &'a History, to: &str) -> Result<&'a str, Failure> {
     let app = &history.app;
     let revisions = history.revisions.iter().map(|row| row.revision.as_str());
     let mut meant = revisions.filter(|name| !to.is_empty() && name.ends_with(to));
     let first = meant.next();
-    // One that was sent twice may be there twice.
+    // A retried change may be listed twice.
     match (first, meant.find(|other| Some(*other) != first)) {
         (Some(revision), None) => Ok(revision),
         (None, _) => {
             let failure = Failure::new(Exit::NotFound, format!("{app} has no revision {to}"));
-            Err(failure.hint(format!("see rialto history --all {app}")))
+            Err(failure.hint(format!("list the revisions with `rialto history --all {app}`")))
         }
-        _ => Err(Failure::new(Exit::Refused, format!("{to} ends several revisions of {app}")).hint("give more digits")),
+        _ => {
+            Err(Failure::new(Exit::Refused, format!("{to} matches several revisions of {app}"))
+                .hint("give more digits"))
+        }
     }
 }
 
-/// What an app was before its last change, where that was one revision.
+/// Finds the revision before the app's last change. Fails if concurrent changes make that ambiguous.
 fn before_the_last(history: &History) -> Result<&str, Failure> {
     let app = &history.app;
     if !history.conflicts.is_empty() {
-        let message = format!("{app} was changed in two places at once: no one revision is what it was before");
-        return Err(Failure::new(Exit::Refused, message).hint(format!("name one by --to; see rialto history {app}")));
+        let message = format!("{app} has conflicting concurrent changes, so its previous revision is ambiguous");
+        return Err(Failure::new(Exit::Refused, message)
+            .hint(format!("list the revisions with `rialto history {app}` and choose one with --to")));
     }
-    // A restart, a word on a rollout, and a run that was asked for, leave the app as it was.
+    // Restarts, rollout commands and dispatched runs do not count as changes.
     let changes_it = |row: &&RevisionRow| {
         let said = &row.summary;
         !said.starts_with("run ") && !said.starts_with("restart") && !said.contains(" the rollout of ")
     };
-    // What a steward took back since belongs to the last change: to undo that would bring back what failed.
+    // An automatic rollback belongs to the change before it. Undoing it alone would restore the failed spec.
     let changes = history.revisions.iter().rev().filter(changes_it).skip_while(|row| row.author == STEWARD);
     let mut revisions = changes.map(|row| row.revision.as_str());
     let last = revisions.next();
-    // A change that was sent twice may be there twice.
+    // A retried change may be listed twice.
     revisions.find(|revision| Some(*revision) != last).ok_or_else(|| {
-        let failure = Failure::new(Exit::NotFound, format!("{app} has no revision before its last"));
-        failure.hint(format!("see rialto history --all {app}; --to also takes a revision of an earlier generation"))
+        let failure = Failure::new(Exit::NotFound, format!("{app} has no previous revision"));
+        failure.hint(format!(
+            "list the revisions with `rialto history --all {app}`; --to also accepts one of an earlier generation"
+        ))
     })
 }
 
@@ -94,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_is_named_by_its_end() {
+    fn a_revision_is_selected_by_its_suffix() {
         for (revisions, to, meant) in [
             ("1a 1b", "b", Ok("1b")),
             ("1a 1a", "1a", Ok("1a")),
@@ -108,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_change_is_taken_back_where_one_revision_was_before_it() {
+    fn the_default_is_the_revision_before_the_last_change() {
         for (revisions, conflicts, before) in [
             ("a b c", 0, Ok("b")),
             ("a b b", 0, Ok("a")),

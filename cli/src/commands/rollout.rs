@@ -1,4 +1,4 @@
-//! `rialto rollout` and `rialto job`.
+//! `rialto rollout` and `rialto job`: show and control rollouts, and dispatch runs.
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::RolloutRow;
@@ -14,16 +14,16 @@ pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(
         Rollout::Status(status) => {
             return watch::again(client, status.watch, async || look(client, out, &status).await).await;
         }
-        Rollout::Pause(target) => (target, "pause", "is paused"),
-        Rollout::Resume(target) => (target, "resume", "goes on"),
-        Rollout::Promote(target) => (target, "promote", "goes on beyond its canaries"),
-        Rollout::Rollback(target) => (target, "rollback", "goes back to what ran before"),
+        Rollout::Pause(target) => (target, "pause", "paused"),
+        Rollout::Resume(target) => (target, "resume", "resumed"),
+        Rollout::Promote(target) => (target, "promote", "promoted"),
+        Rollout::Rollback(target) => (target, "rollback", "rolled back"),
     };
     let (app, service) = parts(&target.name);
     let changed = client.order_rollout(app, service, action, new_change()).await?.data;
     say(match changed.changed {
-        true => format!("{} {done}", target.name),
-        false => format!("{} {done} already", target.name),
+        true => format!("rollout of {} {done}", target.name),
+        false => format!("rollout of {} was already {done}", target.name),
     });
     out.data(&changed, String::new)
 }
@@ -31,12 +31,12 @@ pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<(), Failure> {
     let Job::Dispatch(dispatch) = job;
     let (app, Some(service)) = parts(&dispatch.name) else {
-        return Err(Failure::usage(format!("'{}' names no service", dispatch.name)).hint("write APP.SERVICE"));
+        return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
     };
     let change = new_change();
     let run = rialto_protocol::steward::array::run_name(&change);
     let changed = client.dispatch(app, service, change).await?.data;
-    say(format!("{app}.{service} runs as {app}.{service}.{run}: see rialto logs {app}.{service}"));
+    say(format!("dispatched {app}.{service}.{run}; see `rialto logs {app}.{service}`"));
     out.data(&changed, String::new)
 }
 
@@ -47,7 +47,7 @@ async fn look(client: &Client, out: Output, status: &RolloutStatus) -> Result<()
     rows.retain(|row| service.is_none_or(|service| row.service == service));
     watch::clear(out, status.watch)?;
     if rows.is_empty() {
-        say(format!("nothing of {name} has been changed since it was deployed"));
+        say(format!("{name} has had no rollout since it was deployed"));
     }
     out.data(&rows, || table(&rows))
 }
@@ -73,7 +73,7 @@ fn table(rows: &[RolloutRow]) -> String {
     table::table(&HEADER, &[], &rows.iter().map(cells).collect::<Vec<_>>())
 }
 
-/// `APP` or `APP.SERVICE`.
+/// Splits `APP` or `APP.SERVICE`.
 fn parts(name: &str) -> (&str, Option<&str>) {
     match name.split_once('.') {
         Some((app, service)) => (app, Some(service)),

@@ -1,4 +1,7 @@
-//! `rialto run`: one command, followed to its end.
+//! `rialto run`: starts a one-off task and follows it until it ends.
+//!
+//! `signals` and `stopping` stop the task early, `cursor` resumes its output after a reconnect, and `outcome` chooses
+//! the exit code.
 
 mod place;
 mod signals;
@@ -27,7 +30,7 @@ use signals::Signals;
 use stopping::Stopping;
 use verdict::{Stopped, has_ended, verdict};
 
-/// The one service of a run.
+/// The name of a run's only service.
 const SERVICE: &str = "run";
 
 pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure> {
@@ -57,7 +60,7 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
                 Following { client, out, app: &app, task, printed: BTreeMap::new(), row: None, unread: None };
             following.follow(lines, Stopping::new(client, &app, signals, deadline)).await
         }
-        // Nothing was seen of it, and perhaps nothing was begun.
+        // Interrupted before the response. The run may or may not have started.
         Err(why) => tokio::select! {
             stopped = stopping::stop(client, &app) => stopped.and_then(|()| why.exit()),
             signal = signals.next() => Ok(Exit::Task(128 + signal)),
@@ -65,7 +68,7 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
     }
 }
 
-/// Names what people have to type short: the random end of the change's id.
+/// Builds a short name from the random end of the change ID.
 fn name_of(change: ChangeId) -> String {
     format!("run-{}", &change.hex()[22..])
 }
@@ -98,17 +101,17 @@ fn spec(run: Run) -> AppSpec {
     AppSpec { services: BTreeMap::from([(SERVICE.into(), service)]), single_run: true }
 }
 
-/// A run under way.
+/// The state of a run that is being followed.
 struct Following<'a> {
     client: &'a Client,
     out: Output,
     app: &'a str,
     task: String,
-    /// How far each stream of the present attempt was passed on.
+    /// The printed position of each stream in the current attempt.
     printed: BTreeMap<String, Place>,
-    /// The task as it was told of last.
+    /// The last reported state of the task.
     row: Option<TaskRow>,
-    /// Why some of what the task printed could not be read.
+    /// The reason why some output could not be read.
     unread: Option<String>,
 }
 
@@ -119,7 +122,7 @@ impl Following<'_> {
                 line = lines.next() => match line {
                     Ok(Some(line)) => match self.take(line) {
                         Ok(()) => {}
-                        // Whoever read the output is gone; a program would be ended by that, too.
+                        // Stdout was closed. Stop the task, as SIGPIPE would stop a local program.
                         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                             stopping.begin(Stopped::Signal(signals::PIPE));
                         }
@@ -138,19 +141,19 @@ impl Following<'_> {
         let is_whole = told.is_some() && self.unread.is_none();
         let row = match told {
             Some(row) => row,
-            // The peer that told of it is gone, and the task is not; or it was stopped before it began.
+            // The peer went away while the task was running, or the task was stopped before it started.
             None => tokio::select! {
                 found = self.rejoin() => match (found, stopping.why) {
                     (Err(error), Some(why)) if error.code() == Some(ErrorCode::NotFound) => return why.exit(),
                     (found, _) => found.map_err(|error| {
-                        Failure::from(error).hint(format!("the task may still run: rialto ps {}", self.app))
+                        Failure::from(error).hint(format!("the task may still be running; see `rialto ps {}`", self.app))
                     })?,
                 },
                 left = stopping.leaves() => return left,
             },
         };
         if !is_whole && !row.lost {
-            // What could not be read as it came may be read now; else the end is no success of anybody's.
+            // Fetch the output that was missed. If that fails, the run must not report success.
             self.print_rest(&row).await?;
         }
         verdict(&row, stopping.why)
@@ -192,7 +195,7 @@ impl Following<'_> {
         self.row = Some(row);
     }
 
-    /// Waits for the end at whatever peer can be found.
+    /// Waits for the task to end, through any reachable peer.
     async fn rejoin(&self) -> Result<TaskRow, Error> {
         let at_most = Duration::from_secs(60);
         loop {
@@ -203,8 +206,8 @@ impl Following<'_> {
         }
     }
 
-    /// What was printed and not passed on yet. Output that nobody can read is a failure: whoever asked would take
-    /// its absence for the task's silence.
+    /// Prints the output that was missed. Unreadable output is a failure, because the caller could not distinguish it
+    /// from a task that printed nothing.
     async fn print_rest(&mut self, row: &TaskRow) -> Result<(), Failure> {
         let same = self.row.as_ref().is_none_or(|before| before.claim == row.claim || before.claim.is_none());
         if !same {
@@ -234,11 +237,11 @@ impl Following<'_> {
     }
 }
 
-/// The task's own end is told with the reason, for its code cannot be the answer any more.
+/// Builds the error for unreadable output. It includes the task's exit code, which `rialto` no longer exits with.
 fn unreadable(row: &TaskRow, why: String) -> Failure {
-    let end = row.exit_code.map_or(row.state.clone(), |code| format!("ended with code {code}"));
-    Failure::new(Exit::Own, format!("{} {end}, and its output cannot be read: {why}", row.task))
-        .hint(format!("try again later: rialto logs {}", row.task))
+    let end = row.exit_code.map_or(row.state.clone(), |code| format!("exited with code {code}"));
+    Failure::new(Exit::Own, format!("{} {end}, but its output cannot be read: {why}", row.task))
+        .hint(format!("try `rialto logs {}` later", row.task))
 }
 
 #[cfg(test)]

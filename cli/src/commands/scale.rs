@@ -1,4 +1,4 @@
-//! `rialto scale`.
+//! `rialto scale`: sets replica counts.
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::compose::REPLICAS_MAX;
@@ -8,7 +8,7 @@ use crate::exit::Failure;
 use crate::human;
 use crate::output::{Output, say};
 
-/// One service, or all of an app's, and how many replicas.
+/// A replica count for one service, or for every service of an app.
 #[derive(Debug, PartialEq, Eq)]
 struct Wish {
     app: String,
@@ -23,13 +23,13 @@ pub async fn scale(client: &Client, out: Output, scale: Scale) -> Result<(), Fai
         let changed = client.scale(&app, service.as_deref(), replicas, new_change()).await?.data;
         let name = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));
         let count = human::count(u64::from(replicas), "replica");
-        say(if changed.changed { format!("{name}: {count}") } else { format!("{name} has {count} already") });
+        say(if changed.changed { format!("{name}: {count}") } else { format!("{name} already has {count}") });
         changes.push(changed);
     }
     out.data(&changes, String::new)
 }
 
-/// Reads `APP.SERVICE=N …`, `APP.SERVICE N` and `APP SERVICE N`.
+/// Parses `APP.SERVICE=N ...`, `APP.SERVICE N` or `APP SERVICE N`.
 fn read(words: &[String]) -> Result<Vec<Wish>, Failure> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
@@ -46,8 +46,8 @@ fn read(words: &[String]) -> Result<Vec<Wish>, Failure> {
 
 fn wish(name: &str, count: &str) -> Result<Wish, Failure> {
     let replicas = count.parse().ok().filter(|count| *count <= REPLICAS_MAX);
-    let replicas = replicas
-        .ok_or_else(|| Failure::usage(format!("'{count}' is no number of replicas from 0 to {REPLICAS_MAX}")))?;
+    let replicas =
+        replicas.ok_or_else(|| Failure::usage(format!("'{count}' is not a replica count from 0 to {REPLICAS_MAX}")))?;
     let (app, service) = match name.split_once('.') {
         Some((app, service)) => (app, Some(service.to_string())),
         None => (name, None),
@@ -59,7 +59,7 @@ fn wish(name: &str, count: &str) -> Result<Wish, Failure> {
 }
 
 fn bad(word: &str) -> Failure {
-    Failure::usage(format!("'{word}' names no service and number")).hint("write rialto scale APP.SERVICE=N")
+    Failure::usage(format!("'{word}' is not a service with a replica count")).hint("use `rialto scale APP.SERVICE=N`")
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wishes_are_written_in_three_ways() {
+    fn all_three_syntaxes_are_parsed() {
         let read = |line: &str| {
             let words: Vec<String> = line.split_whitespace().map(Into::into).collect();
             read(&words).map_err(|failure| failure.exit.code())

@@ -1,4 +1,4 @@
-//! `rialto secret`.
+//! `rialto secret`: sets, lists and removes secrets.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
@@ -18,15 +18,15 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
         Secret::Set { name, file } => {
             let set = client.set_secret(&name, &read(&file)?).await?.data;
             say(match set.changed {
-                true => format!("secret {name} is set"),
-                false => format!("secret {name} said so already"),
+                true => format!("updated secret {name}"),
+                false => format!("secret {name} is unchanged"),
             });
             out.data(&set, String::new)
         }
         Secret::Ls => {
             let secrets = client.secrets().await?.data.secrets;
             if secrets.is_empty() {
-                say("no secrets yet; 'rialto secret set NAME' sets one");
+                say("no secrets yet; add one with `rialto secret set NAME`");
             }
             out.data(&secrets, || rows(&secrets))
         }
@@ -34,35 +34,35 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
             let mut removed = Vec::new();
             for name in names {
                 removed.push(client.remove_secret(&name).await?.data);
-                say(format!("secret {name} is removed"));
+                say(format!("removed secret {name}"));
             }
             out.data(&removed, String::new)
         }
     }
 }
 
-/// What a file or stdin holds; '-' is stdin.
+/// Reads a secret from a file, or from stdin for `-`.
 pub fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     let shown = if file == Path::new("-") { "stdin".into() } else { file.display().to_string() };
     let wrong = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => Failure::new(Exit::NotFound, format!("{shown}: there is no such file")),
+        io::ErrorKind::NotFound => Failure::new(Exit::NotFound, format!("{shown}: no such file")),
         _ => Failure::new(Exit::Failed, format!("{shown}: {error}")),
     };
     let mut bytes = Vec::new();
-    // One byte more than is allowed shows that there are more.
+    // Read one byte past the limit to detect an oversized secret.
     let most = SECRET_BYTES_MAX as u64 + 1;
     match file == Path::new("-") {
         true if io::stdin().is_terminal() => {
-            let failure = Failure::usage("the secret is read from stdin, which is a terminal here");
-            return Err(failure.hint("name a file, or pipe it in"));
+            let failure = Failure::usage("expected the secret on stdin, but stdin is a terminal");
+            return Err(failure.hint("specify a file, or pipe the secret in"));
         }
         true => io::stdin().lock().take(most).read_to_end(&mut bytes).map_err(wrong)?,
         false => File::open(file).map_err(wrong)?.take(most).read_to_end(&mut bytes).map_err(wrong)?,
     };
     match bytes.len() {
-        0 => Err(Failure::new(Exit::Refused, format!("{shown}: it is empty"))),
+        0 => Err(Failure::new(Exit::Refused, format!("{shown}: the secret is empty"))),
         length if length > SECRET_BYTES_MAX => {
-            Err(Failure::new(Exit::Refused, format!("{shown}: a secret has at most {SECRET_BYTES_MAX} bytes")))
+            Err(Failure::new(Exit::Refused, format!("{shown}: the secret is larger than {SECRET_BYTES_MAX} bytes")))
         }
         _ => Ok(bytes),
     }

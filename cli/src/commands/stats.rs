@@ -1,4 +1,4 @@
-//! `rialto stats`: what running tasks use.
+//! `rialto stats`: shows the resource usage of running tasks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::output::{Output, one_line, say};
 use crate::{human, table};
 
 const HEADER: [&str; 8] = ["TASK", "MACHINE", "CPU", "MEMORY", "LIMIT", "PIDS", "DISK R/W", "NET R/S"];
-/// Between two reads whose difference is shown.
+/// The interval between the first two samples. CPU usage is computed from their difference.
 const FIRST_AFTER: Duration = Duration::from_millis(500);
 const EVERY: Duration = Duration::from_secs(2);
 
@@ -39,7 +39,7 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
     }
     if stats.no_stream && before.stats.is_empty() {
         before.remarks.iter().for_each(|remark| say(one_line(remark)));
-        say("nothing runs");
+        say("no running tasks");
         return out.data(&before.stats, String::new);
     }
     let mut wait = FIRST_AFTER;
@@ -63,7 +63,7 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
     }
 }
 
-/// The processor's share between two reads; a task that is new keeps its mean.
+/// Computes the CPU usage between two samples. A new task keeps its lifetime average.
 fn rate(row: &mut StatsRow, earlier: Option<&StatsRow>) {
     if let Some(earlier) = earlier.filter(|earlier| earlier.at < row.at) {
         row.cpu_millis = row.cpu_us.saturating_sub(earlier.cpu_us) / (row.at - earlier.at);
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_is_of_the_time_between() {
+    fn cpu_usage_covers_the_sample_interval() {
         let row = |at, cpu_us| StatsRow { claim: "a".into(), at, cpu_us, cpu_millis: 7, ..StatsRow::default() };
         let mut now = row(3_000, 1_500_000);
         rate(&mut now, Some(&row(1_000, 500_000)));

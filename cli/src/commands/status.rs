@@ -1,4 +1,4 @@
-//! `rialto status`.
+//! `rialto status`: shows a summary of the cluster.
 
 use rialto_client::Client;
 use rialto_protocol::api::{Answer, LinkRow, Status};
@@ -41,7 +41,7 @@ fn shown(answer: &Answer<Status>) -> String {
     table::pairs(&pairs)
 }
 
-/// How the tasks of other machines are reached, and whether somebody can read along.
+/// Formats the path to each other machine's tasks, noting unencrypted ones.
 fn links(links: &[LinkRow]) -> String {
     let shown = links.iter().map(|link| {
         let open = if link.encrypted { "" } else { ", not encrypted" };

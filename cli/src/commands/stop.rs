@@ -1,4 +1,4 @@
-//! `rialto stop`: no replicas, but kept.
+//! `rialto stop`: scales apps or services to zero replicas.
 
 use rialto_client::{Client, Wait, new_change};
 use tokio::time::Instant;
@@ -21,33 +21,34 @@ pub async fn stop(client: &Client, out: Output, stop: Stop) -> Result<(), Failur
         for (name, whole) in stopping {
             let left = deadline.saturating_duration_since(Instant::now());
             patiently(left, async |at_most| client.wait(&whole, Wait::Finished, at_most).await).await?;
-            say(format!("{name} has stopped"));
+            say(format!("stopped {name}"));
         }
     }
     out.data(&changes, String::new)
 }
 
-/// The service that a name means. A task cannot be stopped alone, unless it is all there is of its
-/// service.
+/// Resolves a name to an app or a service. A task name is accepted only if it is the service's only task.
 async fn whole_service(client: &Client, name: &str) -> Result<(String, Option<String>), Failure> {
     let mut parts = name.splitn(3, '.');
     let app = parts.next().unwrap_or_default().to_string();
     let service = parts.next().map(str::to_string);
     if app.is_empty() || service.as_ref().is_some_and(String::is_empty) {
-        return Err(Failure::usage(format!("'{name}' names neither an app nor a service")));
+        return Err(Failure::usage(format!("'{name}' is not an app or service name")));
     }
     if let Some(slot) = parts.next() {
         let spec = client.app(&app).await?.data.spec;
         let replicas = service.as_ref().and_then(|service| spec.services.get(service)).map_or(0, |s| s.replicas);
         if !slot.parse().is_ok_and(|slot: u32| (1..=replicas).contains(&slot)) {
-            return Err(Failure::new(Exit::NotFound, format!("there is no task {name}")));
+            return Err(Failure::new(Exit::NotFound, format!("task {name} not found")));
         }
         if replicas > 1 {
             let of = service.as_deref().unwrap_or_default();
-            let failure =
-                Failure::new(Exit::Refused, format!("{name} is one of {replicas} tasks, and would be replaced"));
+            let failure = Failure::new(
+                Exit::Refused,
+                format!("cannot stop {name} alone: it is one of {replicas} replicas and would be replaced"),
+            );
             return Err(
-                failure.hint(format!("write rialto scale {app}.{of}={} or rialto stop {app}.{of}", replicas - 1))
+                failure.hint(format!("use `rialto scale {app}.{of}={}` or `rialto stop {app}.{of}`", replicas - 1))
             );
         }
     }

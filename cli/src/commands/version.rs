@@ -1,4 +1,4 @@
-//! `rialto version`.
+//! `rialto version`: prints the versions of the CLI and the peer.
 
 use rialto_client::Client;
 use serde_json::json;
@@ -7,7 +7,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::table;
 
-/// Succeeds without a peer, too: one's own version is no secret of the cluster's.
+/// Prints both versions. Succeeds even if no peer is reachable.
 pub async fn version(client: &Client, out: Output) -> Result<(), Failure> {
     let own = env!("CARGO_PKG_VERSION");
     let peer = client.version().await;

@@ -1,4 +1,4 @@
-//! `rialto volume`.
+//! `rialto volume`: manages, backs up and restores named volumes.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -14,7 +14,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::{ask, human, table};
 
-/// The state of a volume that counts no more.
+/// The API's state value for a volume that was released or superseded.
 const GIVEN_UP: &str = "given up";
 
 pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), Failure> {
@@ -22,7 +22,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         Volume::Ls => {
             let volumes = client.volumes().await?.data.volumes;
             if volumes.is_empty() {
-                say("no volumes yet; 'volumes:' in an app file names them");
+                say("no volumes yet; declare them under `volumes:` in a Compose file");
             }
             out.data(&volumes, || rows(&volumes))
         }
@@ -39,10 +39,10 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             let mut removed = Vec::new();
             for name in names {
                 if ask::somebody_is_there() && !yes {
-                    ask::confirm(&format!("delete volume {name} with everything in it?"), yes)?;
+                    ask::confirm(&format!("delete volume {name} and all its data?"), yes)?;
                 }
                 let row = client.remove_volume(&name, machine.as_deref(), force).await?.data;
-                say(format!("volume {} is deleted from {}", row.name, row.machine));
+                say(format!("deleted volume {} from {}", row.name, row.machine));
                 removed.push(row);
             }
             out.data(&removed, String::new)
@@ -51,11 +51,11 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             if ask::somebody_is_there() && !yes {
                 let row = client.volume(&name, None).await?.data;
                 let question =
-                    format!("give up what volume {name} holds on {}, and begin with an empty one?", row.machine);
+                    format!("abandon the data of volume {name} on {} and start with an empty volume?", row.machine);
                 ask::confirm(&question, yes)?;
             }
             let row = client.release_volume(&name).await?.data;
-            say(format!("volume {name} of {} is given up", row.machine));
+            say(format!("released volume {name} on {}", row.machine));
             out.data(&row, String::new)
         }
         Volume::Backup { volume, file } => backup(client, &volume, &file).await,
@@ -67,7 +67,7 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
     let OneVolume { name, machine } = volume;
     let to_stdout = file == Path::new("-");
     if to_stdout && io::stdout().is_terminal() {
-        return Err(Failure::usage("an archive does not belong on a terminal: name a file, or redirect it"));
+        return Err(Failure::usage("refusing to write an archive to a terminal; specify a file or redirect stdout"));
     }
     let (mut hearing, _saying) =
         client.volume_session(name, machine.as_deref(), Open::Read { path: "/".into() }).await?;
@@ -75,11 +75,11 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
         return pour(&mut hearing, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
     }
     let wrong = |error: io::Error| Failure::new(Exit::Failed, format!("{}: {error}", file.display()));
-    // A link to something that is there stays what it is.
+    // Write through a symlink instead of replacing it.
     let target = file.canonicalize().unwrap_or_else(|_| file.to_owned());
-    // So does a pipe or a device, which takes what comes.
+    // Write directly to a pipe or a device.
     let is_stream = fs::metadata(&target).is_ok_and(|found| !found.is_file());
-    // Whole or not at all: a backup that broke off must not look like one.
+    // Otherwise write a temporary file and rename it, so that an interrupted backup never looks complete.
     let begun = if is_stream { target.clone() } else { partial(&target) };
     let mut archive = File::create(&begun).map_err(wrong)?;
     let poured = pour(&mut hearing, |bytes| {
@@ -97,7 +97,7 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
     kept
 }
 
-/// Where a backup lies until it is whole: beside its file, and apart from any other that is being made.
+/// Returns the temporary path of a backup: next to its destination, and unique to this process and file.
 fn partial(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(format!(".{}.partial", std::process::id()));
@@ -115,13 +115,14 @@ async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(),
     };
     match client.volume(name, machine.as_deref()).await {
         Ok(found) if found.data.state == GIVEN_UP => {
-            let message = format!("volume {name} on {} was given up: no task would read it", found.data.machine);
-            return Err(Failure::new(Exit::Refused, message).hint("without --machine the one that counts is restored"));
+            let message =
+                format!("volume {name} on {} was released, so no task would use the restored data", found.data.machine);
+            return Err(Failure::new(Exit::Refused, message).hint("omit --machine to restore the active volume"));
         }
         Ok(_) => {}
         Err(error) if error.code() == Some(ErrorCode::NotFound) => {
             let row = client.make_volume(name, machine.as_deref()).await?.data;
-            say(format!("volume {name} is made on {}", row.machine));
+            say(format!("created volume {name} on {}", row.machine));
         }
         Err(error) => return Err(error.into()),
     }
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backups_that_are_being_made_lie_apart() {
+    fn temporary_backup_paths_differ() {
         assert_ne!(partial(Path::new("b/shop.pgdata")), partial(Path::new("b/shop.media")));
     }
 }

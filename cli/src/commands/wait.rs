@@ -1,4 +1,4 @@
-//! `rialto wait`: until an app, a service or a task runs, or has finished.
+//! `rialto wait`, and the helpers that retry requests while a peer restarts.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, say};
 
-/// The longest that a peer keeps one question; it is asked again.
+/// The maximum duration of one long poll. Longer waits repeat the request.
 const ASKED_FOR: Duration = Duration::from_secs(600);
-/// A peer that is started anew is waited for so long,
+/// How long to keep retrying while no peer is reachable.
 const AWAY_MAX: Duration = Duration::from_secs(30);
-/// and asked for so often: nobody tells when it is back.
+/// The interval between those retries.
 const AWAY_LOOK: Duration = Duration::from_millis(250);
-/// One that has kept a question for so long was there: to connect, or a proxy in between, takes less.
+/// A request that stayed open this long did reach a peer. Connection and proxy failures are faster.
 const KEPT: Duration = AWAY_MAX;
 
 pub async fn wait(client: &Client, out: Output, wait: Wait) -> Result<Exit, Failure> {
@@ -34,16 +34,16 @@ pub async fn wait(client: &Client, out: Output, wait: Wait) -> Result<Exit, Fail
     };
     let rows = patiently(wait.timeout, async |at_most| ask(client, name, until, at_most).await).await?;
     out.data(&rows, String::new)?;
-    // An app or a service runs, whatever became of tasks that it had before.
+    // For a running app or service, the failures of earlier tasks do not matter.
     let counts = until == Until::Finished || name.slot.is_some();
-    // What failed and was tried again with success is no failure.
+    // Only the latest attempt of each task counts.
     let last = present(&rows).into_values();
     let failed: Vec<&TaskRow> = last.filter(|row| counts && is_failed(row)).collect();
     failed.iter().for_each(|row| say(format!("{} {}", row.task, state(row))));
     Ok(if failed.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-/// Asks until there is an answer, or `timeout` is over.
+/// Repeats a long poll until it completes or `timeout` expires.
 pub async fn patiently<T>(timeout: Duration, ask: impl AsyncFn(Duration) -> Result<T, Error>) -> Result<T, Error> {
     let end = Instant::now() + timeout;
     let left = || end.saturating_duration_since(Instant::now());
@@ -56,7 +56,7 @@ pub async fn patiently<T>(timeout: Duration, ask: impl AsyncFn(Duration) -> Resu
     }
 }
 
-/// Asks, and again where the peer goes down or cannot be reached: what is asked about goes on without it.
+/// Retries a request while the peer is restarting or unreachable, for up to [`AWAY_MAX`].
 pub async fn again<T>(ask: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     let mut away: Option<Instant> = None;
     loop {
@@ -75,7 +75,7 @@ pub async fn again<T>(ask: impl AsyncFn() -> Result<T, Error>) -> Result<T, Erro
     }
 }
 
-/// Since when no peer is there, as far as a question tells that was `asked` then and has failed now.
+/// Returns the start of the current outage, given a request that was sent at `asked` and failed at `now`.
 fn away_since(before: Option<Instant>, error: &Error, asked: Instant, now: Instant) -> Instant {
     let was_there = matches!(error, Error::BrokeOff { .. } | Error::Refused(_)) && now - asked >= KEPT;
     before.filter(|_| !was_there).unwrap_or(now)
@@ -87,7 +87,7 @@ async fn ask(client: &Client, name: Name<'_>, until: Until, at_most: Duration) -
     }
     match client.task(name.whole, Some((until, at_most))).await {
         Ok(answer) => Ok(vec![answer.data]),
-        // What was forgotten has finished.
+        // A task that was garbage-collected has finished.
         Err(error) if error.code() == Some(ErrorCode::NotFound) && until == Until::Finished => Ok(Vec::new()),
         Err(error) => Err(error),
     }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_peer_that_was_away_gives_no_more_time() {
+    async fn a_retry_does_not_extend_the_timeout() {
         let asked = RefCell::new(Vec::new());
         let answer = patiently(Duration::from_secs(60), async |at_most| {
             asked.borrow_mut().push(at_most);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_kept_the_question_was_there() {
+    fn a_long_open_request_resets_the_outage() {
         let broke_off = Error::BrokeOff { peer: "m1".into(), why: "it went down".into() };
         let silent = Error::Silent { peer: "m1".into(), seconds: 30 };
         let before = Instant::now();

@@ -1,4 +1,4 @@
-//! `--watch`: the same again, whenever something has happened.
+//! `--watch`: repeats a command's output after each event.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Ages grow though nothing happens.
+/// The refresh interval without events, which keeps ages current.
 const REFRESH: Duration = Duration::from_secs(2);
-/// What happens within this time is shown at once.
+/// Events within this time cause one refresh.
 const TOGETHER: Duration = Duration::from_millis(100);
 
-/// Empties a terminal that shows the same again and again; to be called before anything is said.
+/// Clears the terminal in watch mode. Call this before printing anything.
 pub fn clear(out: Output, watch: bool) -> Result<(), Failure> {
     if watch && out.format == Format::Table && io::stdout().is_terminal() {
         let mut out = io::stdout().lock();
@@ -25,12 +25,12 @@ pub fn clear(out: Output, watch: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Looks once; with `watch` again at each event of the peer that is asked, for ever.
+/// Calls the closure once or, with `watch`, again after each of the peer's events.
 pub async fn again(client: &Client, watch: bool, look: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
     if !watch {
         return look().await;
     }
-    // From here on: what happened before is in the first look.
+    // Follow only new events. The first output already reflects the earlier ones.
     let last = client.events(None).await?.data.events.last().map(|event| event.id);
     let mut events = client.follow_events(last).await?;
     loop {
@@ -39,9 +39,9 @@ pub async fn again(client: &Client, watch: bool, look: impl AsyncFn() -> Result<
         tokio::select! {
             event = events.next() => {
                 if event?.is_none() {
-                    return Err(Failure::new(Exit::Failed, "the peer is going down"));
+                    return Err(Failure::new(Exit::Failed, "the peer is shutting down"));
                 }
-                // More of them come together, as a rule.
+                // Events usually arrive in bursts.
                 let end = shown.max(Instant::now()) + TOGETHER;
                 while let Ok(Ok(Some(_))) = tokio::time::timeout_at(end, events.next()).await {}
             }

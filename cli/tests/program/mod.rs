@@ -1,4 +1,4 @@
-//! The program, and a peer for it that says what a test wants.
+//! Helpers that run the `rialto` binary against a fake peer.
 
 #![allow(dead_code)]
 

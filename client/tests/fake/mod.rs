@@ -1,4 +1,4 @@
-//! A peer that says what a test wants it to: plain HTTP/1.1 over a Unix socket, one thread a connection.
+//! A fake peer with scripted responses: HTTP/1.1 over a Unix socket, with one thread per connection.
 
 #![allow(dead_code)]
 
@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-/// A request as it came.
+/// A received request.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub method: String,
-    /// With the query.
+    /// The path, including the query string.
     pub path: String,
     pub body: Vec<u8>,
 }
@@ -28,11 +28,11 @@ impl Asked {
     }
 }
 
-/// The answer's way out.
+/// Writes the response to one request.
 pub struct Answer(UnixStream);
 
 impl Answer {
-    /// Answers with JSON, and the freshness that every answer says.
+    /// Responds with JSON, adding the freshness fields that every response has.
     pub fn json(mut self, mut data: Value) {
         if let Value::Object(data) = &mut data {
             data.insert("as_of".into(), json!(1_767_225_780_000_u64));
@@ -41,7 +41,7 @@ impl Answer {
         self.whole(200, &data);
     }
 
-    /// Refuses.
+    /// Responds with an API error.
     pub fn refuse(mut self, status: u16, code: &str, message: &str) {
         self.whole(status, &json!({ "code": code, "message": message, "hint": "do otherwise" }));
     }
@@ -51,31 +51,31 @@ impl Answer {
         let _ = write!(self.0, "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     }
 
-    /// Writes anything.
+    /// Writes raw bytes.
     pub fn raw(&mut self, text: &str) {
         let _ = self.0.write_all(text.as_bytes());
     }
 
-    /// Makes the connection one for frames (`rialto_protocol::session`).
+    /// Upgrades the connection to a session (`rialto_protocol::session`).
     pub fn session(mut self) -> UnixStream {
         self.raw("HTTP/1.1 101 X\r\nconnection: upgrade\r\nupgrade: rialto-session\r\n\r\n");
         self.0
     }
 
-    /// Begins an answer of lines.
+    /// Starts a streaming response.
     pub fn lines(mut self) -> Lines {
         self.raw("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n");
         Lines(self.0)
     }
 }
 
-/// An answer of lines; it breaks off where it is dropped without [`Lines::end`].
+/// A streaming response. Dropping it without [`Lines::end`] interrupts the stream.
 pub struct Lines(UnixStream);
 
 impl Lines {
     pub fn line(&mut self, line: &Value) {
         let line = format!("{line}\n");
-        // In two pieces: a line ends where it ends, and not with its chunk.
+        // Split each line over two chunks, to check that the client does not treat a chunk as a line.
         let (one, other) = line.split_at(line.len() / 2);
         for piece in [one, other] {
             let _ = write!(self.0, "{:x}\r\n{piece}\r\n", piece.len());
@@ -87,14 +87,14 @@ impl Lines {
     }
 }
 
-/// A running fake.
+/// A running fake peer.
 pub struct Peer {
     pub socket: PathBuf,
     asked: Arc<Mutex<Vec<Asked>>>,
 }
 
 impl Peer {
-    /// Listens in `folder`, and has `handle` answer whatever is asked.
+    /// Listens on a socket in the given directory and passes every request to `handle`.
     pub fn start(folder: &Path, handle: impl Fn(&Asked, Answer) + Send + Sync + 'static) -> Self {
         let socket = folder.join("peer.sock");
         let listener = UnixListener::bind(&socket).expect("the folder is writable");

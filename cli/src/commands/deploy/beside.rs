@@ -1,4 +1,4 @@
-//! What lies beside the app file and goes into the cluster's keeping: secrets, which are no part of the app.
+//! Reads the secrets that a Compose file refers to and stores them in the cluster, separately from the app.
 
 use std::path::Path;
 
@@ -10,19 +10,19 @@ use crate::commands::secret;
 use crate::exit::{Exit, Failure};
 use crate::output::say;
 
-/// Secrets that are to be set before an app is deployed: their names in the cluster, and what they say.
+/// The cluster-wide names and the values of the secrets to set before a deploy.
 pub type Secrets = Vec<(String, Vec<u8>)>;
 
-/// Reads the secrets that the file says where to find.
+/// Reads each secret from the source that the Compose file specifies.
 pub fn secrets(to_set: &ToSet, app: &str) -> Result<Secrets, Failure> {
     to_set.iter().map(|(name, content)| Ok((name.of(app), source(content)?))).collect()
 }
 
-/// Sets them; tasks that run keep what they were started with.
+/// Stores the secrets. Running tasks keep the values that they started with.
 pub async fn set(client: &Client, secrets: Secrets) -> Result<(), Failure> {
     for (name, bytes) in secrets {
         if client.set_secret(&name, &bytes).await?.data.changed {
-            say(format!("secret {name} is set"));
+            say(format!("updated secret {name}"));
         }
     }
     Ok(())
@@ -33,9 +33,10 @@ fn source(content: &Content) -> Result<Vec<u8>, Failure> {
         Content::File(name) => secret::read(Path::new(name)),
         Content::Text(text) => Ok(text.clone().into_bytes()),
         Content::Variable(name) => {
-            let failure = Failure::new(Exit::Refused, format!("the variable {name} is not set here"));
-            Err(failure.hint("a secret is made of it: set it in the shell, or in a file .env beside the app file"))
+            let failure =
+                Failure::new(Exit::Refused, format!("cannot read a secret from the variable {name}: it is not set"));
+            Err(failure.hint("set it in the shell, or in a .env file next to the Compose file"))
         }
-        Content::Sealed(name) => Err(Failure::new(Exit::Refused, format!("{name:?} is sealed already"))),
+        Content::Sealed(name) => Err(Failure::new(Exit::Refused, format!("secret {name:?} is already encrypted"))),
     }
 }

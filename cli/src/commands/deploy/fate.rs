@@ -1,4 +1,4 @@
-//! What became of a change: the cluster may have stopped it, or brought back what was before.
+//! Tracks the rollouts that a change starts, to detect that the cluster stopped or rolled back the change.
 
 use std::collections::BTreeMap;
 
@@ -9,43 +9,43 @@ use rialto_protocol::model::AppSpec;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 
-/// A change as it was made, and how the last ones stood before.
+/// A submitted change and the state of the app's rollouts before it.
 #[derive(Debug)]
 pub struct Fate {
     app: String,
-    /// What the app's document said right after the change, with images resolved, of the services that are meant.
+    /// The selected services right after the change, with images resolved.
     said: AppSpec,
     before: BTreeMap<String, RolloutRow>,
 }
 
-/// How the last changes of an app's services stand, by service; of an app that is new: not at all.
+/// Returns the latest rollout of each service. The map is empty for a new app.
 pub async fn standing(client: &Client, app: &str) -> BTreeMap<String, RolloutRow> {
     let rows = client.rollouts(app).await.map(|answer| answer.data.rollouts).unwrap_or_default();
     rows.into_iter().map(|row| (row.service.clone(), row)).collect()
 }
 
-/// How a change stands.
+/// The state of a change.
 #[derive(Debug)]
 pub enum Turn {
-    /// It will not be brought about.
+    /// The change was stopped or rolled back.
     Failed(Failure),
-    /// A service, `APP.SERVICE`, changes no more than its canaries until somebody says so. They may not run yet.
+    /// This `APP.SERVICE` updates only its canaries until it is promoted. The canaries may not be running yet.
     Waits(String),
-    /// It is brought about, or watched yet.
+    /// A rollout is in progress or still being monitored.
     Goes,
-    /// Nothing is known that is still to come.
+    /// No rollout of the change is pending.
     Done,
 }
 
 impl Fate {
-    /// To be asked right after the change, with what stood before it.
+    /// Call this right after the change. `before` holds the rollouts from before it.
     pub async fn of(client: &Client, name: Name<'_>, before: BTreeMap<String, RolloutRow>) -> Result<Self, Error> {
         let mut said = client.app(name.app).await?.data.spec;
         said.services.retain(|service, _| name.means(service));
         Ok(Self { app: name.app.into(), said, before })
     }
 
-    /// How the change stands now.
+    /// Queries the current state of the change.
     pub async fn turn(&self, client: &Client) -> Result<Turn, Error> {
         let mut rows = client.rollouts(&self.app).await?.data.rollouts;
         rows.retain(|row| self.is_kept_up(row));
@@ -62,7 +62,7 @@ impl Fate {
         })
     }
 
-    /// Whether its service is meant and has tasks to change: a batch begins anew.
+    /// Returns whether the row's service is selected and has tasks to update. Batch services start over instead.
     fn is_kept_up(&self, row: &RolloutRow) -> bool {
         let service = self.said.services.get(&row.service);
         service.is_some_and(|service| !service.is_batch() && service.replicas > 0)
@@ -80,11 +80,8 @@ impl Fate {
         let is_other = self.said.services.get(&row.service) != says.services.get(&row.service);
         is_other.then(|| {
             let service = format!("{}.{}", self.app, row.service);
-            Failure::new(
-                Exit::Failed,
-                format!("{service}: too many of its new tasks failed: what ran before is brought back"),
-            )
-            .hint(format!("see 'rialto events {}' and 'rialto logs {service}'", self.app))
+            Failure::new(Exit::Failed, format!("{service} was rolled back because too many of its new tasks failed"))
+                .hint(format!("see `rialto events {}` and `rialto logs {service}`", self.app))
         })
     }
 
@@ -93,9 +90,11 @@ impl Fate {
         is_new.then(|| {
             let service = format!("{}.{}", self.app, row.service);
             let reason = row.reason.as_deref().unwrap_or("too many tasks failed");
-            let message = format!("{service}: stopped with {} of {} changed: {reason}", row.updated, row.total);
+            let message =
+                format!("rollout of {service} stopped with {} of {} tasks updated: {reason}", row.updated, row.total);
             Failure::new(Exit::Failed, message).hint(format!(
-                "'rialto rollout rollback {service}' brings back what ran before, 'rollout resume' goes on"
+                "roll back with `rialto rollout rollback {service}`, or continue with `rialto rollout resume \
+                     {service}`"
             ))
         })
     }
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_was_stopped_or_taken_back_has_failed_and_what_stood_before_is_no_news() {
+    fn only_a_new_stop_or_rollback_fails_the_change() {
         let fate = |before: Option<RolloutRow>| Fate {
             app: "shop".into(),
             said: app("new"),
@@ -126,7 +125,10 @@ mod tests {
         };
         let told = |failure: Option<Failure>| failure.map(|failure| failure.message);
         let stopped = fate(None).stopped(&row("failed", false));
-        assert_eq!(told(stopped).unwrap(), "shop.web: stopped with 1 of 3 changed: 1 of 3 tasks failed");
+        assert_eq!(
+            told(stopped).unwrap(),
+            "rollout of shop.web stopped with 1 of 3 tasks updated: 1 of 3 tasks failed"
+        );
         assert_eq!(told(fate(Some(row("failed", false))).stopped(&row("failed", false))), None);
         assert_eq!(told(fate(None).stopped(&row("going", false))), None);
         for (phase, goes, waits) in
@@ -137,7 +139,11 @@ mod tests {
             assert!(matches!(fate(Some(row(phase, false))).under_way(&[row(phase, false)]), Turn::Done), "{phase}");
         }
         let back = fate(None).taken_back(&row("done", true), &app("old"));
-        assert!(told(back).unwrap().ends_with("what ran before is brought back"));
-        assert_eq!(told(fate(None).taken_back(&row("done", true), &app("new"))), None, "an earlier change was");
+        assert!(told(back).unwrap().ends_with("was rolled back because too many of its new tasks failed"));
+        assert_eq!(
+            told(fate(None).taken_back(&row("done", true), &app("new"))),
+            None,
+            "the rollback belongs to an earlier change"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Finding and reading the app files, and what they name beside them.
+//! Finds and loads an app's Compose files and the files that they refer to.
 
 use std::env;
 use std::fs::File;
@@ -15,34 +15,34 @@ use crate::exit::{Exit, Failure};
 use crate::human;
 use crate::output::say;
 
-/// What Compose looks for, in its order.
+/// The default file names, in the order in which Compose tries them.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// What goes over any of them; the first that is there.
+/// The names of override files. The first one that exists applies to any default file.
 const OVER: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
-/// What stdin is called in messages.
+/// The name of stdin in messages.
 const STDIN: &str = "stdin";
 
-/// An app as its files say.
+/// An app loaded from its Compose files.
 #[derive(Debug)]
 pub struct Wanted {
     pub app: String,
     pub spec: AppSpec,
-    /// What is to be set before it is deployed.
+    /// The secrets to set before the deploy.
     pub secrets: ToSet,
-    /// What is passed over, and what a machine has to allow.
+    /// Settings that Rialto ignores. `conditions` holds those that a machine has to allow.
     pub warnings: Vec<Problem>,
     pub conditions: Vec<Problem>,
 }
 
-/// Reads one file that stands for itself.
+/// Loads a single Compose file with default options.
 pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
     let read = read(&AppFiles { file: vec![path.into()], ..AppFiles::default() })?;
     Ok((read.app, read.spec))
 }
 
-/// Reads the files and decides the app's name: the flag's, what they or their variables say, or that of the first one's
-/// folder.
+/// Loads the files. The app's name comes from `--app`, then from the files or their variables, then from the first
+/// file's directory.
 pub fn read(files: &AppFiles) -> Result<Wanted, Failure> {
     let mut options = Options {
         profiles: files.profile.clone(),
@@ -65,19 +65,19 @@ pub fn read(files: &AppFiles) -> Result<Wanted, Failure> {
     Ok(Wanted { app, spec, secrets, warnings, conditions })
 }
 
-/// Says what is passed over.
+/// Prints warnings on stderr.
 pub fn warn(warnings: &[Problem]) {
     warnings.iter().for_each(|warning| say(format!("warning: {warning}")));
 }
 
 fn refused(first: &str, problems: &[Problem]) -> Failure {
     let told: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    let count = human::count(problems.len() as u64, "mistake");
+    let count = human::count(problems.len() as u64, "error");
     let failure = Failure::new(Exit::Refused, format!("{first} has {count}\n{}", told.join("\n")));
     failure.with(json!({ "mistakes": as_json(problems) }))
 }
 
-/// Mistakes and warnings as programs read them.
+/// Converts errors or warnings to their `-o json` form.
 pub fn as_json(problems: &[Problem]) -> Vec<serde_json::Value> {
     let one = |problem: &Problem| {
         json!({
@@ -91,7 +91,7 @@ pub fn as_json(problems: &[Problem]) -> Vec<serde_json::Value> {
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
     let shown = shown(path);
     match error.kind() {
-        io::ErrorKind::NotFound => Failure::new(Exit::NotFound, format!("{shown}: there is no such file")),
+        io::ErrorKind::NotFound => Failure::new(Exit::NotFound, format!("{shown}: no such file")),
         io::ErrorKind::InvalidData => Failure::new(Exit::Refused, format!("{shown}:{error}")),
         _ => Failure::new(Exit::Failed, format!("{shown}: {error}")),
     }
@@ -101,7 +101,7 @@ fn shown(path: &Path) -> String {
     if path == Path::new("-") { STDIN.into() } else { path.display().to_string() }
 }
 
-/// The folders and the environment of whoever calls.
+/// Gives the Compose loader access to the local file system and environment.
 struct Here;
 
 impl Surroundings for Here {
@@ -121,7 +121,7 @@ impl Surroundings for Here {
     }
 }
 
-/// A path without detours, by which a file is known again: `a/../b` is `b`, as Compose has it.
+/// Normalizes a path lexically, as Compose does, so that each file has one name: `a/../b` is `b`.
 fn direct(path: &Path) -> PathBuf {
     let mut direct = PathBuf::new();
     for part in path.components() {
@@ -134,7 +134,7 @@ fn direct(path: &Path) -> PathBuf {
     direct
 }
 
-/// Reads the profiles that the app file names: from beside it, as Compose does.
+/// Embeds the seccomp profiles that the spec refers to. As in Compose, paths are relative to the Compose file.
 fn send_along(spec: &mut AppSpec, file: &Path) -> Result<(), Failure> {
     let folder = file.parent().filter(|_| file != Path::new("-")).unwrap_or(Path::new(""));
     for (name, service) in &mut spec.services {
@@ -147,19 +147,19 @@ fn send_along(spec: &mut AppSpec, file: &Path) -> Result<(), Failure> {
         let most = SECCOMP_BYTES_MAX as u64 * 4;
         let read = File::open(&path).and_then(|file| file.take(most).read_to_string(&mut text));
         read.map_err(|error| wrong(error.to_string()))?;
-        // Without its indentation Docker's own profile is a quarter as long.
+        // Re-serialize to drop the indentation, which is three quarters of Docker's default profile.
         let json: serde_json::Value = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         service.container.seccomp = Seccomp::profile(json.to_string()).map_err(wrong)?;
     }
     Ok(())
 }
 
-/// The files that `COMPOSE_FILE` names, or those of this folder.
+/// Returns the files in `COMPOSE_FILE`, or else the default files of the current directory.
 fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
     let named = compose::named_files(options, &Here);
     let Some(first) = named.first() else { return found(Path::new("")) };
     if options.env_files.is_empty() {
-        // What is set in this folder holds for the files that it names elsewhere, and goes over what is set beside them.
+        // The `.env` of the current directory also applies to files elsewhere, and overrides the `.env` next to them.
         let (beside, here) = (Path::new(first).with_file_name(".env"), PathBuf::from(".env"));
         let is_one = beside.canonicalize().ok() == here.canonicalize().ok();
         let both = [Some(beside).filter(|_| !is_one), Some(here)].into_iter().flatten().filter(|path| path.is_file());
@@ -168,19 +168,19 @@ fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
     Ok(named.into_iter().map(PathBuf::from).collect())
 }
 
-/// The folder's file, and the one that goes over it.
+/// Returns the directory's default file and its override file, if any.
 fn found(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
     let first = |names: [&str; 4]| names.into_iter().map(|name| folder.join(name)).find(|path| path.is_file());
     let Some(file) = first(NAMES) else {
-        let failure = Failure::new(Exit::NotFound, "this folder has no app file");
-        return Err(failure.hint(format!("name one by -f FILE; looked for {}", NAMES.join(", "))));
+        let failure = Failure::new(Exit::NotFound, "no Compose file in the current directory");
+        return Err(failure.hint(format!("specify one with -f FILE; looked for {}", NAMES.join(", "))));
     };
     Ok([file].into_iter().chain(first(OVER)).collect())
 }
 
 fn text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    // One byte more than is allowed shows that there are more.
+    // Read one byte past the limit to detect an oversized file.
     let most = FILE_BYTES_MAX as u64 + 1;
     match path == Path::new("-") {
         true => io::stdin().lock().take(most).read_to_end(&mut bytes)?,
@@ -188,7 +188,7 @@ fn text(path: &Path) -> io::Result<String> {
     };
     match String::from_utf8(bytes) {
         Ok(text) => Ok(text),
-        // It is refused for its length, wherever it was cut.
+        // The cut may have split a character. Let the loader reject the file for its size.
         Err(error) if error.as_bytes().len() > FILE_BYTES_MAX => {
             Ok(String::from_utf8_lossy(error.as_bytes()).into_owned())
         }
@@ -196,7 +196,7 @@ fn text(path: &Path) -> io::Result<String> {
             let sound = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]).into_owned();
             let (line, column) =
                 (sound.matches('\n').count() + 1, sound.rsplit('\n').next().map_or(0, |last| last.chars().count()) + 1);
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("{line}:{column}: this is no text in UTF-8")))
+            Err(io::Error::new(io::ErrorKind::InvalidData, format!("{line}:{column}: invalid UTF-8")))
         }
     }
 }
@@ -209,8 +209,8 @@ fn of_folder(path: &Path) -> Result<String, Failure> {
     let whole = folder.canonicalize()?;
     let name = compose::label_like(&whole.file_name().unwrap_or_default().to_string_lossy());
     crate::args::app(&name).map_err(|_| {
-        let message = format!("the folder {} gives the app no name", whole.display());
-        Failure::new(Exit::Refused, message).hint("write name: into the file, or --app NAME")
+        let message = format!("cannot derive an app name from the directory {}", whole.display());
+        Failure::new(Exit::Refused, message).hint("add `name:` to the Compose file, or pass --app NAME")
     })
 }
 
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_is_the_flags_then_the_files_then_the_folders() {
+    fn the_name_comes_from_the_flag_then_the_file_then_the_directory() {
         let named = format!("name: own\n{FILE}");
         assert_eq!(name("My Shop", &named, Some("flag")).unwrap(), "flag");
         assert_eq!(name("My Shop", &named, None).unwrap(), "own");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn files_beside_the_file_are_found() {
+    fn paths_are_relative_to_the_compose_file() {
         let root = tempfile::tempdir().unwrap();
         let put = |name: &str, text: &str| std::fs::write(root.path().join(name), text).unwrap();
         put(
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn any_override_goes_over_the_folders_file() {
+    fn any_override_file_applies_to_the_default_file() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(found(root.path()).unwrap_err().exit, Exit::NotFound);
         let both = ["docker-compose.yml", "compose.override.yaml"].map(|name| root.path().join(name));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_one_name_whoever_names_it() {
+    fn paths_are_normalized() {
         for (path, short) in [
             ("a/../b/c.yaml", "b/c.yaml"),
             ("a/./b", "a/b"),
@@ -285,11 +285,11 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_says_why() {
+    fn unreadable_files_report_the_cause() {
         assert_eq!(read(&files(Path::new("/nowhere/f.yaml"))).unwrap_err().exit, Exit::NotFound);
         let bad = name("a", "services: {web: {image: a, imgae: b}}\n", None).unwrap_err();
         assert_eq!(bad.exit, Exit::Refused);
-        assert!(bad.message.contains("f.yaml has 1 mistake\n") && bad.message.contains("did you mean 'image'?"));
+        assert!(bad.message.contains("f.yaml has 1 error\n") && bad.message.contains("did you mean 'image'?"));
         let root = tempfile::tempdir().unwrap();
         std::fs::write(root.path().join("f"), [0xff, 0xfe]).unwrap();
         assert_eq!(read(&files(&root.path().join("f"))).unwrap_err().exit, Exit::Refused);

@@ -1,4 +1,4 @@
-//! Showing how far a deploy is: a tree that changes on a terminal, plain lines elsewhere.
+//! Reports the progress of a deploy: as a live tree on a terminal, and as plain lines otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
@@ -11,39 +11,39 @@ use crate::commands::ps::state;
 use crate::output::{one_line, say};
 use crate::picture::Picture;
 
-/// The most reasons that are said.
+/// The maximum number of reasons printed during one deploy.
 const REASONS_MAX: usize = 10;
 
 pub struct Progress {
     app: String,
-    /// By name.
+    /// Keyed by service name.
     services: BTreeMap<String, Wanted>,
     shown: String,
     said: BTreeSet<String>,
-    /// On a terminal.
+    /// Present if stderr is a terminal.
     picture: Option<Picture>,
 }
 
-/// A service that is to run.
+/// The desired state of a service.
 struct Wanted {
     image: String,
-    /// `None`: as many as there are machines for it.
+    /// `None` for a global service, which has one task per eligible machine.
     replicas: Option<u32>,
 }
 
-/// How a service stands.
+/// The progress of one service.
 pub struct Standing<'a> {
     pub name: &'a str,
     pub image: &'a str,
     pub running: usize,
     pub wanted: usize,
-    /// The tasks that do not run as they should.
+    /// The tasks that are not ready.
     pub waiting: Vec<&'a TaskRow>,
 }
 
 impl Progress {
     pub fn new(app: &str, spec: &AppSpec) -> Self {
-        // What runs at given times is waited for by nobody.
+        // A deploy does not wait for scheduled services.
         let lasting = spec.services.iter().filter(|(_, service)| service.schedule.is_none());
         let wanted = |service: &ServiceSpec| Wanted {
             image: service.image.clone(),
@@ -54,12 +54,12 @@ impl Progress {
         Self { app: app.into(), services, shown: String::new(), said: BTreeSet::new(), picture }
     }
 
-    /// Whether a person looks on who wants to know how far each image is.
+    /// Returns whether the live tree is shown. Only the tree displays image pulls.
     pub fn is_live(&self) -> bool {
         self.picture.is_some()
     }
 
-    /// Shows how it stands: as a tree, or else what is new.
+    /// Redraws the tree, or prints the lines that are new.
     pub fn see(&mut self, rows: &[TaskRow], remarks: &[String], pulls: &[PullRow]) {
         let new = self.look(rows, remarks);
         if let Some(mut picture) = self.picture.take() {
@@ -73,15 +73,15 @@ impl Progress {
         }
     }
 
-    /// How many of each service run, as it was seen last.
+    /// Returns the latest count of ready tasks per service.
     pub fn summary(&self) -> &str {
-        if self.shown.is_empty() { "nothing of it is known" } else { &self.shown }
+        if self.shown.is_empty() { "no task status is available" } else { &self.shown }
     }
 
     fn standing<'a>(&'a self, rows: &'a [TaskRow]) -> Vec<Standing<'a>> {
         let present = present(rows);
         let of = |(name, service): (&'a String, &'a Wanted)| {
-            // Runs that somebody asked for are beside what was deployed: their slots are no numbers.
+            // Skip dispatched runs, whose slots are not numbers: they are not part of the deploy.
             let is_own = |row: &&TaskRow| {
                 row.service == *name
                     && service.replicas.is_none_or(|most| row.slot.parse().is_ok_and(|slot: u32| slot <= most))
@@ -89,7 +89,7 @@ impl Progress {
             let own = present.values().copied().filter(is_own);
             let (up, mut waiting): (Vec<&TaskRow>, Vec<&TaskRow>) = own.partition(|row| is_up(row));
             let wanted = service.replicas.map_or(up.len() + waiting.len(), |replicas| replicas as usize);
-            // What still runs as the app was before is only counted: its turn comes.
+            // Tasks of the old revision are counted but not listed. The rollout replaces them later.
             waiting.retain(|row| !row.outdated);
             waiting.sort_by_key(|row| (row.slot.parse().unwrap_or(u32::MAX), &row.slot));
             Standing { name, image: &service.image, running: up.len(), wanted, waiting }
@@ -101,7 +101,7 @@ impl Progress {
         let counts = self.standing(rows).into_iter();
         let counts = counts.map(|service| format!("{} {}/{}", service.name, service.running, service.wanted));
         let summary = counts.collect::<Vec<_>>().join(", ");
-        // What was stopped or gave way was meant to.
+        // Stopped and superseded tasks ended on purpose.
         let is_news = |row: &&TaskRow| match row.state.as_str() {
             "running" => row.health.as_deref() == Some("unhealthy"),
             state => !["stopped", "superseded"].contains(&state),
@@ -109,7 +109,7 @@ impl Progress {
         let of_rows = rows.iter().filter(is_news).filter_map(|row| {
             match (&row.reason, row.exit_code) {
                 (Some(reason), _) => Some(format!("{} is {}: {}", row.task, row.state, one_line(reason))),
-                // Work that was to end has ended well.
+                // A batch task succeeded.
                 (None, Some(0)) => None,
                 (None, Some(_)) => Some(format!("{} {}", row.task, state(row))),
                 (None, None) => None,
@@ -129,10 +129,10 @@ impl Progress {
     }
 }
 
-/// Whether it runs as the app says now, or has done its work.
+/// Returns whether a task of the current revision is running and healthy, or has succeeded.
 pub fn is_up(row: &TaskRow) -> bool {
     let is_fit = row.health.as_deref().is_none_or(|health| health == "healthy");
-    // One with a reason runs, as far as anybody knows, on a machine that is not heard.
+    // A running task has a reason only if its machine is not responding.
     let runs = row.state == "running" && is_fit && row.reason.is_none();
     !row.outdated && (runs || row.state == "exited" && row.exit_code == Some(0))
 }
@@ -148,7 +148,7 @@ mod tests {
     use rialto_protocol::model::Schedule;
 
     #[test]
-    fn only_what_is_new_is_said() {
+    fn only_changes_are_printed() {
         let service = |replicas| ServiceSpec { image: "host".into(), replicas, ..ServiceSpec::default() };
         let services = BTreeMap::from([("web".to_string(), service(2)), ("db".to_string(), service(1))]);
         let mut progress = Progress::new("shop", &AppSpec { services, single_run: false });

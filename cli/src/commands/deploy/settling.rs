@@ -1,5 +1,6 @@
-//! When what was deployed counts as up: a task with a health check when it is healthy, one without
-//! when it has run for a moment; and when it is plain that it will not be.
+//! Decides when deployed tasks are ready, and detects crash loops.
+//!
+//! A task with a health check is ready when it is healthy. Any other task is ready once it has run for [`SETTLED`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,22 +12,22 @@ use rialto_protocol::model::AppSpec;
 use super::progress::is_up;
 use crate::commands::ps::state;
 
-/// A program that cannot run ends sooner than this, as a rule.
+/// A program that cannot run usually exits within this time.
 const SETTLED: Duration = Duration::from_secs(1);
-/// A task that has ended so often by itself will do so again.
+/// A task that has exited this many times is in a crash loop.
 const CRASHES: usize = 3;
 
-/// Watches the tasks of a deploy settle.
+/// Tracks the readiness of a deploy's tasks.
 pub struct Settling {
-    /// Services that are to stay up.
+    /// The long-running services.
     lasting: BTreeSet<String>,
-    /// Claims that had ended before.
+    /// The claims that existed before the change.
     before: BTreeSet<String>,
-    /// When each running claim was seen first.
+    /// When each running claim was first seen.
     seen: BTreeMap<String, Instant>,
 }
 
-/// A task that ends again and again.
+/// A task in a crash loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Crash {
     pub task: String,
@@ -36,7 +37,7 @@ pub struct Crash {
 
 impl fmt::Display for Crash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} does not stay up: {} times it {}", self.task, self.times, self.state)
+        write!(f, "{} keeps crashing: it ended {} times; last state: {}", self.task, self.times, self.state)
     }
 }
 
@@ -46,12 +47,12 @@ impl Settling {
         Self { lasting: lasting.collect(), before: BTreeSet::new(), seen: BTreeMap::new() }
     }
 
-    /// What is there already is no news.
+    /// Ignores the claims that existed before the change.
     pub fn pass_over(&mut self, rows: &[TaskRow]) {
         self.before = rows.iter().filter_map(|row| row.claim.clone()).collect();
     }
 
-    /// How long until everything that runs has run for a moment; `None`: it has.
+    /// Returns the time until every new task has run for [`SETTLED`], or `None` if all have.
     pub fn left(&mut self, rows: &[TaskRow], now: Instant) -> Option<Duration> {
         let lasting = |row: &&TaskRow| row.state == "running" && self.lasting.contains(&row.service);
         let unchecked = rows.iter().filter(lasting).filter(|row| row.health.is_none());
@@ -62,7 +63,7 @@ impl Settling {
         SETTLED.checked_sub(now.saturating_duration_since(since)).filter(|left| !left.is_zero())
     }
 
-    /// Whether everything that was changed of a service, `APP.SERVICE`, is up and has been for a moment.
+    /// Returns whether all updated tasks of `APP.SERVICE` are ready.
     pub fn has_canaries(&mut self, service: &str, rows: &[TaskRow], now: Instant) -> bool {
         let is_meant = |row: &&TaskRow| row.task.strip_prefix(service).is_some_and(|rest| rest.starts_with('.'));
         let live = rows.iter().filter(is_meant).filter(|row| !row.outdated && !row.lost && !has_ended(row));
@@ -70,7 +71,7 @@ impl Settling {
         !changed.is_empty() && changed.iter().all(is_up) && self.left(&changed, now).is_none()
     }
 
-    /// The first task that has ended too often.
+    /// Returns the first task that is in a crash loop.
     pub fn crash(&self, rows: &[TaskRow]) -> Option<Crash> {
         let mut ended: BTreeMap<&str, Vec<&TaskRow>> = BTreeMap::new();
         for row in rows.iter().filter(|row| self.lasting.contains(&row.service) && !row.outdated) {
@@ -106,12 +107,16 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_has_to_run_for_a_moment() {
+    fn a_task_is_ready_after_running_briefly() {
         let mut settling = settling();
         let now = Instant::now();
         assert_eq!(settling.left(&[row("a", "running")], now), Some(SETTLED));
         assert_eq!(settling.left(&[row("a", "running")], now + SETTLED), None);
-        assert_eq!(settling.left(&[row("b", "running")], now + SETTLED), Some(SETTLED), "another one starts anew");
+        assert_eq!(
+            settling.left(&[row("b", "running")], now + SETTLED),
+            Some(SETTLED),
+            "a new claim restarts the timer"
+        );
         let healthy = TaskRow { health: Some("healthy".into()), ..row("c", "running") };
         assert_eq!(settling.left(&[healthy], now), None);
         settling.pass_over(&[row("old", "running")]);
@@ -119,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn canaries_are_there_when_they_have_run_for_a_moment() {
+    fn canaries_are_ready_after_running_briefly() {
         let old = TaskRow { outdated: true, ..row("old", "running") };
         let sick = TaskRow { health: Some("starting".into()), ..row("new", "running") };
         let now = Instant::now();
@@ -139,11 +144,11 @@ mod tests {
     }
 
     #[test]
-    fn three_ends_are_a_crash() {
+    fn three_exits_are_a_crash_loop() {
         let mut settling = settling();
         let rows = [row("a", "exited"), row("b", "exited"), row("c", "exited"), row("d", "running")];
         let crash = settling.crash(&rows).unwrap();
-        assert_eq!(crash.to_string(), "shop.web.1 does not stay up: 3 times it exited (1)");
+        assert_eq!(crash.to_string(), "shop.web.1 keeps crashing: it ended 3 times; last state: exited (1)");
         settling.pass_over(&rows[..1]);
         assert_eq!(settling.crash(&rows), None);
     }

@@ -1,4 +1,4 @@
-//! A deploy as a tree: its services, and under each the tasks that do not run yet, with machine, state and reason.
+//! Renders deploy progress as a tree of services and their unready tasks, each with its machine, state and reason.
 
 use rialto_protocol::api::{PullRow, TaskRow};
 
@@ -7,10 +7,10 @@ use crate::commands::ps::state;
 use crate::human;
 use crate::output::one_line;
 
-/// The most sentences that are told beside the tasks.
+/// The maximum number of notes below the tree.
 const REMARKS_MAX: usize = 3;
 
-/// The lines of the tree, `height` at most where the services themselves take no more.
+/// Returns the lines of the tree. Tasks are omitted to fit into `height`; services never are.
 pub fn tree(app: &str, services: &[Standing<'_>], pulls: &[PullRow], remarks: &[String], height: usize) -> Vec<String> {
     let remarks: Vec<String> =
         remarks.iter().take(REMARKS_MAX).map(|remark| format!("note: {}", one_line(remark))).collect();
@@ -22,7 +22,7 @@ pub fn tree(app: &str, services: &[Standing<'_>], pulls: &[PullRow], remarks: &[
         let (branch, trunk) = if at == last { ("└─", "  ") } else { ("├─", "│ ") };
         lines.push(format!("{branch} {} {}/{}", service.name, service.running, service.wanted));
         let count = service.waiting.len();
-        // That there is one more takes as much room as the one.
+        // "and 1 more" would take as much space as the task itself.
         let told = if most > 0 && count == most + 1 { count } else { most.min(count) };
         let tasks = service.waiting.iter().take(told).map(|row| task(app, row, service.image, pulls));
         lines.extend(tasks.map(|task| format!("{trunk}     {task}")));
@@ -34,7 +34,7 @@ pub fn tree(app: &str, services: &[Standing<'_>], pulls: &[PullRow], remarks: &[
     lines
 }
 
-/// Of how many tasks each service may tell so that all of it has room; one line says how many more there are.
+/// Returns how many tasks each service can list within `room` lines, allowing one line for "and N more".
 fn tasks_each(services: &[Standing<'_>], room: usize) -> usize {
     let lines = |most: &usize| -> usize {
         let of = |service: &Standing<'_>| service.waiting.len().min(most + 1);
@@ -43,7 +43,7 @@ fn tasks_each(services: &[Standing<'_>], room: usize) -> usize {
     (1..=room).rev().find(|most| lines(most) <= room).unwrap_or(0)
 }
 
-/// `web.2 on m3: pulls nginx, 12 MiB of 48 MiB`.
+/// Formats one task: `web.2 on m3: pulling nginx, 12 MiB of 48 MiB`.
 fn task(app: &str, row: &TaskRow, image: &str, pulls: &[PullRow]) -> String {
     let name = row.task.strip_prefix(app).and_then(|rest| rest.strip_prefix('.')).unwrap_or(&row.task);
     let place = row.machine.as_ref().map(|machine| format!(" on {machine}")).unwrap_or_default();
@@ -59,9 +59,9 @@ fn task(app: &str, row: &TaskRow, image: &str, pulls: &[PullRow]) -> String {
 
 fn pulling(pull: &PullRow) -> String {
     match (pull.bytes, pull.bytes_total) {
-        (_, 0) => format!("pulls {}", pull.image),
-        (bytes, total) if bytes >= total => format!("unpacks {}", pull.image),
-        (bytes, total) => format!("pulls {}, {} of {}", pull.image, human::bytes(bytes), human::bytes(total)),
+        (_, 0) => format!("pulling {}", pull.image),
+        (bytes, total) if bytes >= total => format!("unpacking {}", pull.image),
+        (bytes, total) => format!("pulling {}, {} of {}", pull.image, human::bytes(bytes), human::bytes(total)),
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_do_not_run_say_where_they_are_and_why() {
+    fn unready_tasks_show_their_machine_and_reason() {
         let rows = [
             row("2", "starting", Some("m2"), None),
             row("3", "pending", None, Some("no machine has 64 GiB free")),
@@ -94,14 +94,14 @@ mod tests {
 shop
 ├─ db 4/4
 └─ web 1/4
-       web.2 on m2: pulls nginx, 12 MiB of 48 MiB
+       web.2 on m2: pulling nginx, 12 MiB of 48 MiB
        web.3: pending: no machine has 64 GiB free
        web.4 on m3: starting
 note: holding back 1 replacement";
         assert_eq!(tree("shop", &services, from_ref(&pull), &remarks, 23).join("\n"), whole);
-        // Where there is less room, fewer tasks are told of, and how many those are.
+        // With less space, the omitted tasks are counted.
         let short = tree("shop", &services, from_ref(&pull), &remarks, 6);
-        assert_eq!(short[3..5], ["       web.2 on m2: pulls nginx, 12 MiB of 48 MiB", "       and 2 more"]);
+        assert_eq!(short[3..5], ["       web.2 on m2: pulling nginx, 12 MiB of 48 MiB", "       and 2 more"]);
         assert_eq!(short.len(), 6);
         assert_eq!(tree("shop", &services, from_ref(&pull), &remarks, 2).len(), 4);
     }
@@ -109,7 +109,7 @@ note: holding back 1 replacement";
     #[test]
     fn an_image_is_pulled_and_then_unpacked() {
         let pull = |bytes, bytes_total| PullRow { machine: "m2".into(), image: "nginx".into(), bytes, bytes_total };
-        assert_eq!(pulling(&pull(0, 0)), "pulls nginx");
-        assert_eq!(pulling(&pull(7, 7)), "unpacks nginx");
+        assert_eq!(pulling(&pull(0, 0)), "pulling nginx");
+        assert_eq!(pulling(&pull(7, 7)), "unpacking nginx");
     }
 }

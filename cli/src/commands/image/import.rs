@@ -1,4 +1,4 @@
-//! `rialto image import`: a folder, a file or a pipe, sent while it is read.
+//! `rialto image import`: streams a directory, an archive or stdin to the peer.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Write};
@@ -13,23 +13,23 @@ use tokio::sync::mpsc;
 
 use crate::exit::{Exit, Failure};
 
-/// The archive is made no further ahead of the peer than this many pieces.
+/// The number of chunks buffered between the reading thread and the request.
 const PIECES_MAX: usize = 8;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Sends an image to the peer.
+/// Uploads an image to the peer.
 pub async fn import(client: &Client, path: &Path, name: Option<String>) -> Result<ImageRow, Failure> {
     let source = open(path)?;
     let own = match &source {
         Source::Pipe => None,
         Source::Archive(_) | Source::Folder(_) => own_name(path),
     };
-    // What the archive says of itself the peer reads, and refuses where nobody gives a name.
+    // The peer reads the name in the archive, and rejects an image that ends up without a name.
     let naming = name.as_deref().map_or(Naming::OwnOr(own.as_deref()), Naming::As);
     Ok(client.import(naming, archive(source)).await?.data)
 }
 
-/// The name of a folder or a file, if an image can have it.
+/// Derives an image name from the path, if it gives a valid one.
 fn own_name(path: &Path) -> Option<String> {
     let whole = fs::canonicalize(path).ok()?;
     let name = whole.file_name()?.to_str()?.to_lowercase();
@@ -38,7 +38,7 @@ fn own_name(path: &Path) -> Option<String> {
     compose::is_image_name(name).then(|| name.to_string())
 }
 
-/// What is imported.
+/// The input of an import.
 enum Source {
     Folder(PathBuf),
     Archive(File),
@@ -48,8 +48,8 @@ enum Source {
 fn open(path: &Path) -> Result<Source, Failure> {
     if path == Path::new("-") {
         if io::stdin().is_terminal() {
-            let failure = Failure::usage("nothing is piped in");
-            return Err(failure.hint("for example: docker save web:1 | rialto image import -"));
+            let failure = Failure::usage("expected an image archive on stdin, but stdin is a terminal");
+            return Err(failure.hint("pipe one in: `docker save web:1 | rialto image import -`"));
         }
         return Ok(Source::Pipe);
     }
@@ -63,14 +63,14 @@ fn open(path: &Path) -> Result<Source, Failure> {
     if path.join("oci-layout").is_file() && path.join("index.json").is_file() {
         return Ok(Source::Folder(path.to_path_buf()));
     }
-    let failure = Failure::new(Exit::Refused, format!("{} is no OCI image layout", path.display()));
-    Err(failure.hint("a layout holds oci-layout, index.json and blobs/; 'skopeo copy' and 'buildah' make one"))
+    let failure = Failure::new(Exit::Refused, format!("{} is not an OCI image layout", path.display()));
+    Err(failure.hint("a layout contains oci-layout, index.json and blobs/; create one with `skopeo copy` or `buildah`"))
 }
 
-/// The image as a tar archive, made while it is sent.
+/// Returns the image as a tar stream that is produced on demand.
 fn archive(source: Source) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
-    // Reading files blocks, so a thread does it.
+    // File reads block, so they run on another thread.
     tokio::task::spawn_blocking(move || {
         let mut pieces = Pieces { sender, piece: Vec::new() };
         let made = match source {
@@ -80,7 +80,7 @@ fn archive(source: Source) -> impl Stream<Item = io::Result<Bytes>> + Send + 'st
         };
         match made.and_then(|()| pieces.flush()) {
             Ok(()) => {}
-            // The peer stopped listening, and its answer says why.
+            // The peer stopped reading. Its response gives the reason.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
             Err(error) => drop(pieces.sender.blocking_send(Err(error))),
         }
@@ -100,15 +100,15 @@ fn copy(from: &mut impl Read, to: &mut Pieces) -> io::Result<()> {
 
 fn pack(folder: &Path, to: &mut Pieces) -> io::Result<()> {
     let mut archive = tar::Builder::new(to);
-    // What is sent are contents: links would name files of this machine.
+    // Send file contents, because symlink targets exist only on this machine.
     archive.follow_symlinks(true);
-    // Holes of files go as the zeros that they read as: a peer takes no sparse files.
+    // Send holes as zeros, because peers reject sparse entries.
     archive.sparse(false);
     archive.append_dir_all(".", folder)?;
     archive.finish()
 }
 
-/// A writer whose pieces go to the request.
+/// A blocking writer that passes chunks to the request body.
 struct Pieces {
     sender: mpsc::Sender<io::Result<Bytes>>,
     piece: Vec<u8>,

@@ -1,4 +1,4 @@
-//! `rialto image pull`: one bar a layer on a terminal, else one line a change.
+//! `rialto image pull`: shows one bar per layer on a terminal, and one line per state change otherwise.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 use crate::human;
 use crate::output::say;
 
-/// Has the peer pull an image, and shows how far it is.
+/// Requests a pull and reports its progress.
 pub async fn pull(client: &Client, name: &str, quiet: bool) -> Result<ImageRow, Failure> {
     let mut lines = client.pull(name).await?;
     let mut shown = Shown::new(quiet);
@@ -29,14 +29,17 @@ pub async fn pull(client: &Client, name: &str, quiet: bool) -> Result<ImageRow, 
             }
         }
     }
-    Err(Failure::new(Exit::Failed, "the peer ended before the image was there"))
+    Err(Failure::new(
+        Exit::Failed,
+        "the peer closed the connection before the pull finished; run the command again to resume",
+    ))
 }
 
-/// What people see.
+/// The progress display.
 enum Shown {
     Nothing,
     Bars(MultiProgress, BTreeMap<String, ProgressBar>),
-    /// The last state that was told of each layer.
+    /// The last printed state of each layer.
     Lines(BTreeMap<String, String>),
 }
 

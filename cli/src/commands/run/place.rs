@@ -1,8 +1,8 @@
-//! How far a stream of a task was passed on: what follows is found again in its log, which may have lost its beginning.
+//! Tracks how much of an output stream was printed, to resume from a log that may have lost its beginning.
 
 use std::cmp::Ordering;
 
-/// So many bytes of the latest moment that was passed on, ms; nothing that was printed later was.
+/// A position in a stream: the latest printed timestamp (ms), and the number of bytes printed with that timestamp.
 #[derive(Debug, Default)]
 pub struct Place {
     at: u64,
@@ -10,13 +10,13 @@ pub struct Place {
 }
 
 impl Place {
-    /// So many bytes that were printed then are passed on.
+    /// Advances past `bytes` bytes with the timestamp `at`.
     pub fn pass(&mut self, at: u64, bytes: usize) {
         let before = if at == self.at { self.bytes } else { 0 };
         *self = Self { at, bytes: before + bytes };
     }
 
-    /// How many of so many bytes, printed then and read once more, were passed on before.
+    /// Returns how many bytes of a re-read chunk were already printed.
     pub fn known(&mut self, at: u64, bytes: usize) -> usize {
         match at.cmp(&self.at) {
             Ordering::Less if self.bytes > 0 => bytes,
@@ -25,7 +25,7 @@ impl Place {
                 self.bytes -= known;
                 known
             }
-            // Once the place is found all is new, also where a clock was set back.
+            // Everything after the position is new, even if a clock was set back.
             _ => {
                 self.bytes = 0;
                 0
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_is_found_though_the_log_has_lost_its_beginning() {
+    fn output_resumes_in_a_truncated_log() {
         let log = [(5, "ab"), (6, "c"), (6, "de"), (7, "fg")];
         for passed in 0..=log.len() {
             let mut place = Place::default();

@@ -1,13 +1,13 @@
-//! The signals that end a run.
+//! The signals that stop a run.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGPIPE, whose number is the same on every Unix.
+/// The number of SIGPIPE, which is the same on every Unix.
 pub const PIPE: u8 = 13;
 
-/// Listens for what a person or a supervisor ends a program with.
+/// Listens for SIGHUP, SIGINT and SIGTERM.
 pub struct Signals {
     hangup: Signal,
     interrupt: Signal,
@@ -23,7 +23,7 @@ impl Signals {
         })
     }
 
-    /// The number of the next one.
+    /// Waits for a signal and returns its number.
     pub async fn next(&mut self) -> u8 {
         tokio::select! {
             _ = self.hangup.recv() => 1,

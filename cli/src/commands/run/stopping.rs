@@ -1,4 +1,4 @@
-//! Ending a run before its task has ended: at a signal, when its time is over, when nobody reads it any more.
+//! Stops a run early: on a signal, on a timeout, or when stdout is closed.
 
 use std::future::pending;
 use std::io::{self, IsTerminal};
@@ -14,15 +14,15 @@ use crate::commands::wait::again;
 use crate::exit::{Exit, Failure};
 use crate::output::say;
 
-/// What may end a run, and how far that has come.
+/// The triggers that stop a run, and the state of the stop request.
 pub struct Stopping<'a> {
     client: &'a Client,
     app: &'a str,
     signals: Signals,
     deadline: Option<Instant>,
-    /// Why the task was told to stop.
+    /// Why the stop was requested.
     pub why: Option<Stopped>,
-    /// The request that tells it.
+    /// The stop request in flight.
     request: Option<LocalBoxFuture<'a, Result<(), Failure>>>,
 }
 
@@ -31,26 +31,25 @@ impl<'a> Stopping<'a> {
         Self { client, app, signals, deadline, why: None, request: None }
     }
 
-    /// Has the task stopped, unless it was told to before. Its end is still waited for.
+    /// Requests a stop, unless one was already requested. The caller keeps waiting for the task to end.
     pub fn begin(&mut self, why: Stopped) {
         if self.why.is_some() {
             return;
         }
         self.why = Some(why);
         if io::stderr().is_terminal() && matches!(why, Stopped::Signal(_)) {
-            say("stopping the task; once more to leave it alone and exit");
+            say("stopping the task; press Ctrl-C again to exit without waiting");
         }
         self.request = Some(Box::pin(stop(self.client, self.app)));
     }
 
-    /// Comes when the task's end is waited for no longer: at a second signal, or where it cannot be stopped. Dropped
-    /// before that it has lost nothing.
+    /// Resolves when the caller should stop waiting: on a second signal, or if the stop request fails. Cancel-safe.
     pub async fn leaves(&mut self) -> Result<Exit, Failure> {
         loop {
             tokio::select! {
                 signal = self.signals.next() => match self.why {
                     None => self.begin(Stopped::Signal(signal)),
-                    // A second one is from a person without patience.
+                    // A second signal exits at once.
                     Some(_) => return Ok(Exit::Task(128 + signal)),
                 },
                 () = at(self.deadline), if self.why.is_none() => self.begin(Stopped::Late),
@@ -60,7 +59,7 @@ impl<'a> Stopping<'a> {
     }
 }
 
-/// Comes with the answer, once; never where nothing was asked.
+/// Resolves once with the request's result. Stays pending if there is no request.
 async fn answered(request: &mut Option<LocalBoxFuture<'_, Result<(), Failure>>>) -> Result<(), Failure> {
     let Some(asked) = request else { return pending().await };
     let answer = asked.await;
@@ -68,7 +67,7 @@ async fn answered(request: &mut Option<LocalBoxFuture<'_, Result<(), Failure>>>)
     answer
 }
 
-/// Comes at that time, or never.
+/// Resolves at the deadline, or never if there is none.
 pub async fn at(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
@@ -76,13 +75,13 @@ pub async fn at(deadline: Option<Instant>) {
     }
 }
 
-/// Tells the cluster to stop the task. Where there is none, none has to be stopped.
+/// Scales the run to zero. Succeeds if the run does not exist.
 pub async fn stop(client: &Client, app: &str) -> Result<(), Failure> {
-    // However often it is said, it is one change.
+    // Retries share one change ID, so they are idempotent.
     let change = new_change();
     match again(async || client.scale(app, None, 0, change).await).await {
         Err(error) if error.code() != Some(ErrorCode::NotFound) => {
-            Err(Failure::from(error).hint(format!("the task may go on: rialto stop {app}")))
+            Err(Failure::from(error).hint(format!("the task may still be running; stop it with `rialto stop {app}`")))
         }
         _ => Ok(()),
     }

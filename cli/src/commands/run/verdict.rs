@@ -1,39 +1,39 @@
-//! What a run came to.
+//! Maps the final state of a run's task to an exit code.
 
 use rialto_protocol::api::{self, TaskRow};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{one_line, say};
 
-/// Why a task was told to stop by this command.
+/// Why this command stopped the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// This program was sent a signal.
+    /// This process received a signal.
     Signal(u8),
-    /// `--timeout` has passed.
+    /// `--timeout` expired.
     Late,
 }
 
 impl Stopped {
-    /// What this program ends with once the task has been stopped.
+    /// Returns the exit status once the task has stopped.
     pub fn exit(self) -> Result<Exit, Failure> {
         match self {
             Stopped::Signal(signal) => Ok(Exit::Task(128 + signal)),
-            Stopped::Late => Err(Failure::new(Exit::Own, "the time is over: the task was stopped")),
+            Stopped::Late => Err(Failure::new(Exit::Own, "timed out; the task was stopped")),
         }
     }
 }
 
-/// Whether nothing more comes of this attempt.
+/// Returns whether this attempt has ended or its machine was lost.
 pub fn has_ended(row: &TaskRow) -> bool {
     row.lost || api::has_ended(row)
 }
 
-/// How this program ends, after how the task did.
+/// Returns the exit status for a task that has ended.
 pub fn verdict(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Failure> {
     if row.lost {
         let machine = row.machine.as_deref().unwrap_or("its machine");
-        return Err(Failure::new(Exit::Own, format!("{machine} was lost, the command may have run")));
+        return Err(Failure::new(Exit::Own, format!("{machine} was lost; the command may have run")));
     }
     if let Some(why) = stopped {
         return why.exit();
@@ -42,7 +42,7 @@ pub fn verdict(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Failure>
     match (row.state.as_str(), row.exit_code.map(u8::try_from)) {
         ("exited", Some(Ok(code))) => {
             if row.oom_killed {
-                say("rialto: the task ran out of memory and was killed; give it more by --memory");
+                say("rialto: the task ran out of memory and was killed; raise its limit with --memory");
             }
             Ok(Exit::Task(code))
         }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_ends_as_its_task_does() {
+    fn a_run_exits_like_its_task() {
         let own = |message: &str| Err(Failure::new(Exit::Own, message));
         for (state, code, want) in [
             ("exited", Some(0), Ok(Exit::Task(0))),
@@ -107,15 +107,15 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_machine_is_no_exit_code() {
+    fn a_lost_machine_is_a_rialto_failure() {
         let lost = TaskRow { lost: true, ..row("running", None) };
-        let want = Err(Failure::new(Exit::Own, "m2 was lost, the command may have run"));
+        let want = Err(Failure::new(Exit::Own, "m2 was lost; the command may have run"));
         assert_eq!(verdict(&lost, None), want);
         assert_eq!(verdict(&lost, Some(Stopped::Signal(2))), want);
     }
 
     #[test]
-    fn what_was_stopped_here_ends_with_the_signal() {
+    fn a_stopped_run_exits_with_the_signal() {
         assert_eq!(verdict(&row("stopped", Some(0)), Some(Stopped::Signal(2))), Ok(Exit::Task(130)));
         assert_eq!(verdict(&row("exited", Some(0)), Some(Stopped::Signal(15))), Ok(Exit::Task(143)));
         assert!(verdict(&row("stopped", Some(143)), Some(Stopped::Late)).is_err());
