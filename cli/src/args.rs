@@ -43,17 +43,17 @@ pub use volumes::{OneVolume, Secret, Volume};
 #[command(name = "rialto", version, max_term_width = 100, disable_help_subcommand = true)]
 pub struct Args {
     #[command(flatten)]
-    pub door: Door,
+    pub endpoint: EndpointArgs,
     /// Output format of the data on stdout.
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Format,
     #[command(subcommand)]
-    pub verb: Verb,
+    pub subcommand: CliCommand,
 }
 
 /// The options that select the peer to connect to.
 #[derive(Debug, Group)]
-pub struct Door {
+pub struct EndpointArgs {
     /// Connect to the peer at `http://HOST:PORT`; requires `RIALTO_API_TOKEN`.
     #[arg(long, global = true, value_name = "URL", conflicts_with = "socket")]
     pub api: Option<String>,
@@ -70,7 +70,7 @@ pub enum Format {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum CliCommand {
     Run(Run),
     Deploy(Deploy),
     Plan(Plan),
@@ -449,13 +449,13 @@ fn app_to_roll_back(text: &str) -> Result<String, String> {
 }
 
 /// Returns whether an invalid command line names a command that passes on its child's exit code.
-pub fn means_run(mut words: impl Iterator<Item = OsString>) -> bool {
+pub fn names_runner(mut words: impl Iterator<Item = OsString>) -> bool {
     words.next();
     while let Some(word) = words.next() {
         match word.to_str() {
             Some("--api" | "--socket" | "-o" | "--output") => drop(words.next()),
             Some(flag) if flag.starts_with('-') => {}
-            verb => return matches!(verb, Some("run" | "exec" | "lock" | "elect")),
+            subcommand => return matches!(subcommand, Some("run" | "exec" | "lock" | "elect")),
         }
     }
     false

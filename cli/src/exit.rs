@@ -101,7 +101,7 @@ impl Failure {
     }
 
     /// Prints the failure on stderr, ignoring write errors.
-    pub fn tell(&self) {
+    pub fn print(&self) {
         if self.message.is_empty() {
             return;
         }

@@ -5,20 +5,20 @@
 //! output.
 
 mod args;
-mod ask;
 mod commands;
 mod exit;
 mod human;
+mod live_view;
 mod name;
 mod output;
 mod peer;
-mod picture;
+mod prompt;
 mod table;
 mod terminal;
 
 use std::process::ExitCode;
 
-use args::{Format, Verb};
+use args::{CliCommand, Format};
 use exit::{Exit, Failure};
 use output::Output;
 
@@ -29,16 +29,19 @@ fn main() -> ExitCode {
             // If printing fails, the exit code still reports the error.
             let _ = error.print();
             return match error.use_stderr() {
-                true if args::means_run(std::env::args_os()) => Exit::Own.into(),
+                true if args::names_runner(std::env::args_os()) => Exit::Own.into(),
                 true => Exit::Usage.into(),
                 false => Exit::Done.into(),
             };
         }
     };
-    let of_run = matches!(args.verb, Verb::Run(_) | Verb::Exec(_) | Verb::Lock(_) | Verb::Elect(_));
+    let of_run = matches!(
+        args.subcommand,
+        CliCommand::Run(_) | CliCommand::Exec(_) | CliCommand::Lock(_) | CliCommand::Elect(_)
+    );
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return told(Failure::new(Exit::Failed, error.to_string()), of_run),
+        Err(error) => return fail(Failure::new(Exit::Failed, error.to_string()), of_run),
     };
     let out = Output { format: args.output };
     let result = runtime.block_on(commands::perform(args));
@@ -51,15 +54,15 @@ fn main() -> ExitCode {
                 // Stdout may be closed.
                 let _ = out.json(data);
             }
-            told(failure, of_run)
+            fail(failure, of_run)
         }
     }
 }
 
 /// Prints a failure and returns the exit code. Commands that run a program report all of Rialto's failures as 125,
 /// because the other codes belong to the program.
-fn told(failure: Failure, of_run: bool) -> ExitCode {
-    failure.tell();
+fn fail(failure: Failure, of_run: bool) -> ExitCode {
+    failure.print();
     match failure.exit {
         // Stdout was closed. Exit as if terminated by SIGPIPE.
         Exit::Done if of_run => Exit::Task(128 + 13).into(),

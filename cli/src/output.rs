@@ -49,7 +49,7 @@ impl Output {
 }
 
 /// Prints a message on stderr, ignoring write errors.
-pub fn say(text: impl AsRef<str>) {
+pub fn report(text: impl AsRef<str>) {
     let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
 }
 

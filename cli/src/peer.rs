@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use rialto_client::{Client, Endpoint};
 
-use crate::args::Door;
+use crate::args::EndpointArgs;
 use crate::exit::Failure;
 
 const ROOT_SOCKET: &str = "/run/rialto/rialto.sock";
@@ -16,12 +16,12 @@ const ROOT_SOCKET: &str = "/run/rialto/rialto.sock";
 /// # Errors
 ///
 /// An address is invalid.
-pub fn client(door: &Door) -> Result<Client, Failure> {
+pub fn client(endpoint: &EndpointArgs) -> Result<Client, Failure> {
     let set = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
     let token = set("RIALTO_API_TOKEN").and_then(|token| token.into_string().ok());
-    let endpoints = if let Some(socket) = &door.socket {
+    let endpoints = if let Some(socket) = &endpoint.socket {
         vec![Endpoint::Socket(socket.clone())]
-    } else if let Some(api) = &door.api {
+    } else if let Some(api) = &endpoint.api {
         named(api)?
     } else if let Some(api) = set("RIALTO_API") {
         named(&api.to_string_lossy())?
@@ -48,8 +48,8 @@ fn named(api: &str) -> Result<Vec<Endpoint>, Failure> {
 /// directory, a peer's socket is in its data directory.
 fn local(runtime: Option<OsString>, data: Option<OsString>, home: Option<OsString>) -> Vec<Endpoint> {
     let home = home.map(|home| PathBuf::from(home).join(".local/share"));
-    let folder = runtime.or(data).map(PathBuf::from).or(home).filter(|folder| folder.is_absolute());
-    let own = folder.map(|folder| folder.join("rialto/rialto.sock"));
+    let dir = runtime.or(data).map(PathBuf::from).or(home).filter(|dir| dir.is_absolute());
+    let own = dir.map(|dir| dir.join("rialto/rialto.sock"));
     let own = own.filter(|_| !nix::unistd::geteuid().is_root());
     own.into_iter().chain([ROOT_SOCKET.into()]).map(Endpoint::Socket).collect()
 }

@@ -48,7 +48,7 @@ impl Drop for Raw {
 }
 
 /// Prompts on stderr and reads a line without echo.
-pub fn unseen_line(question: &str) -> io::Result<String> {
+pub fn read_password(question: &str) -> io::Result<String> {
     let stdin = io::stdin();
     let before = tcgetattr(stdin.as_fd())?;
     let mut unseen = before.clone();

@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 /// The exit code, stderr and JSON output for one file.
-struct Judged {
+struct Checked {
     code: i32,
-    told: String,
+    stderr: String,
     data: Value,
 }
 
-fn judge(file: &Path) -> Judged {
+fn check(file: &Path) -> Checked {
     let run = |format: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rialto"));
         // No peer exists, so the command must not contact one.
@@ -21,9 +21,9 @@ fn judge(file: &Path) -> Judged {
     };
     let (table, json) = (run("table"), run("json"));
     assert_eq!(table.status, json.status, "{}", file.display());
-    Judged {
+    Checked {
         code: table.status.code().expect("it exits"),
-        told: String::from_utf8(table.stderr).expect("it says text"),
+        stderr: String::from_utf8(table.stderr).expect("stderr is UTF-8"),
         data: serde_json::from_slice(&json.stdout).expect("it prints JSON, whatever the file"),
     }
 }
@@ -35,33 +35,36 @@ fn corpus() -> Option<PathBuf> {
         return Some(named.into());
     }
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().map(|folder| folder.join("shared/compose-corpus")).find(|folder| folder.is_dir())
+    here.ancestors().map(|dir| dir.join("shared/compose-corpus")).find(|dir| dir.is_dir())
 }
 
 #[test]
 fn third_party_files_pass_or_report_the_position_of_each_error() {
-    let Some(folder) = corpus() else {
+    let Some(dir) = corpus() else {
         return rialto_test_support::skip_without_external_data(
             "the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS",
         );
     };
-    let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_app = |path: &PathBuf| path.to_string_lossy().contains("_compose.y");
     let (mut passed, mut refused) = (0, 0);
     for file in files.filter(is_app) {
-        let Judged { code, told, data } = judge(&file);
+        let Checked { code, stderr, data } = check(&file);
         if code == 0 {
             passed += 1;
             assert!(!data["plan"]["services"].as_array().unwrap().is_empty(), "{}: {data}", file.display());
             continue;
         }
         refused += 1;
-        assert_eq!(code, 4, "{}: {told}", file.display());
+        assert_eq!(code, 4, "{}: {stderr}", file.display());
         let mistakes = data["mistakes"].as_array().unwrap();
         assert!(!mistakes.is_empty(), "{}", file.display());
         for mistake in mistakes {
             let place = format!("{}:{}:{}: ", mistake["file"].as_str().unwrap(), mistake["line"], mistake["column"]);
-            assert!(told.contains(&place) && told.contains(mistake["message"].as_str().unwrap()), "{place} in {told}");
+            assert!(
+                stderr.contains(&place) && stderr.contains(mistake["message"].as_str().unwrap()),
+                "{place} in {stderr}"
+            );
         }
     }
     assert!(passed >= 4 && refused >= 10, "{passed} passed, {refused} were refused");
@@ -69,7 +72,7 @@ fn third_party_files_pass_or_report_the_position_of_each_error() {
 
 #[test]
 fn an_invalid_file_reports_line_column_and_cause() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (text, place, reason) in [
         ("services:\n  web:\n    imgae: host\n", "3:5", "did you mean 'image'?"),
         ("services:\n  web:\n    image: host\n    ports: ['99999']\n", "4:13", "port"),
@@ -77,11 +80,11 @@ fn an_invalid_file_reports_line_column_and_cause() {
         ("services:\n  web:\n    image: host\n    volumes: ['./site:/srv']\n", "4:15", "configs:"),
         ("services:\n  web: [\n", "2:8", "unclosed bracket"),
     ] {
-        let file = folder.path().join("compose.yaml");
+        let file = dir.path().join("compose.yaml");
         std::fs::write(&file, text).unwrap();
-        let Judged { code, told, data } = judge(&file);
-        assert_eq!(code, 4, "{text}: {told}");
-        assert!(told.contains(&format!("compose.yaml:{place}: ")) && told.contains(reason), "{text}: {told}");
+        let Checked { code, stderr, data } = check(&file);
+        assert_eq!(code, 4, "{text}: {stderr}");
+        assert!(stderr.contains(&format!("compose.yaml:{place}: ")) && stderr.contains(reason), "{text}: {stderr}");
         assert_eq!(data["mistakes"].as_array().map(Vec::len), Some(1), "{text}: {data}");
     }
     let missing =

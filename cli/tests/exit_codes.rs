@@ -6,8 +6,8 @@ use std::io::Read;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use program::fake::Answer;
-use program::{output, peer, rialto, row, told};
+use program::fake::Responder;
+use program::{invoke, output, peer, rialto, row};
 use serde_json::{Value, json};
 
 #[test]
@@ -22,143 +22,146 @@ fn api_errors_map_to_exit_codes() {
         (502, "unreachable", 1),
         (500, "internal", 1),
     ] {
-        let (_folder, peer) = peer(move |_, answer| answer.refuse(status, code, "no"));
-        assert_eq!(told(&peer, "ps").0, exit, "{code}");
+        let (_dir, peer) = peer(move |_, response| response.refuse(status, code, "no"));
+        assert_eq!(invoke(&peer, "ps").0, exit, "{code}");
     }
-    let folder = tempfile::tempdir().unwrap();
-    let nobody = rialto(&folder.path().join("nobody"), "status").output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let nobody = rialto(&dir.path().join("nobody"), "status").output().unwrap();
     assert_eq!(nobody.status.code(), Some(5));
     assert!(String::from_utf8_lossy(&nobody.stderr).contains("no peer is reachable"));
     for line in ["", "bogus", "ps --bogus", "scale shop", "--api m1 ps"] {
-        assert_eq!(rialto(folder.path(), line).output().unwrap().status.code(), Some(2), "{line}");
+        assert_eq!(rialto(dir.path(), line).output().unwrap().status.code(), Some(2), "{line}");
     }
-    assert_eq!(rialto(folder.path(), "run --help").output().unwrap().status.code(), Some(0));
+    assert_eq!(rialto(dir.path(), "run --help").output().unwrap().status.code(), Some(0));
 }
 
 #[test]
 fn json_lists_are_bare_arrays() {
-    let (_folder, peer) = peer(|asked, answer| match asked.path.as_str() {
-        "/v1/tasks" => answer.json(json!({ "tasks": [row("running", json!({}))], "remarks": ["holding back 4"] })),
-        "/v1/tasks?app=shop&service=web&all=true" => answer.json(json!({ "tasks": [] })),
+    let (_dir, peer) = peer(|request, response| match request.path.as_str() {
+        "/v1/tasks" => response.json(json!({ "tasks": [row("running", json!({}))], "remarks": ["holding back 4"] })),
+        "/v1/tasks?app=shop&service=web&all=true" => response.json(json!({ "tasks": [] })),
         "/v1/apps/shop" => {
             let services = json!({ "web": { "image": "host" } });
-            answer.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
+            response.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
         }
-        "/v1/machines" => answer.json(json!({ "machines": [] })),
-        "/v1/images" => answer.json(json!({ "images": [] })),
-        _ => answer.refuse(404, "not_found", "?"),
+        "/v1/machines" => response.json(json!({ "machines": [] })),
+        "/v1/images" => response.json(json!({ "images": [] })),
+        _ => response.refuse(404, "not_found", "?"),
     });
-    let (code, out, err) = told(&peer, "ps -o json");
+    let (code, out, err) = invoke(&peer, "ps -o json");
     let rows: Value = serde_json::from_str(&out).unwrap();
     assert_eq!((code, rows[0]["task"].as_str(), err.as_str()), (0, Some("job.run.1"), "holding back 4\n"));
     for key in ["app", "service", "slot", "machine", "state", "address", "ports", "attempt", "started_at", "exit_code"]
     {
         assert!(rows[0].get(key).is_some(), "{key}");
     }
-    assert_eq!(told(&peer, "ps shop.web -a -o json"), (0, "[]\n".into(), "shop.web has no tasks\n".into()));
-    assert_eq!(told(&peer, "ps shop.web -a"), (0, String::new(), "shop.web has no tasks\n".into()));
-    assert_eq!(told(&peer, "machine ls -o json"), (0, "[]\n".into(), String::new()));
-    let (code, out, err) = told(&peer, "image ls");
+    assert_eq!(invoke(&peer, "ps shop.web -a -o json"), (0, "[]\n".into(), "shop.web has no tasks\n".into()));
+    assert_eq!(invoke(&peer, "ps shop.web -a"), (0, String::new(), "shop.web has no tasks\n".into()));
+    assert_eq!(invoke(&peer, "machine ls -o json"), (0, "[]\n".into(), String::new()));
+    let (code, out, err) = invoke(&peer, "image ls");
     assert_eq!((code, out.as_str()), (0, ""));
     assert!(err.starts_with("no images yet"));
 }
 
 #[test]
 fn an_unreadable_log_is_a_failure() {
-    let (_folder, peer) = peer(|asked, answer| {
-        if asked.is("GET", "/v1/tasks") {
-            return answer.json(json!({ "tasks": [] }));
+    let (_dir, peer) = peer(|request, response| {
+        if request.is("GET", "/v1/tasks") {
+            return response.json(json!({ "tasks": [] }));
         }
-        let mut lines = answer.lines();
+        let mut lines = response.lines();
         lines.line(&output("stdout", "b25lCg=="));
         lines.line(&json!({ "failed": { "code": "unreachable", "message": "the log is on m2, which is down" } }));
         lines.end();
     });
     let want = (1, "one\n".to_string(), "rialto: the log is on m2, which is down\n".to_string());
-    assert_eq!(told(&peer, "logs shop"), want);
+    assert_eq!(invoke(&peer, "logs shop"), want);
 }
 
 #[test]
 fn deploy_waits_and_reports_pending_tasks() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("shop.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("shop.yaml");
     std::fs::write(&file, "name: shop\nservices:\n  web:\n    image: host\n    deploy: {replicas: 2}\n").unwrap();
     let deploy_as = |answer_to_wait: (u16, &'static str), phase: &'static str, changed: bool| {
         // An earlier rollout failed, which must not fail this deploy.
         let deployed = AtomicBool::new(false);
-        peer(move |asked, answer| match (asked.method.as_str(), asked.path.split('?').next().unwrap_or_default()) {
-            ("PUT", "/v1/apps/shop") => {
-                assert_eq!(asked.json()["spec"]["services"]["web"]["replicas"], 2);
-                deployed.store(true, Ordering::SeqCst);
-                answer.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": changed }));
-            }
-            ("GET", "/v1/apps/shop") => {
-                let services = json!({ "web": { "image": "host", "replicas": 2 } });
-                answer.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
-            }
-            ("GET", "/v1/apps/shop/rollout") => {
-                let (to, phase) = if deployed.load(Ordering::SeqCst) { ("2", phase) } else { ("1", "failed") };
-                answer.json(json!({ "rollouts": [{
+        peer(move |request, response| {
+            match (request.method.as_str(), request.path.split('?').next().unwrap_or_default()) {
+                ("PUT", "/v1/apps/shop") => {
+                    assert_eq!(request.json()["spec"]["services"]["web"]["replicas"], 2);
+                    deployed.store(true, Ordering::SeqCst);
+                    response.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": changed }));
+                }
+                ("GET", "/v1/apps/shop") => {
+                    let services = json!({ "web": { "image": "host", "replicas": 2 } });
+                    response.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
+                }
+                ("GET", "/v1/apps/shop/rollout") => {
+                    let (to, phase) = if deployed.load(Ordering::SeqCst) { ("2", phase) } else { ("1", "failed") };
+                    response.json(json!({ "rollouts": [{
                     "service": "web", "phase": phase, "updated": 1, "total": 2, "failed": 1, "back": false,
                     "from": "0", "to": to, "reason": "1 of 2 tasks failed",
                 }] }));
+                }
+                (_, "/v1/apps/shop/wait") if answer_to_wait.0 == 200 => response.json(json!({ "tasks": [] })),
+                (_, "/v1/apps/shop/wait") => response.refuse(answer_to_wait.0, answer_to_wait.1, "no"),
+                (_, "/v1/tasks") => {
+                    let waits = json!({ "task": "shop.web.1", "service": "web", "reason": "no room", "machine": null });
+                    response.json(json!({ "tasks": [row("pending", waits)] }));
+                }
+                _ => response.refuse(404, "not_found", "?"),
             }
-            (_, "/v1/apps/shop/wait") if answer_to_wait.0 == 200 => answer.json(json!({ "tasks": [] })),
-            (_, "/v1/apps/shop/wait") => answer.refuse(answer_to_wait.0, answer_to_wait.1, "no"),
-            (_, "/v1/tasks") => {
-                let waits = json!({ "task": "shop.web.1", "service": "web", "reason": "no room", "machine": null });
-                answer.json(json!({ "tasks": [row("pending", waits)] }));
-            }
-            _ => answer.refuse(404, "not_found", "?"),
         })
     };
     let deploy = |answer_to_wait: (u16, &'static str)| deploy_as(answer_to_wait, "done", true);
     let line = format!("deploy --timeout 300ms -f {}", file.display());
-    let (_folder, runs) = deploy((200, ""));
-    let (code, out, err) = told(&runs, &line);
+    let (_dir, runs) = deploy((200, ""));
+    let (code, out, err) = invoke(&runs, &line);
     assert_eq!((code, out.as_str()), (0, ""));
     assert!(err.starts_with("shop accepted; stored on 3 peers\n") && err.contains("shop is running after"), "{err}");
-    let (_folder, late) = deploy((504, "timed_out"));
-    let (code, _, err) = told(&late, &line);
+    let (_dir, late) = deploy((504, "timed_out"));
+    let (code, _, err) = invoke(&late, &line);
     assert_eq!(code, 6);
     assert!(err.contains("shop.web.1 is pending: no room") && err.contains("web 0/2"), "{err}");
     // Deploying the same file again reports the same failed rollout.
     for changed in [true, false] {
-        let (_folder, stopped) = deploy_as((200, ""), "failed", changed);
-        let (code, _, err) = told(&stopped, &line);
+        let (_dir, stopped) = deploy_as((200, ""), "failed", changed);
+        let (code, _, err) = invoke(&stopped, &line);
         assert_eq!(code, 1);
         assert!(err.contains("rollout of shop.web stopped with 1 of 2 tasks updated: 1 of 2 tasks failed"), "{err}");
     }
-    let (_folder, never) = deploy((422, "unplaceable"));
-    assert_eq!(told(&never, &line).0, 7);
-    let (_folder, left) = deploy((504, "timed_out"));
-    assert_eq!(told(&left, &format!("{line} --detach")).0, 0);
+    let (_dir, never) = deploy((422, "unplaceable"));
+    assert_eq!(invoke(&never, &line).0, 7);
+    let (_dir, left) = deploy((504, "timed_out"));
+    assert_eq!(invoke(&left, &format!("{line} --detach")).0, 0);
     std::fs::write(&file, "services:\n  web:\n    imgae: host\n").unwrap();
-    let (code, _, err) = told(&left, &line);
+    let (code, _, err) = invoke(&left, &line);
     assert_eq!(code, 4);
     assert!(err.contains("shop.yaml:3:5: services.web.imgae: unknown key"), "{err}");
-    assert_eq!(told(&left, "deploy -f /nowhere.yaml").0, 3);
+    assert_eq!(invoke(&left, "deploy -f /nowhere.yaml").0, 3);
 }
 
 #[test]
 fn an_image_is_packed_and_sent() {
-    let (folder, peer) = peer(|asked, answer| {
-        let path = asked.path.clone();
-        let bytes = asked.body.len();
+    let (dir, peer) = peer(|request, response| {
+        let path = request.path.clone();
+        let bytes = request.body.len();
         assert_eq!(path, "/v1/images?fallback=web");
-        answer.json(json!({ "name": "web", "digest": "sha256:0123456789abcdef", "bytes": bytes, "machines": ["m1"] }));
+        response
+            .json(json!({ "name": "web", "digest": "sha256:0123456789abcdef", "bytes": bytes, "machines": ["m1"] }));
     });
-    let layout = folder.path().join("Web");
+    let layout = dir.path().join("Web");
     std::fs::create_dir_all(layout.join("blobs/sha256")).unwrap();
-    assert_eq!(told(&peer, &format!("image import {}", layout.display())).0, 4, "no layout yet");
+    assert_eq!(invoke(&peer, &format!("image import {}", layout.display())).0, 4, "no layout yet");
     for (name, text) in [("oci-layout", "{}"), ("index.json", "{}"), ("blobs/sha256/00", "blob")] {
         std::fs::write(layout.join(name), text).unwrap();
     }
-    let (code, _, err) = told(&peer, &format!("image import {}", layout.display()));
+    let (code, _, err) = invoke(&peer, &format!("image import {}", layout.display()));
     assert_eq!(code, 0, "{err}");
     assert!(err.starts_with("imported web"));
-    let asked = peer.asked();
-    let mut archive = tar::Archive::new(&asked.last().unwrap().body[..]);
+    let request = peer.requests();
+    let mut archive = tar::Archive::new(&request.last().unwrap().body[..]);
     let mut names = Vec::new();
     for entry in archive.entries().unwrap() {
         let mut entry = entry.unwrap();
@@ -167,7 +170,7 @@ fn an_image_is_packed_and_sent() {
         names.push((entry.path().unwrap().display().to_string(), text));
     }
     assert!(names.contains(&("blobs/sha256/00".into(), "blob".into())), "{names:?}");
-    assert_eq!(told(&peer, "image import /nowhere").0, 3);
+    assert_eq!(invoke(&peer, "image import /nowhere").0, 3);
 }
 
 #[test]
@@ -175,43 +178,43 @@ fn image_commands_report_progress() {
     let row = json!({ "name": "r.example/web", "digest": "sha256:0123456789abcdef", "bytes": 5, "machines": ["m1"] });
     let layer = |state: &str| json!({"layer": {"digest": "sha256:aa", "bytes": 5, "bytes_total": 5, "state": state}});
     let lines = [layer("fetching"), layer("fetching"), layer("ready"), json!({"pulled": row})];
-    let tell = |answer: Answer, lines: &[Value]| {
-        let mut told = answer.lines();
-        lines.iter().for_each(|line| told.line(line));
-        told.end();
+    let tell = |response: Responder, lines: &[Value]| {
+        let mut stream = response.lines();
+        lines.iter().for_each(|line| stream.line(line));
+        stream.end();
     };
-    let (_folder, peer) = peer(move |asked, answer| match (asked.method.as_str(), asked.path.as_str()) {
-        ("POST", "/v1/images/r.example%2Fweb/pull") => tell(answer, &lines),
+    let (_dir, peer) = peer(move |request, response| match (request.method.as_str(), request.path.as_str()) {
+        ("POST", "/v1/images/r.example%2Fweb/pull") => tell(response, &lines),
         ("POST", "/v1/images/none/pull") => {
-            tell(answer, &[json!({"failed": {"code": "not_found", "message": "nobody has it"}})]);
+            tell(response, &[json!({"failed": {"code": "not_found", "message": "nobody has it"}})]);
         }
         ("DELETE", "/v1/images/web?force=true") => {
-            answer.json(json!({"machines": [{"machine": "m1", "images": ["web"], "bytes": 1 << 20}]}));
+            response.json(json!({"machines": [{"machine": "m1", "images": ["web"], "bytes": 1 << 20}]}));
         }
         ("POST", "/v1/blobs/gc?unused_ms=604800000") => {
-            answer.json(json!({"machines": [{"machine": "m1", "images": [], "bytes": 0},
+            response.json(json!({"machines": [{"machine": "m1", "images": [], "bytes": 0},
                 {"machine": "m2", "images": [], "bytes": 0, "error": "no connection"}]}));
         }
         other => panic!("{other:?}"),
     });
-    let (code, out, err) = told(&peer, "image pull r.example/web");
+    let (code, out, err) = invoke(&peer, "image pull r.example/web");
     assert_eq!((code, out.as_str()), (0, ""), "{err}");
     assert_eq!(err, "aa: fetching (5 B)\naa: ready (5 B)\npulled r.example/web: 5 B, 0123456789ab\n");
-    let (code, out, _) = told(&peer, "-o json image pull r.example/web");
+    let (code, out, _) = invoke(&peer, "-o json image pull r.example/web");
     assert!(code == 0 && out.contains("sha256:0123456789abcdef"), "{out}");
-    let (code, _, err) = told(&peer, "image pull none");
+    let (code, _, err) = invoke(&peer, "image pull none");
     assert!(code == 3 && err.contains("nobody has it"), "{err}");
-    let (code, _, err) = told(&peer, "image rm --force web");
+    let (code, _, err) = invoke(&peer, "image rm --force web");
     assert!(code == 0 && err.contains("m1: removed web, freed 1 MiB"), "{err}");
-    let (code, _, err) = told(&peer, "image gc --unused 7d");
+    let (code, _, err) = invoke(&peer, "image gc --unused 7d");
     assert!(code == 1 && err.contains("m2: no connection"), "{err}");
 }
 
 #[test]
 fn a_closed_stdout_is_not_a_failure() {
-    let (_folder, peer) = peer(|_, answer| {
+    let (_dir, peer) = peer(|_, response| {
         let rows: Vec<Value> = (0..5000).map(|_| row("running", json!({}))).collect();
-        answer.json(json!({ "tasks": rows }));
+        response.json(json!({ "tasks": rows }));
     });
     for line in ["ps", "ps -o json"] {
         let mut child = rialto(&peer.socket, line).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -223,28 +226,29 @@ fn a_closed_stdout_is_not_a_failure() {
 
 #[test]
 fn stop_and_rm_do_not_prompt_without_a_terminal() {
-    let (_folder, peer) = peer(|asked, answer| match (asked.method.as_str(), asked.path.split('?').next().unwrap()) {
-        ("POST", "/v1/apps/shop/scale") | ("DELETE", "/v1/apps/shop") => {
-            answer.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
-        }
-        (_, "/v1/apps/shop/wait") => answer.json(json!({ "tasks": [] })),
-        (_, "/v1/apps/shop") => {
-            let services = json!({ "web": { "image": "host", "replicas": 3 } });
-            answer.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
-        }
-        _ => answer.refuse(404, "not_found", "?"),
-    });
-    assert_eq!(told(&peer, "stop shop"), (0, String::new(), "stopped shop\n".into()));
-    assert_eq!(told(&peer, "rm shop"), (0, String::new(), "removed shop\n".into()));
-    assert_eq!(told(&peer, "scale shop.web=3 shop=1").2, "shop.web: 3 replicas\nshop: 1 replica\n");
-    let (code, _, err) = told(&peer, "stop shop.web.2");
+    let (_dir, peer) =
+        peer(|request, response| match (request.method.as_str(), request.path.split('?').next().unwrap()) {
+            ("POST", "/v1/apps/shop/scale") | ("DELETE", "/v1/apps/shop") => {
+                response.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
+            }
+            (_, "/v1/apps/shop/wait") => response.json(json!({ "tasks": [] })),
+            (_, "/v1/apps/shop") => {
+                let services = json!({ "web": { "image": "host", "replicas": 3 } });
+                response.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
+            }
+            _ => response.refuse(404, "not_found", "?"),
+        });
+    assert_eq!(invoke(&peer, "stop shop"), (0, String::new(), "stopped shop\n".into()));
+    assert_eq!(invoke(&peer, "rm shop"), (0, String::new(), "removed shop\n".into()));
+    assert_eq!(invoke(&peer, "scale shop.web=3 shop=1").2, "shop.web: 3 replicas\nshop: 1 replica\n");
+    let (code, _, err) = invoke(&peer, "stop shop.web.2");
     assert_eq!(code, 4);
     assert!(err.contains("rialto scale shop.web=2"), "{err}");
 }
 
 #[test]
 fn a_revision_of_an_earlier_generation_can_be_named() {
-    let (_folder, peer) = peer(|asked, answer| match asked.path.as_str() {
+    let (_dir, peer) = peer(|request, response| match request.path.as_str() {
         "/v1/apps/shop/history?all=true" => {
             let row = |revision: &str, generation: u32| {
                 json!({
@@ -253,35 +257,35 @@ fn a_revision_of_an_earlier_generation_can_be_named() {
                 })
             };
             let revisions = [row("1a", 1), row("2b", 2)];
-            answer.json(json!({ "app": "shop", "generation": 2, "revisions": revisions, "conflicts": [] }));
+            response.json(json!({ "app": "shop", "generation": 2, "revisions": revisions, "conflicts": [] }));
         }
         "/v1/apps/shop/rollback" => {
-            assert_eq!(asked.json()["to"], "1a");
-            answer.json(json!({ "app": "shop", "generation": 2, "copies": 3, "changed": true }));
+            assert_eq!(request.json()["to"], "1a");
+            response.json(json!({ "app": "shop", "generation": 2, "copies": 3, "changed": true }));
         }
-        _ => answer.refuse(404, "not_found", "?"),
+        _ => response.refuse(404, "not_found", "?"),
     });
-    assert_eq!(told(&peer, "rollback shop --to 1a"), (0, String::new(), "rolled shop back to revision 1a\n".into()));
+    assert_eq!(invoke(&peer, "rollback shop --to 1a"), (0, String::new(), "rolled shop back to revision 1a\n".into()));
 }
 
 /// Writing the whole spec would overwrite concurrent changes.
 #[test]
 fn restart_does_not_rewrite_the_app() {
-    let (_folder, peer) = peer(|asked, answer| match asked.path.split('?').next().unwrap() {
+    let (_dir, peer) = peer(|request, response| match request.path.split('?').next().unwrap() {
         "/v1/apps/shop/restart" => {
-            answer.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
+            response.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
         }
-        "/v1/apps/shop/rollout" => answer.json(json!({ "rollouts": [] })),
-        "/v1/tasks" => answer.json(json!({ "tasks": [] })),
+        "/v1/apps/shop/rollout" => response.json(json!({ "rollouts": [] })),
+        "/v1/tasks" => response.json(json!({ "tasks": [] })),
         "/v1/apps/shop" => {
             let services = json!({ "web": { "image": "host", "replicas": 3 } });
-            answer.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
+            response.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
         }
-        _ => answer.refuse(404, "not_found", "?"),
+        _ => response.refuse(404, "not_found", "?"),
     });
-    assert_eq!(told(&peer, "restart -d shop.web").0, 0);
+    assert_eq!(invoke(&peer, "restart -d shop.web").0, 0);
     let changes: Vec<String> =
-        peer.asked().iter().filter(|asked| asked.method != "GET").map(|asked| asked.path.clone()).collect();
+        peer.requests().iter().filter(|request| request.method != "GET").map(|request| request.path.clone()).collect();
     assert!(
         matches!(&changes[..], [one] if one.starts_with("/v1/apps/shop/restart?") && one.ends_with("&service=web")),
         "{changes:?}"
@@ -291,28 +295,28 @@ fn restart_does_not_rewrite_the_app() {
 #[test]
 fn restart_ignores_the_rollouts_of_other_services() {
     let restarted = AtomicBool::new(false);
-    let (_folder, peer) = peer(move |asked, answer| match asked.path.split('?').next().unwrap() {
+    let (_dir, peer) = peer(move |request, response| match request.path.split('?').next().unwrap() {
         "/v1/apps/shop/restart" => {
             restarted.store(true, Ordering::SeqCst);
-            answer.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
+            response.json(json!({ "app": "shop", "generation": 1, "copies": 3, "changed": true }));
         }
         "/v1/apps/shop/rollout" => {
             let phase = if restarted.load(Ordering::SeqCst) { "failed" } else { "going" };
-            answer.json(json!({ "rollouts": [{
+            response.json(json!({ "rollouts": [{
                 "service": "db", "phase": phase, "updated": 1, "total": 2, "failed": 1, "back": false,
                 "from": "0", "to": "1", "reason": null,
             }] }));
         }
-        "/v1/apps/shop/wait" if asked.path.contains("service=web") => answer.json(json!({ "tasks": [] })),
-        "/v1/tasks" => answer.json(json!({ "tasks": [] })),
+        "/v1/apps/shop/wait" if request.path.contains("service=web") => response.json(json!({ "tasks": [] })),
+        "/v1/tasks" => response.json(json!({ "tasks": [] })),
         "/v1/apps/shop" => {
             let service = json!({ "image": "host", "replicas": 2 });
             let services = json!({ "web": service, "db": service });
-            answer.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
+            response.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
         }
-        _ => answer.refuse(504, "timed_out", "it has not come to that yet"),
+        _ => response.refuse(504, "timed_out", "it has not come to that yet"),
     });
-    let (code, _, err) = told(&peer, "restart --timeout 300ms shop.web");
+    let (code, _, err) = invoke(&peer, "restart --timeout 300ms shop.web");
     assert_eq!(code, 0, "{err}");
     assert!(err.contains("shop.web is running after"), "{err}");
 }
@@ -324,21 +328,21 @@ fn waiting_for_a_failed_task_fails() {
         (row("exited", json!({ "exit_code": 0 })), 0),
         (row("running", json!({})), 0),
     ] {
-        let (_folder, peer) = peer(move |asked, answer| match asked.path.split('?').next().unwrap() {
+        let (_dir, peer) = peer(move |request, response| match request.path.split('?').next().unwrap() {
             "/v1/apps/job" => {
                 let services = json!({ "run": { "image": "host", "replicas": 1 } });
-                answer.json(json!({ "app": "job", "generation": 1, "spec": { "services": services } }));
+                response.json(json!({ "app": "job", "generation": 1, "spec": { "services": services } }));
             }
-            _ => answer.json(end.clone()),
+            _ => response.json(end.clone()),
         });
-        assert_eq!(told(&peer, "wait --until running job.run.1").0, code);
+        assert_eq!(invoke(&peer, "wait --until running job.run.1").0, code);
     }
 }
 
 #[test]
 fn version_works_without_a_peer() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = rialto(&folder.path().join("nobody"), "version").output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let output = rialto(&dir.path().join("nobody"), "version").output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(text.contains(env!("CARGO_PKG_VERSION")) && text.contains("no peer is reachable"), "{text}");
@@ -346,28 +350,28 @@ fn version_works_without_a_peer() {
 
 #[test]
 fn explain_foresee_and_rebalance_map_errors_to_exit_codes() {
-    let (_folder, peer) = peer(|asked, answer| match asked.path.as_str() {
-        "/v1/explain/shop.web" => answer.json(json!({
+    let (_dir, peer) = peer(|request, response| match request.path.as_str() {
+        "/v1/explain/shop.web" => response.json(json!({
             "app": "shop", "generation": 1, "steward": "m2", "told_by": "m1", "by_steward": false, "services": [],
             "remarks": ["m2, which looks after shop, cannot be asked"],
         })),
-        "/v1/ledger" => answer.json(json!({})),
-        "/v1/rebalance" if asked.method == "GET" => {
+        "/v1/ledger" => response.json(json!({})),
+        "/v1/rebalance" if request.method == "GET" => {
             let even = json!({ "fullest_permille": 10, "emptiest_permille": 10, "stranded_gpu_milli": 0 });
-            answer.json(json!({ "before": even, "after": even, "moves": [], "begun": false }));
+            response.json(json!({ "before": even, "after": even, "moves": [], "begun": false }));
         }
-        _ => answer.refuse(404, "not_found", "?"),
+        _ => response.refuse(404, "not_found", "?"),
     });
-    let (code, out, err) = told(&peer, "explain shop.web");
+    let (code, out, err) = invoke(&peer, "explain shop.web");
     assert_eq!((code, err.as_str()), (0, "m2, which looks after shop, cannot be asked\n"));
     assert_eq!(out, "shop: steward is m2; reported by m1 from its own ledger\n");
-    assert_eq!(told(&peer, "explain nosuch").0, 3);
-    let (code, out, err) = told(&peer, "foresee --lose m1");
+    assert_eq!(invoke(&peer, "explain nosuch").0, 3);
+    let (code, out, err) = invoke(&peer, "foresee --lose m1");
     assert_eq!((code, out.as_str()), (1, ""));
     assert!(err.contains("no snapshot of a ledger"), "{err}");
-    assert_eq!(told(&peer, "foresee --deploy /no/such/file").0, 3);
-    assert_eq!(told(&peer, "foresee --add 1 --add 2 --like m1").0, 2);
-    let (code, out, err) = told(&peer, "rebalance --dry-run");
+    assert_eq!(invoke(&peer, "foresee --deploy /no/such/file").0, 3);
+    assert_eq!(invoke(&peer, "foresee --add 1 --add 2 --like m1").0, 2);
+    let (code, out, err) = invoke(&peer, "rebalance --dry-run");
     assert_eq!((code, out.as_str(), err.as_str()), (0, "", "no move would gain more than a restart costs\n"));
-    assert_eq!(told(&peer, "rebalance").0, 3, "it is a POST");
+    assert_eq!(invoke(&peer, "rebalance").0, 3, "it is a POST");
 }

@@ -63,46 +63,46 @@ pub enum Naming<'a> {
 impl Client {
     /// Returns a summary of the cluster (`GET /v1/status`).
     pub async fn status(&self) -> Result<Answer<Status>, Error> {
-        self.ask(Call::get("/v1/status")).await
+        self.call_json(Call::get("/v1/status")).await
     }
 
     /// Returns the peer's version (`GET /v1/version`).
     pub async fn version(&self) -> Result<serde_json::Value, Error> {
-        self.ask(Call::get("/v1/version")).await
+        self.call_json(Call::get("/v1/version")).await
     }
 
     /// Runs the peer's checks of its own machine (`GET /v1/doctor`).
     pub async fn doctor(&self) -> Result<Answer<Doctor>, Error> {
-        self.ask(Call::get("/v1/doctor")).await
+        self.call_json(Call::get("/v1/doctor")).await
     }
 
     /// Returns the peer's view of the lock group (`GET /v1/locks`).
     pub async fn locks(&self) -> Result<Answer<Locks>, Error> {
-        self.ask(Call::get("/v1/locks")).await
+        self.call_json(Call::get("/v1/locks")).await
     }
 
     /// Recreates the lock group from this peer's state, which may lose leases (`POST /v1/locks/force-new-group`).
     pub async fn force_new_lock_group(&self) -> Result<(), Error> {
         let path = "/v1/locks/force-new-group?lose_leases=true";
-        let _: serde_json::Value = self.ask(Call::bare(Method::POST, path)).await?;
+        let _: serde_json::Value = self.call_json(Call::bare(Method::POST, path)).await?;
         Ok(())
     }
 
     /// Creates a lease for acquiring locks (`POST /v1/locks/sessions`).
     pub async fn lock_session(&self, ttl_seconds: u32) -> Result<Answer<LockSession>, Error> {
-        self.ask(Call::with(Method::POST, "/v1/locks/sessions", &LockSessionBody { ttl_seconds })).await
+        self.call_json(Call::with(Method::POST, "/v1/locks/sessions", &LockSessionBody { ttl_seconds })).await
     }
 
     /// Resets a lease to its full TTL (`POST /v1/locks/sessions/{session}/renew`).
     pub async fn renew_lock_session(&self, session: &str) -> Result<Answer<LockSession>, Error> {
         let path = format!("/v1/locks/sessions/{}/renew", escaped(session));
-        self.ask(Call::bare(Method::POST, path)).await
+        self.call_json(Call::bare(Method::POST, path)).await
     }
 
     /// Revokes a lease and releases everything attached to it (`DELETE /v1/locks/sessions/{session}`).
     pub async fn end_lock_session(&self, session: &str) -> Result<(), Error> {
         let path = format!("/v1/locks/sessions/{}", escaped(session));
-        let _: serde_json::Value = self.ask(Call::bare(Method::DELETE, path)).await?;
+        let _: serde_json::Value = self.call_json(Call::bare(Method::DELETE, path)).await?;
         Ok(())
     }
 
@@ -115,12 +115,12 @@ impl Client {
 
     /// Lists the locks and elections that have a holder or a queue (`GET /v1/locks/queues`).
     pub async fn lock_queues(&self) -> Result<Answer<LockQueues>, Error> {
-        self.ask(Call::get("/v1/locks/queues")).await
+        self.call_json(Call::get("/v1/locks/queues")).await
     }
 
     /// Returns the holder and the queue of a lock (`GET /v1/locks/queues/{name}`).
     pub async fn lock_queue(&self, name: &str) -> Result<Answer<LockQueue>, Error> {
-        self.ask(Call::get(format!("/v1/locks/queues/{}", escaped(name)))).await
+        self.call_json(Call::get(format!("/v1/locks/queues/{}", escaped(name)))).await
     }
 
     /// Streams a lock's current state and every change to it (`GET /v1/locks/queues/{name}?follow=true`).
@@ -131,19 +131,19 @@ impl Client {
     /// Revokes the lease of the holder that has this fencing token (`DELETE /v1/locks/queues/{name}`).
     pub async fn break_lock(&self, name: &str, token: i64) -> Result<Answer<LockPlace>, Error> {
         let path = format!("/v1/locks/queues/{}?token={token}", escaped(name));
-        self.ask(Call::bare(Method::DELETE, path)).await
+        self.call_json(Call::bare(Method::DELETE, path)).await
     }
 
     /// Lists the machines (`GET /v1/machines`).
     pub async fn machines(&self) -> Result<Answer<Machines>, Error> {
-        self.ask(Call::get("/v1/machines")).await
+        self.call_json(Call::get("/v1/machines")).await
     }
 
     /// Drains a machine, or undrains it if `on` is false (`POST /v1/machines/{machine}/drain` or `undrain`).
     pub async fn drain(&self, machine: &str, on: bool) -> Result<(), Error> {
         let verb = if on { "drain" } else { "undrain" };
         let path = format!("/v1/machines/{}/{verb}", escaped(machine));
-        let _: serde_json::Value = self.ask(Call::bare(Method::POST, path)).await?;
+        let _: serde_json::Value = self.call_json(Call::bare(Method::POST, path)).await?;
         Ok(())
     }
 
@@ -160,12 +160,12 @@ impl Client {
         let mut query = Query::new(format!("/v1/machines/{}", escaped(machine)));
         query.add("force", force.then_some("true"));
         query.add("last", last.map(|last| last.to_string()).as_deref());
-        self.ask(Call::bare(Method::DELETE, query.0)).await
+        self.call_json(Call::bare(Method::DELETE, query.0)).await
     }
 
     /// Releases the replacements that are held back after a mass failure (`POST /v1/machines/unfreeze`).
     pub async fn unfreeze(&self) -> Result<serde_json::Value, Error> {
-        self.ask(Call::bare(Method::POST, "/v1/machines/unfreeze")).await
+        self.call_json(Call::bare(Method::POST, "/v1/machines/unfreeze")).await
     }
 
     /// Lists an app's revisions (`GET /v1/apps/{app}/history`).
@@ -174,18 +174,18 @@ impl Client {
     pub async fn history(&self, app: &str, all: bool) -> Result<Answer<History>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/history", escaped(app)));
         query.add("all", all.then_some("true"));
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Restores an app to the revision `to` (`POST /v1/apps/{app}/rollback`).
     pub async fn rollback(&self, app: &str, to: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
         let body = RollbackBody { change: change.hex(), to: to.into() };
-        self.ask(Call::with(Method::POST, format!("/v1/apps/{}/rollback", escaped(app)), &body)).await
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/rollback", escaped(app)), &body)).await
     }
 
     /// Returns the latest rollout of each service (`GET /v1/apps/{app}/rollout`).
     pub async fn rollouts(&self, app: &str) -> Result<Answer<Rollouts>, Error> {
-        self.ask(Call::get(format!("/v1/apps/{}/rollout", escaped(app)))).await
+        self.call_json(Call::get(format!("/v1/apps/{}/rollout", escaped(app)))).await
     }
 
     /// Controls a rollout (`POST /v1/apps/{app}/rollout`). `action` is `pause`, `resume`, `promote` or `rollback`.
@@ -197,24 +197,24 @@ impl Client {
         change: ChangeId,
     ) -> Result<Answer<Changed>, Error> {
         let body = RolloutBody { change: change.hex(), service: service.map(Into::into), action: action.into() };
-        self.ask(Call::with(Method::POST, format!("/v1/apps/{}/rollout", escaped(app)), &body)).await
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/rollout", escaped(app)), &body)).await
     }
 
     /// Runs a batch or scheduled service once (`POST /v1/apps/{app}/run`).
     pub async fn dispatch(&self, app: &str, service: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
         let body = DispatchBody { change: change.hex(), service: service.into() };
-        self.ask(Call::with(Method::POST, format!("/v1/apps/{}/run", escaped(app)), &body)).await
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/run", escaped(app)), &body)).await
     }
 
     /// Explains why the tasks of an app or a service, or one task, are pending (`GET /v1/explain/{name}`).
     pub async fn explain(&self, name: &str) -> Result<Answer<Explanation>, Error> {
-        self.ask(Call::get(format!("/v1/explain/{}", escaped(name)))).await
+        self.call_json(Call::get(format!("/v1/explain/{}", escaped(name)))).await
     }
 
     /// Returns the moves that would even out load (`GET /v1/rebalance`). With `begin`, also starts them (`POST`).
     pub async fn rebalance(&self, begin: bool) -> Result<Answer<Rebalance>, Error> {
         let method = if begin { Method::POST } else { Method::GET };
-        self.ask(Call::bare(method, "/v1/rebalance")).await
+        self.call_json(Call::bare(method, "/v1/rebalance")).await
     }
 
     /// Downloads the peer's copy of the ledger (`GET /v1/ledger`).
@@ -226,7 +226,7 @@ impl Client {
     /// Creates a join token (`POST /v1/invitations`).
     pub async fn invite(&self, ttl: Duration, uses: u32) -> Result<Answer<Invited>, Error> {
         let body = InviteBody { ttl_seconds: ttl.as_secs(), uses };
-        self.ask(Call::with(Method::POST, "/v1/invitations", &body)).await
+        self.call_json(Call::with(Method::POST, "/v1/invitations", &body)).await
     }
 
     /// Lists tasks (`GET /v1/tasks`).
@@ -241,7 +241,7 @@ impl Client {
             query.add(key, Some(part));
         }
         query.add("all", all.then_some("true"));
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Returns the task `app.service.slot` (`GET /v1/tasks/{task}`).
@@ -256,17 +256,17 @@ impl Client {
             query.add("timeout_ms", Some(&at_most.as_millis().to_string()));
             extra = at_most;
         }
-        self.ask(Call::get(query.0).waiting(extra)).await
+        self.call_json(Call::get(query.0).waiting(extra)).await
     }
 
     /// Lists the apps (`GET /v1/apps`).
     pub async fn apps(&self) -> Result<Answer<Apps>, Error> {
-        self.ask(Call::get("/v1/apps")).await
+        self.call_json(Call::get("/v1/apps")).await
     }
 
     /// Returns an app and its spec (`GET /v1/apps/{app}`).
     pub async fn app(&self, app: &str) -> Result<Answer<App>, Error> {
-        self.ask(Call::get(format!("/v1/apps/{}", escaped(app)))).await
+        self.call_json(Call::get(format!("/v1/apps/{}", escaped(app)))).await
     }
 
     /// Creates an app or replaces its spec (`PUT /v1/apps/{app}`).
@@ -280,7 +280,7 @@ impl Client {
         change: ChangeId,
     ) -> Result<Answer<Changed>, Error> {
         let body = DeployBody { change: change.hex(), spec, resolve, asked: false };
-        self.ask(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
+        self.call_json(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
     }
 
     /// Like [`Client::deploy`], but uses the digests from [`Client::image_digests`] without querying a registry.
@@ -291,7 +291,7 @@ impl Client {
         change: ChangeId,
     ) -> Result<Answer<Changed>, Error> {
         let body = DeployBody { change: change.hex(), spec, resolve: false, asked: true };
-        self.ask(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
+        self.call_json(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
     }
 
     /// Resolves the images in `spec` as a deploy would (`POST /v1/apps/{app}/images`).
@@ -299,13 +299,13 @@ impl Client {
     /// `resolve` resolves image tags again, even those that the app already uses.
     pub async fn image_digests(&self, app: &str, spec: AppSpec, resolve: bool) -> Result<Answer<Resolved>, Error> {
         let path = format!("/v1/apps/{}/images", escaped(app));
-        self.ask(Call::with(Method::POST, path, &ImagesBody { spec, resolve })).await
+        self.call_json(Call::with(Method::POST, path, &ImagesBody { spec, resolve })).await
     }
 
     /// Removes an app, which ends its generation and stops its tasks (`DELETE /v1/apps/{app}`).
     pub async fn remove(&self, app: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
         let path = format!("/v1/apps/{}?change={}", escaped(app), change.hex());
-        self.ask(Call::bare(Method::DELETE, path)).await
+        self.call_json(Call::bare(Method::DELETE, path)).await
     }
 
     /// Sets the replica count of one service, or of all (`POST /v1/apps/{app}/scale`).
@@ -317,7 +317,7 @@ impl Client {
         change: ChangeId,
     ) -> Result<Answer<Changed>, Error> {
         let body = ScaleBody { change: change.hex(), service: service.map(Into::into), replicas };
-        self.ask(Call::with(Method::POST, format!("/v1/apps/{}/scale", escaped(app)), &body)).await
+        self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/scale", escaped(app)), &body)).await
     }
 
     /// Restarts the tasks of one service, or of all (`POST /v1/apps/{app}/restart`).
@@ -330,7 +330,7 @@ impl Client {
         let mut query = Query::new(format!("/v1/apps/{}/restart", escaped(app)));
         query.add("change", Some(&change.hex()));
         query.add("service", service);
-        self.ask(Call::bare(Method::POST, query.0)).await
+        self.call_json(Call::bare(Method::POST, query.0)).await
     }
 
     /// Waits until `app` or `app.service` reaches a state (`GET /v1/apps/{app}/wait`).
@@ -342,7 +342,7 @@ impl Client {
         query.add("service", service);
         query.add("until", Some(until.word()));
         query.add("timeout_ms", Some(&at_most.as_millis().to_string()));
-        self.ask(Call::get(query.0).waiting(at_most)).await
+        self.call_json(Call::get(query.0).waiting(at_most)).await
     }
 
     /// Starts a one-off run and streams its output until it ends (`POST /v1/runs?follow=true`).
@@ -353,7 +353,7 @@ impl Client {
 
     /// Starts a one-off run and returns once it is accepted (`POST /v1/runs`).
     pub async fn start(&self, body: &RunBody) -> Result<Answer<Changed>, Error> {
-        self.ask(Call::with(Method::POST, "/v1/runs", body)).await
+        self.call_json(Call::with(Method::POST, "/v1/runs", body)).await
     }
 
     /// Streams the output of a task, a service or an app (`GET /v1/logs/{name}`).
@@ -374,17 +374,17 @@ impl Client {
         let mut query = Query::new("/v1/stats");
         query.add("app", app);
         query.add("service", service);
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Lists the images (`GET /v1/images`).
     pub async fn images(&self) -> Result<Answer<Images>, Error> {
-        self.ask(Call::get("/v1/images")).await
+        self.call_json(Call::get("/v1/images")).await
     }
 
     /// Returns an image and its configuration (`GET /v1/images/{name}`).
     pub async fn image(&self, name: &str) -> Result<Answer<ImageDetail>, Error> {
-        self.ask(Call::get(format!("/v1/images/{}", escaped(name)))).await
+        self.call_json(Call::get(format!("/v1/images/{}", escaped(name)))).await
     }
 
     /// Uploads a tar archive of an OCI image layout or from `docker save` (`POST /v1/images`).
@@ -415,14 +415,14 @@ impl Client {
     pub async fn pulls(&self, app: &str) -> Result<Answer<Pulls>, Error> {
         let mut query = Query::new("/v1/pulls");
         query.add("app", Some(app));
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Removes an image from all machines (`DELETE /v1/images/{name}`). `force` removes it even if an app uses it.
     pub async fn remove_image(&self, name: &str, force: bool) -> Result<Answer<Freed>, Error> {
         let mut query = Query::new(format!("/v1/images/{}", escaped(name)));
         query.add("force", force.then_some("true"));
-        self.ask(Call::bare(Method::DELETE, query.0).waiting(DELETING_MAX)).await
+        self.call_json(Call::bare(Method::DELETE, query.0).waiting(DELETING_MAX)).await
     }
 
     /// Deletes unreferenced layers on all machines (`POST /v1/blobs/gc`).
@@ -431,25 +431,25 @@ impl Client {
     pub async fn collect_images(&self, unused_for: Option<Duration>) -> Result<Answer<Freed>, Error> {
         let mut query = Query::new("/v1/blobs/gc");
         query.add("unused_ms", unused_for.map(|time| time.as_millis().to_string()).as_deref());
-        self.ask(Call::bare(Method::POST, query.0).waiting(DELETING_MAX)).await
+        self.call_json(Call::bare(Method::POST, query.0).waiting(DELETING_MAX)).await
     }
 
     /// Lists the volumes (`GET /v1/volumes`).
     pub async fn volumes(&self) -> Result<Answer<Volumes>, Error> {
-        self.ask(Call::get("/v1/volumes")).await
+        self.call_json(Call::get("/v1/volumes")).await
     }
 
     /// Returns the active volume of this name, or the copy on `machine` (`GET /v1/volumes/{name}`).
     pub async fn volume(&self, name: &str, machine: Option<&str>) -> Result<Answer<VolumeRow>, Error> {
         let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
         query.add("machine", machine);
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Creates a volume on `machine`, by default on the connected peer's (`POST /v1/volumes`).
     pub async fn make_volume(&self, name: &str, machine: Option<&str>) -> Result<Answer<VolumeRow>, Error> {
         let body = VolumeBody { name: name.into(), machine: machine.map(Into::into) };
-        self.ask(Call::with(Method::POST, "/v1/volumes", &body)).await
+        self.call_json(Call::with(Method::POST, "/v1/volumes", &body)).await
     }
 
     /// Deletes a volume and its data (`DELETE /v1/volumes/{name}`). `force` deletes it even if an app refers to it.
@@ -462,64 +462,64 @@ impl Client {
         let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
         query.add("machine", machine);
         query.add("force", force.then_some("true"));
-        self.ask(Call::bare(Method::DELETE, query.0)).await
+        self.call_json(Call::bare(Method::DELETE, query.0)).await
     }
 
     /// Abandons a volume whose machine is down (`POST /v1/volumes/{name}/release`).
     pub async fn release_volume(&self, name: &str) -> Result<Answer<VolumeRow>, Error> {
-        self.ask(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
+        self.call_json(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
     }
 
     /// Restarts one task and returns the attempt that is being stopped (`POST /v1/tasks/{task}/restart`).
     pub async fn restart(&self, task: &str) -> Result<Answer<TaskRow>, Error> {
-        self.ask(Call::bare(Method::POST, format!("/v1/tasks/{}/restart", escaped(task)))).await
+        self.call_json(Call::bare(Method::POST, format!("/v1/tasks/{}/restart", escaped(task)))).await
     }
 
     /// Lists the registries that have stored credentials (`GET /v1/logins`).
     pub async fn logins(&self) -> Result<Answer<Logins>, Error> {
-        self.ask(Call::get("/v1/logins")).await
+        self.call_json(Call::get("/v1/logins")).await
     }
 
     /// Stores registry credentials (`PUT /v1/logins/{registry}`). `unchecked` skips verifying them with the registry.
     pub async fn log_in(&self, registry: &str, login: &LoginBody, unchecked: bool) -> Result<Answer<SecretSet>, Error> {
         let mut query = Query::new(format!("/v1/logins/{}", escaped(registry)));
         query.add("unchecked", unchecked.then_some("true"));
-        self.ask(Call::with(Method::PUT, query.0, login)).await
+        self.call_json(Call::with(Method::PUT, query.0, login)).await
     }
 
     /// Removes registry credentials (`DELETE /v1/logins/{registry}`).
     pub async fn log_out(&self, registry: &str) -> Result<Answer<LoginRow>, Error> {
-        self.ask(Call::bare(Method::DELETE, format!("/v1/logins/{}", escaped(registry)))).await
+        self.call_json(Call::bare(Method::DELETE, format!("/v1/logins/{}", escaped(registry)))).await
     }
 
     /// Lists the secrets without their values (`GET /v1/secrets`).
     pub async fn secrets(&self) -> Result<Answer<Secrets>, Error> {
-        self.ask(Call::get("/v1/secrets")).await
+        self.call_json(Call::get("/v1/secrets")).await
     }
 
     /// Sets a secret (`PUT /v1/secrets/{name}`).
     pub async fn set_secret(&self, name: &str, value: &[u8]) -> Result<Answer<SecretSet>, Error> {
         let body = SecretBody::of(value);
-        self.ask(Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body)).await
+        self.call_json(Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body)).await
     }
 
     /// Removes a secret (`DELETE /v1/secrets/{name}`).
     pub async fn remove_secret(&self, name: &str) -> Result<Answer<SecretSet>, Error> {
-        self.ask(Call::bare(Method::DELETE, format!("/v1/secrets/{}", escaped(name)))).await
+        self.call_json(Call::bare(Method::DELETE, format!("/v1/secrets/{}", escaped(name)))).await
     }
 
     /// Returns the connected peer's events, starting after the ID `after` (`GET /v1/events`).
     pub async fn events(&self, after: Option<u64>) -> Result<Answer<Events>, Error> {
         let mut query = Query::new("/v1/events");
         query.add("after", after.map(|id| id.to_string()).as_deref());
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Returns an app's events from all peers, starting after the cursor `after` (`GET /v1/apps/{app}/events`).
     pub async fn app_events(&self, app: &str, after: Option<&str>) -> Result<Answer<AppEvents>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/events", escaped(app)));
         query.add("after", after);
-        self.ask(Call::get(query.0)).await
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Like [`Client::app_events`], and then streams new events as the peer receives them.

@@ -23,7 +23,7 @@ impl fmt::Display for Tried {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
     /// No peer accepted a connection, so nothing was changed.
-    #[error("no peer is reachable{}", told(.0))]
+    #[error("no peer is reachable{}", list_attempts(.0))]
     NoPeer(Vec<Tried>),
     /// A peer returned an error response.
     #[error("{}", .0.message)]
@@ -52,7 +52,7 @@ impl Error {
     }
 }
 
-fn told(tried: &[Tried]) -> String {
+fn list_attempts(tried: &[Tried]) -> String {
     match tried {
         [] => String::new(),
         [one] => format!(": {one}"),

@@ -28,10 +28,14 @@ pub use endpoint::{BadEndpoint, Endpoint};
 pub use error::{Error, Tried};
 pub use lines::Lines;
 pub use rialto_protocol::api::RunBody;
-pub use session::{Hearing, Saying};
+pub use session::{SessionReader, SessionWriter};
 pub use transport::Client;
 
 /// Generates the idempotency key of a change. IDs sort by creation time (UUID version 7, RFC 9562).
 pub fn new_change() -> ChangeId {
     ChangeId(uuid::Uuid::now_v7().into_bytes())
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use session::{SessionReader as Hearing, SessionWriter as Saying};

@@ -11,7 +11,7 @@ use crate::{Client, Error};
 
 /// The receiving half of a session.
 #[derive(Debug)]
-pub struct Hearing {
+pub struct SessionReader {
     peer: String,
     read: ReadHalf<TokioIo<Upgraded>>,
     decoder: Decoder,
@@ -20,14 +20,14 @@ pub struct Hearing {
 
 /// The sending half of a session.
 #[derive(Debug)]
-pub struct Saying {
+pub struct SessionWriter {
     peer: String,
     write: WriteHalf<TokioIo<Upgraded>>,
 }
 
 impl Client {
     /// Opens a session with a task's container on any machine (`GET /v1/tasks/{task}/exec`, `copy` or `attach`).
-    pub async fn session(&self, task: &str, open: Open) -> Result<(Hearing, Saying), Error> {
+    pub async fn session(&self, task: &str, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
         let kind = match &open {
             Open::Exec(_) => "exec",
             Open::Read { .. } | Open::Write { .. } => "copy",
@@ -42,27 +42,27 @@ impl Client {
         name: &str,
         machine: Option<&str>,
         open: Open,
-    ) -> Result<(Hearing, Saying), Error> {
+    ) -> Result<(SessionReader, SessionWriter), Error> {
         let mut query = Query::new(format!("/v1/volumes/{}/copy", escaped(name)));
         query.add("machine", machine);
         self.upgraded(query.0, open).await
     }
 
-    async fn upgraded(&self, path: String, open: Open) -> Result<(Hearing, Saying), Error> {
+    async fn upgraded(&self, path: String, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
         let call = Call { upgrade: Some(UPGRADE), ..Call::get(path) };
         let (peer, response) = self.open(call).await?;
         let broke = |why: String| Error::BrokeOff { peer: peer.clone(), why };
         let upgraded = hyper::upgrade::on(response).await.map_err(|error| broke(error.to_string()))?;
         let (read, write) = tokio::io::split(TokioIo::new(upgraded));
-        let hearing =
-            Hearing { peer: peer.clone(), read, decoder: Decoder::default(), buffer: vec![0; FRAME_BYTES_MAX] };
-        let mut saying = Saying { peer, write };
-        saying.say(&Frame::Open(open)).await?;
-        Ok((hearing, saying))
+        let reader =
+            SessionReader { peer: peer.clone(), read, decoder: Decoder::default(), buffer: vec![0; FRAME_BYTES_MAX] };
+        let mut writer = SessionWriter { peer, write };
+        writer.say(&Frame::Open(open)).await?;
+        Ok((reader, writer))
     }
 }
 
-impl Hearing {
+impl SessionReader {
     /// Receives the next frame, or `None` once the other end has closed the session. Cancel-safe.
     pub async fn hear(&mut self) -> Result<Option<Frame>, Error> {
         let broke = |why: String| Error::BrokeOff { peer: self.peer.clone(), why };
@@ -79,14 +79,14 @@ impl Hearing {
     }
 }
 
-impl Saying {
+impl SessionWriter {
     /// Sends a frame and flushes it.
     pub async fn say(&mut self, frame: &Frame) -> Result<(), Error> {
-        let said = async {
+        let sent = async {
             self.write.write_all(&frame.encode()).await?;
             self.write.flush().await
         };
         let why = |error: std::io::Error| Error::BrokeOff { peer: self.peer.clone(), why: error.to_string() };
-        said.await.map_err(why)
+        sent.await.map_err(why)
     }
 }

@@ -24,11 +24,11 @@ use crate::{Endpoint, Error, Lines, Tried};
 /// A peer that takes longer to accept a connection is considered unreachable.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// The response timeout of calls that do not long-poll.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The idle time before the first TCP keepalive probe, and the interval between probes, in seconds.
 const PROBE_S: u32 = 10;
 /// The maximum size of a buffered response. Listing 100,000 tasks takes a third of this.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 /// The body of a request.
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -41,7 +41,7 @@ pub(crate) struct Call {
     pub path: String,
     pub body: Option<Bytes>,
     /// The timeout for the response headers.
-    pub answer_max: Duration,
+    pub response_timeout: Duration,
     /// The protocol to upgrade the connection to.
     pub upgrade: Option<&'static str>,
 }
@@ -53,18 +53,18 @@ impl Call {
 
     /// Creates a request without a body.
     pub fn bare(method: Method, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), body: None, answer_max: ANSWER_MAX, upgrade: None }
+        Self { method, path: path.into(), body: None, response_timeout: RESPONSE_TIMEOUT, upgrade: None }
     }
 
     pub fn with(method: Method, path: impl Into<String>, body: &impl serde::Serialize) -> Self {
         // API types have only string keys and finite numbers, so serialization cannot fail.
         let body = serde_json::to_vec(body).unwrap_or_default();
-        Self { method, path: path.into(), body: Some(body.into()), answer_max: ANSWER_MAX, upgrade: None }
+        Self { method, path: path.into(), body: Some(body.into()), response_timeout: RESPONSE_TIMEOUT, upgrade: None }
     }
 
     /// Extends the timeout by the time that the peer is expected to take.
     pub fn waiting(mut self, extra: Duration) -> Self {
-        self.answer_max = ANSWER_MAX.saturating_add(extra);
+        self.response_timeout = RESPONSE_TIMEOUT.saturating_add(extra);
         self
     }
 }
@@ -83,7 +83,7 @@ impl Client {
     }
 
     /// Sends a request to the first reachable peer and parses its JSON response.
-    pub(crate) async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
+    pub(crate) async fn call_json<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
         let (peer, response) = self.open(call).await?;
         read(&peer, response).await
     }
@@ -139,7 +139,7 @@ impl Client {
                 request.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("upgrade"));
                 request.headers_mut().insert(header::UPGRADE, header::HeaderValue::from_static(protocol));
             }
-            match timeout(call.answer_max, connection.send_request(request)).await {
+            match timeout(call.response_timeout, connection.send_request(request)).await {
                 Ok(Ok(response)) => match refused_or(&peer, response).await {
                     // The peer is shutting down or overloaded. Try the next one.
                     Err(error) if error.code() == Some(ErrorCode::Busy) => failed = Some(error),
@@ -147,7 +147,7 @@ impl Client {
                     Ok(response) => return Ok((peer, response)),
                 },
                 Ok(Err(error)) => failed = Some(broke_off(&peer, &error)),
-                Err(_) => failed = Some(Error::Silent { peer, seconds: call.answer_max.as_secs() }),
+                Err(_) => failed = Some(Error::Silent { peer, seconds: call.response_timeout.as_secs() }),
             }
         }
         Err(failed.unwrap_or(Error::NoPeer(tried)))
@@ -166,13 +166,13 @@ impl Client {
 async fn connect(endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
     let opened = async {
         match endpoint {
-            Endpoint::Socket(path) => shake_hands(UnixStream::connect(path).await?).await,
+            Endpoint::Socket(path) => handshake(UnixStream::connect(path).await?).await,
             Endpoint::Tcp { host, port } => {
                 let stream = TcpStream::connect((host.as_str(), *port)).await?;
                 stream.set_nodelay(true)?;
                 // If this fails, the kernel's default timeouts apply.
-                let _ = watch(&stream);
-                shake_hands(stream).await
+                let _ = enable_keepalive(&stream);
+                handshake(stream).await
             }
         }
     };
@@ -187,7 +187,7 @@ async fn connect(endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
 }
 
 /// Enables TCP keepalive. Without it, a stream from a machine that died would never end.
-fn watch(stream: &TcpStream) -> io::Result<()> {
+fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     #[cfg(target_os = "macos")]
     setsockopt(stream, sockopt::TcpKeepAlive, &PROBE_S)?;
@@ -198,7 +198,7 @@ fn watch(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-async fn shake_hands<S>(stream: S) -> io::Result<SendRequest<Body>>
+async fn handshake<S>(stream: S) -> io::Result<SendRequest<Body>>
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
 {
@@ -241,11 +241,11 @@ async fn read<T: DeserializeOwned>(peer: &str, response: Response<Incoming>) -> 
 }
 
 async fn collect(peer: &str, response: Response<Incoming>) -> Result<Bytes, Error> {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect();
-    match timeout(ANSWER_MAX, body).await {
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
+    match timeout(RESPONSE_TIMEOUT, body).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) => Err(Error::BrokeOff { peer: peer.to_string(), why: error.to_string() }),
-        Err(_) => Err(Error::Silent { peer: peer.to_string(), seconds: ANSWER_MAX.as_secs() }),
+        Err(_) => Err(Error::Silent { peer: peer.to_string(), seconds: RESPONSE_TIMEOUT.as_secs() }),
     }
 }
 
@@ -258,7 +258,7 @@ mod tests {
     async fn keepalive_is_enabled() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        watch(&stream).unwrap();
+        enable_keepalive(&stream).unwrap();
         assert!(getsockopt(&stream, sockopt::KeepAlive).unwrap());
         assert_eq!(getsockopt(&stream, sockopt::TcpKeepInterval).unwrap(), PROBE_S);
     }

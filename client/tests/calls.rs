@@ -21,15 +21,15 @@ fn body() -> RunBody {
 
 #[tokio::test]
 async fn responses_are_parsed() {
-    let folder = tempfile::tempdir().unwrap();
-    let peer = Peer::start(folder.path(), |asked, answer| match asked.path.as_str() {
-        "/v1/apps/shop/wait?until=running&timeout_ms=1500" => answer.json(json!({ "tasks": [] })),
-        "/v1/apps/a%2Fb" => answer.refuse(404, "not_found", "app a/b not found"),
-        _ => answer.refuse(400, "invalid", "what?"),
+    let dir = tempfile::tempdir().unwrap();
+    let peer = Peer::start(dir.path(), |request, response| match request.path.as_str() {
+        "/v1/apps/shop/wait?until=running&timeout_ms=1500" => response.json(json!({ "tasks": [] })),
+        "/v1/apps/a%2Fb" => response.refuse(404, "not_found", "app a/b not found"),
+        _ => response.refuse(400, "invalid", "what?"),
     });
     let client = client(&[&peer.socket]);
-    let answer = client.wait("shop", Wait::Running, Duration::from_millis(1500)).await.unwrap();
-    assert_eq!((answer.members_seen, answer.data.tasks.len()), (3, 0));
+    let response = client.wait("shop", Wait::Running, Duration::from_millis(1500)).await.unwrap();
+    assert_eq!((response.members_seen, response.data.tasks.len()), (3, 0));
     let Err(Error::Refused(refusal)) = client.app("a/b").await else { panic!() };
     assert_eq!((refusal.code, refusal.hint.as_deref()), (ErrorCode::NotFound, Some("do otherwise")));
 }
@@ -38,21 +38,21 @@ async fn responses_are_parsed() {
 async fn requests_fail_over_to_the_next_peer() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let nobody = one.path().join("nobody.sock");
-    let breaks = Peer::start(one.path(), |_, answer| drop(answer));
-    let works = Peer::start(two.path(), |_, answer| answer.json(json!({ "apps": [] })));
-    let answer = client(&[&nobody, &breaks.socket, &works.socket]).apps().await;
-    assert!(answer.is_ok(), "{answer:?}");
-    assert_eq!(breaks.asked().len(), 1);
-    let busy_folder = tempfile::tempdir().unwrap();
-    let busy = Peer::start(busy_folder.path(), |_, answer| answer.refuse(429, "busy", "this peer is going down"));
+    let breaks = Peer::start(one.path(), |_, response| drop(response));
+    let works = Peer::start(two.path(), |_, response| response.json(json!({ "apps": [] })));
+    let response = client(&[&nobody, &breaks.socket, &works.socket]).apps().await;
+    assert!(response.is_ok(), "{response:?}");
+    assert_eq!(breaks.requests().len(), 1);
+    let busy_dir = tempfile::tempdir().unwrap();
+    let busy = Peer::start(busy_dir.path(), |_, response| response.refuse(429, "busy", "this peer is going down"));
     assert!(client(&[&busy.socket, &works.socket]).apps().await.is_ok());
     assert_eq!(client(&[&busy.socket]).apps().await.unwrap_err().code(), Some(ErrorCode::Busy));
 }
 
 #[tokio::test]
 async fn unreachable_peers_have_their_own_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let nobody = folder.path().join("nobody.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let nobody = dir.path().join("nobody.sock");
     let Err(Error::NoPeer(tried)) = client(&[&nobody, &nobody]).status().await else { panic!() };
     assert_eq!(tried.len(), 2);
     assert_eq!(tried[0].why, "no such file or directory");
@@ -62,9 +62,9 @@ async fn unreachable_peers_have_their_own_error() {
 
 #[tokio::test]
 async fn a_stream_is_read_to_its_end() {
-    let folder = tempfile::tempdir().unwrap();
-    let peer = Peer::start(folder.path(), |_, answer| {
-        let mut lines = answer.lines();
+    let dir = tempfile::tempdir().unwrap();
+    let peer = Peer::start(dir.path(), |_, response| {
+        let mut lines = response.lines();
         lines.line(&json!({ "output": { "task": "a.b.1", "stream": "stdout", "at": 7, "data": "aGk=" } }));
         lines.line(&json!({ "failed": { "code": "unreachable", "message": "m2 is down" } }));
         lines.end();
@@ -73,14 +73,14 @@ async fn a_stream_is_read_to_its_end() {
     assert!(matches!(lines.next().await, Ok(Some(LogLine::Output { .. }))));
     assert!(matches!(lines.next().await, Ok(Some(LogLine::Failed(_)))));
     assert_eq!(lines.next().await, Ok(None));
-    assert_eq!(peer.asked()[0].path, "/v1/runs?follow=true");
+    assert_eq!(peer.requests()[0].path, "/v1/runs?follow=true");
 }
 
 #[tokio::test]
 async fn an_interrupted_stream_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let peer = Peer::start(folder.path(), |_, answer| {
-        let mut lines = answer.lines();
+    let dir = tempfile::tempdir().unwrap();
+    let peer = Peer::start(dir.path(), |_, response| {
+        let mut lines = response.lines();
         lines.line(&json!({ "output": { "task": "a.b.1", "stream": "stdout", "at": 7, "data": "" } }));
     });
     let mut lines = client(&[&peer.socket]).run(&body()).await.unwrap();
@@ -90,30 +90,30 @@ async fn an_interrupted_stream_is_an_error() {
 
 #[tokio::test]
 async fn malformed_responses_are_errors() {
-    for answer in [
+    for response in [
         "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
         "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{",
         "HTTP/1.1 500 X\r\ncontent-length: 4\r\n\r\noops",
         "SSH-2.0-OpenSSH_9.2\r\n",
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let peer = Peer::start(folder.path(), move |_, mut out| out.raw(answer));
+        let dir = tempfile::tempdir().unwrap();
+        let peer = Peer::start(dir.path(), move |_, mut out| out.raw(response));
         let error = client(&[&peer.socket]).apps().await.unwrap_err();
-        assert!(matches!(error, Error::Unreadable { .. } | Error::BrokeOff { .. }), "{answer}: {error:?}");
+        assert!(matches!(error, Error::Unreadable { .. } | Error::BrokeOff { .. }), "{response}: {error:?}");
     }
 }
 
 #[tokio::test]
 async fn an_archive_is_streamed() {
-    let folder = tempfile::tempdir().unwrap();
-    let peer = Peer::start(folder.path(), |asked, answer| {
-        let bytes = asked.body.len();
-        answer.json(json!({ "name": "web:1", "digest": "sha256:00", "bytes": bytes, "machines": ["m1"] }));
+    let dir = tempfile::tempdir().unwrap();
+    let peer = Peer::start(dir.path(), |request, response| {
+        let bytes = request.body.len();
+        response.json(json!({ "name": "web:1", "digest": "sha256:00", "bytes": bytes, "machines": ["m1"] }));
     });
     let pieces = futures::stream::iter((0..100).map(|_| Ok(bytes::Bytes::from(vec![7; 1000]))));
     let image = client(&[&peer.socket]).import(Naming::As("web:1"), pieces).await.unwrap().data;
     assert_eq!(image.bytes, 100_000);
-    assert_eq!(peer.asked()[0].path, "/v1/images?name=web%3A1");
+    assert_eq!(peer.requests()[0].path, "/v1/images?name=web%3A1");
     let broken = futures::stream::iter([Err(std::io::Error::other("the disk is gone"))]);
     let error = client(&[&peer.socket]).import(Naming::As("web"), broken).await.unwrap_err();
     assert_eq!(error, Error::Source("the disk is gone".into()));

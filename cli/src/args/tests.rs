@@ -22,7 +22,7 @@ fn arguments_after_the_image_are_the_command() {
         ("run host echo -- a", "host", vec!["echo", "--", "a"]),
         ("-o json run -d --retries 2 web:1", "web:1", vec![]),
     ] {
-        let Verb::Run(run) = read(line).unwrap().verb else { panic!("{line}") };
+        let CliCommand::Run(run) = read(line).unwrap().subcommand else { panic!("{line}") };
         assert_eq!((run.image.as_str(), run.command), (image, command.iter().map(ToString::to_string).collect()));
     }
 }
@@ -30,7 +30,7 @@ fn arguments_after_the_image_are_the_command() {
 #[test]
 fn run_flags_are_parsed() {
     let line = "run --name job --cpus 0.5 --memory 128m -e A=1 -e B=x=y -e C -p 8080:80 -p 53/udp --timeout 30s web";
-    let Verb::Run(run) = read(line).unwrap().verb else { panic!() };
+    let CliCommand::Run(run) = read(line).unwrap().subcommand else { panic!() };
     assert_eq!((run.name.as_deref(), run.cpus, run.memory), (Some("job"), Some(500), Some(128 << 20)));
     let env: Vec<_> = run.env.iter().map(|v| (v.name.as_str(), v.value.as_deref())).collect();
     assert_eq!(env, [("A", Some("1")), ("B", Some("x=y")), ("C", None)]);
@@ -42,7 +42,7 @@ fn run_flags_are_parsed() {
 #[test]
 fn global_flags_may_follow_the_command() {
     let args = read("ps -o json --socket /x").unwrap();
-    assert_eq!((args.output, args.door.socket), (Format::Json, Some("/x".into())));
+    assert_eq!((args.output, args.endpoint.socket), (Format::Json, Some("/x".into())));
 }
 
 #[test]
@@ -114,16 +114,16 @@ fn app_commands_suggest_the_equivalent_for_a_service() {
 #[test]
 fn aliases_mean_the_same() {
     for line in ["up -f a -f b --yes", "deploy -f a -f b -y"] {
-        let Verb::Deploy(deploy) = read(line).unwrap().verb else { panic!("{line}") };
+        let CliCommand::Deploy(deploy) = read(line).unwrap().subcommand else { panic!("{line}") };
         assert_eq!((deploy.files.file.len(), deploy.yes), (2, true));
     }
-    assert!(matches!(read("diff --offline").unwrap().verb, Verb::Plan(Plan { offline: true, .. })));
-    assert!(matches!(read("down").unwrap().verb, Verb::Down(Down { yes: false, .. })));
+    assert!(matches!(read("diff --offline").unwrap().subcommand, CliCommand::Plan(Plan { offline: true, .. })));
+    assert!(matches!(read("down").unwrap().subcommand, CliCommand::Down(Down { yes: false, .. })));
 }
 
 #[test]
 fn an_invalid_run_command_is_recognized() {
-    let means = |line: &str| means_run(std::iter::once("rialto").chain(line.split_whitespace()).map(Into::into));
+    let means = |line: &str| names_runner(std::iter::once("rialto").chain(line.split_whitespace()).map(Into::into));
     assert!(means("run --bogus"));
     assert!(means("-o json --api=http://run:1 run"));
     assert!(means("--socket run run"));
@@ -135,10 +135,10 @@ fn an_invalid_run_command_is_recognized() {
 #[test]
 fn every_command_has_examples() {
     fn look(command: &clap::Command) {
-        for verb in command.get_subcommands() {
-            let help = verb.get_after_help().map(ToString::to_string).unwrap_or_default();
-            assert!(help.contains("Example"), "{}", verb.get_name());
-            look(verb);
+        for subcommand in command.get_subcommands() {
+            let help = subcommand.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(help.contains("Example"), "{}", subcommand.get_name());
+            look(subcommand);
         }
     }
     look(&Args::command());
@@ -146,10 +146,12 @@ fn every_command_has_examples() {
 
 #[test]
 fn lock_and_elect_arguments_are_parsed() {
-    let Verb::Lock(lock) = read("lock --ttl 20s --wait 1m a/b -- sh -c x --wait 2s").unwrap().verb else { panic!() };
+    let CliCommand::Lock(lock) = read("lock --ttl 20s --wait 1m a/b -- sh -c x --wait 2s").unwrap().subcommand else {
+        panic!()
+    };
     assert_eq!((lock.lease.ttl, lock.wait, lock.name.as_str()), (20, Some(Duration::from_secs(60)), "a/b"));
     assert_eq!(lock.command, ["sh", "-c", "x", "--wait", "2s"]);
-    let Verb::Elect(elect) = read("elect db --value m1").unwrap().verb else { panic!() };
+    let CliCommand::Elect(elect) = read("elect db --value m1").unwrap().subcommand else { panic!() };
     assert_eq!((elect.value.as_deref(), elect.command.len(), elect.lease.ttl), (Some("m1"), 0, 15));
     for line in [
         "lock a",

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use rialto_client::{Client, Hearing, Saying};
+use rialto_client::{Client, SessionReader, SessionWriter};
 use rialto_protocol::session::{FRAME_BYTES_MAX, Frame, Open};
 use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc;
@@ -18,7 +18,7 @@ use crate::exit::{self, Exit, Failure};
 /// The prefix of extended attributes in PAX headers, as GNU tar writes them.
 const ATTRIBUTE: &str = "SCHILY.xattr.";
 /// The number of chunks buffered between the archive thread and the connection.
-const PIECES: usize = 8;
+const CHUNKS_MAX: usize = 8;
 
 pub async fn cp(client: &Client, cp: Cp) -> Result<(), Failure> {
     match (remote(&cp.from), remote(&cp.to)) {
@@ -39,17 +39,18 @@ fn remote(text: &str) -> Option<(&str, &str)> {
 }
 
 async fn out_of(client: &Client, task: &str, path: &str, to: &str, kept: bool) -> Result<(), Failure> {
-    let (mut hearing, _saying) = client.session(task, Open::Read { path: path.into() }).await?;
+    let (mut reader, _writer) = client.session(task, Open::Read { path: path.into() }).await?;
     if to == "-" {
         if io::stdout().is_terminal() {
             return Err(Failure::usage("refusing to write an archive to a terminal; redirect stdout"));
         }
-        return pour(&mut hearing, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
+        return receive(&mut reader, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
     }
-    let (send, pieces) = mpsc::channel::<Vec<u8>>(PIECES);
+    let (send, pieces) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
     let to = PathBuf::from(to);
-    let unpacking = tokio::task::spawn_blocking(move || unpack(Pieces { pieces, held: Vec::new(), at: 0 }, &to, kept));
-    let poured = pour(&mut hearing, |bytes| {
+    let unpacking =
+        tokio::task::spawn_blocking(move || unpack(ChunkReader { pieces, held: Vec::new(), at: 0 }, &to, kept));
+    let received = receive(&mut reader, |bytes| {
         let send = send.clone();
         // A closed channel means that unpacking failed. Its error is reported below.
         async move { send.send(bytes).await.map_err(|_| io::ErrorKind::BrokenPipe.into()) }
@@ -57,20 +58,20 @@ async fn out_of(client: &Client, task: &str, path: &str, to: &str, kept: bool) -
     .await;
     drop(send);
     let unpacked = unpacking.await.map_err(io::Error::other)?;
-    match (poured, unpacked) {
+    match (received, unpacked) {
         (Err(failure), _) if !failure.message.is_empty() => Err(failure),
         (_, Err(error)) => Err(Failure::new(Exit::Failed, error.to_string())),
-        (poured, Ok(())) => poured,
+        (received, Ok(())) => received,
     }
 }
 
 /// Passes each output frame to `put` until the session ends.
-pub(super) async fn pour<F: Future<Output = io::Result<()>>>(
-    hearing: &mut Hearing,
+pub(super) async fn receive<F: Future<Output = io::Result<()>>>(
+    reader: &mut SessionReader,
     mut put: impl FnMut(Vec<u8>) -> F,
 ) -> Result<(), Failure> {
     loop {
-        match hearing.hear().await? {
+        match reader.hear().await? {
             Some(Frame::Output(bytes)) => put(bytes).await?,
             Some(Frame::Ended(_)) => return Ok(()),
             Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
@@ -82,20 +83,20 @@ pub(super) async fn pour<F: Future<Output = io::Result<()>>>(
 
 /// Extracts the archive's single top-level entry as `to`, or into `to` if that is a directory.
 fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
-    let into_folder = to.is_dir();
+    let into_dir = to.is_dir();
     let mut archive = tar::Archive::new(archive);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(kept);
     archive.set_overwrite(true);
-    let (folder, rename) = match (into_folder, to.file_name()) {
+    let (dir, rename) = match (into_dir, to.file_name()) {
         (false, Some(name)) => {
             let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             (parent.to_path_buf(), Some(PathBuf::from(name)))
         }
         _ => (to.to_path_buf(), None),
     };
-    if !folder.is_dir() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{}: no such directory", folder.display())));
+    if !dir.is_dir() {
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{}: no such directory", dir.display())));
     }
     // Maps a path in the archive to a local path. `None` is the destination directory itself.
     let target = |path: &Path| {
@@ -108,14 +109,14 @@ fn unpack(archive: impl Read, to: &Path, kept: bool) -> io::Result<()> {
             None => inner,
         };
         // A symlink that the archive created must not redirect later entries either.
-        let mut above = folder.clone();
+        let mut above = dir.clone();
         for part in target.parent().into_iter().flat_map(Path::components) {
             above.push(part);
             if fs::symlink_metadata(&above)?.is_symlink() {
                 return Err(io::Error::other(format!("{}: refusing to extract through a symlink", above.display())));
             }
         }
-        let whole: PathBuf = folder.join(&target).components().collect();
+        let whole: PathBuf = dir.join(&target).components().collect();
         Ok((!target.as_os_str().is_empty()).then_some(whole))
     };
     for entry in archive.entries()? {
@@ -153,13 +154,13 @@ fn attributes(entry: &mut tar::Entry<'_, impl Read>) -> Vec<(String, Vec<u8>)> {
     if !matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Directory) {
         return Vec::new();
     }
-    let said = entry.pax_extensions().ok().flatten().into_iter().flatten().flatten();
-    let named =
-        said.filter_map(|one| Some((one.key().ok()?.strip_prefix(ATTRIBUTE)?.to_string(), one.value_bytes().to_vec())));
-    named.filter(|(name, _)| travels(name)).collect()
+    let extensions = entry.pax_extensions().ok().flatten().into_iter().flatten().flatten();
+    let named = extensions
+        .filter_map(|one| Some((one.key().ok()?.strip_prefix(ATTRIBUTE)?.to_string(), one.value_bytes().to_vec())));
+    named.filter(|(name, _)| is_preserved(name)).collect()
 }
 
-fn travels(name: &str) -> bool {
+fn is_preserved(name: &str) -> bool {
     name.starts_with("user.") || name == "security.capability"
 }
 
@@ -167,32 +168,32 @@ async fn into(client: &Client, from: &str, task: &str, path: &str, kept: bool) -
     if from != "-" && fs::symlink_metadata(from).is_err() {
         return Err(Failure::new(Exit::NotFound, format!("{from}: no such file or directory")));
     }
-    let (hearing, saying) = client.session(task, Open::Write { path: path.into(), kept }).await?;
+    let (reader, writer) = client.session(task, Open::Write { path: path.into(), kept }).await?;
     let from = from.to_string();
-    push(hearing, saying, move |outlet| pack(&from, outlet)).await
+    push(reader, writer, move |sink| pack(&from, sink)).await
 }
 
 /// Streams the archive that `pack` writes, and waits until the peer has extracted it.
 pub(super) async fn push(
-    mut hearing: Hearing,
-    mut saying: Saying,
-    pack: impl FnOnce(Outlet) -> io::Result<()> + Send + 'static,
+    mut reader: SessionReader,
+    mut writer: SessionWriter,
+    pack: impl FnOnce(ChunkWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Failure> {
-    let (send, mut pieces) = mpsc::channel::<Vec<u8>>(PIECES);
-    let packing = tokio::task::spawn_blocking(move || pack(Outlet { send, held: Vec::new() }));
+    let (send, mut pieces) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
+    let packing = tokio::task::spawn_blocking(move || pack(ChunkWriter { send, held: Vec::new() }));
     let mut broken = None;
     loop {
         tokio::select! {
             piece = pieces.recv(), if broken.is_none() => match piece {
                 Some(bytes) => {
-                    if let Err(error) = saying.say(&Frame::Input(bytes)).await {
+                    if let Err(error) = writer.report(&Frame::Input(bytes)).await {
                         // Keep reading: the peer may still send the reason why it stopped.
                         broken = Some(error);
                     }
                 }
                 None => break,
             },
-            frame = hearing.hear() => match frame? {
+            frame = reader.hear() => match frame? {
                 Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
                 Some(_) => {}
                 None => {
@@ -203,20 +204,20 @@ pub(super) async fn push(
         }
     }
     packing.await.map_err(io::Error::other)?.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    saying.say(&Frame::InputEnd).await?;
-    pour(&mut hearing, |_| async { Ok(()) }).await
+    writer.report(&Frame::InputEnd).await?;
+    receive(&mut reader, |_| async { Ok(()) }).await
 }
 
 /// Writes an archive of one file or directory under its own name. For `-`, copies stdin unchanged.
-fn pack(from: &str, mut outlet: Outlet) -> io::Result<()> {
+fn pack(from: &str, mut sink: ChunkWriter) -> io::Result<()> {
     if from == "-" {
-        io::copy(&mut io::stdin().lock(), &mut outlet)?;
-        return outlet.flush();
+        io::copy(&mut io::stdin().lock(), &mut sink)?;
+        return sink.flush();
     }
     let path = Path::new(from);
     let whole = path.canonicalize()?;
     let name = path.file_name().or_else(|| whole.file_name()).map(PathBuf::from).unwrap_or_else(|| "root".into());
-    let mut archive = Builder::new(outlet);
+    let mut archive = Builder::new(sink);
     // Follow the named path if it is a symlink, but keep symlinks below it.
     add(&mut archive, path, &fs::metadata(path)?, &name, &mut HashMap::new())?;
     archive.into_inner()?.flush()
@@ -224,21 +225,21 @@ fn pack(from: &str, mut outlet: Outlet) -> io::Result<()> {
 
 /// Adds a file, or a directory recursively. `links` maps each hard-linked inode to its first path.
 fn add(
-    archive: &mut Builder<Outlet>,
+    archive: &mut Builder<ChunkWriter>,
     from: &Path,
     found: &fs::Metadata,
     as_path: &Path,
     links: &mut HashMap<(u64, u64), PathBuf>,
 ) -> io::Result<()> {
-    let said = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
+    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
     let mut header = Header::new_gnu();
     header.set_metadata(found);
     header.set_size(0);
     if found.is_dir() {
         add_attributes(archive, from)?;
         archive.append_data(&mut header, as_path, io::empty())?;
-        for entry in fs::read_dir(from).map_err(said)? {
-            let (name, path) = entry.map(|entry| (entry.file_name(), entry.path())).map_err(said)?;
+        for entry in fs::read_dir(from).map_err(with_path)? {
+            let (name, path) = entry.map(|entry| (entry.file_name(), entry.path())).map_err(with_path)?;
             add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), links)?;
         }
         return Ok(());
@@ -257,7 +258,7 @@ fn add(
     }
     // Other file types hold no data and are skipped.
     if found.is_file() {
-        let file = File::open(from).map_err(said)?;
+        let file = File::open(from).map_err(with_path)?;
         let bytes = file.metadata()?.len();
         header.set_size(bytes);
         add_attributes(archive, from)?;
@@ -267,10 +268,10 @@ fn add(
     Ok(())
 }
 
-fn add_attributes(archive: &mut Builder<Outlet>, from: &Path) -> io::Result<()> {
+fn add_attributes(archive: &mut Builder<ChunkWriter>, from: &Path) -> io::Result<()> {
     // The file system may not support extended attributes.
     let names = xattr::list(from).into_iter().flatten().filter_map(|name| name.into_string().ok());
-    let named: Vec<(String, Vec<u8>)> = (names.filter(|name| travels(name)))
+    let named: Vec<(String, Vec<u8>)> = (names.filter(|name| is_preserved(name)))
         .filter_map(|name| Some((format!("{ATTRIBUTE}{name}"), xattr::get(from, &name).ok()??)))
         .collect();
     match named.is_empty() {
@@ -280,12 +281,12 @@ fn add_attributes(archive: &mut Builder<Outlet>, from: &Path) -> io::Result<()> 
 }
 
 /// A blocking writer that passes chunks of an archive to the connection.
-pub(super) struct Outlet {
+pub(super) struct ChunkWriter {
     send: mpsc::Sender<Vec<u8>>,
     held: Vec<u8>,
 }
 
-impl Write for Outlet {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(FRAME_BYTES_MAX - self.held.len());
         self.held.extend_from_slice(&bytes[..count]);
@@ -305,13 +306,13 @@ impl Write for Outlet {
 }
 
 /// A blocking reader over the chunks of an archive from the connection.
-struct Pieces {
+struct ChunkReader {
     pieces: mpsc::Receiver<Vec<u8>>,
     held: Vec<u8>,
     at: usize,
 }
 
-impl Read for Pieces {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.at == self.held.len() {
             match self.pieces.blocking_recv() {
@@ -350,16 +351,16 @@ mod tests {
             }
             builder.into_inner().unwrap()
         };
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let file = archive(&[("hosts", "x")]);
-        unpack(&file[..], folder.path(), false).unwrap();
-        unpack(&file[..], &folder.path().join("other"), false).unwrap();
+        unpack(&file[..], dir.path(), false).unwrap();
+        unpack(&file[..], &dir.path().join("other"), false).unwrap();
         for name in ["hosts", "other"] {
-            assert_eq!(fs::read_to_string(folder.path().join(name)).unwrap(), "x");
+            assert_eq!(fs::read_to_string(dir.path().join(name)).unwrap(), "x");
         }
-        assert!(unpack(&file[..], &folder.path().join("no/such"), false).is_err());
-        std::os::unix::fs::symlink("/tmp", folder.path().join("link")).unwrap();
-        assert!(unpack(&archive(&[("link/evil", "x")])[..], folder.path(), false).is_err());
+        assert!(unpack(&file[..], &dir.path().join("no/such"), false).is_err());
+        std::os::unix::fs::symlink("/tmp", dir.path().join("link")).unwrap();
+        assert!(unpack(&archive(&[("link/evil", "x")])[..], dir.path(), false).is_err());
     }
 
     #[test]
@@ -371,8 +372,8 @@ mod tests {
         fs::hard_link(site.join("a"), site.join("b")).unwrap();
         std::os::unix::fs::symlink("a", site.join("c")).unwrap();
         let attributes = xattr::set(site.join("a"), "user.who", b"me").is_ok();
-        let (send, mut pieces) = mpsc::channel(PIECES);
-        pack(&site.to_string_lossy(), Outlet { send, held: Vec::new() }).unwrap();
+        let (send, mut pieces) = mpsc::channel(CHUNKS_MAX);
+        pack(&site.to_string_lossy(), ChunkWriter { send, held: Vec::new() }).unwrap();
         let mut archive = Vec::new();
         while let Some(piece) = pieces.blocking_recv() {
             archive.extend(piece);

@@ -4,7 +4,7 @@ use rialto_client::Client;
 use rialto_protocol::api::Check;
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::table;
 
 pub async fn doctor(client: &Client, out: Output) -> Result<Exit, Failure> {
@@ -13,7 +13,7 @@ pub async fn doctor(client: &Client, out: Output) -> Result<Exit, Failure> {
     match checks.iter().filter(|check| check.result == "failed").count() {
         0 => Ok(Exit::Done),
         failed => {
-            say(format!("{failed} of {} checks failed", checks.len()));
+            report(format!("{failed} of {} checks failed", checks.len()));
             Ok(Exit::Failed)
         }
     }

@@ -6,12 +6,12 @@ use rialto_client::Client;
 use rialto_protocol::api::{LockPlace, LockQueue};
 use serde::Serialize;
 
-use super::lock::{had, run};
+use super::lock::{acquire, run};
 use super::lock_program::Signals;
-use super::lock_session::Wanted;
+use super::lock_session::LockRequest;
 use crate::args::{Elect, Format};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 
 /// The `-o json` form of an election's state.
 #[derive(Debug, Serialize)]
@@ -26,19 +26,19 @@ pub async fn elect(client: &Client, out: Output, elect: Elect) -> Result<Exit, F
         return observe(client, out, &elect.name).await;
     }
     let value = elect.value.unwrap_or_default();
-    let wanted = Wanted { name: &elect.name, value: &value, ttl_seconds: elect.lease.ttl, wait: None };
-    let (session, token) = had(client, &wanted).await?;
+    let request = LockRequest { name: &elect.name, value: &value, ttl_seconds: elect.lease.ttl, wait: None };
+    let (session, token) = acquire(client, &request).await?;
     if !elect.command.is_empty() {
-        return run(&elect.command, &wanted, token, session).await;
+        return run(&elect.command, &request, token, session).await;
     }
     let ttl_seconds = i64::from(elect.lease.ttl);
     let place = LockPlace { session: session.id.clone(), token, value: value.clone(), ttl_seconds, left_ms: None };
-    tell(out, &elect.name, Some(&place))?;
+    print_leader(out, &elect.name, Some(&place))?;
     let mut signals = Signals::new()?;
     tokio::select! {
         _ = signals.next() => {
             session.end().await;
-            say(format!("resigned as leader of {}", elect.name));
+            report(format!("resigned as leader of {}", elect.name));
             Ok(Exit::Done)
         }
         () = session.is_about_to_end(Duration::ZERO) => {
@@ -52,7 +52,7 @@ async fn observe(client: &Client, out: Output, name: &str) -> Result<Exit, Failu
     let mut last: Option<Option<LockPlace>> = None;
     while let Some(LockQueue { holder, .. }) = lines.next().await? {
         if last.as_ref() != Some(&holder) {
-            tell(out, name, holder.as_ref())?;
+            print_leader(out, name, holder.as_ref())?;
             last = Some(holder);
         }
     }
@@ -62,7 +62,7 @@ async fn observe(client: &Client, out: Output, name: &str) -> Result<Exit, Failu
     ))
 }
 
-fn tell(out: Output, name: &str, leader: Option<&LockPlace>) -> Result<(), Failure> {
+fn print_leader(out: Output, name: &str, leader: Option<&LockPlace>) -> Result<(), Failure> {
     match out.format {
         Format::Json => out.json_line(&Leads { name, leader }),
         Format::Table => out.text(&line(name, leader)),

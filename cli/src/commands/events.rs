@@ -6,7 +6,7 @@ use rialto_protocol::api::{AppEvent, EventRow};
 use crate::args::{Events, Format};
 use crate::exit::Failure;
 use crate::name::Name;
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 
 pub async fn events(client: &Client, out: Output, events: Events) -> Result<(), Failure> {
     if let Some(name) = &events.name {
@@ -19,7 +19,7 @@ pub async fn events(client: &Client, out: Output, events: Events) -> Result<(), 
     if !events.follow {
         let rows = client.events(after).await?.data.events;
         if rows.is_empty() {
-            say("no events since this peer started");
+            report("no events since this peer started");
         }
         return out.data(&rows, || rows.iter().map(line).collect());
     }
@@ -42,7 +42,7 @@ async fn of_app(client: &Client, out: Output, name: Name<'_>, events: &Events) -
             last.next = next;
         }
         if rows.is_empty() {
-            say(format!("no events for {}", name.whole));
+            report(format!("no events for {}", name.whole));
         }
         return out.data(&rows, || rows.iter().map(app_line).collect());
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rialto_client::{Client, Hearing, Saying};
+use rialto_client::{Client, SessionReader, SessionWriter};
 use rialto_protocol::session::{Exec, Frame, Open};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -10,7 +10,7 @@ use tokio::task::yield_now;
 
 use crate::args::{self, Attach};
 use crate::exit::{self, Exit, Failure};
-use crate::output::{pass, say};
+use crate::output::{pass, report};
 use crate::terminal::{self, Raw};
 
 /// The key sequence that detaches from a terminal: Ctrl-P, Ctrl-Q.
@@ -37,17 +37,17 @@ pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
         terminal: exec.tty.then(terminal::size),
         input: exec.interactive,
     });
-    let (hearing, saying) = client.session(&exec.task, open).await?;
+    let (reader, writer) = client.session(&exec.task, open).await?;
     let _raw = (exec.tty && exec.interactive).then(Raw::begin).transpose()?;
     let input = exec.interactive.then(terminal::input);
-    converse(hearing, saying, input, exec.tty, None).await
+    relay(reader, writer, input, exec.tty, None).await
 }
 
 pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
     let there = terminal::is_there();
     let reads = !attach.no_stdin;
     let open = Open::Attach { input: reads, size: there.then(terminal::size) };
-    let (hearing, saying) = client.session(&attach.task, open).await?;
+    let (reader, writer) = client.session(&attach.task, open).await?;
     let app = attach.task.split('.').next().unwrap_or_default();
     let service = attach.task.split('.').nth(1);
     let spec = client.app(app).await.ok().map(|answer| answer.data.spec);
@@ -57,50 +57,50 @@ pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
     });
     let _raw = (tty && there && reads).then(Raw::begin).transpose()?;
     let input = reads.then(terminal::input);
-    converse(hearing, saying, input, tty && there, Some(DETACH)).await
+    relay(reader, writer, input, tty && there, Some(DETACH)).await
 }
 
 /// The maximum number of queued signal and resize frames. Further ones are dropped.
-const WORDS_MAX: usize = 64;
+const CONTROL_FRAMES_MAX: usize = 64;
 
 /// Spawns the task that writes frames, and returns its control and input channels. Control frames go first.
 ///
 /// Writing must not block reading: the remote program may accept no input until its output has been read.
-fn speaker(mut saying: Saying) -> (mpsc::Sender<Frame>, mpsc::Sender<Frame>) {
-    let (words, mut urgent) = mpsc::channel(WORDS_MAX);
-    let (input, mut patient) = mpsc::channel(1);
+fn spawn_writer(mut writer: SessionWriter) -> (mpsc::Sender<Frame>, mpsc::Sender<Frame>) {
+    let (control, mut urgent) = mpsc::channel(CONTROL_FRAMES_MAX);
+    let (input, mut queued) = mpsc::channel(1);
     tokio::spawn(async move {
         loop {
             let frame = tokio::select! {
                 biased;
                 Some(frame) = urgent.recv() => frame,
-                Some(frame) = patient.recv() => frame,
+                Some(frame) = queued.recv() => frame,
                 else => return,
             };
             // The reading side reports a broken connection.
-            if saying.say(&frame).await.is_err() {
+            if writer.report(&frame).await.is_err() {
                 return;
             }
         }
     });
-    (words, input)
+    (control, input)
 }
 
 /// Relays data in both directions until one side ends.
-async fn converse(
-    mut hearing: Hearing,
-    saying: Saying,
+async fn relay(
+    mut reader: SessionReader,
+    writer: SessionWriter,
     mut input: Option<mpsc::Receiver<Vec<u8>>>,
     tty: bool,
     detach: Option<[u8; 2]>,
 ) -> Result<Exit, Failure> {
     let mut resized = signal(SignalKind::window_change())?;
     let mut signals = Signals::new(tty)?;
-    let (words, inputs) = speaker(saying);
+    let (control, inputs) = spawn_writer(writer);
     let mut last = 0;
     loop {
         tokio::select! {
-            frame = hearing.hear() => match frame? {
+            frame = reader.hear() => match frame? {
                 Some(Frame::Output(bytes)) => pass("stdout", &bytes)?,
                 Some(Frame::ErrorOutput(bytes)) => pass("stderr", &bytes)?,
                 Some(Frame::Ended(code)) => return Ok(Exit::Task(u8::try_from(code).unwrap_or(u8::MAX))),
@@ -108,7 +108,7 @@ async fn converse(
                 Some(_) => {}
                 None => return Err(Failure::new(Exit::Failed, "the connection closed; the command may still be running")),
             },
-            Some((place, bytes)) = next(&inputs, &mut input) => match bytes {
+            Some((permit, bytes)) = next(&inputs, &mut input) => match bytes {
                 Some(bytes) => {
                     if let Some(keys) = detach.filter(|_| tty) {
                         for byte in &bytes {
@@ -118,22 +118,22 @@ async fn converse(
                             last = *byte;
                         }
                     }
-                    place.send(Frame::Input(bytes));
+                    permit.send(Frame::Input(bytes));
                 }
                 None => {
                     input = None;
-                    place.send(Frame::InputEnd);
+                    permit.send(Frame::InputEnd);
                 }
             },
-            _ = resized.recv(), if tty => drop(words.try_send(Frame::Resize(terminal::size()))),
+            _ = resized.recv(), if tty => drop(control.try_send(Frame::Resize(terminal::size()))),
             number = signals.next() => {
                 // Let the writer task send the queued frames, if the connection accepts them.
                 yield_now().await;
-                if words.capacity() < WORDS_MAX {
-                    say("cannot forward signals because the connection is blocked; the command may still be running");
+                if control.capacity() < CONTROL_FRAMES_MAX {
+                    report("cannot forward signals because the connection is blocked; the command may still be running");
                     return Ok(Exit::Task(128 + number));
                 }
-                drop(words.try_send(Frame::Signal(number)));
+                drop(control.try_send(Frame::Signal(number)));
             }
         }
     }
@@ -142,12 +142,12 @@ async fn converse(
 /// Reserves a slot in the input channel and reads the next chunk, which is `None` at end of file. Returns `None` if the
 /// writer task has ended.
 async fn next<'a>(
-    said: &'a mpsc::Sender<Frame>,
+    sender: &'a mpsc::Sender<Frame>,
     input: &mut Option<mpsc::Receiver<Vec<u8>>>,
 ) -> Option<(mpsc::Permit<'a, Frame>, Option<Vec<u8>>)> {
     let Some(input) = input else { return std::future::pending().await };
-    let place = said.reserve().await.ok()?;
-    Some((place, input.recv().await))
+    let permit = sender.reserve().await.ok()?;
+    Some((permit, input.recv().await))
 }
 
 /// The signals to forward. With a TTY, Ctrl-C travels as input instead of as SIGINT.

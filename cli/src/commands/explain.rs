@@ -5,7 +5,7 @@ use rialto_protocol::api::{Explanation, ServiceExplained};
 
 use crate::args::Explain;
 use crate::exit::Failure;
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 use crate::table;
 
 /// The maximum number of task or machine names in one cell.
@@ -13,31 +13,33 @@ const NAMES: usize = 8;
 
 pub async fn explain(client: &Client, out: Output, explain: Explain) -> Result<(), Failure> {
     let answer = client.explain(&explain.name).await?;
-    answer.data.remarks.iter().for_each(|remark| say(one_line(remark)));
+    answer.data.remarks.iter().for_each(|remark| report(one_line(remark)));
     out.data(&answer, || shown(&answer.data))
 }
 
 /// Formats the whole explanation.
-pub fn shown(told: &Explanation) -> String {
-    let steward = match &told.steward {
-        Some(steward) if told.by_steward => format!("steward is {steward}"),
-        Some(steward) => format!("steward is {steward}; reported by {} from its own ledger", told.told_by),
+pub fn shown(explained: &Explanation) -> String {
+    let steward = match &explained.steward {
+        Some(steward) if explained.by_steward => format!("steward is {steward}"),
+        Some(steward) => format!("steward is {steward}; reported by {} from its own ledger", explained.told_by),
         None => "no steward yet".into(),
     };
-    let services = told.services.iter().map(|service| self::service(&told.app, service));
-    std::iter::once(format!("{}: {}\n", one_line(&told.app), one_line(&steward))).chain(services).collect()
+    let services = explained.services.iter().map(|service| self::service(&explained.app, service));
+    std::iter::once(format!("{}: {}\n", one_line(&explained.app), one_line(&steward))).chain(services).collect()
 }
 
 /// Formats one service: its task counts and the reasons for pending tasks.
-pub fn service(app: &str, told: &ServiceExplained) -> String {
-    let counts = [(told.running, "running"), (told.finished, "finished"), (told.waiting, "pending")];
+pub fn service(app: &str, explained: &ServiceExplained) -> String {
+    let counts = [(explained.running, "running"), (explained.finished, "finished"), (explained.waiting, "pending")];
     let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!("{count} {state}"));
     let counts: Vec<String> = counts.collect();
     let counts = if counts.is_empty() { String::new() } else { format!(": {}", counts.join(", ")) };
-    let mut text = format!("\n{app}.{}: {} desired{counts}\n", told.service, told.wanted);
-    text.extend(told.volumes.iter().chain(&told.steward).map(|sentence| format!("  {}\n", one_line(sentence))));
+    let mut text = format!("\n{app}.{}: {} desired{counts}\n", explained.service, explained.wanted);
+    text.extend(
+        explained.volumes.iter().chain(&explained.steward).map(|sentence| format!("  {}\n", one_line(sentence))),
+    );
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
-    for task in &told.tasks {
+    for task in &explained.tasks {
         match groups.iter_mut().find(|(why, _)| *why == task.why) {
             Some((_, tasks)) => tasks.push(&task.task),
             None => groups.push((&task.why, vec![&task.task])),
@@ -48,14 +50,14 @@ pub fn service(app: &str, told: &ServiceExplained) -> String {
     if !rows.is_empty() {
         text += &indented(&table::table(&["TASKS WAIT BECAUSE", "TASKS"], &[], &rows));
     }
-    if told.waiting as usize > told.tasks.len() && !told.tasks.is_empty() {
-        text += &format!("  and {} more pending tasks\n", told.waiting as usize - told.tasks.len());
+    if explained.waiting as usize > explained.tasks.len() && !explained.tasks.is_empty() {
+        text += &format!("  and {} more pending tasks\n", explained.waiting as usize - explained.tasks.len());
     }
     let row = |row: &rialto_protocol::api::MachineReason| {
         let machines: Vec<&str> = row.machines.iter().map(String::as_str).collect();
         vec![row.count.to_string(), row.text.clone(), names(&machines, row.count as usize)]
     };
-    let rows: Vec<Vec<String>> = told.machines.iter().map(row).collect();
+    let rows: Vec<Vec<String>> = explained.machines.iter().map(row).collect();
     if !rows.is_empty() {
         text += &indented(&table::table(&["MACHINES", "DO NOT TAKE THEM BECAUSE", "NAMES"], &[], &rows));
     }
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn who_is_not_the_steward_says_so() {
-        let told = Explanation { by_steward: false, told_by: "m1".into(), services: vec![], ..explanation() };
-        insta::assert_snapshot!(shown(&told));
+        let explained = Explanation { by_steward: false, told_by: "m1".into(), services: vec![], ..explanation() };
+        insta::assert_snapshot!(shown(&explained));
     }
 }

@@ -12,25 +12,25 @@ use super::deploy::file;
 use super::{explain, plan};
 use crate::args::Foresee;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
 /// The interval between progress messages.
-const SAY_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn foresee(client: &Client, out: Output, foresee: Foresee) -> Result<(), Failure> {
     let mut questions = questions(foresee)?;
     for (app, spec) in &mut questions.deploy {
         let remarks = plan::name_images(client, app, spec, false).await?;
-        remarks.iter().for_each(|remark| say(one_line(remark)));
+        remarks.iter().for_each(|remark| report(one_line(remark)));
     }
     let snapshot = client.ledger().await?;
     let began = Instant::now();
     let outlook = watched(snapshot, questions).await?.map_err(failure)?;
     let lived = human::seconds(outlook.simulated_ms / 1000);
     let machines = human::count((outlook.machines + outlook.added.len()) as u64, "machine");
-    say(format!("simulated {lived} of {machines} in {}", time(began.elapsed())));
-    outlook.remarks.iter().for_each(|remark| say(one_line(remark)));
+    report(format!("simulated {lived} of {machines} in {}", time(began.elapsed())));
+    outlook.remarks.iter().for_each(|remark| report(one_line(remark)));
     out.data(&outlook, || shown(&outlook))
 }
 
@@ -40,11 +40,11 @@ async fn watched(snapshot: Snapshot, questions: Questions) -> Result<Result<Outl
     let lived = lived_ms.clone();
     let mut run = tokio::task::spawn_blocking(move || foresee_watched(&snapshot, &questions, lived));
     loop {
-        match tokio::time::timeout(SAY_EVERY, &mut run).await {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut run).await {
             Ok(done) => return done.map_err(|error| Failure::new(Exit::Failed, error.to_string())),
             Err(_) => {
                 let lived = human::seconds(lived_ms.load(Ordering::Relaxed) / 1000);
-                say(format!("simulated {lived} of {machines} so far"));
+                report(format!("simulated {lived} of {machines} so far"));
             }
         }
     }
@@ -80,8 +80,8 @@ fn shown(outlook: &Outlook) -> String {
     if !outlook.moves.is_empty() {
         text += &format!("\n{}", moves(outlook, &outlook.moves));
     }
-    for told in &outlook.why {
-        text.extend(told.services.iter().map(|service| explain::service(&told.app, service)));
+    for explained in &outlook.why {
+        text.extend(explained.services.iter().map(|service| explain::service(&explained.app, service)));
     }
     text
 }

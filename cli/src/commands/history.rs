@@ -5,7 +5,7 @@ use rialto_protocol::api::{self, RevisionRow};
 
 use crate::args::History;
 use crate::exit::Failure;
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 use crate::table;
 
 const HEADER: [&str; 5] = ["REVISION", "WHEN", "WHO", "AT", "WHAT"];
@@ -15,7 +15,7 @@ pub const DIGITS: usize = 10;
 pub async fn history(client: &Client, out: Output, history: History) -> Result<(), Failure> {
     let found = client.history(&history.app, history.all).await?.data;
     for conflict in &found.conflicts {
-        say(format!("conflict: {}; the next deploy resolves it", one_line(conflict)));
+        report(format!("conflict: {}; the next deploy resolves it", one_line(conflict)));
     }
     out.data(&found, || rows(&found))
 }

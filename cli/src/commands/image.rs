@@ -9,7 +9,7 @@ use rialto_protocol::model::health::HealthTest;
 
 use crate::args::{Format, Image};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::{human, table};
 
 pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Failure> {
@@ -17,19 +17,21 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
         Image::Ls => {
             let images = client.images().await?.data.images;
             if images.is_empty() {
-                say("no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`, or use the \
-                     image `host`");
+                report(
+                    "no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`, or use the \
+                     image `host`",
+                );
             }
             out.data(&images, || rows(&images))
         }
         Image::Import { path, name } => {
             let image = import::import(client, &path, name).await?;
-            say(format!("imported {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
+            report(format!("imported {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
             out.data(&image, String::new)
         }
         Image::Pull { name } => {
             let image = pull::pull(client, &name, matches!(out.format, Format::Json)).await?;
-            say(format!("pulled {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
+            report(format!("pulled {}: {}, {}", image.name, human::bytes(image.bytes), short(&image.digest)));
             out.data(&image, String::new)
         }
         Image::Inspect { name } => {
@@ -56,7 +58,7 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
 fn freed(out: Output, machines: &[FreedRow]) -> Result<(), Failure> {
     for row in machines.iter().filter(|row| row.error.is_none()) {
         let images = if row.images.is_empty() { String::new() } else { format!("removed {}, ", row.images.join(", ")) };
-        say(format!("{}: {images}freed {}", row.machine, human::bytes(row.bytes)));
+        report(format!("{}: {images}freed {}", row.machine, human::bytes(row.bytes)));
     }
     out.data(machines, String::new)?;
     let failed: Vec<String> =

@@ -12,14 +12,14 @@ use tokio::time::{Instant, sleep_until};
 
 use super::lock_session::Session;
 use crate::exit::{Exit, Failure};
-use crate::output::say;
+use crate::output::report;
 
 /// The child gets SIGTERM this long before the lease expires, or a quarter of the TTL if that is less.
 const GRACE_MAX: Duration = Duration::from_secs(5);
 /// The child gets SIGKILL this long before the lease expires, because a kill takes time.
 const MARGIN: Duration = Duration::from_millis(300);
 /// The time between SIGTERM and SIGKILL if the lease has already ended.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const KILL_DELAY: Duration = Duration::from_secs(1);
 
 /// The lock or leadership that the child runs under.
 pub struct Held<'a> {
@@ -57,28 +57,28 @@ pub async fn run(command: &[String], held: &Held<'_>, session: &Session) -> Resu
     };
     let _terminal = Foreground::give(group);
     let grace = GRACE_MAX.min(held.ttl / 4);
-    let mut asked: Option<Instant> = None;
+    let mut sent_at: Option<Instant> = None;
     let mut killed = false;
     let status = loop {
         tokio::select! {
             status = child.wait() => break status?,
             signal = signals.next() => drop(killpg(group, signal)),
-            () = session.is_about_to_end(grace), if asked.is_none() => {
-                say(format!("{}: the lease {}; sending SIGTERM to the command", held.name, if session.has_ended() {
+            () = session.is_about_to_end(grace), if sent_at.is_none() => {
+                report(format!("{}: the lease {}; sending SIGTERM to the command", held.name, if session.has_ended() {
                     "has ended"
                 } else {
                     "cannot be renewed"
                 }));
-                asked = Some(Instant::now());
+                sent_at = Some(Instant::now());
                 let _ = killpg(group, Signal::SIGTERM);
             }
-            () = too_late(session, asked), if asked.is_some() && !killed => {
+            () = too_late(session, sent_at), if sent_at.is_some() && !killed => {
                 killed = true;
                 let _ = killpg(group, Signal::SIGKILL);
             }
         }
     };
-    if asked.is_some() {
+    if sent_at.is_some() {
         // No descendant may outlive the lease.
         let _ = killpg(group, Signal::SIGKILL);
         return Err(Failure::new(Exit::Own, format!("lost the lock {}; the command was terminated", held.name)));
@@ -87,10 +87,10 @@ pub async fn run(command: &[String], held: &Held<'_>, session: &Session) -> Resu
 }
 
 /// Waits until the child must be killed.
-async fn too_late(session: &Session, asked: Option<Instant>) {
+async fn too_late(session: &Session, sent_at: Option<Instant>) {
     session.is_about_to_end(MARGIN).await;
-    if let Some(asked) = asked.filter(|_| session.has_ended()) {
-        sleep_until(asked + LAST_WORDS).await;
+    if let Some(sent_at) = sent_at.filter(|_| session.has_ended()) {
+        sleep_until(sent_at + KILL_DELAY).await;
     }
 }
 

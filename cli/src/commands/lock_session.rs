@@ -14,21 +14,21 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::exit::{Exit, Failure};
-use crate::output::say;
+use crate::output::report;
 
 /// The timeout for revoking a lease.
-const FAREWELL: Duration = Duration::from_secs(3);
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before retrying a failed renewal or rejoining a queue.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The maximum interval between clock checks. Timers pause while the machine is suspended.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A lease that is renewed in the background until it is revoked or dropped.
 pub struct Session {
     client: Client,
     pub id: String,
     ends: watch::Receiver<Ends>,
-    keeper: JoinHandle<()>,
+    renewer: JoinHandle<()>,
 }
 
 /// When a lease expires unless it is renewed.
@@ -41,12 +41,12 @@ enum Ends {
 
 impl Session {
     pub async fn begin(client: &Client, ttl_seconds: u32) -> Result<Self, Error> {
-        let asked = now();
+        let sent_at = now();
         let granted = client.lock_session(ttl_seconds).await?.data;
         let ttl = Duration::from_secs(granted.ttl_seconds.into());
-        let (tell, ends) = watch::channel(Ends::At(asked + safe(ttl)));
-        let keeper = tokio::spawn(keep(client.clone(), granted.session.clone(), ttl, tell));
-        Ok(Self { client: client.clone(), id: granted.session, ends, keeper })
+        let (expiry, ends) = watch::channel(Ends::At(sent_at + safe(ttl)));
+        let renewer = tokio::spawn(renew(client.clone(), granted.session.clone(), ttl, expiry));
+        Ok(Self { client: client.clone(), id: granted.session, ends, renewer })
     }
 
     /// Waits until at most `ahead` remains of the lease.
@@ -61,7 +61,7 @@ impl Session {
                 return;
             }
             tokio::select! {
-                () = sleep(left.min(LOOK_EVERY)) => {}
+                () = sleep(left.min(CLOCK_CHECK_INTERVAL)) => {}
                 Ok(()) = ends.changed() => {}
             }
         }
@@ -74,36 +74,36 @@ impl Session {
 
     /// Revokes the lease, which releases its lock. If the request fails, the lease expires by itself.
     pub async fn end(self) {
-        self.keeper.abort();
-        if !matches!(timeout(FAREWELL, self.client.end_lock_session(&self.id)).await, Ok(Ok(()))) {
-            say("cannot revoke the lease; it will expire at the end of its TTL");
+        self.renewer.abort();
+        if !matches!(timeout(REVOKE_TIMEOUT, self.client.end_lock_session(&self.id)).await, Ok(Ok(()))) {
+            report("cannot revoke the lease; it will expire at the end of its TTL");
         }
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.renewer.abort();
     }
 }
 
 /// Renews a lease three times per TTL.
-async fn keep(client: Client, id: String, ttl: Duration, tell: watch::Sender<Ends>) {
+async fn renew(client: Client, id: String, ttl: Duration, expiry: watch::Sender<Ends>) {
     let mut pause = ttl / 3;
     loop {
         sleep(pause).await;
-        let asked = now();
+        let sent_at = now();
         pause = match timeout(ttl / 3, client.renew_lock_session(&id)).await {
             Ok(Ok(renewed)) => {
                 let ttl = Duration::from_secs(renewed.data.ttl_seconds.into());
-                tell.send_replace(Ends::At(asked + safe(ttl)));
+                expiry.send_replace(Ends::At(sent_at + safe(ttl)));
                 ttl / 3
             }
             Ok(Err(error)) if error.code() == Some(ErrorCode::NotFound) => {
-                tell.send_replace(Ends::Ended);
+                expiry.send_replace(Ends::Ended);
                 return;
             }
-            Ok(Err(_)) | Err(_) => AGAIN,
+            Ok(Err(_)) | Err(_) => RETRY_DELAY,
         };
     }
 }
@@ -124,7 +124,7 @@ fn now() -> Duration {
 }
 
 /// A request for a lock or a leadership.
-pub struct Wanted<'a> {
+pub struct LockRequest<'a> {
     pub name: &'a str,
     pub value: &'a str,
     pub ttl_seconds: u32,
@@ -134,11 +134,11 @@ pub struct Wanted<'a> {
 
 /// Waits until the lock is acquired. If the peer fails, the old place in the queue is in an unknown state, so this
 /// joins the end of the queue with a new lease.
-pub async fn hold(client: &Client, wanted: &Wanted<'_>) -> Result<(Session, LockPlace), Failure> {
+pub async fn hold(client: &Client, request: &LockRequest<'_>) -> Result<(Session, LockPlace), Failure> {
     let began = now();
     loop {
-        let left = wanted.wait.map(|wait| wait.saturating_sub(now().saturating_sub(began)));
-        let lost = match once(client, wanted, left).await? {
+        let left = request.wait.map(|wait| wait.saturating_sub(now().saturating_sub(began)));
+        let lost = match once(client, request, left).await? {
             Waited::Held(session, place) => return Ok((session, place)),
             Waited::Lost(error) => error,
         };
@@ -146,8 +146,8 @@ pub async fn hold(client: &Client, wanted: &Wanted<'_>) -> Result<(Session, Lock
             return Err(lost.into());
         }
         let Failure { message, .. } = lost.into();
-        say(format!("still waiting for {}, retrying after an error: {message}", wanted.name));
-        sleep(AGAIN).await;
+        report(format!("still waiting for {}, retrying after an error: {message}", request.name));
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -157,19 +157,21 @@ enum Waited {
     Lost(Error),
 }
 
-async fn once(client: &Client, wanted: &Wanted<'_>, left: Option<Duration>) -> Result<Waited, Failure> {
-    let session = match Session::begin(client, wanted.ttl_seconds).await {
+async fn once(client: &Client, request: &LockRequest<'_>, left: Option<Duration>) -> Result<Waited, Failure> {
+    let session = match Session::begin(client, request.ttl_seconds).await {
         Ok(session) => session,
         // Retry a transient error unless the caller does not want to wait.
-        Err(error) if may_pass(&error) && left.is_none_or(|left| !left.is_zero()) => return Ok(Waited::Lost(error)),
+        Err(error) if is_transient(&error) && left.is_none_or(|left| !left.is_zero()) => {
+            return Ok(Waited::Lost(error));
+        }
         Err(error) => return Err(error.into()),
     };
     let body = LockPlaceBody {
         session: session.id.clone(),
-        value: wanted.value.to_owned(),
+        value: request.value.to_owned(),
         wait_ms: left.map(|left| left.as_millis() as u64),
     };
-    let waited = wait(client, wanted.name, &body, &session).await;
+    let waited = wait(client, request.name, &body, &session).await;
     match waited {
         Ok(place) => Ok(Waited::Held(session, place)),
         Err(error) => {
@@ -180,7 +182,7 @@ async fn once(client: &Client, wanted: &Wanted<'_>, left: Option<Duration>) -> R
             session.end().await;
             match error {
                 error if late => Err(Failure { exit: Exit::NotHeld, ..error.into() }),
-                error if may_pass(&error) => Ok(Waited::Lost(error)),
+                error if is_transient(&error) => Ok(Waited::Lost(error)),
                 error => Err(error.into()),
             }
         }
@@ -188,7 +190,7 @@ async fn once(client: &Client, wanted: &Wanted<'_>, left: Option<Duration>) -> R
 }
 
 /// Returns whether an error may be transient.
-fn may_pass(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     match error {
         Error::Refused(body) => {
             matches!(body.code, ErrorCode::Busy | ErrorCode::Unreachable | ErrorCode::NotFound | ErrorCode::Internal)
@@ -205,7 +207,7 @@ async fn wait(client: &Client, name: &str, body: &LockPlaceBody, session: &Sessi
         let mut lines = client.wait_for_lock(name, body).await?;
         loop {
             match lines.next().await? {
-                Some(LockLine::Waiting(before)) => say(format!("waiting for {name}: {before} ahead in the queue")),
+                Some(LockLine::Waiting(before)) => report(format!("waiting for {name}: {before} ahead in the queue")),
                 Some(LockLine::Held(place)) => return Ok(place),
                 Some(LockLine::Failed(failed)) => return Err(Error::Refused(failed)),
                 None => return Err(broke_off()),

@@ -6,24 +6,24 @@ use serde::Serialize;
 
 use crate::args::Locks;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
-use crate::{ask, human, table};
+use crate::output::{Output, report};
+use crate::{human, prompt, table};
 
 pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Failure> {
     match locks {
         Locks::Status => {
-            let told = client.locks().await?.data;
-            out.data(&told, || shown(&told))
+            let group = client.locks().await?.data;
+            out.data(&group, || shown(&group))
         }
         Locks::Voters => {
-            let told = client.locks().await?.data;
-            let voters = Voters { leader: told.leader.clone(), voters: told.voters.clone(), quorum: told.quorum };
-            out.data(&voters, || voters_shown(&told))
+            let group = client.locks().await?.data;
+            let voters = Voters { leader: group.leader.clone(), voters: group.voters.clone(), quorum: group.quorum };
+            out.data(&voters, || voters_shown(&group))
         }
         Locks::Ls => {
             let queues = client.lock_queues().await?.data;
             if queues.queues.is_empty() {
-                say("no locks are held");
+                report("no locks are held");
             }
             out.data(&queues, || listed(&queues.queues))
         }
@@ -41,9 +41,9 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
             };
             let question =
                 format!("take lock {} from {}? Its command may keep running briefly.", broken.name, who(&holder));
-            ask::confirm(&question, broken.yes)?;
+            prompt::confirm(&question, broken.yes)?;
             let holder = client.break_lock(&broken.name, holder.token).await?.data;
-            say(format!("took lock {} from {}", broken.name, who(&holder)));
+            report(format!("took lock {} from {}", broken.name, who(&holder)));
             out.data(&holder, String::new)
         }
         Locks::ForceNewGroup(force) if !force.yes_i_lose_leases => {
@@ -53,7 +53,7 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
         }
         Locks::ForceNewGroup(_) => {
             client.force_new_lock_group().await?;
-            say("recreated the lock group with this peer as its only voter");
+            report("recreated the lock group with this peer as its only voter");
             Ok(())
         }
     }
@@ -97,29 +97,29 @@ struct Voters {
     quorum: bool,
 }
 
-fn shown(told: &api::Locks) -> String {
-    let can = match (told.quorum, told.voters.is_empty()) {
+fn shown(group: &api::Locks) -> String {
+    let can = match (group.quorum, group.voters.is_empty()) {
         (true, _) => "locks are available",
         (false, true) => "this peer is not a member of the lock group; query another peer, such as the oldest",
         (false, false) => "locks are unavailable: too few voters are reachable",
     };
-    let leader = told.leader.as_deref().unwrap_or("none");
-    let voters = human::count(told.voters.len() as u64, "voter");
-    let keys = human::count(told.keys, "key");
-    let leases = human::count(told.leases, "lease");
+    let leader = group.leader.as_deref().unwrap_or("none");
+    let voters = human::count(group.voters.len() as u64, "voter");
+    let keys = human::count(group.keys, "key");
+    let leases = human::count(group.leases, "lease");
     format!(
         "{can}\n{voters}, leader {leader} (term {}, epoch {})\n{keys} in {} bytes, {leases}, revision {}\n",
-        told.term, told.epoch, told.bytes, told.revision
+        group.term, group.epoch, group.bytes, group.revision
     )
 }
 
-fn voters_shown(told: &api::Locks) -> String {
+fn voters_shown(group: &api::Locks) -> String {
     let row = |name: &String, votes: &str| {
-        let leads = if told.leader.as_ref() == Some(name) { "leads" } else { "" };
+        let leads = if group.leader.as_ref() == Some(name) { "leads" } else { "" };
         vec![name.clone(), votes.to_owned(), leads.to_owned()]
     };
-    let voters = told.voters.iter().map(|name| row(name, "votes"));
-    let rows: Vec<Vec<String>> = voters.chain(told.learners.iter().map(|name| row(name, "learns"))).collect();
+    let voters = group.voters.iter().map(|name| row(name, "votes"));
+    let rows: Vec<Vec<String>> = voters.chain(group.learners.iter().map(|name| row(name, "learns"))).collect();
     table::table(&["MACHINE", "PART", ""], &[], &rows)
 }
 
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn the_status_describes_the_quorum() {
-        let told = api::Locks {
+        let group = api::Locks {
             leader: Some("m1".into()),
             voters: vec!["m1".into(), "m2".into(), "m3".into()],
             quorum: true,
@@ -157,11 +157,11 @@ mod tests {
             revision: 9,
             ..api::Locks::default()
         };
-        let text = shown(&told);
+        let text = shown(&group);
         assert!(text.starts_with("locks are available\n3 voters, leader m1 (term 3, epoch 1)\n1 key"), "{text}");
-        assert!(voters_shown(&told).contains("leads"));
+        assert!(voters_shown(&group).contains("leads"));
         assert!(shown(&api::Locks::default()).contains("not a member"));
-        let lost = api::Locks { leader: None, quorum: false, ..told };
+        let lost = api::Locks { leader: None, quorum: false, ..group };
         assert!(shown(&lost).contains("locks are unavailable"));
     }
 }

@@ -7,7 +7,7 @@ use rialto_protocol::api::{LoginBody, LoginRow};
 
 use crate::args::{Login, Logout};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::{table, terminal};
 
 /// The maximum length of a password or token.
@@ -17,20 +17,20 @@ pub async fn login(client: &Client, out: Output, login: Login) -> Result<(), Fai
     let (Some(registry), Some(user)) = (login.registry, login.user) else {
         let logins = client.logins().await?.data.logins;
         if logins.is_empty() {
-            say("no registry credentials yet; add them with `rialto login REGISTRY -u NAME`");
+            report("no registry credentials yet; add them with `rialto login REGISTRY -u NAME`");
         }
         return out.data(&logins, || rows(&logins));
     };
     let password = password(login.password_stdin, &format!("Password for {user} at {registry}: "))?;
     let set = client.log_in(&registry, &LoginBody { user, password }, login.unchecked).await?.data;
     let how = if login.unchecked { "; the credentials were not verified" } else { "" };
-    say(format!("logged in to {} on all machines{how}", set.name));
+    report(format!("logged in to {} on all machines{how}", set.name));
     out.data(&set, String::new)
 }
 
 pub async fn logout(client: &Client, out: Output, logout: Logout) -> Result<(), Failure> {
     let row = client.log_out(&logout.registry).await?.data;
-    say(format!("logged out of {}", row.registry));
+    report(format!("logged out of {}", row.registry));
     out.data(&row, String::new)
 }
 
@@ -47,7 +47,7 @@ fn password(piped: bool, question: &str) -> Result<String, Failure> {
             io::stdin().lock().take(PASSWORD_BYTES_MAX + 1).read_to_string(&mut text).map_err(wrong)?;
             text
         }
-        false => terminal::unseen_line(question).map_err(wrong)?,
+        false => terminal::read_password(question).map_err(wrong)?,
     };
     let password = text.trim_end_matches(['\r', '\n']);
     match password.len() as u64 {

@@ -13,10 +13,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::args::{Format, Logs};
 use crate::exit::{self, Exit, Failure};
 use crate::human;
-use crate::output::{Output, pass, say};
+use crate::output::{Output, pass, report};
 
 /// When following, the maximum time to buffer lines while a machine has not sent its backlog.
-const PATIENCE: Duration = Duration::from_secs(2);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Failure> {
     let rows = client.tasks(Some(&logs.name), false).await?.data.tasks;
@@ -27,36 +27,37 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     // There is nothing to follow if `--until` is in the past.
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
     let mut lines = client.logs(&logs.name, follows, part).await?;
-    let mut shown = Shown { out, many: tasks.len() > 1, timestamps: logs.timestamps, named: Named::default() };
-    let mut order = match follows {
-        true => {
-            Order::until_told(rows.iter().filter(|row| row.started_at.is_some()).map(|row| row.task.clone()).collect())
-        }
-        false => Order::until_the_end(),
+    let mut printer =
+        Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, prefixer: Prefixer::default() };
+    let mut merger = match follows {
+        true => Merger::until_markers(
+            rows.iter().filter(|row| row.started_at.is_some()).map(|row| row.task.clone()).collect(),
+        ),
+        false => Merger::until_the_end(),
     };
-    let patience = Instant::now() + PATIENCE;
+    let backlog_deadline = Instant::now() + BACKLOG_TIMEOUT;
     let mut worst = Exit::Done;
     loop {
-        let next = match follows && order.holds {
-            true => timeout_at(patience, lines.next()).await,
+        let next = match follows && merger.holds {
+            true => timeout_at(backlog_deadline, lines.next()).await,
             false => Ok(lines.next().await),
         };
         let ready = match next {
-            Err(_) => order.release(),
+            Err(_) => merger.release(),
             Ok(line) => match line? {
                 None => break,
                 Some(LogLine::Failed(problem)) => {
                     worst = exit::of_code(problem.code);
-                    say(format!("rialto: {}", problem.message));
+                    report(format!("rialto: {}", problem.message));
                     continue;
                 }
-                Some(line) => order.add(line),
+                Some(line) => merger.add(line),
             },
         };
-        ready.iter().try_for_each(|line| shown.show(line))?;
+        ready.iter().try_for_each(|line| printer.show(line))?;
     }
-    order.release().iter().try_for_each(|line| shown.show(line))?;
-    for (stream, data) in shown.named.rest() {
+    merger.release().iter().try_for_each(|line| printer.show(line))?;
+    for (stream, data) in printer.prefixer.rest() {
         pass(&stream, &data)?;
     }
     Ok(worst)
@@ -68,15 +69,15 @@ pub fn is_mark(line: &LogLine) -> bool {
 }
 
 /// Prints log lines in the selected format.
-struct Shown {
+struct Printer {
     out: Output,
     /// Whether to prefix lines with their task's name. The output of a single task is passed through unchanged.
     many: bool,
     timestamps: bool,
-    named: Named,
+    prefixer: Prefixer,
 }
 
-impl Shown {
+impl Printer {
     fn show(&mut self, line: &LogLine) -> Result<(), Failure> {
         if self.out.format == Format::Json {
             return self.out.json_line(line);
@@ -85,7 +86,7 @@ impl Shown {
         let data = decode(data)?;
         let stamp = self.timestamps.then(|| human::stamp(*at));
         let data = match self.many || stamp.is_some() {
-            true => self.named.add(self.many.then_some(task), task, stream, stamp.as_deref(), &data),
+            true => self.prefixer.add(self.many.then_some(task), task, stream, stamp.as_deref(), &data),
             false => data,
         };
         Ok(pass(stream, &data)?)
@@ -93,7 +94,7 @@ impl Shown {
 }
 
 /// Merges the backlogs of several tasks by timestamp. Each backlog arrives in order, but machine clocks may differ.
-struct Order {
+struct Merger {
     holds: bool,
     /// The tasks whose backlog is incomplete.
     awaited: BTreeSet<String>,
@@ -101,7 +102,7 @@ struct Order {
     bytes: usize,
 }
 
-impl Order {
+impl Merger {
     /// The buffer is flushed when it exceeds this size.
     const BYTES_MAX: usize = 256 << 20;
 
@@ -110,7 +111,7 @@ impl Order {
     }
 
     /// Buffers until each of these tasks has sent its end-of-backlog marker. A single task needs no buffering.
-    fn until_told(awaited: BTreeSet<String>) -> Self {
+    fn until_markers(awaited: BTreeSet<String>) -> Self {
         Self { holds: awaited.len() > 1, awaited, ..Self::until_the_end() }
     }
 
@@ -158,12 +159,12 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Prefixes each line with its task's name. Chunks may end mid-line, so incomplete lines are buffered.
 #[derive(Default)]
-struct Named {
+struct Prefixer {
     begun: BTreeMap<(String, String), Vec<u8>>,
     width: usize,
 }
 
-impl Named {
+impl Prefixer {
     /// Returns the lines that `data` completes, prefixed with `name` and `stamp` if given.
     fn add(&mut self, name: Option<&String>, task: &str, stream: &str, stamp: Option<&str>, data: &[u8]) -> Vec<u8> {
         self.width = self.width.max(name.map_or(0, |name| name.len()));
@@ -214,12 +215,12 @@ mod tests {
 
     #[test]
     fn lines_are_prefixed_across_chunk_boundaries() {
-        let mut named = Named::default();
-        let mut add = |task: &str, data: &[u8]| named.add(Some(&task.to_string()), task, "stdout", None, data);
+        let mut prefixer = Prefixer::default();
+        let mut add = |task: &str, data: &[u8]| prefixer.add(Some(&task.to_string()), task, "stdout", None, data);
         let mut out = add("a.b.1", b"one\ntw");
         out.extend(add("a.b.10", b"x\n\ny"));
         out.extend(add("a.b.1", b"o\nthree"));
-        out.extend(named.rest().into_iter().flat_map(|(_, line)| line));
+        out.extend(prefixer.rest().into_iter().flat_map(|(_, line)| line));
         let want = "a.b.1 | one\na.b.10 | x\na.b.10 | \na.b.1  | two\na.b.1  | three\na.b.10 | y\n";
         assert_eq!(String::from_utf8(out).unwrap(), want);
     }
@@ -235,25 +236,25 @@ mod tests {
         let line = |task, at| of(task, at, "eA==");
         let past = [("a", 1), ("a", 5), ("b", 2), ("b", 5), ("c", 3)];
         let wanted = [line("a", 1), line("b", 2), line("c", 3), line("a", 5), line("b", 5)];
-        let mut order = Order::until_the_end();
-        assert!(past.iter().all(|(task, at)| order.add(line(task, *at)).is_empty()));
-        assert_eq!(order.release(), wanted);
+        let mut merger = Merger::until_the_end();
+        assert!(past.iter().all(|(task, at)| merger.add(line(task, *at)).is_empty()));
+        assert_eq!(merger.release(), wanted);
         // When following, the backlog is printed once it is complete, and later lines as they arrive.
-        let mut order = Order::until_told(["a", "b", "c"].map(String::from).into());
-        assert!(past.iter().all(|(task, at)| order.add(line(task, *at)).is_empty()));
-        assert!(order.add(of("a", 5, "")).is_empty() && order.add(of("c", 3, "")).is_empty());
-        assert_eq!(order.add(of("b", 5, "")), wanted);
-        assert_eq!(order.add(line("b", 4)), [line("b", 4)]);
-        let mut alone = Order::until_told(["a".to_string()].into());
+        let mut merger = Merger::until_markers(["a", "b", "c"].map(String::from).into());
+        assert!(past.iter().all(|(task, at)| merger.add(line(task, *at)).is_empty()));
+        assert!(merger.add(of("a", 5, "")).is_empty() && merger.add(of("c", 3, "")).is_empty());
+        assert_eq!(merger.add(of("b", 5, "")), wanted);
+        assert_eq!(merger.add(line("b", 4)), [line("b", 4)]);
+        let mut alone = Merger::until_markers(["a".to_string()].into());
         assert_eq!(alone.add(line("a", 1)), [line("a", 1)]);
     }
 
     #[test]
     fn an_unterminated_line_is_bounded() {
-        let mut named = Named::default();
+        let mut prefixer = Prefixer::default();
         for _ in 0..100 {
-            named.add(None, "a.b.1", "stdout", Some("now"), &[b'x'; 4096]);
+            prefixer.add(None, "a.b.1", "stdout", Some("now"), &[b'x'; 4096]);
         }
-        assert!(named.begun.values().all(|line| line.len() <= LINE_BYTES_MAX));
+        assert!(prefixer.begun.values().all(|line| line.len() <= LINE_BYTES_MAX));
     }
 }

@@ -7,7 +7,7 @@ use rialto_protocol::api::MachineRow;
 
 use crate::args::Machine;
 use crate::exit::Failure;
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::{human, table};
 
 /// Smaller clock offsets are not shown.
@@ -40,25 +40,25 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
         }
         Machine::Drain { machine } => {
             client.drain(&machine, true).await?;
-            say(format!("draining {machine}: it accepts no new tasks and its tasks are moving"));
+            report(format!("draining {machine}: it accepts no new tasks and its tasks are moving"));
             Ok(())
         }
         Machine::Rm { machine, force, last } => {
             let removed = client.remove_machine(&machine, force, last).await?;
-            say(format!("removed {machine} from the cluster"));
+            report(format!("removed {machine} from the cluster"));
             out.data(&removed, String::new)
         }
         Machine::Unfreeze => {
             let unfrozen = client.unfreeze().await?;
             match unfrozen["released"].as_u64().unwrap_or_default() {
-                0 => say("no replacements were held back"),
-                held => say(format!("released {}", human::count(held, "replacement"))),
+                0 => report("no replacements were held back"),
+                held => report(format!("released {}", human::count(held, "replacement"))),
             }
             out.data(&unfrozen, String::new)
         }
         Machine::Undrain { machine } => {
             client.drain(&machine, false).await?;
-            say(format!("{machine} accepts tasks again"));
+            report(format!("{machine} accepts tasks again"));
             Ok(())
         }
     }

@@ -8,7 +8,7 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::plan::{self, Change, Fate, FieldChange, Plan, ServicePlan};
 use serde_json::json;
 
-use super::deploy::file::{self, Wanted};
+use super::deploy::file::{self, LoadedApp};
 use crate::args;
 use crate::exit::Failure;
 use crate::human;
@@ -16,8 +16,8 @@ use crate::output::{Output, one_line};
 
 /// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let Wanted { app, mut spec, warnings, .. } = file::read(&plan.files)?;
-    let found = beside(client, &app, &mut spec, plan.resolve).await?;
+    let LoadedApp { app, mut spec, warnings, .. } = file::read(&plan.files)?;
+    let found = compare(client, &app, &mut spec, plan.resolve).await?;
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
     out.data(&data, || tree(&found, true))
@@ -25,7 +25,7 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
 
 /// Validates the Compose files without a peer.
 pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let Wanted { app, spec, warnings, conditions, .. } = file::read(&plan.files)?;
+    let LoadedApp { app, spec, warnings, conditions, .. } = file::read(&plan.files)?;
     let mut found = plan::plan(&app, None, &spec);
     found.notes.extend(plan::volume_notes(&app, &spec, None));
     file::warn(&warnings);
@@ -35,7 +35,7 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
 }
 
 /// Resolves the images in `spec` with [`name_images`] and compares it with the deployed app.
-pub async fn beside(client: &Client, app: &str, spec: &mut AppSpec, resolve: bool) -> Result<Plan, Failure> {
+pub async fn compare(client: &Client, app: &str, spec: &mut AppSpec, resolve: bool) -> Result<Plan, Failure> {
     let remarks = name_images(client, app, spec, resolve).await?;
     let mut found = match client.app(app).await {
         Ok(answer) => {

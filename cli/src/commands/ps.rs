@@ -7,21 +7,21 @@ use super::watch;
 use crate::args::Ps;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
 const HEADER: [&str; 7] = ["TASK", "STATE", "MACHINE", "ADDRESS", "PORTS", "STARTED", "REASON"];
 
 pub async fn ps(client: &Client, out: Output, ps: Ps) -> Result<(), Failure> {
-    watch::again(client, ps.watch, async || look(client, out, &ps).await).await
+    watch::repeat(client, ps.watch, async || show(client, out, &ps).await).await
 }
 
-async fn look(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
+async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     let answer = client.tasks(ps.name.as_deref(), ps.all).await?;
     watch::clear(out, ps.watch)?;
     if answer.data.tasks.is_empty() {
         match ps.name.as_deref().map(Name::of) {
-            None => say("no tasks yet; start one with `rialto run host true` or `rialto deploy`"),
+            None => report("no tasks yet; start one with `rialto run host true` or `rialto deploy`"),
             // Report a missing app or service rather than an empty list.
             Some(name) => {
                 name.check(&client.app(name.app).await?.data)?;
@@ -29,11 +29,11 @@ async fn look(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
                     let failure = Failure::new(Exit::NotFound, format!("task {} not found", name.whole));
                     return Err(failure.hint(format!("list the tasks with `rialto ps {}`", name.app)));
                 }
-                say(format!("{} has no tasks", name.whole));
+                report(format!("{} has no tasks", name.whole));
             }
         }
     }
-    answer.data.remarks.iter().for_each(|remark| say(one_line(remark)));
+    answer.data.remarks.iter().for_each(|remark| report(one_line(remark)));
     out.data(&answer.data.tasks, || rows(&answer))
 }
 

@@ -5,26 +5,26 @@ use rialto_protocol::api::{self, MoveRow};
 
 use crate::args::Rebalance;
 use crate::exit::Failure;
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::{human, table};
 
 pub async fn rebalance(client: &Client, out: Output, rebalance: Rebalance) -> Result<(), Failure> {
-    let told = client.rebalance(!rebalance.dry_run).await?.data;
-    match (told.moves.len(), told.begun) {
-        (0, _) => say("no move would gain more than a restart costs"),
-        (_, false) => say("dry run: no task was moved"),
-        (_, true) => say("moving tasks one at a time, each once its replacement runs; follow with `rialto ps`"),
+    let proposal = client.rebalance(!rebalance.dry_run).await?.data;
+    match (proposal.moves.len(), proposal.begun) {
+        (0, _) => report("no move would gain more than a restart costs"),
+        (_, false) => report("dry run: no task was moved"),
+        (_, true) => report("moving tasks one at a time, each once its replacement runs; follow with `rialto ps`"),
     }
-    out.data(&told, || shown(&told))
+    out.data(&proposal, || shown(&proposal))
 }
 
-fn shown(told: &api::Rebalance) -> String {
-    if told.moves.is_empty() {
+fn shown(proposal: &api::Rebalance) -> String {
+    if proposal.moves.is_empty() {
         return String::new();
     }
-    let moves = human::count(told.moves.len() as u64, "move");
+    let moves = human::count(proposal.moves.len() as u64, "move");
     let percent = |permille: u64| format!("{} %", permille / 10);
-    let (before, after) = (&told.before, &told.after);
+    let (before, after) = (&proposal.before, &proposal.after);
     let mut text = format!(
         "{moves}: the fullest machine goes from {} to {}, the emptiest from {} to {}\n",
         percent(before.fullest_permille),
@@ -37,7 +37,7 @@ fn shown(told: &api::Rebalance) -> String {
         text += &format!("GPUs unusable by typical tasks: {} before, {} after\n", gpus[0], gpus[1]);
     }
     let cells = |row: &MoveRow| vec![row.task.clone(), row.from.clone(), row.to.clone(), row.pays.to_string()];
-    let rows: Vec<Vec<String>> = told.moves.iter().map(cells).collect();
+    let rows: Vec<Vec<String>> = proposal.moves.iter().map(cells).collect();
     text + "\n" + &table::table(&["TASK", "FROM", "TO", "PAYS"], &[], &rows)
 }
 
@@ -54,13 +54,13 @@ mod tests {
             emptiest_permille,
             stranded_gpu_milli,
         };
-        let told = api::Rebalance {
+        let proposal = api::Rebalance {
             moves: vec![row("shop.web.1", 400), row("shop.db.1", 150)],
             before: at(925, 0, 1500),
             after: at(612, 540, 250),
             begun: false,
         };
-        insta::assert_snapshot!(shown(&told));
-        assert_eq!(shown(&api::Rebalance { moves: vec![], ..told }), "");
+        insta::assert_snapshot!(shown(&proposal));
+        assert_eq!(shown(&api::Rebalance { moves: vec![], ..proposal }), "");
     }
 }

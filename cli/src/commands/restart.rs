@@ -3,12 +3,12 @@
 use rialto_client::{Client, new_change};
 use rialto_protocol::model::AppSpec;
 
-use super::deploy::fate::{Fate, standing};
-use super::deploy::{settled, settling};
+use super::deploy::rollout::{RolloutTracker, latest_rollouts};
+use super::deploy::{track_readiness, wait_until_ready};
 use crate::args::Restart;
 use crate::exit::Failure;
 use crate::name::Name;
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 
 pub async fn restart(client: &Client, out: Output, restart: Restart) -> Result<(), Failure> {
     let name = Name::of(&restart.name);
@@ -20,12 +20,12 @@ pub async fn restart(client: &Client, out: Output, restart: Restart) -> Result<(
     if name.slot.is_some() {
         return one(client, out, &restart, &spec).await;
     }
-    let (before, stood) = (settling(client, app, &spec).await?, standing(client, app).await);
+    let (before, earlier) = (track_readiness(client, app, &spec).await?, latest_rollouts(client, app).await);
     let changed = client.restart_app(app, name.service, new_change()).await?.data;
-    say(format!("restarting {}", restart.name));
+    report(format!("restarting {}", restart.name));
     if !restart.detach {
-        let fate = Fate::of(client, name, stood).await?;
-        settled(client, name, &spec, before, Some(&fate), restart.timeout).await?;
+        let tracker = RolloutTracker::of(client, name, earlier).await?;
+        wait_until_ready(client, name, &spec, before, Some(&tracker), restart.timeout).await?;
     }
     out.data(&changed, String::new)
 }
@@ -33,11 +33,11 @@ pub async fn restart(client: &Client, out: Output, restart: Restart) -> Result<(
 /// Restarts one task without changing the app: its machine stops it, and the steward replaces it.
 async fn one(client: &Client, out: Output, restart: &Restart, spec: &AppSpec) -> Result<(), Failure> {
     let service = Name::of(&restart.name).without_slot();
-    let before = settling(client, service.app, spec).await?;
+    let before = track_readiness(client, service.app, spec).await?;
     let ended = client.restart(&restart.name).await?.data;
-    say(format!("restarting {}", ended.task));
+    report(format!("restarting {}", ended.task));
     if !restart.detach {
-        settled(client, service, spec, before, None, restart.timeout).await?;
+        wait_until_ready(client, service, spec, before, None, restart.timeout).await?;
     }
     out.data(&ended, String::new)
 }

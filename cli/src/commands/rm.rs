@@ -9,27 +9,27 @@ use tokio::time::{Instant, sleep};
 use super::deploy::file;
 use crate::args::{Down, Rm};
 use crate::exit::Failure;
-use crate::output::{Output, say};
-use crate::{ask, human};
+use crate::output::{Output, report};
+use crate::{human, prompt};
 
 /// How long to wait for a removed app's tasks to stop before reporting its volumes as in use.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The interval between attempts to delete a volume.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
     let (mut changes, mut failures) = (Vec::new(), Vec::new());
     for app in &rm.apps {
-        if ask::somebody_is_there() && !rm.yes {
+        if prompt::is_interactive() && !rm.yes {
             client.app(app).await?;
             let rows = client.tasks(Some(app), false).await?.data.tasks;
             let tasks = rows.iter().filter(|row| row.machine.is_some() && !has_ended(row)).count();
-            ask::confirm(&format!("remove {app} and stop its {}?", human::count(tasks as u64, "task")), rm.yes)?;
+            prompt::confirm(&format!("remove {app} and stop its {}?", human::count(tasks as u64, "task")), rm.yes)?;
         }
         changes.push(client.remove(app, new_change()).await?.data);
-        say(format!("removed {app}"));
+        report(format!("removed {app}"));
         if rm.volumes {
-            failures.extend(belongings(client, app).await?);
+            failures.extend(delete_owned_data(client, app).await?);
         }
     }
     out.data(&changes, String::new)?;
@@ -48,22 +48,22 @@ pub async fn down(client: &Client, out: Output, down: Down) -> Result<(), Failur
 
 /// Deletes an app's own volumes and secrets once its tasks have stopped. A failure is printed and does not stop the
 /// other deletions.
-async fn belongings(client: &Client, app: &str) -> Result<Vec<Failure>, Failure> {
+async fn delete_owned_data(client: &Client, app: &str) -> Result<Vec<Failure>, Failure> {
     let own = format!("{app}/");
     let mut failures = Vec::new();
-    let mut told = |what: String, removed: Result<(), Failure>| {
+    let mut record = |what: String, removed: Result<(), Failure>| {
         if let Err(failure) = removed {
             let failure = Failure { message: format!("cannot delete {what}: {}", failure.message), ..failure };
-            failure.tell();
+            failure.print();
             failures.push(failure);
         }
     };
     for row in client.volumes().await?.data.volumes.into_iter().filter(|row| row.name.starts_with(&own)) {
-        told(format!("volume {} on {}", row.name, row.machine), volume(client, &row).await);
+        record(format!("volume {} on {}", row.name, row.machine), volume(client, &row).await);
     }
     for row in client.secrets().await?.data.secrets.into_iter().filter(|row| row.name.starts_with(&own)) {
-        let removed = client.remove_secret(&row.name).await.map(|_| say(format!("removed secret {}", row.name)));
-        told(format!("secret {}", row.name), removed.map_err(Failure::from));
+        let removed = client.remove_secret(&row.name).await.map(|_| report(format!("removed secret {}", row.name)));
+        record(format!("secret {}", row.name), removed.map_err(Failure::from));
     }
     Ok(failures)
 }
@@ -75,11 +75,13 @@ async fn volume(client: &Client, row: &VolumeRow) -> Result<(), Failure> {
         // Use the ID, because several volumes may share a name and all must be deleted.
         match client.remove_volume(&row.id, None, true).await {
             Ok(_) => {
-                say(format!("deleted volume {} from {}", row.name, row.machine));
+                report(format!("deleted volume {} from {}", row.name, row.machine));
                 return Ok(());
             }
             Err(error) if error.code() == Some(ErrorCode::NotFound) => return Ok(()),
-            Err(error) if error.code() == Some(ErrorCode::Denied) && Instant::now() < ended => sleep(LOOK_EVERY).await,
+            Err(error) if error.code() == Some(ErrorCode::Denied) && Instant::now() < ended => {
+                sleep(RETRY_INTERVAL).await
+            }
             Err(error) => return Err(error.into()),
         }
     }

@@ -7,7 +7,7 @@ use rialto_protocol::history::STEWARD;
 use super::history::short;
 use crate::args::Rollback;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
     let Rollback { app, to } = rollback;
@@ -19,8 +19,8 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
     };
     let changed = client.rollback(&app, revision, new_change()).await?.data;
     match changed.changed {
-        true => say(format!("rolled {app} back to revision {}", short(revision))),
-        false => say(format!("{app} already matches revision {}", short(revision))),
+        true => report(format!("rolled {app} back to revision {}", short(revision))),
+        false => report(format!("{app} already matches revision {}", short(revision))),
     }
     out.data(&changed, String::new)
 }

@@ -6,13 +6,13 @@ use rialto_protocol::api::RolloutRow;
 use super::watch;
 use crate::args::{Job, Rollout, RolloutStatus};
 use crate::exit::Failure;
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::table;
 
 pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(), Failure> {
     let (target, action, done) = match rollout {
         Rollout::Status(status) => {
-            return watch::again(client, status.watch, async || look(client, out, &status).await).await;
+            return watch::repeat(client, status.watch, async || show(client, out, &status).await).await;
         }
         Rollout::Pause(target) => (target, "pause", "paused"),
         Rollout::Resume(target) => (target, "resume", "resumed"),
@@ -21,7 +21,7 @@ pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(
     };
     let (app, service) = parts(&target.name);
     let changed = client.order_rollout(app, service, action, new_change()).await?.data;
-    say(match changed.changed {
+    report(match changed.changed {
         true => format!("rollout of {} {done}", target.name),
         false => format!("rollout of {} was already {done}", target.name),
     });
@@ -36,18 +36,18 @@ pub async fn job(client: &Client, out: Output, job: Job) -> Result<(), Failure> 
     let change = new_change();
     let run = rialto_protocol::steward::array::run_name(&change);
     let changed = client.dispatch(app, service, change).await?.data;
-    say(format!("dispatched {app}.{service}.{run}; see `rialto logs {app}.{service}`"));
+    report(format!("dispatched {app}.{service}.{run}; see `rialto logs {app}.{service}`"));
     out.data(&changed, String::new)
 }
 
-async fn look(client: &Client, out: Output, status: &RolloutStatus) -> Result<(), Failure> {
+async fn show(client: &Client, out: Output, status: &RolloutStatus) -> Result<(), Failure> {
     let name = &status.target.name;
     let (app, service) = parts(name);
     let mut rows = client.rollouts(app).await?.data.rollouts;
     rows.retain(|row| service.is_none_or(|service| row.service == service));
     watch::clear(out, status.watch)?;
     if rows.is_empty() {
-        say(format!("{name} has had no rollout since it was deployed"));
+        report(format!("{name} has had no rollout since it was deployed"));
     }
     out.data(&rows, || table(&rows))
 }

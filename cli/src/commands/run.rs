@@ -3,10 +3,10 @@
 //! `signals` and `stopping` stop the task early, `cursor` resumes its output after a reconnect, and `outcome` chooses
 //! the exit code.
 
-mod place;
+mod cursor;
+mod outcome;
 mod signals;
 mod stopping;
-mod verdict;
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -21,14 +21,14 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::logs::{decode, is_mark};
-use super::wait::again;
+use super::wait::retry;
 use crate::args::{Format, Run};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, one_line, pass, say};
-use place::Place;
+use crate::output::{Output, one_line, pass, report};
+use cursor::Cursor;
+use outcome::{Stopped, exit_status, has_ended};
 use signals::Signals;
 use stopping::Stopping;
-use verdict::{Stopped, has_ended, verdict};
 
 /// The name of a run's only service.
 const SERVICE: &str = "run";
@@ -74,10 +74,10 @@ fn name_of(change: ChangeId) -> String {
 }
 
 fn spec(run: Run) -> AppSpec {
-    let mut room = Resources::default();
+    let mut resources = Resources::default();
     for (name, amount) in [(CPU_MILLIS, run.cpus), (MEMORY_BYTES, run.memory)] {
         if let Some(amount) = amount {
-            room.set(name, amount);
+            resources.set(name, amount);
         }
     }
     let from_here = |name: &String| std::env::var(name).ok();
@@ -93,8 +93,8 @@ fn spec(run: Run) -> AppSpec {
         restart: Restart::No,
         ports: run.publish,
         network_mode: run.network.unwrap_or_default(),
-        reservations: room.clone(),
-        limits: room,
+        reservations: resources.clone(),
+        limits: resources,
         on_lost: OnLost::Retry(run.retries),
         ..ServiceSpec::default()
     };
@@ -108,7 +108,7 @@ struct Following<'a> {
     app: &'a str,
     task: String,
     /// The printed position of each stream in the current attempt.
-    printed: BTreeMap<String, Place>,
+    printed: BTreeMap<String, Cursor>,
     /// The last reported state of the task.
     row: Option<TaskRow>,
     /// The reason why some output could not be read.
@@ -130,16 +130,16 @@ impl Following<'_> {
                     },
                     Ok(None) => break,
                     Err(error) => {
-                        say(format!("rialto: {error}"));
+                        report(format!("rialto: {error}"));
                         break;
                     }
                 },
                 left = stopping.leaves() => return left,
             }
         }
-        let told = self.row.take_if(|row| has_ended(row));
-        let is_whole = told.is_some() && self.unread.is_none();
-        let row = match told {
+        let reported = self.row.take_if(|row| has_ended(row));
+        let is_whole = reported.is_some() && self.unread.is_none();
+        let row = match reported {
             Some(row) => row,
             // The peer went away while the task was running, or the task was stopped before it started.
             None => tokio::select! {
@@ -156,7 +156,7 @@ impl Following<'_> {
             // Fetch the output that was missed. If that fails, the run must not report success.
             self.print_rest(&row).await?;
         }
-        verdict(&row, stopping.why)
+        exit_status(&row, stopping.why)
     }
 
     fn take(&mut self, line: LogLine) -> io::Result<()> {
@@ -190,7 +190,7 @@ impl Following<'_> {
             && before.and_then(|before| before.reason.as_ref()) != Some(reason)
             && io::stderr().is_terminal()
         {
-            say(format!("waiting: {}", one_line(reason)));
+            report(format!("waiting: {}", one_line(reason)));
         }
         self.row = Some(row);
     }
@@ -199,7 +199,7 @@ impl Following<'_> {
     async fn rejoin(&self) -> Result<TaskRow, Error> {
         let at_most = Duration::from_secs(60);
         loop {
-            match again(async || self.client.task(&self.task, Some((Wait::Finished, at_most))).await).await {
+            match retry(async || self.client.task(&self.task, Some((Wait::Finished, at_most))).await).await {
                 Err(error) if error.code() == Some(ErrorCode::TimedOut) => {}
                 found => return found.map(|answer| answer.data),
             }

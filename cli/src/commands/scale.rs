@@ -6,45 +6,45 @@ use rialto_protocol::compose::REPLICAS_MAX;
 use crate::args::Scale;
 use crate::exit::Failure;
 use crate::human;
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 
 /// A replica count for one service, or for every service of an app.
 #[derive(Debug, PartialEq, Eq)]
-struct Wish {
+struct ScaleRequest {
     app: String,
     service: Option<String>,
     replicas: u32,
 }
 
 pub async fn scale(client: &Client, out: Output, scale: Scale) -> Result<(), Failure> {
-    let wishes = read(&scale.words)?;
+    let requests = read(&scale.words)?;
     let mut changes = Vec::new();
-    for Wish { app, service, replicas } in wishes {
+    for ScaleRequest { app, service, replicas } in requests {
         let changed = client.scale(&app, service.as_deref(), replicas, new_change()).await?.data;
         let name = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));
         let count = human::count(u64::from(replicas), "replica");
-        say(if changed.changed { format!("{name}: {count}") } else { format!("{name} already has {count}") });
+        report(if changed.changed { format!("{name}: {count}") } else { format!("{name} already has {count}") });
         changes.push(changed);
     }
     out.data(&changes, String::new)
 }
 
 /// Parses `APP.SERVICE=N ...`, `APP.SERVICE N` or `APP SERVICE N`.
-fn read(words: &[String]) -> Result<Vec<Wish>, Failure> {
+fn read(words: &[String]) -> Result<Vec<ScaleRequest>, Failure> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
-        [name, count] if !name.contains('=') && !count.contains('=') => Ok(vec![wish(name, count)?]),
+        [name, count] if !name.contains('=') && !count.contains('=') => Ok(vec![parse_request(name, count)?]),
         [app, service, count] if words.iter().all(|word| !word.contains('=')) => {
-            Ok(vec![wish(&format!("{app}.{service}"), count)?])
+            Ok(vec![parse_request(&format!("{app}.{service}"), count)?])
         }
         _ => words
             .iter()
-            .map(|word| word.split_once('=').map_or_else(|| Err(bad(word)), |(name, n)| wish(name, n)))
+            .map(|word| word.split_once('=').map_or_else(|| Err(bad(word)), |(name, n)| parse_request(name, n)))
             .collect(),
     }
 }
 
-fn wish(name: &str, count: &str) -> Result<Wish, Failure> {
+fn parse_request(name: &str, count: &str) -> Result<ScaleRequest, Failure> {
     let replicas = count.parse().ok().filter(|count| *count <= REPLICAS_MAX);
     let replicas =
         replicas.ok_or_else(|| Failure::usage(format!("'{count}' is not a replica count from 0 to {REPLICAS_MAX}")))?;
@@ -55,7 +55,7 @@ fn wish(name: &str, count: &str) -> Result<Wish, Failure> {
     if app.is_empty() || service.as_ref().is_some_and(|service| service.is_empty() || service.contains('.')) {
         return Err(bad(name));
     }
-    Ok(Wish { app: app.into(), service, replicas })
+    Ok(ScaleRequest { app: app.into(), service, replicas })
 }
 
 fn bad(word: &str) -> Failure {
@@ -72,11 +72,11 @@ mod tests {
             let words: Vec<String> = line.split_whitespace().map(Into::into).collect();
             read(&words).map_err(|failure| failure.exit.code())
         };
-        let web = |replicas| Wish { app: "shop".into(), service: Some("web".into()), replicas };
+        let web = |replicas| ScaleRequest { app: "shop".into(), service: Some("web".into()), replicas };
         for line in ["shop.web=3", "shop.web 3", "shop web 3"] {
             assert_eq!(read(line), Ok(vec![web(3)]), "{line}");
         }
-        let all = Wish { app: "shop".into(), service: None, replicas: 2 };
+        let all = ScaleRequest { app: "shop".into(), service: None, replicas: 2 };
         assert_eq!(read("shop.web=0 shop=2"), Ok(vec![web(0), all]));
         for line in [
             "shop",

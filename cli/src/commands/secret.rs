@@ -10,14 +10,14 @@ use rialto_protocol::model::volume::SECRET_BYTES_MAX;
 
 use crate::args::Secret;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 use crate::table;
 
 pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), Failure> {
     match secret {
         Secret::Set { name, file } => {
             let set = client.set_secret(&name, &read(&file)?).await?.data;
-            say(match set.changed {
+            report(match set.changed {
                 true => format!("updated secret {name}"),
                 false => format!("secret {name} is unchanged"),
             });
@@ -26,7 +26,7 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
         Secret::Ls => {
             let secrets = client.secrets().await?.data.secrets;
             if secrets.is_empty() {
-                say("no secrets yet; add one with `rialto secret set NAME`");
+                report("no secrets yet; add one with `rialto secret set NAME`");
             }
             out.data(&secrets, || rows(&secrets))
         }
@@ -34,7 +34,7 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
             let mut removed = Vec::new();
             for name in names {
                 removed.push(client.remove_secret(&name).await?.data);
-                say(format!("removed secret {name}"));
+                report(format!("removed secret {name}"));
             }
             out.data(&removed, String::new)
         }

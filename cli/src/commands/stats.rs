@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::watch;
 use crate::args::{self, Format};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, one_line, say};
+use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
 const HEADER: [&str; 8] = ["TASK", "MACHINE", "CPU", "MEMORY", "LIMIT", "PIDS", "DISK R/W", "NET R/S"];
@@ -28,28 +28,28 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
         Some((service, slot)) => (Some(service), Some(slot.to_string())),
         None => (service, None),
     };
-    let look = || async {
+    let sample = || async {
         let mut read = client.stats(app, service).await?.data;
         read.stats.retain(|row| slot.as_ref().is_none_or(|slot| row.slot == *slot));
         Ok::<_, Failure>(read)
     };
-    let mut before = look().await?;
+    let mut before = sample().await?;
     if let (true, Some(app)) = (before.stats.is_empty(), app) {
         client.app(app).await?;
     }
     if stats.no_stream && before.stats.is_empty() {
-        before.remarks.iter().for_each(|remark| say(one_line(remark)));
-        say("no running tasks");
+        before.remarks.iter().for_each(|remark| report(one_line(remark)));
+        report("no running tasks");
         return out.data(&before.stats, String::new);
     }
     let mut wait = FIRST_AFTER;
     loop {
         sleep(wait).await;
-        let mut now = look().await?;
+        let mut now = sample().await?;
         let earlier: BTreeMap<&str, &StatsRow> = before.stats.iter().map(|row| (row.claim.as_str(), row)).collect();
         now.stats.iter_mut().for_each(|row| rate(row, earlier.get(row.claim.as_str()).copied()));
         watch::clear(out, !stats.no_stream)?;
-        now.remarks.iter().for_each(|remark| say(one_line(remark)));
+        now.remarks.iter().for_each(|remark| report(one_line(remark)));
         match out.format {
             Format::Json if stats.no_stream => out.json(&now.stats)?,
             Format::Json => now.stats.iter().try_for_each(|row| out.json_line(row))?,

@@ -10,12 +10,12 @@ use crate::output::Output;
 use crate::table;
 
 pub async fn status(client: &Client, out: Output, status: &args::Status) -> Result<(), Failure> {
-    let look = async || {
+    let show = async || {
         let answer = client.status().await?;
         watch::clear(out, status.watch)?;
         out.data(&answer, || shown(&answer))
     };
-    watch::again(client, status.watch, look).await
+    watch::repeat(client, status.watch, show).await
 }
 
 fn shown(answer: &Answer<Status>) -> String {

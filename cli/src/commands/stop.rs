@@ -3,10 +3,10 @@
 use rialto_client::{Client, Wait, new_change};
 use tokio::time::Instant;
 
-use super::wait::patiently;
+use super::wait::long_poll;
 use crate::args::Stop;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 
 pub async fn stop(client: &Client, out: Output, stop: Stop) -> Result<(), Failure> {
     let mut changes = Vec::new();
@@ -20,8 +20,8 @@ pub async fn stop(client: &Client, out: Output, stop: Stop) -> Result<(), Failur
         let deadline = Instant::now() + stop.timeout;
         for (name, whole) in stopping {
             let left = deadline.saturating_duration_since(Instant::now());
-            patiently(left, async |at_most| client.wait(&whole, Wait::Finished, at_most).await).await?;
-            say(format!("stopped {name}"));
+            long_poll(left, async |at_most| client.wait(&whole, Wait::Finished, at_most).await).await?;
+            report(format!("stopped {name}"));
         }
     }
     out.data(&changes, String::new)

@@ -8,11 +8,11 @@ use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, VolumeRow};
 use rialto_protocol::session::Open;
 
-use super::cp::{pour, push};
+use super::cp::{push, receive};
 use crate::args::{OneVolume, Volume};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, say};
-use crate::{ask, human, table};
+use crate::output::{Output, report};
+use crate::{human, prompt, table};
 
 /// The API's state value for a volume that was released or superseded.
 const GIVEN_UP: &str = "given up";
@@ -22,7 +22,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         Volume::Ls => {
             let volumes = client.volumes().await?.data.volumes;
             if volumes.is_empty() {
-                say("no volumes yet; declare them under `volumes:` in a Compose file");
+                report("no volumes yet; declare them under `volumes:` in a Compose file");
             }
             out.data(&volumes, || rows(&volumes))
         }
@@ -32,30 +32,30 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         }
         Volume::Create { name, machine } => {
             let row = client.make_volume(&name, machine.as_deref()).await?.data;
-            say(format!("volume {name} is on {}", row.machine));
+            report(format!("volume {name} is on {}", row.machine));
             out.data(&row, String::new)
         }
         Volume::Rm { names, machine, force, yes } => {
             let mut removed = Vec::new();
             for name in names {
-                if ask::somebody_is_there() && !yes {
-                    ask::confirm(&format!("delete volume {name} and all its data?"), yes)?;
+                if prompt::is_interactive() && !yes {
+                    prompt::confirm(&format!("delete volume {name} and all its data?"), yes)?;
                 }
                 let row = client.remove_volume(&name, machine.as_deref(), force).await?.data;
-                say(format!("deleted volume {} from {}", row.name, row.machine));
+                report(format!("deleted volume {} from {}", row.name, row.machine));
                 removed.push(row);
             }
             out.data(&removed, String::new)
         }
         Volume::Release { name, yes } => {
-            if ask::somebody_is_there() && !yes {
+            if prompt::is_interactive() && !yes {
                 let row = client.volume(&name, None).await?.data;
                 let question =
                     format!("abandon the data of volume {name} on {} and start with an empty volume?", row.machine);
-                ask::confirm(&question, yes)?;
+                prompt::confirm(&question, yes)?;
             }
             let row = client.release_volume(&name).await?.data;
-            say(format!("released volume {name} on {}", row.machine));
+            report(format!("released volume {name} on {}", row.machine));
             out.data(&row, String::new)
         }
         Volume::Backup { volume, file } => backup(client, &volume, &file).await,
@@ -69,10 +69,10 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
     if to_stdout && io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write an archive to a terminal; specify a file or redirect stdout"));
     }
-    let (mut hearing, _saying) =
+    let (mut reader, _writer) =
         client.volume_session(name, machine.as_deref(), Open::Read { path: "/".into() }).await?;
     if to_stdout {
-        return pour(&mut hearing, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
+        return receive(&mut reader, |bytes| async move { io::stdout().lock().write_all(&bytes) }).await;
     }
     let wrong = |error: io::Error| Failure::new(Exit::Failed, format!("{}: {error}", file.display()));
     // Write through a symlink instead of replacing it.
@@ -82,15 +82,15 @@ async fn backup(client: &Client, volume: &OneVolume, file: &Path) -> Result<(), 
     // Otherwise write a temporary file and rename it, so that an interrupted backup never looks complete.
     let begun = if is_stream { target.clone() } else { partial(&target) };
     let mut archive = File::create(&begun).map_err(wrong)?;
-    let poured = pour(&mut hearing, |bytes| {
+    let received = receive(&mut reader, |bytes| {
         let written = archive.write_all(&bytes);
         async move { written }
     })
     .await;
     if is_stream {
-        return poured;
+        return received;
     }
-    let kept = poured.and_then(|()| archive.sync_all().and_then(|()| fs::rename(&begun, &target)).map_err(wrong));
+    let kept = received.and_then(|()| archive.sync_all().and_then(|()| fs::rename(&begun, &target)).map_err(wrong));
     if kept.is_err() {
         let _ = fs::remove_file(&begun);
     }
@@ -122,16 +122,16 @@ async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(),
         Ok(_) => {}
         Err(error) if error.code() == Some(ErrorCode::NotFound) => {
             let row = client.make_volume(name, machine.as_deref()).await?.data;
-            say(format!("created volume {name} on {}", row.machine));
+            report(format!("created volume {name} on {}", row.machine));
         }
         Err(error) => return Err(error.into()),
     }
     let open = Open::Write { path: "/".into(), kept: true };
-    let (hearing, saying) = client.volume_session(name, machine.as_deref(), open).await?;
-    push(hearing, saying, move |mut outlet| {
+    let (reader, writer) = client.volume_session(name, machine.as_deref(), open).await?;
+    push(reader, writer, move |mut sink| {
         let mut archive = archive;
-        io::copy(&mut archive, &mut outlet)?;
-        outlet.flush()
+        io::copy(&mut archive, &mut sink)?;
+        sink.flush()
     })
     .await
 }

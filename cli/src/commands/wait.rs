@@ -10,16 +10,16 @@ use super::ps::state;
 use crate::args::{self, Wait};
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
-use crate::output::{Output, say};
+use crate::output::{Output, report};
 
 /// The maximum duration of one long poll. Longer waits repeat the request.
-const ASKED_FOR: Duration = Duration::from_secs(600);
+const POLL_MAX: Duration = Duration::from_secs(600);
 /// How long to keep retrying while no peer is reachable.
-const AWAY_MAX: Duration = Duration::from_secs(30);
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// The interval between those retries.
-const AWAY_LOOK: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A request that stayed open this long did reach a peer. Connection and proxy failures are faster.
-const KEPT: Duration = AWAY_MAX;
+const REACHED_AFTER: Duration = OUTAGE_MAX;
 
 pub async fn wait(client: &Client, out: Output, wait: Wait) -> Result<Exit, Failure> {
     let name = Name::of(&wait.name);
@@ -32,43 +32,43 @@ pub async fn wait(client: &Client, out: Output, wait: Wait) -> Result<Exit, Fail
         None if meant.all(|(_, service)| service.is_batch()) => Until::Finished,
         None => Until::Running,
     };
-    let rows = patiently(wait.timeout, async |at_most| ask(client, name, until, at_most).await).await?;
+    let rows = long_poll(wait.timeout, async |at_most| request(client, name, until, at_most).await).await?;
     out.data(&rows, String::new)?;
     // For a running app or service, the failures of earlier tasks do not matter.
     let counts = until == Until::Finished || name.slot.is_some();
     // Only the latest attempt of each task counts.
     let last = present(&rows).into_values();
     let failed: Vec<&TaskRow> = last.filter(|row| counts && is_failed(row)).collect();
-    failed.iter().for_each(|row| say(format!("{} {}", row.task, state(row))));
+    failed.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
     Ok(if failed.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
 /// Repeats a long poll until it completes or `timeout` expires.
-pub async fn patiently<T>(timeout: Duration, ask: impl AsyncFn(Duration) -> Result<T, Error>) -> Result<T, Error> {
+pub async fn long_poll<T>(timeout: Duration, request: impl AsyncFn(Duration) -> Result<T, Error>) -> Result<T, Error> {
     let end = Instant::now() + timeout;
     let left = || end.saturating_duration_since(Instant::now());
     loop {
-        let is_last = left() <= ASKED_FOR;
-        match again(async || ask(left().min(ASKED_FOR)).await).await {
+        let is_last = left() <= POLL_MAX;
+        match retry(async || request(left().min(POLL_MAX)).await).await {
             Err(error) if error.code() == Some(ErrorCode::TimedOut) && !is_last => {}
             answer => return answer,
         }
     }
 }
 
-/// Retries a request while the peer is restarting or unreachable, for up to [`AWAY_MAX`].
-pub async fn again<T>(ask: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-    let mut away: Option<Instant> = None;
+/// Retries a request while the peer is restarting or unreachable, for up to [`OUTAGE_MAX`].
+pub async fn retry<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    let mut outage: Option<Instant> = None;
     loop {
         let asked = Instant::now();
-        match ask().await {
+        match request().await {
             Err(error) if matches!(error.code(), None | Some(ErrorCode::Busy)) => {
-                let since = away_since(away, &error, asked, Instant::now());
-                if since.elapsed() >= AWAY_MAX {
+                let since = outage_start(outage, &error, asked, Instant::now());
+                if since.elapsed() >= OUTAGE_MAX {
                     return Err(error);
                 }
-                away = Some(since);
-                sleep(AWAY_LOOK).await;
+                outage = Some(since);
+                sleep(RETRY_INTERVAL).await;
             }
             answer => return answer,
         }
@@ -76,12 +76,12 @@ pub async fn again<T>(ask: impl AsyncFn() -> Result<T, Error>) -> Result<T, Erro
 }
 
 /// Returns the start of the current outage, given a request that was sent at `asked` and failed at `now`.
-fn away_since(before: Option<Instant>, error: &Error, asked: Instant, now: Instant) -> Instant {
-    let was_there = matches!(error, Error::BrokeOff { .. } | Error::Refused(_)) && now - asked >= KEPT;
+fn outage_start(before: Option<Instant>, error: &Error, asked: Instant, now: Instant) -> Instant {
+    let was_there = matches!(error, Error::BrokeOff { .. } | Error::Refused(_)) && now - asked >= REACHED_AFTER;
     before.filter(|_| !was_there).unwrap_or(now)
 }
 
-async fn ask(client: &Client, name: Name<'_>, until: Until, at_most: Duration) -> Result<Vec<TaskRow>, Error> {
+async fn request(client: &Client, name: Name<'_>, until: Until, at_most: Duration) -> Result<Vec<TaskRow>, Error> {
     if name.slot.is_none() {
         return Ok(client.wait(name.whole, until, at_most).await?.data.tasks);
     }
@@ -106,13 +106,13 @@ mod tests {
     #[tokio::test]
     async fn a_retry_does_not_extend_the_timeout() {
         let asked = RefCell::new(Vec::new());
-        let answer = patiently(Duration::from_secs(60), async |at_most| {
+        let answer = long_poll(Duration::from_secs(60), async |at_most| {
             asked.borrow_mut().push(at_most);
             if asked.borrow().len() == 1 { Err(Error::NoPeer(Vec::new())) } else { Ok(()) }
         });
         assert_eq!(answer.await, Ok(()));
         let asked = asked.into_inner();
-        assert!(asked[1] <= asked[0] - AWAY_LOOK, "{asked:?}");
+        assert!(asked[1] <= asked[0] - RETRY_INTERVAL, "{asked:?}");
     }
 
     #[test]
@@ -120,15 +120,15 @@ mod tests {
         let broke_off = Error::BrokeOff { peer: "m1".into(), why: "it went down".into() };
         let silent = Error::Silent { peer: "m1".into(), seconds: 30 };
         let before = Instant::now();
-        let asked = before + AWAY_LOOK;
-        for (error, kept, is_anew) in [
-            (&broke_off, KEPT, true),
+        let asked = before + RETRY_INTERVAL;
+        for (error, kept, is_new_outage) in [
+            (&broke_off, REACHED_AFTER, true),
             (&broke_off, Duration::ZERO, false),
-            (&silent, AWAY_MAX, false),
-            (&Error::NoPeer(Vec::new()), KEPT, false),
+            (&silent, OUTAGE_MAX, false),
+            (&Error::NoPeer(Vec::new()), REACHED_AFTER, false),
         ] {
-            let since = if is_anew { asked + kept } else { before };
-            assert_eq!(away_since(Some(before), error, asked, asked + kept), since, "{error:?}");
+            let since = if is_new_outage { asked + kept } else { before };
+            assert_eq!(outage_start(Some(before), error, asked, asked + kept), since, "{error:?}");
         }
     }
 }

@@ -26,15 +26,15 @@ pub fn clear(out: Output, watch: bool) -> Result<(), Failure> {
 }
 
 /// Calls the closure once or, with `watch`, again after each of the peer's events.
-pub async fn again(client: &Client, watch: bool, look: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
+pub async fn repeat(client: &Client, watch: bool, show: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
     if !watch {
-        return look().await;
+        return show().await;
     }
     // Follow only new events. The first output already reflects the earlier ones.
     let last = client.events(None).await?.data.events.last().map(|event| event.id);
     let mut events = client.follow_events(last).await?;
     loop {
-        look().await?;
+        show().await?;
         let shown = Instant::now();
         tokio::select! {
             event = events.next() => {

@@ -8,7 +8,7 @@ pub mod fake;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use fake::{Answer, Asked, Peer};
+use fake::{Peer, Request, Responder};
 use serde_json::{Value, json};
 
 pub fn rialto(socket: &Path, line: &str) -> Command {
@@ -18,16 +18,16 @@ pub fn rialto(socket: &Path, line: &str) -> Command {
     command
 }
 
-pub fn told(peer: &Peer, line: &str) -> (i32, String, String) {
+pub fn invoke(peer: &Peer, line: &str) -> (i32, String, String) {
     let Output { status, stdout, stderr } = rialto(&peer.socket, line).output().expect("the program starts");
     let text = |bytes| String::from_utf8(bytes).expect("the output is text");
     (status.code().expect("it exits"), text(stdout), text(stderr))
 }
 
-pub fn peer(handle: impl Fn(&Asked, Answer) + Send + Sync + 'static) -> (tempfile::TempDir, Peer) {
-    let folder = tempfile::tempdir().unwrap();
-    let peer = Peer::start(folder.path(), handle);
-    (folder, peer)
+pub fn peer(handle: impl Fn(&Request, Responder) + Send + Sync + 'static) -> (tempfile::TempDir, Peer) {
+    let dir = tempfile::tempdir().unwrap();
+    let peer = Peer::start(dir.path(), handle);
+    (dir, peer)
 }
 
 pub fn row(state: &str, more: Value) -> Value {

@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 
 /// A received request.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct Request {
     pub method: String,
     /// The path, including the query string.
     pub path: String,
     pub body: Vec<u8>,
 }
 
-impl Asked {
+impl Request {
     pub fn is(&self, method: &str, path: &str) -> bool {
         self.method == method && self.path.split('?').next() == Some(path)
     }
@@ -29,9 +29,9 @@ impl Asked {
 }
 
 /// Writes the response to one request.
-pub struct Answer(UnixStream);
+pub struct Responder(UnixStream);
 
-impl Answer {
+impl Responder {
     /// Responds with JSON, adding the freshness fields that every response has.
     pub fn json(mut self, mut data: Value) {
         if let Value::Object(data) = &mut data {
@@ -90,35 +90,35 @@ impl Lines {
 /// A running fake peer.
 pub struct Peer {
     pub socket: PathBuf,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    request: Arc<Mutex<Vec<Request>>>,
 }
 
 impl Peer {
     /// Listens on a socket in the given directory and passes every request to `handle`.
-    pub fn start(folder: &Path, handle: impl Fn(&Asked, Answer) + Send + Sync + 'static) -> Self {
-        let socket = folder.join("peer.sock");
+    pub fn start(dir: &Path, handle: impl Fn(&Request, Responder) + Send + Sync + 'static) -> Self {
+        let socket = dir.join("peer.sock");
         let listener = UnixListener::bind(&socket).expect("the folder is writable");
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let (handle, log) = (Arc::new(handle), asked.clone());
+        let request = Arc::new(Mutex::new(Vec::new()));
+        let (handle, log) = (Arc::new(handle), request.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let (handle, log) = (handle.clone(), log.clone());
                 std::thread::spawn(move || {
-                    let Some(asked) = read(&stream) else { return };
-                    log.lock().expect("no holder panics").push(asked.clone());
-                    handle(&asked, Answer(stream));
+                    let Some(request) = read(&stream) else { return };
+                    log.lock().expect("no holder panics").push(request.clone());
+                    handle(&request, Responder(stream));
                 });
             }
         });
-        Self { socket, asked }
+        Self { socket, request }
     }
 
-    pub fn asked(&self) -> Vec<Asked> {
-        self.asked.lock().expect("no holder panics").clone()
+    pub fn requests(&self) -> Vec<Request> {
+        self.request.lock().expect("no holder panics").clone()
     }
 }
 
-fn read(stream: &UnixStream) -> Option<Asked> {
+fn read(stream: &UnixStream) -> Option<Request> {
     let mut reader = BufReader::new(stream.try_clone().ok()?);
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
@@ -148,5 +148,5 @@ fn read(stream: &UnixStream) -> Option<Asked> {
         body.extend_from_slice(&piece[..size]);
         chunked = size > 0;
     }
-    Some(Asked { method, path, body })
+    Some(Request { method, path, body })
 }

@@ -13,19 +13,19 @@ use serde_json::json;
 use crate::args::AppFiles;
 use crate::exit::{Exit, Failure};
 use crate::human;
-use crate::output::say;
+use crate::output::report;
 
 /// The default file names, in the order in which Compose tries them.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The names of override files. The first one that exists applies to any default file.
-const OVER: [&str; 4] =
+const OVERRIDE_NAMES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 /// The name of stdin in messages.
 const STDIN: &str = "stdin";
 
 /// An app loaded from its Compose files.
 #[derive(Debug)]
-pub struct Wanted {
+pub struct LoadedApp {
     pub app: String,
     pub spec: AppSpec,
     /// The secrets to set before the deploy.
@@ -43,7 +43,7 @@ pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
 
 /// Loads the files. The app's name comes from `--app`, then from the files or their variables, then from the first
 /// file's directory.
-pub fn read(files: &AppFiles) -> Result<Wanted, Failure> {
+pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
     let mut options = Options {
         profiles: files.profile.clone(),
         env_files: files.env_file.iter().map(|path| path.display().to_string()).collect(),
@@ -55,25 +55,26 @@ pub fn read(files: &AppFiles) -> Result<Wanted, Failure> {
         sources.push(Source { name: shown(path), text: text(path).map_err(|error| unreadable(path, &error))? });
     }
     let first = paths[0].clone();
-    let read = compose::load_files(sources, &options, &Here).map_err(|problems| refused(&shown(&first), &problems))?;
+    let read =
+        compose::load_files(sources, &options, &LocalFiles).map_err(|problems| refused(&shown(&first), &problems))?;
     let AppFile { name, mut spec, secrets, warnings, conditions } = read;
-    send_along(&mut spec, &first)?;
+    embed_seccomp_profiles(&mut spec, &first)?;
     let app = match files.app.clone().or(name) {
         Some(name) => name,
-        None => of_folder(&first)?,
+        None => name_from_dir(&first)?,
     };
-    Ok(Wanted { app, spec, secrets, warnings, conditions })
+    Ok(LoadedApp { app, spec, secrets, warnings, conditions })
 }
 
 /// Prints warnings on stderr.
 pub fn warn(warnings: &[Problem]) {
-    warnings.iter().for_each(|warning| say(format!("warning: {warning}")));
+    warnings.iter().for_each(|warning| report(format!("warning: {warning}")));
 }
 
 fn refused(first: &str, problems: &[Problem]) -> Failure {
-    let told: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
     let count = human::count(problems.len() as u64, "error");
-    let failure = Failure::new(Exit::Refused, format!("{first} has {count}\n{}", told.join("\n")));
+    let failure = Failure::new(Exit::Refused, format!("{first} has {count}\n{}", messages.join("\n")));
     failure.with(json!({ "mistakes": as_json(problems) }))
 }
 
@@ -102,12 +103,12 @@ fn shown(path: &Path) -> String {
 }
 
 /// Gives the Compose loader access to the local file system and environment.
-struct Here;
+struct LocalFiles;
 
-impl Surroundings for Here {
+impl Surroundings for LocalFiles {
     fn read(&self, from: &str, path: &str) -> Result<Source, Unread> {
-        let folder = Path::new(from).parent().unwrap_or(Path::new(""));
-        let path = direct(&folder.join(path));
+        let dir = Path::new(from).parent().unwrap_or(Path::new(""));
+        let path = direct(&dir.join(path));
         match text(&path) {
             Ok(text) => Ok(Source { name: path.display().to_string(), text }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Unread::Missing),
@@ -135,11 +136,11 @@ fn direct(path: &Path) -> PathBuf {
 }
 
 /// Embeds the seccomp profiles that the spec refers to. As in Compose, paths are relative to the Compose file.
-fn send_along(spec: &mut AppSpec, file: &Path) -> Result<(), Failure> {
-    let folder = file.parent().filter(|_| file != Path::new("-")).unwrap_or(Path::new(""));
+fn embed_seccomp_profiles(spec: &mut AppSpec, file: &Path) -> Result<(), Failure> {
+    let dir = file.parent().filter(|_| file != Path::new("-")).unwrap_or(Path::new(""));
     for (name, service) in &mut spec.services {
         let Seccomp::File(profile) = &service.container.seccomp else { continue };
-        let path = folder.join(profile);
+        let path = dir.join(profile);
         let wrong = |why: String| {
             Failure::new(Exit::Refused, format!("services.{name}.security_opt: {}: {why}", path.display()))
         };
@@ -156,7 +157,7 @@ fn send_along(spec: &mut AppSpec, file: &Path) -> Result<(), Failure> {
 
 /// Returns the files in `COMPOSE_FILE`, or else the default files of the current directory.
 fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
-    let named = compose::named_files(options, &Here);
+    let named = compose::named_files(options, &LocalFiles);
     let Some(first) = named.first() else { return found(Path::new("")) };
     if options.env_files.is_empty() {
         // The `.env` of the current directory also applies to files elsewhere, and overrides the `.env` next to them.
@@ -169,13 +170,13 @@ fn unnamed(options: &mut Options) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Returns the directory's default file and its override file, if any.
-fn found(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let first = |names: [&str; 4]| names.into_iter().map(|name| folder.join(name)).find(|path| path.is_file());
+fn found(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let first = |names: [&str; 4]| names.into_iter().map(|name| dir.join(name)).find(|path| path.is_file());
     let Some(file) = first(NAMES) else {
         let failure = Failure::new(Exit::NotFound, "no Compose file in the current directory");
         return Err(failure.hint(format!("specify one with -f FILE; looked for {}", NAMES.join(", "))));
     };
-    Ok([file].into_iter().chain(first(OVER)).collect())
+    Ok([file].into_iter().chain(first(OVERRIDE_NAMES)).collect())
 }
 
 fn text(path: &Path) -> io::Result<String> {
@@ -201,12 +202,12 @@ fn text(path: &Path) -> io::Result<String> {
     }
 }
 
-fn of_folder(path: &Path) -> Result<String, Failure> {
-    let folder = match path.parent() {
+fn name_from_dir(path: &Path) -> Result<String, Failure> {
+    let dir = match path.parent() {
         Some(parent) if path != Path::new("-") && !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let whole = folder.canonicalize()?;
+    let whole = dir.canonicalize()?;
     let name = compose::label_like(&whole.file_name().unwrap_or_default().to_string_lossy());
     crate::args::app(&name).map_err(|_| {
         let message = format!("cannot derive an app name from the directory {}", whole.display());
@@ -224,12 +225,12 @@ mod tests {
         AppFiles { file: vec![path.into()], ..AppFiles::default() }
     }
 
-    fn name(folder: &str, text: &str, app: Option<&str>) -> Result<String, Failure> {
+    fn name(dir: &str, text: &str, app: Option<&str>) -> Result<String, Failure> {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join(folder);
-        std::fs::create_dir(&folder).unwrap();
-        std::fs::write(folder.join("f.yaml"), text).unwrap();
-        let files = AppFiles { app: app.map(Into::into), ..files(&folder.join("f.yaml")) };
+        let dir = root.path().join(dir);
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join("f.yaml"), text).unwrap();
+        let files = AppFiles { app: app.map(Into::into), ..files(&dir.join("f.yaml")) };
         read(&files).map(|read| read.app)
     }
 

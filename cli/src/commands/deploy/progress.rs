@@ -8,8 +8,8 @@ use rialto_protocol::model::{AppSpec, Mode, ServiceSpec};
 
 use super::tree::tree;
 use crate::commands::ps::state;
-use crate::output::{one_line, say};
-use crate::picture::Picture;
+use crate::live_view::LiveView;
+use crate::output::{one_line, report};
 
 /// The maximum number of reasons printed during one deploy.
 const REASONS_MAX: usize = 10;
@@ -17,22 +17,22 @@ const REASONS_MAX: usize = 10;
 pub struct Progress {
     app: String,
     /// Keyed by service name.
-    services: BTreeMap<String, Wanted>,
+    services: BTreeMap<String, DesiredService>,
     shown: String,
-    said: BTreeSet<String>,
+    printed: BTreeSet<String>,
     /// Present if stderr is a terminal.
-    picture: Option<Picture>,
+    live_view: Option<LiveView>,
 }
 
 /// The desired state of a service.
-struct Wanted {
+struct DesiredService {
     image: String,
     /// `None` for a global service, which has one task per eligible machine.
     replicas: Option<u32>,
 }
 
 /// The progress of one service.
-pub struct Standing<'a> {
+pub struct ServiceProgress<'a> {
     pub name: &'a str,
     pub image: &'a str,
     pub running: usize,
@@ -45,31 +45,31 @@ impl Progress {
     pub fn new(app: &str, spec: &AppSpec) -> Self {
         // A deploy does not wait for scheduled services.
         let lasting = spec.services.iter().filter(|(_, service)| service.schedule.is_none());
-        let wanted = |service: &ServiceSpec| Wanted {
+        let wanted = |service: &ServiceSpec| DesiredService {
             image: service.image.clone(),
             replicas: (service.mode == Mode::Replicated).then_some(service.replicas),
         };
         let services = lasting.map(|(name, service)| (name.clone(), wanted(service))).collect();
-        let picture = io::stderr().is_terminal().then(Picture::default);
-        Self { app: app.into(), services, shown: String::new(), said: BTreeSet::new(), picture }
+        let live_view = io::stderr().is_terminal().then(LiveView::default);
+        Self { app: app.into(), services, shown: String::new(), printed: BTreeSet::new(), live_view }
     }
 
     /// Returns whether the live tree is shown. Only the tree displays image pulls.
     pub fn is_live(&self) -> bool {
-        self.picture.is_some()
+        self.live_view.is_some()
     }
 
     /// Redraws the tree, or prints the lines that are new.
     pub fn see(&mut self, rows: &[TaskRow], remarks: &[String], pulls: &[PullRow]) {
-        let new = self.look(rows, remarks);
-        if let Some(mut picture) = self.picture.take() {
-            picture.draw(&tree(&self.app, &self.standing(rows), pulls, remarks, Picture::height()));
-            self.picture = Some(picture);
+        let new = self.changes(rows, remarks);
+        if let Some(mut live_view) = self.live_view.take() {
+            live_view.draw(&tree(&self.app, &self.services_progress(rows), pulls, remarks, LiveView::height()));
+            self.live_view = Some(live_view);
             return;
         }
-        new.reasons.iter().for_each(|line| say(format!("  {line}")));
+        new.reasons.iter().for_each(|line| report(format!("  {line}")));
         if let Some(summary) = new.summary {
-            say(format!("{}: {summary}", self.app));
+            report(format!("{}: {summary}", self.app));
         }
     }
 
@@ -78,9 +78,9 @@ impl Progress {
         if self.shown.is_empty() { "no task status is available" } else { &self.shown }
     }
 
-    fn standing<'a>(&'a self, rows: &'a [TaskRow]) -> Vec<Standing<'a>> {
+    fn services_progress<'a>(&'a self, rows: &'a [TaskRow]) -> Vec<ServiceProgress<'a>> {
         let present = present(rows);
-        let of = |(name, service): (&'a String, &'a Wanted)| {
+        let of = |(name, service): (&'a String, &'a DesiredService)| {
             // Skip dispatched runs, whose slots are not numbers: they are not part of the deploy.
             let is_own = |row: &&TaskRow| {
                 row.service == *name
@@ -92,21 +92,21 @@ impl Progress {
             // Tasks of the old revision are counted but not listed. The rollout replaces them later.
             waiting.retain(|row| !row.outdated);
             waiting.sort_by_key(|row| (row.slot.parse().unwrap_or(u32::MAX), &row.slot));
-            Standing { name, image: &service.image, running: up.len(), wanted, waiting }
+            ServiceProgress { name, image: &service.image, running: up.len(), wanted, waiting }
         };
         self.services.iter().map(of).collect()
     }
 
-    fn look(&mut self, rows: &[TaskRow], remarks: &[String]) -> New {
-        let counts = self.standing(rows).into_iter();
+    fn changes(&mut self, rows: &[TaskRow], remarks: &[String]) -> Changes {
+        let counts = self.services_progress(rows).into_iter();
         let counts = counts.map(|service| format!("{} {}/{}", service.name, service.running, service.wanted));
         let summary = counts.collect::<Vec<_>>().join(", ");
         // Stopped and superseded tasks ended on purpose.
-        let is_news = |row: &&TaskRow| match row.state.as_str() {
+        let is_notable = |row: &&TaskRow| match row.state.as_str() {
             "running" => row.health.as_deref() == Some("unhealthy"),
             state => !["stopped", "superseded"].contains(&state),
         };
-        let of_rows = rows.iter().filter(is_news).filter_map(|row| {
+        let of_rows = rows.iter().filter(is_notable).filter_map(|row| {
             match (&row.reason, row.exit_code) {
                 (Some(reason), _) => Some(format!("{} is {}: {}", row.task, row.state, one_line(reason))),
                 // A batch task succeeded.
@@ -117,7 +117,7 @@ impl Progress {
         });
         let mut reasons = Vec::new();
         for reason in of_rows.chain(remarks.iter().map(|remark| one_line(remark))) {
-            if self.said.len() < REASONS_MAX && self.said.insert(reason.clone()) {
+            if self.printed.len() < REASONS_MAX && self.printed.insert(reason.clone()) {
                 reasons.push(reason);
             }
         }
@@ -125,7 +125,7 @@ impl Progress {
         if changed {
             self.shown = summary.clone();
         }
-        New { summary: changed.then_some(summary), reasons }
+        Changes { summary: changed.then_some(summary), reasons }
     }
 }
 
@@ -137,7 +137,7 @@ pub fn is_up(row: &TaskRow) -> bool {
     !row.outdated && (runs || row.state == "exited" && row.exit_code == Some(0))
 }
 
-struct New {
+struct Changes {
     summary: Option<String>,
     reasons: Vec<String>,
 }
@@ -175,10 +175,10 @@ mod tests {
             ended_at: None,
         };
         let rows = [row("web", "1", "running", None), row("db", "1", "pending", Some("no machine has 64 GiB free"))];
-        let first = progress.look(&rows, &["holding back".into()]);
+        let first = progress.changes(&rows, &["holding back".into()]);
         assert_eq!(first.summary.as_deref(), Some("db 0/1, web 1/2"));
         assert_eq!(first.reasons, ["shop.db.1 is pending: no machine has 64 GiB free", "holding back"]);
-        let again = progress.look(&rows, &["holding back".into()]);
+        let again = progress.changes(&rows, &["holding back".into()]);
         assert!(again.summary.is_none() && again.reasons.is_empty());
 
         let each = ServiceSpec { mode: Mode::Global, ..service(1) };
@@ -192,6 +192,6 @@ mod tests {
             row("job", "1", "running", None),
             row("job", "r5d2c-1", "running", None),
         ];
-        assert_eq!(progress.look(&rows, &[]).summary.as_deref(), Some("agent 1/2, job 1/1"));
+        assert_eq!(progress.changes(&rows, &[]).summary.as_deref(), Some("agent 1/2, job 1/1"));
     }
 }

@@ -2,7 +2,7 @@
 
 use rialto_protocol::api::{PullRow, TaskRow};
 
-use super::progress::Standing;
+use super::progress::ServiceProgress;
 use crate::commands::ps::state;
 use crate::human;
 use crate::output::one_line;
@@ -11,11 +11,17 @@ use crate::output::one_line;
 const REMARKS_MAX: usize = 3;
 
 /// Returns the lines of the tree. Tasks are omitted to fit into `height`; services never are.
-pub fn tree(app: &str, services: &[Standing<'_>], pulls: &[PullRow], remarks: &[String], height: usize) -> Vec<String> {
+pub fn tree(
+    app: &str,
+    services: &[ServiceProgress<'_>],
+    pulls: &[PullRow],
+    remarks: &[String],
+    height: usize,
+) -> Vec<String> {
     let remarks: Vec<String> =
         remarks.iter().take(REMARKS_MAX).map(|remark| format!("note: {}", one_line(remark))).collect();
-    let room = height.saturating_sub(1 + services.len() + remarks.len());
-    let most = tasks_each(services, room);
+    let free_lines = height.saturating_sub(1 + services.len() + remarks.len());
+    let most = tasks_each(services, free_lines);
     let last = services.len().saturating_sub(1);
     let mut lines = vec![app.to_string()];
     for (at, service) in services.iter().enumerate() {
@@ -23,24 +29,24 @@ pub fn tree(app: &str, services: &[Standing<'_>], pulls: &[PullRow], remarks: &[
         lines.push(format!("{branch} {} {}/{}", service.name, service.running, service.wanted));
         let count = service.waiting.len();
         // "and 1 more" would take as much space as the task itself.
-        let told = if most > 0 && count == most + 1 { count } else { most.min(count) };
-        let tasks = service.waiting.iter().take(told).map(|row| task(app, row, service.image, pulls));
+        let listed = if most > 0 && count == most + 1 { count } else { most.min(count) };
+        let tasks = service.waiting.iter().take(listed).map(|row| task(app, row, service.image, pulls));
         lines.extend(tasks.map(|task| format!("{trunk}     {task}")));
-        if most > 0 && count > told {
-            lines.push(format!("{trunk}     and {} more", count - told));
+        if most > 0 && count > listed {
+            lines.push(format!("{trunk}     and {} more", count - listed));
         }
     }
     lines.extend(remarks);
     lines
 }
 
-/// Returns how many tasks each service can list within `room` lines, allowing one line for "and N more".
-fn tasks_each(services: &[Standing<'_>], room: usize) -> usize {
+/// Returns how many tasks each service can list within `free_lines` lines, allowing one line for "and N more".
+fn tasks_each(services: &[ServiceProgress<'_>], free_lines: usize) -> usize {
     let lines = |most: &usize| -> usize {
-        let of = |service: &Standing<'_>| service.waiting.len().min(most + 1);
+        let of = |service: &ServiceProgress<'_>| service.waiting.len().min(most + 1);
         services.iter().map(of).sum()
     };
-    (1..=room).rev().find(|most| lines(most) <= room).unwrap_or(0)
+    (1..=free_lines).rev().find(|most| lines(most) <= free_lines).unwrap_or(0)
 }
 
 /// Formats one task: `web.2 on m3: pulling nginx, 12 MiB of 48 MiB`.
@@ -86,7 +92,7 @@ mod tests {
             row("3", "pending", None, Some("no machine has 64 GiB free")),
             row("4", "starting", Some("m3"), None),
         ];
-        let of = |name, running, waiting| Standing { name, image: "nginx", running, wanted: 4, waiting };
+        let of = |name, running, waiting| ServiceProgress { name, image: "nginx", running, wanted: 4, waiting };
         let services = [of("db", 4, vec![]), of("web", 1, rows.iter().collect())];
         let pull = PullRow { machine: "m2".into(), image: "nginx".into(), bytes: 12 << 20, bytes_total: 48 << 20 };
         let remarks = ["holding back 1 replacement".to_string()];

@@ -22,7 +22,7 @@ pub async fn import(client: &Client, path: &Path, name: Option<String>) -> Resul
     let source = open(path)?;
     let own = match &source {
         Source::Pipe => None,
-        Source::Archive(_) | Source::Folder(_) => own_name(path),
+        Source::Archive(_) | Source::Directory(_) => own_name(path),
     };
     // The peer reads the name in the archive, and rejects an image that ends up without a name.
     let naming = name.as_deref().map_or(Naming::OwnOr(own.as_deref()), Naming::As);
@@ -40,7 +40,7 @@ fn own_name(path: &Path) -> Option<String> {
 
 /// The input of an import.
 enum Source {
-    Folder(PathBuf),
+    Directory(PathBuf),
     Archive(File),
     Pipe,
 }
@@ -61,7 +61,7 @@ fn open(path: &Path) -> Result<Source, Failure> {
         return Ok(Source::Archive(File::open(path).map_err(unreadable)?));
     }
     if path.join("oci-layout").is_file() && path.join("index.json").is_file() {
-        return Ok(Source::Folder(path.to_path_buf()));
+        return Ok(Source::Directory(path.to_path_buf()));
     }
     let failure = Failure::new(Exit::Refused, format!("{} is not an OCI image layout", path.display()));
     Err(failure.hint("a layout contains oci-layout, index.json and blobs/; create one with `skopeo copy` or `buildah`"))
@@ -76,7 +76,7 @@ fn archive(source: Source) -> impl Stream<Item = io::Result<Bytes>> + Send + 'st
         let made = match source {
             Source::Archive(mut file) => copy(&mut file, &mut pieces),
             Source::Pipe => copy(&mut io::stdin().lock(), &mut pieces),
-            Source::Folder(folder) => pack(&folder, &mut pieces),
+            Source::Directory(dir) => pack(&dir, &mut pieces),
         };
         match made.and_then(|()| pieces.flush()) {
             Ok(()) => {}
@@ -98,13 +98,13 @@ fn copy(from: &mut impl Read, to: &mut Pieces) -> io::Result<()> {
     }
 }
 
-fn pack(folder: &Path, to: &mut Pieces) -> io::Result<()> {
+fn pack(dir: &Path, to: &mut Pieces) -> io::Result<()> {
     let mut archive = tar::Builder::new(to);
     // Send file contents, because symlink targets exist only on this machine.
     archive.follow_symlinks(true);
     // Send holes as zeros, because peers reject sparse entries.
     archive.sparse(false);
-    archive.append_dir_all(".", folder)?;
+    archive.append_dir_all(".", dir)?;
     archive.finish()
 }
 

@@ -10,7 +10,7 @@ use rialto_protocol::api::{ImageRow, LayerRow, PullLine};
 use super::short;
 use crate::exit::{Exit, Failure};
 use crate::human;
-use crate::output::say;
+use crate::output::report;
 
 /// Requests a pull and reports its progress.
 pub async fn pull(client: &Client, name: &str, quiet: bool) -> Result<ImageRow, Failure> {
@@ -63,10 +63,10 @@ impl Shown {
                 bar.set_message(layer.state.clone());
                 bar.set_position(layer.bytes);
             }
-            Shown::Lines(told) => {
-                if told.get(&layer.digest) != Some(&layer.state) {
-                    told.insert(layer.digest.clone(), layer.state.clone());
-                    say(format!("{}: {} ({})", short(&layer.digest), layer.state, human::bytes(layer.bytes_total)));
+            Shown::Lines(printed) => {
+                if printed.get(&layer.digest) != Some(&layer.state) {
+                    printed.insert(layer.digest.clone(), layer.state.clone());
+                    report(format!("{}: {} ({})", short(&layer.digest), layer.state, human::bytes(layer.bytes_total)));
                 }
             }
         }

@@ -8,11 +8,11 @@ use rialto_client::{Client, new_change};
 use rialto_protocol::api::ErrorCode;
 use tokio::time::{Instant, sleep_until};
 
+use super::outcome::Stopped;
 use super::signals::Signals;
-use super::verdict::Stopped;
-use crate::commands::wait::again;
+use crate::commands::wait::retry;
 use crate::exit::{Exit, Failure};
-use crate::output::say;
+use crate::output::report;
 
 /// The triggers that stop a run, and the state of the stop request.
 pub struct Stopping<'a> {
@@ -38,7 +38,7 @@ impl<'a> Stopping<'a> {
         }
         self.why = Some(why);
         if io::stderr().is_terminal() && matches!(why, Stopped::Signal(_)) {
-            say("stopping the task; press Ctrl-C again to exit without waiting");
+            report("stopping the task; press Ctrl-C again to exit without waiting");
         }
         self.request = Some(Box::pin(stop(self.client, self.app)));
     }
@@ -53,7 +53,7 @@ impl<'a> Stopping<'a> {
                     Some(_) => return Ok(Exit::Task(128 + signal)),
                 },
                 () = at(self.deadline), if self.why.is_none() => self.begin(Stopped::Late),
-                told = answered(&mut self.request) => told?,
+                reported = answered(&mut self.request) => reported?,
             }
         }
     }
@@ -61,8 +61,8 @@ impl<'a> Stopping<'a> {
 
 /// Resolves once with the request's result. Stays pending if there is no request.
 async fn answered(request: &mut Option<LocalBoxFuture<'_, Result<(), Failure>>>) -> Result<(), Failure> {
-    let Some(asked) = request else { return pending().await };
-    let answer = asked.await;
+    let Some(pending_request) = request else { return pending().await };
+    let answer = pending_request.await;
     *request = None;
     answer
 }
@@ -79,7 +79,7 @@ pub async fn at(deadline: Option<Instant>) {
 pub async fn stop(client: &Client, app: &str) -> Result<(), Failure> {
     // Retries share one change ID, so they are idempotent.
     let change = new_change();
-    match again(async || client.scale(app, None, 0, change).await).await {
+    match retry(async || client.scale(app, None, 0, change).await).await {
         Err(error) if error.code() != Some(ErrorCode::NotFound) => {
             Err(Failure::from(error).hint(format!("the task may still be running; stop it with `rialto stop {app}`")))
         }

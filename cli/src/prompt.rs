@@ -5,7 +5,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use crate::exit::{Exit, Failure};
 
 /// Returns whether stdin and stderr are terminals, so that a user can answer a prompt.
-pub fn somebody_is_there() -> bool {
+pub fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
@@ -15,7 +15,7 @@ pub fn somebody_is_there() -> bool {
 ///
 /// The user declined.
 pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
-    if yes || !somebody_is_there() {
+    if yes || !is_interactive() {
         return Ok(());
     }
     let mut err = io::stderr().lock();

@@ -6,12 +6,12 @@ use crate::terminal;
 
 /// The block on stderr. The cursor stays below it, so later messages do not overwrite it.
 #[derive(Debug, Default)]
-pub struct Picture {
+pub struct LiveView {
     /// The number of lines currently drawn.
     lines: usize,
 }
 
-impl Picture {
+impl LiveView {
     /// Returns the maximum number of lines: the terminal's height, less the cursor's line.
     pub fn height() -> usize {
         usize::from(terminal::size().rows).saturating_sub(1).max(1)
@@ -54,11 +54,11 @@ mod tests {
 
     #[test]
     fn a_redraw_overwrites_the_previous_lines() {
-        let mut picture = Picture::default();
+        let mut live_view = LiveView::default();
         let lines = |lines: &[&str]| lines.iter().map(|line| line.to_string()).collect::<Vec<_>>();
-        assert_eq!(picture.over(&lines(&["a", "b"]), 80, 10), "\ra\x1b[K\r\nb\x1b[K\r\n\x1b[J");
-        assert_eq!(picture.over(&lines(&["c"]), 80, 10), "\r\x1b[2Ac\x1b[K\r\n\x1b[J");
-        assert_eq!(picture.over(&lines(&["d", "e", "f"]), 80, 2), "\r\x1b[1Ad\x1b[K\r\ne\x1b[K\r\n\x1b[J");
+        assert_eq!(live_view.over(&lines(&["a", "b"]), 80, 10), "\ra\x1b[K\r\nb\x1b[K\r\n\x1b[J");
+        assert_eq!(live_view.over(&lines(&["c"]), 80, 10), "\r\x1b[2Ac\x1b[K\r\n\x1b[J");
+        assert_eq!(live_view.over(&lines(&["d", "e", "f"]), 80, 2), "\r\x1b[1Ad\x1b[K\r\ne\x1b[K\r\n\x1b[J");
     }
 
     #[test]

@@ -8,13 +8,13 @@ use rialto_protocol::model::volume::Content;
 
 use crate::commands::secret;
 use crate::exit::{Exit, Failure};
-use crate::output::say;
+use crate::output::report;
 
 /// The cluster-wide names and the values of the secrets to set before a deploy.
 pub type Secrets = Vec<(String, Vec<u8>)>;
 
 /// Reads each secret from the source that the Compose file specifies.
-pub fn secrets(to_set: &ToSet, app: &str) -> Result<Secrets, Failure> {
+pub fn load(to_set: &ToSet, app: &str) -> Result<Secrets, Failure> {
     to_set.iter().map(|(name, content)| Ok((name.of(app), source(content)?))).collect()
 }
 
@@ -22,7 +22,7 @@ pub fn secrets(to_set: &ToSet, app: &str) -> Result<Secrets, Failure> {
 pub async fn set(client: &Client, secrets: Secrets) -> Result<(), Failure> {
     for (name, bytes) in secrets {
         if client.set_secret(&name, &bytes).await?.data.changed {
-            say(format!("updated secret {name}"));
+            report(format!("updated secret {name}"));
         }
     }
     Ok(())

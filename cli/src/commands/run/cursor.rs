@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 
 /// A position in a stream: the latest printed timestamp (ms), and the number of bytes printed with that timestamp.
 #[derive(Debug, Default)]
-pub struct Place {
+pub struct Cursor {
     at: u64,
     bytes: usize,
 }
 
-impl Place {
+impl Cursor {
     /// Advances past `bytes` bytes with the timestamp `at`.
     pub fn pass(&mut self, at: u64, bytes: usize) {
         let before = if at == self.at { self.bytes } else { 0 };
@@ -42,10 +42,10 @@ mod tests {
     fn output_resumes_in_a_truncated_log() {
         let log = [(5, "ab"), (6, "c"), (6, "de"), (7, "fg")];
         for passed in 0..=log.len() {
-            let mut place = Place::default();
-            log[..passed].iter().for_each(|(at, text)| place.pass(*at, text.len()));
+            let mut cursor = Cursor::default();
+            log[..passed].iter().for_each(|(at, text)| cursor.pass(*at, text.len()));
             let kept = &log[passed.min(1)..];
-            let rest: String = kept.iter().map(|(at, text)| &text[place.known(*at, text.len())..]).collect();
+            let rest: String = kept.iter().map(|(at, text)| &text[cursor.known(*at, text.len())..]).collect();
             let wanted: String = log[passed..].iter().map(|(_, text)| *text).collect();
             assert_eq!(rest, wanted, "{passed}");
         }

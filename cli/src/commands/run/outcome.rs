@@ -3,7 +3,7 @@
 use rialto_protocol::api::{self, TaskRow};
 
 use crate::exit::{Exit, Failure};
-use crate::output::{one_line, say};
+use crate::output::{one_line, report};
 
 /// Why this command stopped the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub fn has_ended(row: &TaskRow) -> bool {
 }
 
 /// Returns the exit status for a task that has ended.
-pub fn verdict(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Failure> {
+pub fn exit_status(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Failure> {
     if row.lost {
         let machine = row.machine.as_deref().unwrap_or("its machine");
         return Err(Failure::new(Exit::Own, format!("{machine} was lost; the command may have run")));
@@ -42,12 +42,12 @@ pub fn verdict(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Failure>
     match (row.state.as_str(), row.exit_code.map(u8::try_from)) {
         ("exited", Some(Ok(code))) => {
             if row.oom_killed {
-                say("rialto: the task ran out of memory and was killed; raise its limit with --memory");
+                report("rialto: the task ran out of memory and was killed; raise its limit with --memory");
             }
             Ok(Exit::Task(code))
         }
         ("failed", Some(Ok(code))) => {
-            say(format!("rialto: {}", reason.unwrap_or_else(|| "the task failed".into())));
+            report(format!("rialto: {}", reason.unwrap_or_else(|| "the task failed".into())));
             Ok(Exit::Task(code))
         }
         ("failed", _) => Err(Failure::new(Exit::Own, reason.unwrap_or_else(|| "the task could not be started".into()))),
@@ -102,7 +102,7 @@ mod tests {
             ("stopped", Some(143), own("the task was stopped: because")),
             ("preempted", None, own("the task was preempted: because")),
         ] {
-            assert_eq!(verdict(&row(state, code), None), want, "{state} {code:?}");
+            assert_eq!(exit_status(&row(state, code), None), want, "{state} {code:?}");
         }
     }
 
@@ -110,14 +110,14 @@ mod tests {
     fn a_lost_machine_is_a_rialto_failure() {
         let lost = TaskRow { lost: true, ..row("running", None) };
         let want = Err(Failure::new(Exit::Own, "m2 was lost; the command may have run"));
-        assert_eq!(verdict(&lost, None), want);
-        assert_eq!(verdict(&lost, Some(Stopped::Signal(2))), want);
+        assert_eq!(exit_status(&lost, None), want);
+        assert_eq!(exit_status(&lost, Some(Stopped::Signal(2))), want);
     }
 
     #[test]
     fn a_stopped_run_exits_with_the_signal() {
-        assert_eq!(verdict(&row("stopped", Some(0)), Some(Stopped::Signal(2))), Ok(Exit::Task(130)));
-        assert_eq!(verdict(&row("exited", Some(0)), Some(Stopped::Signal(15))), Ok(Exit::Task(143)));
-        assert!(verdict(&row("stopped", Some(143)), Some(Stopped::Late)).is_err());
+        assert_eq!(exit_status(&row("stopped", Some(0)), Some(Stopped::Signal(2))), Ok(Exit::Task(130)));
+        assert_eq!(exit_status(&row("exited", Some(0)), Some(Stopped::Signal(15))), Ok(Exit::Task(143)));
+        assert!(exit_status(&row("stopped", Some(143)), Some(Stopped::Late)).is_err());
     }
 }

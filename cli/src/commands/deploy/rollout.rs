@@ -11,73 +11,77 @@ use crate::name::Name;
 
 /// A submitted change and the state of the app's rollouts before it.
 #[derive(Debug)]
-pub struct Fate {
+pub struct RolloutTracker {
     app: String,
     /// The selected services right after the change, with images resolved.
-    said: AppSpec,
+    submitted: AppSpec,
     before: BTreeMap<String, RolloutRow>,
 }
 
 /// Returns the latest rollout of each service. The map is empty for a new app.
-pub async fn standing(client: &Client, app: &str) -> BTreeMap<String, RolloutRow> {
+pub async fn latest_rollouts(client: &Client, app: &str) -> BTreeMap<String, RolloutRow> {
     let rows = client.rollouts(app).await.map(|answer| answer.data.rollouts).unwrap_or_default();
     rows.into_iter().map(|row| (row.service.clone(), row)).collect()
 }
 
 /// The state of a change.
 #[derive(Debug)]
-pub enum Turn {
+pub enum RolloutState {
     /// The change was stopped or rolled back.
     Failed(Failure),
     /// This `APP.SERVICE` updates only its canaries until it is promoted. The canaries may not be running yet.
-    Waits(String),
+    AwaitsPromotion(String),
     /// A rollout is in progress or still being monitored.
-    Goes,
+    InProgress,
     /// No rollout of the change is pending.
     Done,
 }
 
-impl Fate {
+impl RolloutTracker {
     /// Call this right after the change. `before` holds the rollouts from before it.
     pub async fn of(client: &Client, name: Name<'_>, before: BTreeMap<String, RolloutRow>) -> Result<Self, Error> {
-        let mut said = client.app(name.app).await?.data.spec;
-        said.services.retain(|service, _| name.means(service));
-        Ok(Self { app: name.app.into(), said, before })
+        let mut submitted = client.app(name.app).await?.data.spec;
+        submitted.services.retain(|service, _| name.means(service));
+        Ok(Self { app: name.app.into(), submitted, before })
     }
 
     /// Queries the current state of the change.
-    pub async fn turn(&self, client: &Client) -> Result<Turn, Error> {
+    pub async fn rollout_state(&self, client: &Client) -> Result<RolloutState, Error> {
         let mut rows = client.rollouts(&self.app).await?.data.rollouts;
-        rows.retain(|row| self.is_kept_up(row));
+        rows.retain(|row| self.is_tracked(row));
         let back: Vec<&RolloutRow> = rows.iter().filter(|row| row.back).collect();
         if !back.is_empty() {
-            let says = client.app(&self.app).await?.data.spec;
-            if let Some(failure) = back.into_iter().find_map(|row| self.taken_back(row, &says)) {
-                return Ok(Turn::Failed(failure));
+            let current = client.app(&self.app).await?.data.spec;
+            if let Some(failure) = back.into_iter().find_map(|row| self.rolled_back(row, &current)) {
+                return Ok(RolloutState::Failed(failure));
             }
         }
         Ok(match rows.iter().find_map(|row| self.stopped(row)) {
-            Some(failure) => Turn::Failed(failure),
+            Some(failure) => RolloutState::Failed(failure),
             None => self.under_way(&rows),
         })
     }
 
     /// Returns whether the row's service is selected and has tasks to update. Batch services start over instead.
-    fn is_kept_up(&self, row: &RolloutRow) -> bool {
-        let service = self.said.services.get(&row.service);
+    fn is_tracked(&self, row: &RolloutRow) -> bool {
+        let service = self.submitted.services.get(&row.service);
         service.is_some_and(|service| !service.is_batch() && service.replicas > 0)
     }
 
-    fn under_way(&self, rows: &[RolloutRow]) -> Turn {
+    fn under_way(&self, rows: &[RolloutRow]) -> RolloutState {
         let new = || rows.iter().filter(|row| self.before.get(&row.service) != Some(row));
         if let Some(row) = new().find(|row| row.phase == "canary") {
-            return Turn::Waits(format!("{}.{}", self.app, row.service));
+            return RolloutState::AwaitsPromotion(format!("{}.{}", self.app, row.service));
         }
-        if new().any(|row| matches!(row.phase.as_str(), "going" | "reverting")) { Turn::Goes } else { Turn::Done }
+        if new().any(|row| matches!(row.phase.as_str(), "going" | "reverting")) {
+            RolloutState::InProgress
+        } else {
+            RolloutState::Done
+        }
     }
 
-    fn taken_back(&self, row: &RolloutRow, says: &AppSpec) -> Option<Failure> {
-        let is_other = self.said.services.get(&row.service) != says.services.get(&row.service);
+    fn rolled_back(&self, row: &RolloutRow, current: &AppSpec) -> Option<Failure> {
+        let is_other = self.submitted.services.get(&row.service) != current.services.get(&row.service);
         is_other.then(|| {
             let service = format!("{}.{}", self.app, row.service);
             Failure::new(Exit::Failed, format!("{service} was rolled back because too many of its new tasks failed"))
@@ -118,30 +122,40 @@ mod tests {
 
     #[test]
     fn only_a_new_stop_or_rollback_fails_the_change() {
-        let fate = |before: Option<RolloutRow>| Fate {
+        let tracker = |before: Option<RolloutRow>| RolloutTracker {
             app: "shop".into(),
-            said: app("new"),
+            submitted: app("new"),
             before: before.into_iter().map(|row| (row.service.clone(), row)).collect(),
         };
-        let told = |failure: Option<Failure>| failure.map(|failure| failure.message);
-        let stopped = fate(None).stopped(&row("failed", false));
+        let message_of = |failure: Option<Failure>| failure.map(|failure| failure.message);
+        let stopped = tracker(None).stopped(&row("failed", false));
         assert_eq!(
-            told(stopped).unwrap(),
+            message_of(stopped).unwrap(),
             "rollout of shop.web stopped with 1 of 3 tasks updated: 1 of 3 tasks failed"
         );
-        assert_eq!(told(fate(Some(row("failed", false))).stopped(&row("failed", false))), None);
-        assert_eq!(told(fate(None).stopped(&row("going", false))), None);
+        assert_eq!(message_of(tracker(Some(row("failed", false))).stopped(&row("failed", false))), None);
+        assert_eq!(message_of(tracker(None).stopped(&row("going", false))), None);
         for (phase, goes, waits) in
             [("going", true, false), ("reverting", true, false), ("canary", false, true), ("done", false, false)]
         {
-            let turn = fate(None).under_way(&[row(phase, false)]);
-            assert_eq!((matches!(turn, Turn::Goes), matches!(turn, Turn::Waits(_))), (goes, waits), "{phase}");
-            assert!(matches!(fate(Some(row(phase, false))).under_way(&[row(phase, false)]), Turn::Done), "{phase}");
+            let rollout_state = tracker(None).under_way(&[row(phase, false)]);
+            assert_eq!(
+                (
+                    matches!(rollout_state, RolloutState::InProgress),
+                    matches!(rollout_state, RolloutState::AwaitsPromotion(_))
+                ),
+                (goes, waits),
+                "{phase}"
+            );
+            assert!(
+                matches!(tracker(Some(row(phase, false))).under_way(&[row(phase, false)]), RolloutState::Done),
+                "{phase}"
+            );
         }
-        let back = fate(None).taken_back(&row("done", true), &app("old"));
-        assert!(told(back).unwrap().ends_with("was rolled back because too many of its new tasks failed"));
+        let back = tracker(None).rolled_back(&row("done", true), &app("old"));
+        assert!(message_of(back).unwrap().ends_with("was rolled back because too many of its new tasks failed"));
         assert_eq!(
-            told(fate(None).taken_back(&row("done", true), &app("new"))),
+            message_of(tracker(None).rolled_back(&row("done", true), &app("new"))),
             None,
             "the rollback belongs to an earlier change"
         );

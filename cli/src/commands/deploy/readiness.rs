@@ -18,7 +18,7 @@ const SETTLED: Duration = Duration::from_secs(1);
 const CRASHES: usize = 3;
 
 /// Tracks the readiness of a deploy's tasks.
-pub struct Settling {
+pub struct Readiness {
     /// The long-running services.
     lasting: BTreeSet<String>,
     /// The claims that existed before the change.
@@ -41,14 +41,14 @@ impl fmt::Display for Crash {
     }
 }
 
-impl Settling {
+impl Readiness {
     pub fn new(spec: &AppSpec) -> Self {
         let lasting = spec.services.iter().filter(|(_, service)| !service.is_batch()).map(|(name, _)| name.clone());
         Self { lasting: lasting.collect(), before: BTreeSet::new(), seen: BTreeMap::new() }
     }
 
     /// Ignores the claims that existed before the change.
-    pub fn pass_over(&mut self, rows: &[TaskRow]) {
+    pub fn ignore_existing(&mut self, rows: &[TaskRow]) {
         self.before = rows.iter().filter_map(|row| row.claim.clone()).collect();
     }
 
@@ -101,26 +101,26 @@ mod tests {
         serde_json::from_value(row).unwrap()
     }
 
-    fn settling() -> Settling {
+    fn readiness() -> Readiness {
         let service = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
-        Settling::new(&AppSpec { services: BTreeMap::from([("web".to_string(), service)]), single_run: false })
+        Readiness::new(&AppSpec { services: BTreeMap::from([("web".to_string(), service)]), single_run: false })
     }
 
     #[test]
     fn a_task_is_ready_after_running_briefly() {
-        let mut settling = settling();
+        let mut readiness = readiness();
         let now = Instant::now();
-        assert_eq!(settling.left(&[row("a", "running")], now), Some(SETTLED));
-        assert_eq!(settling.left(&[row("a", "running")], now + SETTLED), None);
+        assert_eq!(readiness.left(&[row("a", "running")], now), Some(SETTLED));
+        assert_eq!(readiness.left(&[row("a", "running")], now + SETTLED), None);
         assert_eq!(
-            settling.left(&[row("b", "running")], now + SETTLED),
+            readiness.left(&[row("b", "running")], now + SETTLED),
             Some(SETTLED),
             "a new claim restarts the timer"
         );
         let healthy = TaskRow { health: Some("healthy".into()), ..row("c", "running") };
-        assert_eq!(settling.left(&[healthy], now), None);
-        settling.pass_over(&[row("old", "running")]);
-        assert_eq!(settling.left(&[row("old", "running")], now), None);
+        assert_eq!(readiness.left(&[healthy], now), None);
+        readiness.ignore_existing(&[row("old", "running")]);
+        assert_eq!(readiness.left(&[row("old", "running")], now), None);
     }
 
     #[test]
@@ -135,21 +135,21 @@ mod tests {
             (Some(sick), false),
             (Some(row("new", "running")), true),
         ] {
-            let mut settling = settling();
-            settling.pass_over(std::slice::from_ref(&old));
+            let mut readiness = readiness();
+            readiness.ignore_existing(std::slice::from_ref(&old));
             let rows: Vec<TaskRow> = [old.clone()].into_iter().chain(new).collect();
-            assert!(!settling.has_canaries("shop.web", &rows, now), "{rows:?}");
-            assert_eq!(settling.has_canaries("shop.web", &rows, now + SETTLED), are_there, "{rows:?}");
+            assert!(!readiness.has_canaries("shop.web", &rows, now), "{rows:?}");
+            assert_eq!(readiness.has_canaries("shop.web", &rows, now + SETTLED), are_there, "{rows:?}");
         }
     }
 
     #[test]
     fn three_exits_are_a_crash_loop() {
-        let mut settling = settling();
+        let mut readiness = readiness();
         let rows = [row("a", "exited"), row("b", "exited"), row("c", "exited"), row("d", "running")];
-        let crash = settling.crash(&rows).unwrap();
+        let crash = readiness.crash(&rows).unwrap();
         assert_eq!(crash.to_string(), "shop.web.1 keeps crashing: it ended 3 times; last state: exited (1)");
-        settling.pass_over(&rows[..1]);
-        assert_eq!(settling.crash(&rows), None);
+        readiness.ignore_existing(&rows[..1]);
+        assert_eq!(readiness.crash(&rows), None);
     }
 }
