@@ -45,7 +45,7 @@ pub struct Args {
     #[command(flatten)]
     pub endpoint: EndpointArgs,
     /// Output format of the data on stdout.
-    #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
+    #[arg(short, long, global = true, display_order = 100, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Format,
     #[command(subcommand)]
     pub subcommand: CliCommand,
@@ -55,10 +55,10 @@ pub struct Args {
 #[derive(Debug, Group)]
 pub struct EndpointArgs {
     /// Connect to the peer at `http://HOST:PORT`; requires `RIALTO_API_TOKEN`.
-    #[arg(long, global = true, value_name = "URL", conflicts_with = "socket")]
+    #[arg(long, global = true, display_order = 100, value_name = "URL", conflicts_with = "socket")]
     pub api: Option<String>,
     /// Connect to the peer at this Unix socket [default: the local peer].
-    #[arg(long, global = true, value_name = "PATH")]
+    #[arg(long, global = true, display_order = 100, value_name = "PATH")]
     pub socket: Option<PathBuf>,
 }
 

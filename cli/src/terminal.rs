@@ -15,15 +15,15 @@ pub fn is_there() -> bool {
 
 /// Returns the terminal size of stdout or stderr, or 80 by 24 if neither has one.
 pub fn size() -> Size {
-    let asked = [libc::STDOUT_FILENO, libc::STDERR_FILENO].into_iter().find_map(size_of);
-    asked.unwrap_or(Size { columns: 80, rows: 24 })
+    let result = [libc::STDOUT_FILENO, libc::STDERR_FILENO].into_iter().find_map(size_of);
+    result.unwrap_or(Size { columns: 80, rows: 24 })
 }
 
 fn size_of(descriptor: i32) -> Option<Size> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: `TIOCGWINSZ` writes one `winsize`, and `size` is one.
-    let asked = unsafe { libc::ioctl(descriptor, libc::TIOCGWINSZ, &raw mut size) };
-    (asked == 0 && size.ws_col > 0).then_some(Size { columns: size.ws_col, rows: size.ws_row })
+    let result = unsafe { libc::ioctl(descriptor, libc::TIOCGWINSZ, &raw mut size) };
+    (result == 0 && size.ws_col > 0).then_some(Size { columns: size.ws_col, rows: size.ws_row })
 }
 
 /// Raw mode, in which every key is passed through. Dropping it restores the terminal's settings.

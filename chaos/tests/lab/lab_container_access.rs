@@ -88,7 +88,7 @@ fn exec_cp_stats_and_port_work_from_every_machine() {
     let failed =
         lab.machine(0).cli(&["deploy", "-f", file.to_str().unwrap(), "--app", "crash", "--timeout", "60s"]).unwrap();
     assert_eq!(failed.code, 1, "{failed:?}");
-    assert!(failed.stderr.contains("does not stay up") && failed.stderr.contains("(3)"), "{failed:?}");
+    assert!(failed.stderr.contains("keeps crashing") && failed.stderr.contains("(3)"), "{failed:?}");
     lab.machine(1).ps_until("one task", TIMEOUT, |rows| exactly(rows, "hands", 1)).unwrap();
 }
 

@@ -49,7 +49,7 @@ Examples:
 
 On a terminal, the command shows the plan and asks for confirmation, unless nothing changes. It
 then waits until every replica is ready. A task is ready when it is healthy or, without a health
-check, when it has run for one second. A rollout with canaries is waited for until they are ready.
+check, when it has run for one second. With canaries, it waits only for the canaries.
 
 The exit code is 1 if a task exits three times, or if the rollout is stopped or rolled back. It is
 6 on timeout, and 7 if no known machine could ever run the app."

@@ -100,14 +100,14 @@ fn invalid_arguments_are_rejected() {
 
 #[test]
 fn app_commands_suggest_the_equivalent_for_a_service() {
-    for (line, way_out) in [
+    for (line, hint) in [
         ("rm shop.web", "`rialto stop shop.web`"),
         ("down shop.web", "`rialto stop shop.web`"),
         ("rollback shop.web --to 5f3a", "`rialto rollout rollback shop.web`"),
         ("history shop.web.1", "`rialto events shop.web.1`"),
     ] {
-        let said = read(line).unwrap_err().to_string();
-        assert!(said.contains(way_out), "{line}: {said}");
+        let message = read(line).unwrap_err().to_string();
+        assert!(message.contains(hint), "{line}: {message}");
     }
 }
 
@@ -134,14 +134,14 @@ fn an_invalid_run_command_is_recognized() {
 
 #[test]
 fn every_command_has_examples() {
-    fn look(command: &clap::Command) {
+    fn check(command: &clap::Command) {
         for subcommand in command.get_subcommands() {
             let help = subcommand.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(help.contains("Example"), "{}", subcommand.get_name());
-            look(subcommand);
+            check(subcommand);
         }
     }
-    look(&Args::command());
+    check(&Args::command());
 }
 
 #[test]

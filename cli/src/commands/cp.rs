@@ -186,7 +186,7 @@ pub(super) async fn push(
         tokio::select! {
             piece = pieces.recv(), if broken.is_none() => match piece {
                 Some(bytes) => {
-                    if let Err(error) = writer.report(&Frame::Input(bytes)).await {
+                    if let Err(error) = writer.say(&Frame::Input(bytes)).await {
                         // Keep reading: the peer may still send the reason why it stopped.
                         broken = Some(error);
                     }
@@ -204,7 +204,7 @@ pub(super) async fn push(
         }
     }
     packing.await.map_err(io::Error::other)?.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    writer.report(&Frame::InputEnd).await?;
+    writer.say(&Frame::InputEnd).await?;
     receive(&mut reader, |_| async { Ok(()) }).await
 }
 

@@ -78,7 +78,7 @@ fn spawn_writer(mut writer: SessionWriter) -> (mpsc::Sender<Frame>, mpsc::Sender
                 else => return,
             };
             // The reading side reports a broken connection.
-            if writer.report(&frame).await.is_err() {
+            if writer.say(&frame).await.is_err() {
                 return;
             }
         }

@@ -60,10 +60,10 @@ pub async fn long_poll<T>(timeout: Duration, request: impl AsyncFn(Duration) -> 
 pub async fn retry<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     let mut outage: Option<Instant> = None;
     loop {
-        let asked = Instant::now();
+        let sent = Instant::now();
         match request().await {
             Err(error) if matches!(error.code(), None | Some(ErrorCode::Busy)) => {
-                let since = outage_start(outage, &error, asked, Instant::now());
+                let since = outage_start(outage, &error, sent, Instant::now());
                 if since.elapsed() >= OUTAGE_MAX {
                     return Err(error);
                 }
@@ -75,9 +75,9 @@ pub async fn retry<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, 
     }
 }
 
-/// Returns the start of the current outage, given a request that was sent at `asked` and failed at `now`.
-fn outage_start(before: Option<Instant>, error: &Error, asked: Instant, now: Instant) -> Instant {
-    let was_there = matches!(error, Error::BrokeOff { .. } | Error::Refused(_)) && now - asked >= REACHED_AFTER;
+/// Returns the start of the current outage, given a request that was sent at `sent` and failed at `now`.
+fn outage_start(before: Option<Instant>, error: &Error, sent: Instant, now: Instant) -> Instant {
+    let was_there = matches!(error, Error::BrokeOff { .. } | Error::Refused(_)) && now - sent >= REACHED_AFTER;
     before.filter(|_| !was_there).unwrap_or(now)
 }
 
@@ -105,14 +105,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_retry_does_not_extend_the_timeout() {
-        let asked = RefCell::new(Vec::new());
+        let sent = RefCell::new(Vec::new());
         let answer = long_poll(Duration::from_secs(60), async |at_most| {
-            asked.borrow_mut().push(at_most);
-            if asked.borrow().len() == 1 { Err(Error::NoPeer(Vec::new())) } else { Ok(()) }
+            sent.borrow_mut().push(at_most);
+            if sent.borrow().len() == 1 { Err(Error::NoPeer(Vec::new())) } else { Ok(()) }
         });
         assert_eq!(answer.await, Ok(()));
-        let asked = asked.into_inner();
-        assert!(asked[1] <= asked[0] - RETRY_INTERVAL, "{asked:?}");
+        let sent = sent.into_inner();
+        assert!(sent[1] <= sent[0] - RETRY_INTERVAL, "{sent:?}");
     }
 
     #[test]
@@ -120,15 +120,15 @@ mod tests {
         let broke_off = Error::BrokeOff { peer: "m1".into(), why: "it went down".into() };
         let silent = Error::Silent { peer: "m1".into(), seconds: 30 };
         let before = Instant::now();
-        let asked = before + RETRY_INTERVAL;
+        let sent = before + RETRY_INTERVAL;
         for (error, kept, is_new_outage) in [
             (&broke_off, REACHED_AFTER, true),
             (&broke_off, Duration::ZERO, false),
             (&silent, OUTAGE_MAX, false),
             (&Error::NoPeer(Vec::new()), REACHED_AFTER, false),
         ] {
-            let since = if is_new_outage { asked + kept } else { before };
-            assert_eq!(outage_start(Some(before), error, asked, asked + kept), since, "{error:?}");
+            let since = if is_new_outage { sent + kept } else { before };
+            assert_eq!(outage_start(Some(before), error, sent, sent + kept), since, "{error:?}");
         }
     }
 }

@@ -97,7 +97,7 @@ impl Peer {
     /// Listens on a socket in the given directory and passes every request to `handle`.
     pub fn start(dir: &Path, handle: impl Fn(&Request, Responder) + Send + Sync + 'static) -> Self {
         let socket = dir.join("peer.sock");
-        let listener = UnixListener::bind(&socket).expect("the folder is writable");
+        let listener = UnixListener::bind(&socket).expect("the directory is writable");
         let request = Arc::new(Mutex::new(Vec::new()));
         let (handle, log) = (Arc::new(handle), request.clone());
         std::thread::spawn(move || {
