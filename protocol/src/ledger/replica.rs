@@ -191,8 +191,9 @@ impl Ledger {
     pub fn is_news(&self, frame: &Frame) -> bool {
         self.owner(&frame.owner).is_none_or(|owner| {
             let last = frame.last().min(owner.last.unwrap_or(u64::MAX));
-            owner.complete < last
-                && (owner.complete >= frame.prev || (frame.prev + 1..=last).any(|seq| !owner.holds(seq)))
+            // The frame is not validated yet. If its numbers overflow it counts as new, and validation rejects it.
+            let has_gap = || frame.prev.checked_add(1).is_none_or(|first| (first..=last).any(|seq| !owner.holds(seq)));
+            owner.complete < last && (owner.complete >= frame.prev || has_gap())
         })
     }
 

@@ -53,6 +53,16 @@ fn exchange(from: &Ledger, to: &mut Ledger) {
     }
 }
 
+#[test]
+fn a_frame_whose_sequence_numbers_overflow_is_passed_on_to_validation() {
+    let mut frame = frames(&[(1, true)]).remove(0);
+    let mut ledger = Ledger::default();
+    ledger.take_frame(&frame);
+    frame.prev = u64::MAX;
+    assert!(ledger.is_news(&frame));
+    assert!(!frame.is_sound());
+}
+
 proptest! {
     /// Whatever frames arrive, in whatever order, one exchange makes the receiver whole; and it
     /// never resurrects what the sender has forgotten.
