@@ -1,4 +1,5 @@
-//! People: some write and read numbers, some queue for the lock, hold it for a while, and give it back or go silent.
+//! Simulated clients. Half read and write integer registers. The others queue for the lock, hold it for a while, and
+//! then release it or let their lease expire.
 
 use rialto_locks::kv::{Answer, By, Compare, Delete, LeaseState, Op, Order, Put, Range, Relation, Span, Target, Txn};
 use rialto_locks::wire::Ask;
@@ -8,32 +9,32 @@ use rialto_sim::Dice;
 use crate::history::{self, Act};
 use crate::lock::Lock;
 
-/// How many keys have numbers.
+/// The number of register keys.
 pub const KEYS: usize = 3;
-/// The lease of whoever queues for the lock, seconds.
+/// The TTL of a lock client's lease, in seconds.
 const TTL_SECONDS: i64 = 3;
-/// What a holder takes off its lease for clocks that differ: 2 %.
+/// The share of the TTL that a holder subtracts to allow for clock drift.
 const MARGIN_PERCENT: u64 = 2;
-/// Leases have the numbers from here on.
+/// The lowest lease ID.
 const FIRST_LEASE: i64 = 1_000;
 
-/// What a client wants of its replica.
+/// A request from a client to its replica.
 #[derive(Clone, Debug)]
 pub enum Want {
     Ask(Ask),
     Read(Range),
 }
 
-/// One client. It has one question at a time.
+/// A client, which has at most one request in flight.
 pub struct Client {
     at: usize,
     dice: Dice,
-    /// Its clock's rate, in millionths.
+    /// The rate of the client's clock, in millionths of real time.
     rate: u64,
     doing: Doing,
-    /// The replica that it asks.
+    /// The replica that the client uses.
     home: Option<usize>,
-    /// When its present question was put, µs.
+    /// When the current request was sent, in µs.
     asked: u64,
     queue: Queue,
 }
@@ -49,23 +50,23 @@ enum Doing {
     Release,
 }
 
-/// Where a client stands with the lock.
+/// A client's state in the lock queue.
 #[derive(Clone, Copy, Debug, Default)]
 struct Queue {
-    /// 0: it has none.
+    /// The lease ID, or 0 for none.
     lease: i64,
-    /// When its lease certainly ends by its own reckoning, µs of true time.
+    /// When the client considers its lease expired, in µs of true time.
     until: u64,
-    /// Of its place in the queue; 0: it has none.
+    /// The fencing token of the client's queue position, or 0 for none.
     token: i64,
     holds: bool,
     leases: i64,
 }
 
-/// What a client's answer was good for.
+/// The result of handling a response.
 #[derive(Default)]
 pub struct Heard {
-    /// Of a key.
+    /// A finished operation on a register, with the register's index.
     pub op: Option<(usize, history::Op)>,
     pub broken: Option<String>,
 }
@@ -85,12 +86,12 @@ impl Client {
         Self { at, dice, rate, doing: Doing::Nothing, home: None, asked: 0, queue: Queue::default() }
     }
 
-    /// True of those who queue for the lock.
+    /// Whether this client queues for the lock.
     fn queues(&self) -> bool {
         self.at % 2 == 1
     }
 
-    /// How long it waits until its next question, µs.
+    /// Draws the delay until the next request, in µs.
     pub fn pause(&mut self) -> u64 {
         let mean = if self.queues() { 60_000 } else { 120_000 };
         1_000 + self.dice.exponential(mean)
@@ -100,7 +101,7 @@ impl Client {
         !matches!(self.doing, Doing::Nothing)
     }
 
-    /// Which of so many replicas it asks: the same one for a while, as whoever asks at its own machine does.
+    /// Picks a replica. A client keeps the same one for a while, like a client that uses its local peer.
     pub fn choose(&mut self, nodes: usize) -> usize {
         if self.home.is_none() || self.dice.chance(0.05) {
             self.home = Some(self.dice.below(nodes as u64) as usize);
@@ -108,7 +109,7 @@ impl Client {
         self.home.unwrap_or_default()
     }
 
-    /// Its next question.
+    /// Returns the client's next request.
     pub fn next(&mut self, now: u64, unique: u64, lock: &mut Lock) -> Option<Want> {
         self.asked = now;
         if self.queues() { self.next_of_queue(now, lock) } else { Some(self.next_act(unique)) }
@@ -120,7 +121,7 @@ impl Client {
             0 => (Act::Write(unique), Want::Ask(Ask::Write(write(key, unique)))),
             1 => (Act::Read(0), Want::Read(Range::of(Span::one(register(key))))),
             _ => {
-                // Numbers are given in order: one of the last is likely to be there.
+                // Written values increase, so the register probably holds a recent one.
                 let old = unique.saturating_sub(1 + self.dice.below(4));
                 (Act::Swap(old, unique, false), Want::Ask(Ask::Write(swap(key, old, unique))))
             }
@@ -131,7 +132,7 @@ impl Client {
 
     fn next_of_queue(&mut self, now: u64, lock: &mut Lock) -> Option<Want> {
         if self.queue.lease != 0 && self.queue.until <= now {
-            // It has given up: what it had is over, as far as it knows.
+            // The lease has expired on the client's clock, so the client has lost its position.
             lock.release(self.at);
             self.queue = Queue { leases: self.queue.leases, ..Queue::default() };
         }
@@ -150,7 +151,7 @@ impl Client {
                 Range { limit: 1, by: By::Created, order: Order::Ascending, ..Range::of(Span::prefix("lock/")) };
             (Doing::Look, Want::Read(range))
         } else if self.dice.chance(0.02) {
-            // From now on it does not rely on the lock, whatever comes of its question.
+            // The client stops relying on the lock now, whatever the outcome of the request.
             lock.release(self.at);
             self.queue.holds = false;
             self.queue.until = now;
@@ -175,13 +176,13 @@ impl Client {
         Op::Txn(Txn { compare: vec![compare], success: vec![Op::Put(put), get.clone()], failure: vec![get] })
     }
 
-    /// Its question could not be put: nothing can come of it. `elsewhere`: that replica is none to ask.
+    /// Records that the request could not be sent. With `elsewhere`, the client switches to another replica.
     pub fn not_put(&mut self, elsewhere: bool) {
         self.doing = Doing::Nothing;
         self.home = self.home.filter(|_| !elsewhere);
     }
 
-    /// Nothing certain was heard, and nothing more will be.
+    /// Abandons the current request, whose outcome stays unknown.
     pub fn give_up(&mut self) -> Heard {
         self.home = None;
         let mut heard = Heard::default();
@@ -194,7 +195,7 @@ impl Client {
         heard
     }
 
-    /// An answer.
+    /// Handles a response.
     pub fn hear(&mut self, now: u64, answer: Result<Applied, Refusal>, lock: &mut Lock) -> Heard {
         let answer = match answer {
             Ok(applied) => applied.answer,
@@ -205,7 +206,7 @@ impl Client {
                 self.doing = Doing::Nothing;
                 return Heard::default();
             }
-            // Nothing was done.
+            // The request had no effect.
             Err(_) => {
                 self.doing = Doing::Nothing;
                 return Heard::default();
@@ -232,7 +233,7 @@ impl Client {
                 self.queue.lease = id;
                 self.queue.until = self.end();
             }
-            // What was over before the answer came stays over.
+            // A renewal that arrives after the lease expired does not revive it.
             (Doing::Renew, Answer::Lease(LeaseState { .. })) if self.queue.until > now => {
                 self.queue.until = self.queue.until.max(self.end());
                 if self.queue.holds {
@@ -256,8 +257,8 @@ impl Client {
         Ok(())
     }
 
-    /// When a lease that was granted or renewed with the present question certainly ends: it is reckoned from when the
-    /// question was put, by the client's own clock.
+    /// Computes the deadline of a lease that the current request granted or renewed. It counts from the time of the
+    /// request, on the client's clock.
     fn end(&self) -> u64 {
         let own = TTL_SECONDS as u64 * 1_000_000 * (100 - MARGIN_PERCENT) / 100;
         self.asked + own * 1_000_000 / self.rate

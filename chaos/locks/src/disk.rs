@@ -1,5 +1,5 @@
-//! A disk: what was not on it yet when its machine lost power is gone. What comes while it writes it writes next, all at
-//! once, as the peers' does.
+//! A simulated disk that loses unsynced writes on power loss. Like the real log, it commits all writes that queued up
+//! during one sync in the next one.
 
 use std::collections::VecDeque;
 
@@ -7,16 +7,16 @@ use rialto_locks::consensus::{Saved, Writes};
 
 #[derive(Default)]
 pub struct Disk {
-    /// What survives.
+    /// The durable state.
     pub safe: Saved,
-    /// What is on its way, in order.
+    /// The writes that are not durable yet, in order.
     queue: VecDeque<Writes>,
-    /// So many of them are being written now.
+    /// The number of queued writes in the current sync.
     writing: usize,
 }
 
 impl Disk {
-    /// Takes a write; true: it begins to write now.
+    /// Queues a write. Returns `true` if this starts a sync.
     pub fn take(&mut self, writes: Writes) -> bool {
         self.queue.push_back(writes);
         self.writing == 0 && self.begin()
@@ -27,7 +27,7 @@ impl Disk {
         self.writing > 0
     }
 
-    /// What it wrote is safe now: the highest number of it. True: it begins to write what has come meanwhile.
+    /// Completes the current sync. Returns the highest durable write number and whether another sync starts.
     pub fn sync(&mut self) -> (u64, bool) {
         let mut number = 0;
         for writes in self.queue.drain(..self.writing) {
@@ -37,7 +37,7 @@ impl Disk {
         (number, self.begin())
     }
 
-    /// Power is lost.
+    /// Drops the writes that are not durable, as a power loss does.
     pub fn crash(&mut self) {
         self.queue.clear();
         self.writing = 0;

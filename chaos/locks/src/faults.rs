@@ -1,31 +1,31 @@
-//! What goes wrong.
+//! The faults that the simulator injects, and their random selection.
 
 use rialto_sim::Dice;
 
-/// Something goes wrong for a while.
+/// A fault. All but `Depart` are temporary.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// A machine loses power, and comes back.
+    /// A machine loses power and restarts later.
     Crash { node: usize, for_ms: u64 },
-    /// It runs nothing, and then goes on as if nothing had been.
+    /// A machine is paused and resumes without noticing.
     Pause { node: usize, for_ms: u64 },
-    /// These hear the others no more, and are heard no more.
+    /// A partition separates the marked machines from the others.
     Part { side: Vec<bool>, for_ms: u64 },
-    /// One way between two is cut.
+    /// One direction between two machines is cut.
     OneWay { from: usize, to: usize, for_ms: u64 },
-    /// Of all messages, so many in a hundred are lost.
+    /// This percentage of all messages is lost.
     Lose { percent: u64, for_ms: u64 },
     /// A disk is slow.
     SlowDisk { node: usize, for_ms: u64 },
-    /// A machine stands still, and is cut off when it goes on: as one is that was moved, or whose cable went meanwhile.
+    /// A machine is paused and is still partitioned when it resumes, as after a live migration or a cable fault.
     Stray { node: usize, for_ms: u64, cut_ms: u64 },
-    /// Disks are slow, and then their machines lose power all at once.
+    /// Several disks become slow, and then their machines lose power at the same time.
     Blackout { side: Vec<bool>, after_ms: u64, for_ms: u64 },
-    /// A machine leaves for good.
+    /// A machine leaves the cluster permanently.
     Depart { node: usize },
 }
 
-/// Of all that may go wrong one thing alone, for bugs that only it brings out.
+/// A single kind of fault to inject, for bugs that only this kind exposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Only {
     Stray,
@@ -34,7 +34,7 @@ pub enum Only {
 
 impl Fault {
     pub fn draw(dice: &mut Dice, nodes: usize, leader: Option<usize>, only: Option<Only>) -> Self {
-        // Whoever leads is the most worthwhile victim.
+        // Faults on the leader find the most bugs.
         let any = dice.below(nodes as u64) as usize;
         let node = if dice.chance(0.5) { leader.unwrap_or(any) } else { any };
         let for_ms = dice.between(100, 8_000);

@@ -1,15 +1,15 @@
-//! What clients did, and what they were told.
+//! The history of client operations and their results, as input for the linearizability checker.
 
-/// What was done to a key whose value is a number; 0: there is none.
+/// An operation on an integer register. The value 0 stands for a missing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
     Write(u64),
     Read(u64),
-    /// If it was the first it becomes the second; whether it did.
+    /// A compare-and-swap: the expected value, the new value, and whether it succeeded.
     Swap(u64, u64, bool),
 }
 
-/// One act. Whoever was told nothing certain does not know whether it was done, or when: it has no end.
+/// An operation with its start and end time. It has no end if its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Op {
     pub begun: u64,
@@ -18,7 +18,7 @@ pub struct Op {
 }
 
 impl Act {
-    /// The value that was there before it, where its answer tells.
+    /// The value that the operation read or compared with.
     pub fn sees(self) -> Option<u64> {
         match self {
             Act::Read(seen) => Some(seen),
@@ -27,7 +27,7 @@ impl Act {
         }
     }
 
-    /// The value that it may leave.
+    /// The value that the operation may have written.
     pub fn leaves(self) -> Option<u64> {
         match self {
             Act::Write(new) | Act::Swap(_, new, _) => Some(new),
@@ -35,7 +35,8 @@ impl Act {
         }
     }
 
-    /// What the value is afterwards, if this is what the act comes to on `value`. `known`: its answer is.
+    /// Applies the operation to `value`. Returns the new value, or `None` if the recorded result is impossible. `known`
+    /// is `false` if no result was received.
     pub fn on(self, value: u64, known: bool) -> Option<u64> {
         match self {
             Act::Write(new) => Some(new),

@@ -1,11 +1,15 @@
-//! The lock group in a virtual world: the replicas that peers run, on virtual machines with disks that forget, wires
-//! that lose, clocks that drift and processors that stop; people who write, read, and queue for a lock; and what has
-//! to hold of all that whatever happens:
+//! A deterministic simulator for the lock group.
 //!
-//! - what each key was seen to be is linearizable ([`linear`]);
-//! - nobody holds the lock while another believes to hold it, and each holder's token is higher than the last's;
-//! - replicas that have applied as much hold the same bytes;
-//! - when all is well again everybody is served.
+//! It runs the production replicas on simulated machines with power loss, message loss, clock drift and pauses. Clients
+//! read, write and queue for a lock. The simulator checks these invariants:
+//!
+//! - The history of each key is linearizable.
+//! - No two clients believe at the same time that they hold the lock, and each holder's token is higher than the last.
+//! - Replicas that have applied the same number of entries hold identical bytes.
+//! - After the faults end, every client is served.
+//!
+//! [`run`] runs one seed of the event loop in `world`, which drives `clients`, `disk` and `faults`. `lock` checks
+//! mutual exclusion, and [`linearizability`] checks each [`history`].
 
 mod clients;
 mod disk;

@@ -1,28 +1,28 @@
-//! Whether a history is linearizable: the search of Wing and Gong, with Lowe's memory of what was tried.
+//! A linearizability checker: the search of Wing and Gong, with Lowe's memoization.
 //!
-//! An act may be taken as done at any moment between its beginning and its end. The search takes next any act that
-//! began before all that are left have ended, and goes back where that leads nowhere. It never looks twice at the same
-//! set of acts done with the same value.
+//! An operation may take effect at any time between its start and its end. The search picks any operation that started
+//! before the earliest end of the remaining ones, and backtracks on failure. It never visits the same set of completed
+//! operations with the same value twice.
 
 use std::collections::HashSet;
 
 use crate::history::Op;
 
-/// So many states are tried; beyond, nothing is known.
+/// The search gives up after this many states.
 const STATES_MAX: usize = 3_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
     Violated,
-    /// The search was too long.
+    /// The search exceeded its limit.
     Undecided,
 }
 
-/// Checks the history of one key, which begins as 0.
+/// Checks the history of one register, whose initial value is 0.
 pub fn check(ops: &[Op]) -> Verdict {
-    // An act without an answer, of which nobody has seen anything, was perhaps never done: without such acts the search
-    // is short. Where it finds no order they may be needed.
+    // An operation with an unknown outcome whose value was never observed may not have happened. The search is much
+    // shorter without those, so they are included only if the first search fails.
     let is_seen = |value: u64| ops.iter().any(|op| op.act.sees() == Some(value));
     let likely = ops.iter().filter(|op| op.ended.is_some() || op.act.leaves().is_some_and(is_seen));
     match search(&likely.copied().collect::<Vec<_>>()) {
@@ -37,7 +37,7 @@ fn search(ops: &[Op]) -> Verdict {
     let certain = ops.iter().filter(|op| op.ended.is_some()).count();
     let mut tried: HashSet<(Vec<u64>, u64)> = HashSet::new();
     let mut done = Done { bits: vec![0; ops.len().div_ceil(64)], certain: 0 };
-    // The acts taken so far, the value before each, and those that could be taken instead.
+    // The operations taken so far, each with the value before it. `choices` holds the alternatives at each depth.
     let mut path: Vec<(usize, u64)> = Vec::new();
     let mut value = 0;
     let mut choices = vec![candidates(&ops, &done)];
@@ -67,7 +67,7 @@ fn search(ops: &[Op]) -> Verdict {
     Verdict::Linearizable
 }
 
-/// Acts that are done.
+/// The set of linearized operations.
 struct Done {
     bits: Vec<u64>,
     /// How many of them have an end.
@@ -90,7 +90,7 @@ impl Done {
     }
 }
 
-/// What may be done next; the best guess last: what ended first, and what has no end only if all else fails.
+/// Lists the operations that may come next, best guess last. The earliest end is best, and no end is worst.
 fn candidates(ops: &[Op], done: &Done) -> Vec<usize> {
     let left = || (0..ops.len()).filter(|at| !done.has(*at));
     let first_end = left().filter_map(|at| ops[at].ended).min().unwrap_or(u64::MAX);

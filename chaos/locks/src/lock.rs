@@ -1,15 +1,15 @@
-//! Who believes to hold the lock: the promise that no two do at once, and that tokens rise.
+//! The mutual exclusion invariant: no two clients believe that they hold the lock at once, and tokens increase.
 
-/// A belief.
+/// A client's belief that it holds the lock.
 #[derive(Clone, Copy, Debug)]
 struct Belief {
     client: usize,
     token: i64,
-    /// By true time, µs.
+    /// When the belief ends, in µs of true time.
     until: u64,
 }
 
-/// The lock as an onlooker sees it who knows the true time.
+/// The lock as seen by an observer who knows the true time.
 #[derive(Default)]
 pub struct Lock {
     held: Option<Belief>,
@@ -18,7 +18,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// A client believes from now on, until then unless it renews.
+    /// Records that a client believes it holds the lock until `until`. Returns an error if that violates the invariant.
     pub fn take(&mut self, now: u64, client: usize, token: i64, until: u64) -> Result<(), String> {
         if until <= now {
             return Ok(());
@@ -32,7 +32,10 @@ impl Lock {
             ));
         }
         if token <= self.last_token {
-            return Err(format!("token {token} of client {client} comes after token {}", self.last_token));
+            return Err(format!(
+                "token {token} of client {client} is not higher than the previous token {}",
+                self.last_token
+            ));
         }
         self.last_token = token;
         self.held = Some(Belief { client, token, until });

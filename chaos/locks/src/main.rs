@@ -1,6 +1,6 @@
-//! `locks-sim`: runs seeds of the lock group's world, on every core.
+//! `locks-sim`: runs seeds of the lock group simulator on all cores.
 //!
-//! A seed that fails is printed with what broke; `locks-sim --seeds N` replays it exactly.
+//! A failing seed is printed with its violations. `locks-sim --seeds N` replays it exactly.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -12,27 +12,27 @@ use rialto_locks::plant::Plant;
 use rialto_locks_sim::{Only, Outcome, Settings, run};
 
 #[derive(Parser)]
-#[command(about = "Runs Rialto's lock group in a virtual world, and breaks it", version)]
+#[command(about = "Simulate Rialto's lock group under injected faults and check its invariants", version)]
 struct Args {
-    /// The seeds, both ends included: 1..200, or one.
+    /// Seeds to run: an inclusive range such as 1..200, or a single seed.
     #[arg(long, default_value = "1..100", value_parser = seeds)]
     seeds: (u64, u64),
-    /// How many machines.
+    /// Number of machines.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u8).range(1..=12))]
     peers: u8,
-    /// How many clients; every other queues for the lock.
+    /// Number of clients. Every second one queues for the lock.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=32))]
     clients: u8,
-    /// For how long things go wrong, virtual seconds.
+    /// Duration of the fault phase, in simulated seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Plants a bug, which must be caught: stale-read, double-grant, blind-renewal, hasty-promise.
+    /// Inject a bug that the checks must detect: stale-read, double-grant, blind-renewal or hasty-promise.
     #[arg(long, value_parser = plant)]
     plant: Option<Plant>,
-    /// Nothing but this goes wrong.
+    /// Inject only this kind of fault.
     #[arg(long)]
     only: Option<Only>,
-    /// Prints a line for each seed.
+    /// Print a line for each seed.
     #[arg(long)]
     verbose: bool,
 }
@@ -41,11 +41,18 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
     let number = |text: &str| text.trim().parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     let (first, last) = (number(first)?, number(last)?);
-    if first > last { Err(format!("{first} is beyond {last}")) } else { Ok((first, last)) }
+    if first > last {
+        Err(format!("the start of the range, {first}, is greater than its end, {last}"))
+    } else {
+        Ok((first, last))
+    }
 }
 
 fn plant(name: &str) -> Result<Plant, String> {
-    Plant::ALL.into_iter().find(|plant| plant.name() == name).ok_or_else(|| format!("no plant is called {name}"))
+    Plant::ALL
+        .into_iter()
+        .find(|plant| plant.name() == name)
+        .ok_or_else(|| format!("unknown injected bug {name}; see --help for the names"))
 }
 
 fn main() -> ExitCode {
@@ -64,18 +71,24 @@ fn main() -> ExitCode {
                     let (nodes, clients) = (usize::from(args.peers), usize::from(args.clients));
                     let settings =
                         Settings { seed, nodes, clients, seconds: args.seconds, plant: args.plant, only: args.only };
-                    // An assertion of the library's that fails is a broken promise, too.
-                    let panicked = |_| Outcome { broken: vec!["it panicked".into()], ..Outcome::default() };
+                    // A failed assertion in the Raft library also counts as a violation.
+                    let panicked = |_| Outcome { broken: vec!["the simulation panicked".into()], ..Outcome::default() };
                     let outcome = std::panic::catch_unwind(|| run(settings)).unwrap_or_else(panicked);
-                    count(&mut total.lock().expect("nobody panics with the lock"), seed, outcome, args.verbose);
+                    count(
+                        &mut total.lock().expect("no thread panics while it holds the mutex"),
+                        seed,
+                        outcome,
+                        args.verbose,
+                    );
                 }
             });
         }
     });
-    let (all, failed) = total.into_inner().expect("nobody panics with the lock");
+    let (all, failed) = total.into_inner().expect("no thread panics while it holds the mutex");
     let seeds = args.seeds.1 - args.seeds.0 + 1;
     println!(
-        "{seeds} seeds, {failed} failed: {} acts on keys, {} grants of the lock, {} terms, up to {} voters, {} keys undecided, {:.1} s",
+        "{seeds} seeds, {failed} failed: {} key operations, {} lock grants, {} terms, up to {} voters, {} keys \
+             undecided, {:.1} s",
         all.acts,
         all.grants,
         all.terms,

@@ -1,4 +1,4 @@
-//! The world: machines, wires, time. Everything in it follows from the seed.
+//! The event loop with its machines, network and clock. The seed determines everything in it.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,15 @@ use crate::history::Op;
 use crate::linear::{self, Verdict};
 use crate::lock::Lock;
 
-/// All is well for so long at the beginning, and again at the end, µs.
+/// The length of the fault-free phases at the start and the end, in µs.
 const CALM: u64 = 6_000_000;
-/// News of who lives come so often, µs.
+/// The interval of membership updates, in µs.
 const NEWS_EVERY: u64 = 500_000;
-/// A client that has heard nothing for so long asks no more, µs.
+/// The timeout of a client request, in µs.
 const PATIENCE: u64 = 6_000_000;
-/// News of this world are quicker than those of peers: voters are to be replaced within its time.
+/// Reported uptimes and downtimes are multiplied by this, so that voters are replaced within a short run.
 const NEWS_HASTE: u64 = 8;
-/// Nobody here makes a group anew.
+/// The only epoch: this simulator never forces a new group.
 const EPOCH: u64 = 1;
 
 #[derive(Clone, Copy, Debug)]
@@ -31,39 +31,39 @@ pub struct Settings {
     pub seed: u64,
     pub nodes: usize,
     pub clients: usize,
-    /// For how long things go wrong, seconds.
+    /// The duration of the fault phase, in seconds.
     pub seconds: u64,
     pub plant: Option<Plant>,
-    /// Nothing but this goes wrong.
+    /// If set, the only kind of fault to inject.
     pub only: Option<Only>,
 }
 
-/// What came of a seed.
+/// The result of one seed.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub broken: Vec<String>,
-    /// Acts on keys, grants of the lock, and changes of leaders.
+    /// The number of operations on keys. `grants` counts lock grants, and `terms` is the highest Raft term.
     pub acts: usize,
     pub grants: u64,
     pub terms: u64,
-    /// The most voters there were.
+    /// The highest number of voters.
     pub voters: usize,
-    /// Keys whose history was too long to search.
+    /// The number of keys whose history was too long to check.
     pub undecided: usize,
 }
 
 struct Machine {
     replica: Option<Replica>,
     disk: Disk,
-    /// Its clock's rate, in millionths.
+    /// The rate of the machine's clock, in millionths of real time.
     rate: u64,
-    /// How often it was started.
+    /// The number of starts.
     starts: u64,
     paused_until: u64,
     slow_until: u64,
     since: u64,
     departed: bool,
-    /// The entry after which its state was last compared.
+    /// The applied index at which the state was last compared.
     compared: u64,
 }
 
@@ -86,17 +86,17 @@ pub struct World {
     last_event: u64,
     machines: Vec<Machine>,
     clients: Vec<Client>,
-    /// The question of each client, and the machine that was asked.
+    /// The client and the machine of each request in flight.
     questions: BTreeMap<u64, (usize, usize)>,
     last_question: u64,
-    /// Wires that are cut, until when.
+    /// The cut links, each with the time at which it is restored.
     cuts: BTreeMap<(usize, usize), u64>,
     lossy: (u64, u64),
     wires: Dice,
     fate: Dice,
     histories: Vec<Vec<Op>>,
     lock: Lock,
-    /// What the state was after so many entries.
+    /// For each applied index, the first machine that reached it and its encoded store.
     states: BTreeMap<u64, (usize, Vec<u8>)>,
     outcome: Outcome,
     served_at_end: Vec<bool>,
@@ -174,7 +174,7 @@ impl World {
                     return;
                 }
                 let step = TICK_MS * 1_000 * 1_000_000 / self.machines[node].rate;
-                // A machine that stands still misses its ticks.
+                // A paused machine misses its ticks.
                 if self.machines[node].paused_until > self.now {
                     let until = self.machines[node].paused_until;
                     return self.at(until, Event::Tick { node, start });
@@ -267,7 +267,9 @@ impl World {
                     self.begin_to_write(node);
                 }
             }
-            Output::Replace { .. } => self.broken(format!("machine {node} began anew, and nobody had asked for it")),
+            Output::Replace { .. } => {
+                self.broken(format!("machine {node} replaced its log although no new group was forced"))
+            }
             Output::Answer { ticket, answer } => {
                 if let Some((client, _)) = self.questions.remove(&ticket) {
                     let now = self.now;
@@ -329,7 +331,7 @@ impl World {
         self.at(now + PATIENCE, Event::GiveUp { client, question });
         let ticket = question;
         let machine = &self.machines[node];
-        // Peers that do not vote bring their clients to one that does.
+        // A non-voter forwards clients to a voter, so the client retries elsewhere.
         let votes = machine.replica.as_ref().is_some_and(|replica| replica.group().voters.contains(&(node as u64 + 1)));
         if !votes || machine.paused_until > now {
             self.questions.remove(&question);
@@ -346,7 +348,7 @@ impl World {
         if self.now + CALM >= end {
             return self.heal();
         }
-        // Of those who believe to lead, the one that does.
+        // Of the machines that believe they lead, the one with the highest term does.
         let term = |machine: &Machine| {
             let group = machine.replica.as_ref().map(|replica| replica.group())?;
             (group.is_leader && machine.paused_until <= self.now).then_some(group.term)
@@ -380,7 +382,7 @@ impl World {
             Fault::Lose { percent, for_ms } => self.lossy = (percent, until(for_ms)),
             Fault::SlowDisk { node, for_ms } => self.machines[node].slow_until = until(for_ms),
             Fault::Depart { node } => {
-                // Four at least stay, and those who go do so one by one.
+                // At least four machines stay, and each fault removes only one.
                 let staying = self.machines.iter().filter(|machine| !machine.departed).count();
                 if staying > 4 && self.now > 3 * CALM {
                     self.machines[node].departed = true;
@@ -391,7 +393,7 @@ impl World {
         self.at(self.now + 50_000 + next, Event::Strike);
     }
 
-    /// Cuts all wires between one side and the other.
+    /// Cuts all links between the two sides.
     fn part(&mut self, side: &[bool], until: u64) {
         for from in 0..side.len() {
             for to in (0..side.len()).filter(|to| side[*to] != side[from]) {
@@ -444,16 +446,16 @@ impl World {
         self.at(now + NEWS_EVERY, Event::News);
     }
 
-    /// Replicas that have applied as much must hold the same.
+    /// Checks that replicas with the same applied index hold identical stores.
     fn look_at(&mut self, node: usize) {
         let Some(replica) = &self.machines[node].replica else { return };
         if replica.is_damaged() {
-            return self.broken(format!("machine {node} was sent a state that it cannot read"));
+            return self.broken(format!("machine {node} received a snapshot that it cannot decode"));
         }
         let group = replica.group();
         self.outcome.terms = self.outcome.terms.max(group.term);
         self.outcome.voters = self.outcome.voters.max(group.voters.len());
-        // Every so many entries is enough: what has gone apart stays apart.
+        // Comparing every 16th entry is enough, because diverged stores stay diverged.
         if group.applied == self.machines[node].compared || group.applied % 16 != 0 {
             return;
         }
@@ -482,9 +484,7 @@ impl World {
                 if !served {
                     let stand = |machine: &Machine| machine.replica.as_ref().map(Replica::group);
                     let groups: Vec<_> = self.machines.iter().map(stand).collect();
-                    self.broken(format!(
-                        "client {client} was served no more at the end, when all was well: {groups:?}"
-                    ));
+                    self.broken(format!("client {client} was not served after the faults ended: {groups:?}"));
                 }
             }
         }
@@ -493,7 +493,7 @@ impl World {
             match linear::check(history) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => self.outcome.undecided += 1,
-                Verdict::Violated => self.broken(format!("what key {key} was seen to be is not linearizable")),
+                Verdict::Violated => self.broken(format!("the history of key {key} is not linearizable")),
             }
         }
         self.outcome.grants = self.lock.grants;

@@ -1,5 +1,5 @@
-//! The lock group's world holds its promises, sees each planted bug, and repeats itself; its judge of histories agrees
-//! with trying everything.
+//! Tests the lock group simulator: its invariants hold, it detects each injected bug, and it is deterministic. The
+//! linearizability checker is compared with brute force and with stateright.
 
 use rialto_locks::plant::Plant;
 use rialto_locks_sim::history::{Act, Op};
@@ -13,7 +13,7 @@ fn settings(seed: u64) -> Settings {
 }
 
 #[test]
-fn sixty_seeds_break_nothing() {
+fn sixty_seeds_violate_no_invariant() {
     for seed in 1..=60 {
         let outcome = run(settings(seed));
         assert!(outcome.broken.is_empty(), "SEED={seed}: {:?}", outcome.broken);
@@ -23,35 +23,35 @@ fn sixty_seeds_break_nothing() {
 }
 
 #[test]
-fn a_stale_read_and_a_double_grant_are_seen() {
+fn a_stale_read_and_a_double_grant_are_detected() {
     for (plant, word) in [(Plant::StaleRead, "not linearizable"), (Plant::DoubleGrant, "the lock was granted")] {
         let seen = (1..=20).flat_map(|seed| run(Settings { plant: Some(plant), ..settings(seed) }).broken);
-        assert!(seen.into_iter().any(|broken| broken.contains(word)), "{plant:?} was not seen");
+        assert!(seen.into_iter().any(|broken| broken.contains(word)), "{plant:?} was not detected");
     }
 }
 
-/// A leader that was away and does not know that there is another; machines that lose what they had promised.
+/// Two bugs need rare faults: a paused leader that missed its successor, and machines that lose acknowledged writes.
 #[test]
-fn what_few_faults_bring_out_is_seen() {
+fn bugs_that_need_rare_faults_are_detected() {
     for (plant, only) in [(Plant::BlindRenewal, Only::Stray), (Plant::HastyPromise, Only::Blackout)] {
         let only = Some(only);
         let broken =
             |plant, most| (1..=most).any(|seed| !run(Settings { plant, only, ..settings(seed) }).broken.is_empty());
-        assert!(!broken(None, 30), "{only:?} alone breaks something");
-        // A renewal that nobody else knows of does harm in one seed of sixty.
+        assert!(!broken(None, 30), "{only:?} causes a violation without an injected bug");
+        // An unconfirmed renewal causes a violation in about one seed in sixty.
         let panics = std::panic::catch_unwind(|| broken(Some(plant), 300));
-        assert!(panics.unwrap_or(true), "{plant:?} was not seen");
+        assert!(panics.unwrap_or(true), "{plant:?} was not detected");
     }
 }
 
 #[test]
-fn a_seed_repeats_itself() {
+fn a_seed_is_deterministic() {
     let told = |seed| format!("{:?}", run(settings(seed)));
     assert_eq!(told(7), told(7));
     assert_ne!(told(7), told(8));
 }
 
-/// Tries every order, of every choice of those acts that may never have been done.
+/// Checks linearizability by brute force: every order of every subset of the operations with unknown outcomes.
 fn every_order(ops: &[Op], done: u32, value: u64) -> bool {
     let left = |at: &usize| done & 1 << at == 0;
     let all: Vec<usize> = (0..ops.len()).filter(left).collect();
@@ -65,7 +65,7 @@ fn every_order(ops: &[Op], done: u32, value: u64) -> bool {
     })
 }
 
-/// What clients may have been told by one that serves a number, and by one that does not.
+/// Generates a random history, which may or may not be linearizable.
 fn history(dice: &mut Dice, most: u64) -> Vec<Op> {
     (0..dice.between(2, most))
         .map(|_| {
@@ -83,7 +83,7 @@ fn history(dice: &mut Dice, most: u64) -> Vec<Op> {
 }
 
 #[test]
-fn the_judge_agrees_with_trying_everything() {
+fn the_checker_agrees_with_brute_force() {
     let mut dice = Dice::new(1, "histories");
     let mut verdicts = [0; 2];
     for _ in 0..20_000 {
@@ -92,10 +92,10 @@ fn the_judge_agrees_with_trying_everything() {
         assert_eq!(check(&ops) == Verdict::Linearizable, holds, "{ops:?}");
         verdicts[usize::from(holds)] += 1;
     }
-    assert!(verdicts.iter().all(|count| *count > 1_000), "both verdicts are met often: {verdicts:?}");
+    assert!(verdicts.iter().all(|count| *count > 1_000), "both verdicts are frequent: {verdicts:?}");
 }
 
-/// The number, for stateright: what was wanted of it, and what was told.
+/// The sequential specification of a register, for stateright.
 #[derive(Clone, Default)]
 struct Number(u64);
 
@@ -133,8 +133,8 @@ impl SequentialSpec for Number {
     }
 }
 
-/// The verdict of stateright's tester. Each act is a thread's of its own; of what happens at the same time, what begins
-/// comes first.
+/// Returns the verdict of stateright's tester. Each operation has its own thread. At equal times, starts come before
+/// ends.
 fn stateright_says(ops: &[Op]) -> bool {
     let told = |act: Act| match act {
         Act::Write(new) => (Wanted::Write(new), Told::Written),
@@ -149,13 +149,13 @@ fn stateright_says(ops: &[Op]) -> bool {
     for (_, kind, at) in happened {
         let (wanted, answer) = told(ops[at].act);
         let taken = if kind == 0 { tester.on_invoke(at, wanted) } else { tester.on_return(at, answer) };
-        taken.expect("a thread does one thing after the other");
+        taken.expect("each thread has one operation in flight");
     }
     tester.is_consistent()
 }
 
 #[test]
-fn the_judge_agrees_with_staterights() {
+fn the_checker_agrees_with_stateright() {
     let mut dice = Dice::new(2, "histories");
     let mut verdicts = [0; 2];
     for _ in 0..4_000 {
@@ -164,5 +164,5 @@ fn the_judge_agrees_with_staterights() {
         assert_eq!(check(&ops) == Verdict::Linearizable, holds, "{ops:?}");
         verdicts[usize::from(holds)] += 1;
     }
-    assert!(verdicts.iter().all(|count| *count > 200), "both verdicts are met often: {verdicts:?}");
+    assert!(verdicts.iter().all(|count| *count > 200), "both verdicts are frequent: {verdicts:?}");
 }

@@ -1,5 +1,5 @@
-//! When all is well what can be changed step by step is changed once more, and watched: how many tasks it takes away at
-//! once, and where it ends. So a seed that has such apps tells of each what becomes of a change that nothing disturbs.
+//! The rollout phase. After the cluster has settled, each app with a rollout policy is updated once more without
+//! faults. The phase checks how many tasks are down at once and in which state the rollout ends.
 
 use rialto_protocol::event::Request;
 use rialto_protocol::model::{AppSpec, FailureAction};
@@ -7,10 +7,10 @@ use rialto_protocol::model::{AppSpec, FailureAction};
 use crate::invariants::{ROLLOUT, ROLLOUT_ENDS, rollout, rollout_ends, settles};
 use crate::run::Run;
 
-/// A change of a few tasks ends in this time, ms: the longest delay and watch for each, and the time that it takes to stop
-/// and start them.
+/// The timeout of a small rollout, in ms. It covers the longest delay and monitoring period of each task, and the time
+/// to stop and start it.
 const ENDS_MS_MAX: u64 = 120_000;
-/// It has ended when it stays so for this long, ms.
+/// A rollout counts as ended once its state has been stable for this long, in ms.
 const ENDED_MS: u64 = 2_000;
 const STEP_MS: u64 = 50;
 
@@ -18,7 +18,7 @@ impl Run {
     pub(super) fn change_all(&mut self) {
         for name in self.work.rolling() {
             let Some(spec) = self.read(&name) else { continue };
-            // What rests is a person's to bring to its end first.
+            // Skip a rollout that waits for an operator.
             let phase = settles::reader(&self.world).and_then(|view| rollout_ends::phase(&view, &name, "web"));
             if self.world.promises.is_kept() && phase.is_none_or(|phase| phase == "done") {
                 self.change(&name, &spec);
@@ -31,7 +31,7 @@ impl Run {
         let Some(service) = spec.services.get("web").cloned() else { return };
         let wanted = service.replicas as usize;
         let at_once = rollout::at_once(&service.rollout, wanted, is_bad);
-        // One whose number was wrong is not taken for the change's doing.
+        // Tasks that were already missing must not be blamed on the rollout.
         if rollout::running(&self.world, name, "web") < wanted {
             return;
         }
@@ -54,12 +54,12 @@ impl Run {
         }
     }
 
-    /// Why a change has not come to where its policy leads; `None`: it has.
+    /// Describes why a rollout has not reached the end state of its policy, or returns `None` if it has.
     fn unfinished(&self, name: &str, before: &AppSpec, after: &AppSpec, is_bad: bool) -> Option<String> {
         let service = after.services.get("web")?;
         let view = settles::reader(&self.world)?;
         let (phase, reads) = (rollout_ends::phase(&view, name, "web"), view.app(name));
-        let phase = phase.as_deref().unwrap_or("not begun");
+        let phase = phase.as_deref().unwrap_or("not started");
         let is_read = |spec: &AppSpec| reads.as_ref().is_some_and(|app| app.spec == *spec);
         let action = service.rollout.update.as_ref().map(|pace| pace.failure_action);
         let (comes_to, reading) = match (is_bad, action) {
@@ -74,8 +74,8 @@ impl Run {
         let is_so = phase == comes_to && is_read(reading) && whole;
         (!is_so).then(|| {
             format!(
-                "a change of {name} is {phase} and was to be {comes_to}; {running} of {} tasks run what is wanted, and it \
-                 reads what it was before: {}, after: {}",
+                "the rollout of {name} is {phase} but should be {comes_to}; {running} of {} tasks run the \
+                     desired revision; spec equals the old one: {}, the new one: {}",
                 wanted.replicas,
                 is_read(before),
                 is_read(after)

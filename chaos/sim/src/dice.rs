@@ -1,14 +1,14 @@
-//! The only source of chance in the virtual world.
+//! The seeded random number generator, which is the simulator's only source of randomness.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-/// A stream of chance. Each concern has its own, so that a draw more in one moves no other.
+/// A stream of random numbers. Each concern has its own stream, so an extra draw in one does not shift the others.
 #[derive(Clone, Debug)]
 pub struct Dice(ChaCha8Rng);
 
 impl Dice {
-    /// The stream that `purpose` has under `seed`.
+    /// Creates the stream for `purpose` under `seed`.
     pub fn new(seed: u64, purpose: &str) -> Self {
         let mut hash = blake3::Hasher::new_derive_key("rialto simulator dice 1");
         hash.update(&seed.to_le_bytes());
@@ -16,50 +16,50 @@ impl Dice {
         Self(ChaCha8Rng::from_seed(*hash.finalize().as_bytes()))
     }
 
-    /// Any number.
+    /// Draws a uniform `u64`.
     pub fn number(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// Random bytes.
+    /// Draws random bytes.
     pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         self.0.fill_bytes(&mut bytes);
         bytes
     }
 
-    /// A number in `0..bound`; 0 where the bound is 0.
+    /// Draws a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.number()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number in `low..=high`.
+    /// Draws a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True with this probability.
+    /// Returns `true` with this probability.
     pub fn chance(&mut self, probability: f64) -> bool {
         self.unit() < probability
     }
 
-    /// A number in `0.0..1.0`.
+    /// Draws a number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
         (self.number() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// An exponentially distributed number, at most twenty times its mean.
+    /// Draws from an exponential distribution, capped at twenty times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
         let drawn = -(1.0 - self.unit()).ln() * mean as f64;
         drawn.min(mean as f64 * 20.0) as u64
     }
 
-    /// One of these; `None` where there are none.
+    /// Picks a random element, or returns `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         if from.is_empty() { None } else { from.get(self.below(from.len() as u64) as usize) }
     }
 
-    /// `count` of `0..n`, in random order.
+    /// Draws `count` distinct numbers from `0..n`, in random order.
     pub fn sample(&mut self, n: usize, count: usize) -> Vec<usize> {
         let mut all: Vec<usize> = (0..n).collect();
         for at in (1..n).rev() {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_and_a_purpose_name_one_stream() {
+    fn a_seed_and_a_purpose_determine_the_stream() {
         let draw = |seed, purpose| Dice::new(seed, purpose).number();
         assert_eq!(draw(1, "network"), draw(1, "network"));
         assert_ne!(draw(1, "network"), draw(2, "network"));

@@ -1,9 +1,8 @@
-//! What happens to disks and to identities: a disk that is full, torn, put back to an earlier state
-//! or lost, and a machine that an administrator has expelled.
+//! Faults of disks and identities: a full, torn, rolled-back or lost disk, and the removal of a machine.
 //!
-//! The store makes one promise, that a transaction is there whole or not at all; so what a crash
-//! tears is the group of transactions on its way. A store that is torn beyond that does not open,
-//! and then its machine has lost its disk: people move the folder away and have it join anew.
+//! The store guarantees only that transactions are atomic, so a crash loses whole transactions in flight. A store with
+//! worse damage does not open, which counts as a lost disk: the operator moves the data directory away and rejoins the
+//! machine.
 
 use std::collections::BTreeSet;
 
@@ -12,33 +11,32 @@ use rialto_protocol::event::Request;
 use crate::disk::Disk;
 use crate::world::{Happening, World};
 
-/// The supervisor starts a daemon that has failed again after this, µs.
+/// The delay after which the supervisor restarts a failed daemon, in µs.
 const RESTART_US: u64 = 1_000_000;
-/// At so many peers an administrator gives an order that must not be lost.
+/// The number of peers to which an operator sends a request that must not be lost.
 const ORDERED_AT: usize = 3;
-/// Tickets of orders that nobody waits for.
+/// The ticket of requests whose response is ignored.
 const NOBODY: u64 = u64::MAX;
 
 impl World {
-    /// Nothing more can be written: the daemon dies of its next commit, and is started again and again.
+    /// Fills a machine's disk. The daemon then exits on each commit and is restarted.
     pub fn fill(&mut self, machine: usize) {
         self.machines[machine].full = true;
         self.trace.line(self.now_us, || format!("m{machine}'s disk is full"));
     }
 
-    /// There is room on the disk again.
+    /// Frees space on a machine's disk.
     pub fn make_room(&mut self, machine: usize) {
         self.machines[machine].full = false;
     }
 
-    /// A write has failed: the driver ends, as the real one does, and the group is lost.
+    /// Handles a failed write. Like the real driver, the daemon exits and loses the writes in flight.
     pub(super) fn write_failed(&mut self, machine: usize) {
         self.crash_keeping(machine, false, 0);
         self.schedule(self.now_us + RESTART_US, Happening::Start { machine });
     }
 
-    /// Power fails in the middle of a commit: the whole group on its way is lost. `broken`: so is
-    /// the store.
+    /// Cuts power during a commit, which loses all writes in flight. With `broken`, the whole store is lost.
     pub fn tear(&mut self, machine: usize, broken: bool) {
         if broken {
             self.lose_disk(machine, true);
@@ -47,7 +45,7 @@ impl World {
         }
     }
 
-    /// Somebody takes a copy of the disk.
+    /// Copies a machine's disk for a later rollback.
     pub fn take_snapshot(&mut self, machine: usize) {
         let target = &mut self.machines[machine];
         if target.joined && target.hostile.is_none() {
@@ -55,7 +53,7 @@ impl World {
         }
     }
 
-    /// The machine is switched off and gets back the copy of its disk; true where there is one.
+    /// Powers a machine off and restores the copy of its disk. Returns `false` if there is none.
     pub fn put_back(&mut self, machine: usize) -> bool {
         if !self.machines[machine].belongs() {
             return false;
@@ -67,12 +65,12 @@ impl World {
         target.disk = snapshot.crashed();
         target.executor.exits.clear();
         target.disk_lost_ms = Some(self.now_us / 1000);
-        self.trace.line(self.now_us, || format!("m{machine}'s disk is what it was once"));
+        self.trace.line(self.now_us, || format!("m{machine}'s disk is rolled back"));
         true
     }
 
-    /// The disk is gone, and with it the identity: the machine joins anew. `power`: its containers
-    /// are gone, too; otherwise they live on and are found.
+    /// Destroys a machine's disk and identity, after which it rejoins. With `power`, its containers die too. Otherwise
+    /// they keep running and the new daemon finds them.
     pub fn lose_disk(&mut self, machine: usize, power: bool) {
         if !self.machines[machine].belongs() || !self.machines[machine].joined {
             return;
@@ -83,7 +81,7 @@ impl World {
         self.join(machine, at_ms);
     }
 
-    /// An identity must write no more: people move its folder away and have the machine join anew.
+    /// Handles a retired identity: the operator moves the data directory away and rejoins the machine.
     pub(super) fn retire(&mut self, machine: usize, process: u64) {
         if self.machines[machine].process == process {
             self.lose_disk(machine, false);
@@ -93,7 +91,7 @@ impl World {
     fn renew(&mut self, machine: usize) {
         let id = rialto_protocol::ids::PeerId(self.dice.bytes());
         let target = &mut self.machines[machine];
-        self.trace.line(self.now_us, || format!("m{machine} has lost {} and is {id} from now on", target.id));
+        self.trace.line(self.now_us, || format!("m{machine} lost the identity {} and is now {id}", target.id));
         self.promises.renewed(machine);
         target.id = id;
         target.disk = Disk::default();
@@ -110,8 +108,8 @@ impl World {
         }
     }
 
-    /// An administrator orders that a machine is a member no more, at a few peers: one of them may be about to find out
-    /// that its disk is an old one, and answer nothing.
+    /// Removes a machine from the cluster. The request goes to several peers, because one of them may be about to
+    /// discover that its disk was rolled back and never respond.
     pub fn depart(&mut self, machine: usize) {
         let able = |at: &usize| *at != machine && self.machines[*at].serves() && self.machines[*at].belongs();
         let mut able: Vec<usize> = (0..self.machines.len()).filter(able).collect();
@@ -131,7 +129,7 @@ impl World {
         }
     }
 
-    /// The machine of somebody who means ill, from now on.
+    /// Hands a machine over to an attacker for the rest of the run.
     pub fn turn_hostile(&mut self, machine: usize) {
         let target = &self.machines[machine];
         if !target.joined || !target.belongs() {

@@ -1,4 +1,4 @@
-//! A virtual disk: what a store would have made durable, and what is still on its way there.
+//! A simulated disk, with durable state and a queue of pending transactions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use rialto_protocol::ledger::forgotten::Forgotten;
 use rialto_protocol::ledger::readings::Reading;
 use rialto_protocol::ledger::record::{Record, RecordKey, Signature, Stored};
 
-/// What is told when a transaction is durable.
+/// The event that the brain receives when a transaction is durable.
 #[derive(Clone, Debug)]
 pub enum Then {
     Nothing,
@@ -26,8 +26,7 @@ pub struct Transaction {
     pub then: Then,
 }
 
-/// One machine's disk. One writer takes transactions in order, so a durable one brings every
-/// earlier one with it.
+/// A machine's disk. Transactions are written in order, so all those before a durable one are also durable.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub records: BTreeMap<(PeerId, RecordKey), Arc<Stored>>,
@@ -38,26 +37,26 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Hands a transaction to the writer; its number is what [`Disk::flush`] wants.
+    /// Queues a transaction. Returns its number, for [`Disk::flush`].
     pub fn write(&mut self, ops: Vec<StoreOp>, then: Then) -> u64 {
         self.written += 1;
         self.pending.push_back(Transaction { number: self.written, ops, then });
         self.written
     }
 
-    /// Makes everything through transaction `number` durable, and gives it back.
+    /// Makes all transactions up to `number` durable and returns them.
     pub fn flush(&mut self, number: u64) -> Vec<Transaction> {
         let mut done = Vec::new();
         while self.pending.front().is_some_and(|first| first.number <= number) {
-            let transaction = self.pending.pop_front().expect("there is a first");
+            let transaction = self.pending.pop_front().expect("the queue is not empty");
             self.apply(&transaction);
             done.push(transaction);
         }
         done
     }
 
-    /// The process dies: of what was on its way only the first `kept` transactions arrived. They
-    /// are given back, for what is durable is durable though nobody was told.
+    /// Simulates a process crash in which only the first `kept` pending transactions reach the disk. Returns those:
+    /// they are durable, although they were never acknowledged.
     pub fn crash(&mut self, kept: usize) -> Vec<Transaction> {
         let last = self.pending.range(..kept.min(self.pending.len())).next_back().map_or(0, |last| last.number);
         let done = self.flush(last);
@@ -65,23 +64,23 @@ impl Disk {
         done
     }
 
-    /// The disk after a crash that lost everything on its way.
+    /// Returns the disk after a crash that lost all pending transactions.
     pub fn crashed(mut self) -> Self {
         self.pending.clear();
         self
     }
 
-    /// Whether this transaction is yet to be written.
+    /// Whether this transaction is still pending.
     pub fn is_pending(&self, number: u64) -> bool {
         self.pending.front().is_some_and(|first| first.number <= number)
     }
 
-    /// Transactions on their way.
+    /// The number of pending transactions.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// What a starting peer reads.
+    /// Returns the state that a peer reads at startup.
     pub fn restore(&self) -> Restored {
         Restored {
             records: self.records.values().cloned().collect(),
@@ -90,13 +89,13 @@ impl Disk {
         }
     }
 
-    /// Whether it holds a change.
+    /// Whether the disk holds this change.
     pub fn holds(&self, change: &Stored) -> bool {
         let Record { owner, key, .. } = &*change.record;
         self.records.contains_key(&(*owner, key.clone()))
     }
 
-    /// Whether it holds a change, or the word of the change's owner that it is forgotten.
+    /// Whether the disk holds this change, or its owner's record that it was garbage-collected.
     pub fn knows(&self, change: &Stored) -> bool {
         let Record { owner, seq, .. } = &*change.record;
         let word = || self.records.get(&(*owner, Forgotten::key(*seq)));
@@ -110,7 +109,7 @@ impl Disk {
             match op {
                 StoreOp::Put(stored) => {
                     if matches!(transaction.then, Then::Committed { .. }) {
-                        // Own writes are complete through the last of them.
+                        // A peer's own records are complete up to its last write.
                         self.owners.entry(stored.record.owner).or_default().0 = stored.record.seq;
                     }
                     let key = (stored.record.owner, stored.record.key.clone());
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_durable_transaction_brings_the_earlier_ones_and_a_crash_loses_the_later() {
+    fn a_flush_includes_earlier_transactions_and_a_crash_loses_later_ones() {
         let mut disk = Disk::default();
         disk.write(put("a"), Then::Nothing);
         let second = disk.write(put("b"), Then::Stored { token: 1 });

@@ -1,5 +1,4 @@
-//! A virtual executor: containers that take their time, outlive the daemon, and die with the
-//! machine.
+//! A simulated executor. Its containers take time to start and stop, outlive the daemon, and die with the machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +10,10 @@ use rialto_protocol::model::{Health, TaskSpec};
 
 use super::dice::Dice;
 
-/// The digest of what the virtual registry has under every name.
+/// The digest of every image in the simulated registry.
 pub const PULLED: &str = "sha256:01";
 
-/// Where a container stands.
+/// The lifecycle phase of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Starting,
@@ -27,30 +26,30 @@ pub enum Phase {
 pub struct Container {
     pub spec: Arc<TaskSpec>,
     pub phase: Phase,
-    /// What its check says of it.
+    /// The result of the container's health check.
     pub health: Health,
-    /// Wall clock of the machine, ms.
+    /// The start time, in ms on the machine's wall clock.
     pub started_at: u64,
-    /// Of a lease: it may run until then, by the machine's clock, ms.
+    /// The deadline of the container's lease, if it has one, in ms on the machine's clock.
     pub until_ms: Option<u64>,
-    /// Its lease is what ends it.
+    /// Whether the container is stopping because its lease expired.
     pub expired: bool,
 }
 
-/// What a container does next by itself.
+/// A scheduled transition of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Course {
     Run,
-    /// It ends with this code; `stopped` ends come of a stop, and outrun the command's own.
+    /// The container exits with this code. An exit caused by a stop may precede the command's own.
     End {
         code: i32,
     },
-    /// Its lease comes to this end, unless it was renewed: it is told to stop, or killed.
+    /// The lease with this deadline expires, unless it was renewed. The container is signalled or killed.
     Expire {
         until_ms: u64,
         kill: bool,
     },
-    /// Its check finds something else.
+    /// The health check returns a new result.
     Check {
         health: Health,
     },
@@ -60,25 +59,25 @@ pub enum Course {
 #[derive(Debug)]
 pub struct VirtualExecutor {
     pub live: BTreeMap<ClaimId, Container>,
-    /// Exit files: kept until the claim is forgotten, as the shims write them to disk.
+    /// Exit reports. Like the shims' exit files, they stay until the claim is purged.
     pub exits: BTreeMap<ClaimId, TaskReport>,
-    /// How often a container cannot be made.
+    /// The probability that creating a container fails.
     pub failing: f64,
-    /// Planted: it does not find what earlier lives left behind.
+    /// An injected bug: the executor does not find the containers of earlier daemon runs.
     pub blind: bool,
-    /// What runs runs on: no command ends by itself.
+    /// If set, no command exits by itself.
     pub endless: bool,
-    /// What wavers is fit from now on.
+    /// If set, flapping health checks stay healthy.
     pub steady: bool,
     pub dice: Dice,
 }
 
-/// What the machine has to do about a start or a stop: a report at once, and steps later (µs).
+/// The result of an executor call: an immediate report, and later transitions with their delays in µs.
 #[derive(Debug, Default)]
 pub struct Todo {
     pub report: Option<TaskReport>,
     pub later: Vec<(u64, Course)>,
-    /// A container has been made.
+    /// Whether a container was created.
     pub made: bool,
 }
 
@@ -95,7 +94,7 @@ impl VirtualExecutor {
         }
     }
 
-    /// How many containers an app has here.
+    /// The number of containers that an app has on this machine.
     pub fn of_app(&self, app: &str) -> usize {
         self.live.values().filter(|container| container.spec.task.app.name == app).count()
     }
@@ -116,14 +115,14 @@ impl VirtualExecutor {
         Todo { report: Some(TaskReport::Starting), later: vec![(after, Course::Run)], made: true }
     }
 
-    /// A task that cannot be started.
+    /// Records that a task failed to start.
     pub fn refuse(&mut self, claim: ClaimId, reason: &str) -> Todo {
         let failed = TaskReport::Failed { reason: reason.into() };
         self.exits.insert(claim, failed.clone());
         Todo { report: Some(failed), ..Todo::default() }
     }
 
-    /// The container runs now; what its command does, and when (µs from now).
+    /// Moves a container to the running phase and schedules its exit and its health check.
     pub fn run(&mut self, claim: ClaimId, wall: u64) -> Todo {
         let Some(container) = self.live.get_mut(&claim) else { return Todo::default() };
         if container.phase != Phase::Starting {
@@ -139,7 +138,7 @@ impl VirtualExecutor {
         Todo { report, later: end.into_iter().chain(check).collect(), made: false }
     }
 
-    /// Its check finds a container so.
+    /// Records the result of a health check.
     pub fn check(&mut self, claim: ClaimId, health: Health) -> Todo {
         let Some(container) = self.live.get_mut(&claim).filter(|one| one.phase == Phase::Running) else {
             return Todo::default();
@@ -149,7 +148,7 @@ impl VirtualExecutor {
         Todo { report, later: self.next_check(&claim).into_iter().collect(), made: false }
     }
 
-    /// What the check of a container finds next, and when (µs); `None`: nothing else any more.
+    /// Returns the delay in µs and the result of the next health change, or `None` if there is none.
     fn next_check(&mut self, claim: &ClaimId) -> Option<(u64, Course)> {
         let container = self.live.get(claim)?;
         let words = match test(&container.spec)? {
@@ -160,7 +159,7 @@ impl VirtualExecutor {
         let first_us = 1_000 + word(1).parse::<u64>().unwrap_or(0) * 1_000;
         let (after, health) = match (word(0), container.health) {
             ("unfit", Health::Starting) => (first_us, Health::Unhealthy),
-            // The others are fit after so many milliseconds; what wavers is so only for a while, again and again.
+            // Other checks pass after the given number of ms. `wavers` then alternates between healthy and unhealthy.
             (_, Health::Starting) => (first_us, Health::Healthy),
             ("wavers", Health::Healthy) if !self.steady => {
                 (self.dice.between(5_000_000, 60_000_000), Health::Unhealthy)
@@ -171,7 +170,7 @@ impl VirtualExecutor {
         Some((after, Course::Check { health }))
     }
 
-    /// Sends the stop signal: most end in time, some only by SIGKILL after the grace.
+    /// Sends the stop signal. Most containers exit in time, and a few need SIGKILL after the grace period.
     pub fn stop(&mut self, claim: ClaimId, grace_ms: u64) -> Todo {
         if let Some(exit) = self.exits.get(&claim) {
             return Todo { report: Some(exit.clone()), ..Todo::default() };
@@ -193,14 +192,14 @@ impl VirtualExecutor {
         Todo { later: vec![(after, Course::End { code })], ..Todo::default() }
     }
 
-    /// A lease comes to its end. A container that is told to stop long before it is killed may end in between.
+    /// Handles a lease expiry. A container that is signalled long before the kill may exit in between.
     pub fn expire(&mut self, claim: ClaimId, until_ms: u64, kill: bool) -> Todo {
         let Some(container) = self.live.get_mut(&claim).filter(|one| one.until_ms == Some(until_ms)) else {
             return Todo::default();
         };
         container.expired |= container.phase != Phase::Stopping;
         container.phase = Phase::Stopping;
-        // The kernel needs a moment to end it.
+        // Even a kill takes a moment.
         let (after, code) = match kill {
             true => (self.dice.between(100, 100_000), 137),
             false => (self.dice.between(1_000, 4_000_000), 143),
@@ -208,7 +207,7 @@ impl VirtualExecutor {
         Todo { later: vec![(after, Course::End { code })], ..Todo::default() }
     }
 
-    /// The container is gone; `None` where it had gone before.
+    /// Removes a container and reports its exit. Returns `None` if it was already gone.
     pub fn end(&mut self, claim: ClaimId, exit_code: i32, wall: u64) -> Option<TaskReport> {
         let container = self.live.remove(&claim)?;
         let exited = match container.expired {
@@ -219,12 +218,12 @@ impl VirtualExecutor {
         Some(exited)
     }
 
-    /// Logs and exit file may go.
+    /// Deletes a claim's exit report.
     pub fn forget(&mut self, claim: ClaimId) {
         self.exits.remove(&claim);
     }
 
-    /// What an earlier life of the daemon left behind.
+    /// Lists the containers and exit reports that earlier daemon runs left behind.
     pub fn found(&self) -> Vec<(ClaimId, TaskReport)> {
         if self.blind {
             return Vec::new();
@@ -233,16 +232,16 @@ impl VirtualExecutor {
         live.chain(self.exits.iter().map(|(claim, exit)| (*claim, exit.clone()))).collect()
     }
 
-    /// The machine loses power: containers are gone without a word.
+    /// Removes all containers without exit reports, as a power loss does. Returns their claims.
     pub fn power_off(&mut self) -> Vec<ClaimId> {
         std::mem::take(&mut self.live).into_keys().collect()
     }
 }
 
 impl Container {
-    /// One that runs, under no lease.
+    /// Creates a running container without a lease.
     pub fn running(spec: Arc<TaskSpec>, started_at: u64) -> Self {
-        // One that ails is never found fit by its check, nor unfit for good.
+        // The health of the command `ails` stays at starting: it never passes and never finally fails.
         let ails = spec.command.first().is_some_and(|word| word == "ails");
         let health = if ails || test(&spec).is_some() { Health::Starting } else { Health::None };
         Self { spec, phase: Phase::Running, health, started_at, until_ms: None, expired: false }
@@ -252,7 +251,7 @@ impl Container {
         match self.phase {
             Phase::Starting => TaskReport::Starting,
             Phase::Running | Phase::Stopping => {
-                // A registry has one image for whoever is not told which.
+                // Without a pinned digest, the registry returns its one image.
                 let pulled = || (self.spec.image != "host").then(|| PULLED.to_string());
                 let image_digest = self.spec.image_digest.clone().or_else(pulled);
                 let (started_at, health) = (self.started_at, self.health);
@@ -262,27 +261,27 @@ impl Container {
     }
 }
 
-/// What is tried to see whether a task is fit.
+/// Returns a task's health test, if it has one.
 fn test(spec: &TaskSpec) -> Option<&HealthTest> {
     spec.container.health.as_ref()?.test.as_ref().filter(|test| **test != HealthTest::Nothing)
 }
 
-/// When (µs) and how a command ends by itself; `None`: never.
+/// Returns the delay in µs and the exit code of a command that exits by itself.
 fn ending(spec: &TaskSpec) -> Option<(u64, i32)> {
     let word = |n: usize| spec.command.get(n).map_or("", String::as_str);
     let number = |n: usize| word(n).parse::<u64>().unwrap_or(0);
     match word(0) {
         "true" => Some((0, 0)),
-        // What only says something, as the commands of examples do.
+        // Commands that only print, as in the examples.
         "sh" if word(1) == "-c" && word(2).starts_with("echo ") => Some((0, 0)),
         "false" => Some((0, 1)),
-        // Ends well after so many milliseconds.
+        // Succeeds after this many ms.
         "sleep" => Some((number(1) * 1000, 0)),
-        // Ends at once with this code.
+        // Exits at once with this code.
         "fail" => Some((0, number(1) as i32)),
-        // Ends at once where its version is one that does not do well.
+        // Fails at once if the version is marked as bad.
         "version" if spec.environment.get("VERSION").is_some_and(|version| version.ends_with("bad")) => Some((0, 3)),
-        // Ends badly until an attempt, and then does the rest of the command.
+        // Fails before the given attempt, and then runs the rest of the command.
         "until" if u64::from(spec.attempt) < number(1) => Some((300_000, 1)),
         "until" if word(2) == "true" => Some((0, 0)),
         _ => None,

@@ -1,7 +1,6 @@
-//! What breaks, and when: drawn from the seed, or written down in a scenario.
+//! Fault plans: the faults of a run and their times, drawn from the seed or read from a scenario.
 //!
-//! Each seed switches some kinds of fault on and others off (swarm testing: Groce et al., 2012), for
-//! a world in which everything happens at once never shows what one fault alone does over and over.
+//! `kinds` selects the kinds of fault that a seed enables, and `draw` schedules them.
 
 mod draw;
 mod kinds;
@@ -10,23 +9,23 @@ use rialto_protocol::FORGET_AFTER_MS;
 
 use crate::network::Weather;
 
-/// One thing that is done to the world, or demanded of it.
+/// A fault to inject or a condition to check.
 #[derive(Clone, Debug)]
 pub enum Step {
     Weather(Weather),
-    /// Nothing gets from the first to the second; nor back, unless it is one-way.
+    /// Drops all traffic from `from` to `to`, and in the other direction too unless `one_way` is set.
     Cut {
         from: Vec<usize>,
         to: Vec<usize>,
         one_way: bool,
     },
-    /// The same cut is gone.
+    /// Removes a cut with the same arguments.
     Mend {
         from: Vec<usize>,
         to: Vec<usize>,
         one_way: bool,
     },
-    /// Daemons are killed, or machines lose power.
+    /// Kills the daemons. With `power`, the machines lose power.
     Crash {
         machines: Vec<usize>,
         power: bool,
@@ -35,7 +34,7 @@ pub enum Step {
     Die {
         machine: usize,
     },
-    /// A daemon says that it will be killed, and back in so long.
+    /// A daemon announces that it will restart within `back_ms`.
     Announce {
         machine: usize,
         back_ms: u64,
@@ -47,107 +46,107 @@ pub enum Step {
         machine: usize,
         ms: u64,
     },
-    /// A wall clock is set: so many ms forward, or back.
+    /// Moves a wall clock forward or back by `ms`.
     Jump {
         machine: usize,
         ms: i64,
     },
-    /// A disk has no room left, and has again.
+    /// Fills a disk until `MakeRoom`.
     Fill {
         machine: usize,
     },
     MakeRoom {
         machine: usize,
     },
-    /// Power fails in the middle of a commit; `broken`: and the store does not open again.
+    /// Cuts power during a commit. With `broken`, the store does not open again.
     Tear {
         machine: usize,
         broken: bool,
     },
-    /// A disk is copied,
+    /// Copies a disk.
     Snapshot {
         machine: usize,
     },
-    /// and put back as it was then.
+    /// Rolls a disk back to its copy.
     PutBack {
         machine: usize,
     },
-    /// A machine loses its disk; `power`: and its containers with it.
+    /// Destroys a disk. With `power`, the machine's containers die too.
     LoseDisk {
         machine: usize,
         power: bool,
     },
-    /// Frames of this owner get nowhere, or do again.
+    /// Starts or stops dropping all frames of this owner.
     Hole {
         owner: usize,
         on: bool,
     },
-    /// An administrator expels a machine.
+    /// An operator removes a machine from the cluster.
     Depart {
         machine: usize,
     },
-    /// A machine belongs to somebody who means ill, from now on.
+    /// An attacker takes over a machine.
     Turn {
         machine: usize,
     },
-    /// A machine that was not there before joins.
+    /// A new machine joins.
     Join {
         machine: usize,
     },
-    /// The network is well again, and nobody is paused.
+    /// Restores the network and resumes all paused daemons.
     Calm,
-    /// A survivor is asked for new work, which must run in time.
+    /// Submits a task to a surviving machine. It must run within the timeout.
     Probe {
         within_ms: u64,
     },
-    /// All that is wanted must run among those that are up, by then.
+    /// All desired tasks must run on the live machines within the timeout.
     Demand {
         within_ms: u64,
     },
-    /// From here on nobody may write a record, until `until_ms`.
+    /// No peer may write a record until `until_ms`.
     Quiet {
         until_ms: u64,
     },
-    /// From here on no container may be started, until `until_ms`.
+    /// No container may start until `until_ms`.
     Steady {
         until_ms: u64,
     },
-    /// So far no single run may have been started twice.
+    /// No single run may have been started twice so far.
     Once,
 }
 
-/// Everything that is going to break in one run.
+/// All faults of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// By time, ms after the founding.
+    /// The steps, ordered by their time in ms after the cluster formed.
     pub steps: Vec<(u64, Step)>,
-    /// Machines that die in it and never come back.
+    /// The machines that die permanently.
     pub doomed: Vec<usize>,
-    /// Machines that join later, beyond those that found the cluster.
+    /// The number of machines that join after the cluster has formed.
     pub late: usize,
-    /// How long the faults last, ms after the founding.
+    /// The length of the fault phase, in ms.
     pub faults_ms: u64,
-    /// How long people go on asking for things, ms after the founding.
+    /// How long clients submit requests, in ms after the cluster formed.
     pub work_ms: u64,
-    /// What is added to each machine's wall clock, ms.
+    /// The offset of each machine's wall clock, in ms.
     pub clocks_ms: Vec<i64>,
-    /// How much too fast each machine's clocks run, millionths.
+    /// The drift of each machine's clocks, in parts per million.
     pub drifts_ppm: Vec<i64>,
-    /// Machines that run a later version.
+    /// The machines that run a newer version.
     pub later: Vec<usize>,
-    /// Machines that run an earlier version until their daemons start anew.
+    /// The machines that run an older version until their daemon restarts.
     pub earlier: Vec<usize>,
-    /// Machines whose disks or memberships end in it: what only they held may be lost.
+    /// The machines that lose their disk or their membership. Data that only they held may be lost.
     pub spoilt: Vec<usize>,
     pub minority_hold_ms: u64,
-    /// How long what is left of a removed app is kept.
+    /// How long the records of a removed app are kept, in ms.
     pub forget_after_ms: u64,
-    /// How often a container cannot be made.
+    /// The probability that creating a container fails.
     pub failing: f64,
 }
 
 impl Plan {
-    /// Nothing breaks.
+    /// Returns a plan without faults.
     pub fn calm(machines: usize, faults_ms: u64, work_ms: u64) -> Self {
         Self {
             steps: Vec::new(),
@@ -166,7 +165,7 @@ impl Plan {
         }
     }
 
-    /// A daemon says that it goes, goes, and comes back.
+    /// Adds a graceful restart: the daemon announces it, exits and starts again.
     pub fn restart(&mut self, at: u64, machine: usize, back_ms: u64) {
         self.steps.push((at, Step::Announce { machine, back_ms }));
         self.steps.push((at + 300, Step::Crash { machines: vec![machine], power: false }));

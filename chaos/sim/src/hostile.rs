@@ -1,8 +1,8 @@
-//! A member that means ill. It has a key and an admission, and says what it likes: claims for tasks
-//! that nobody gave it, lies about itself, what does not read, what it has not signed, far too much.
+//! A Byzantine member. It has a valid key and admission, and sends arbitrary messages: claims for tasks that it was not
+//! awarded, lies about itself, malformed and forged records, and floods.
 //!
-//! What it says of itself nobody can check. But no promise among the honest may break of it, and
-//! when an administrator has expelled it all must come right.
+//! Its statements about itself cannot be verified. The invariants must still hold among the honest peers, and the
+//! cluster must recover once an operator has removed it.
 
 use std::sync::Arc;
 
@@ -24,38 +24,38 @@ use crate::machine::Machine;
 use crate::plants::Plant;
 use crate::world::{Happening, World};
 
-/// It does something this often on average, µs.
+/// The mean interval between attacks, in µs.
 const PAUSE_US: u64 = 400_000;
-/// So many records in one frame are too much.
+/// The number of records in an oversized frame.
 const MANY: u64 = 100;
-/// In so many of all worlds it floods the others, once;
+/// The probability that a hostile machine sends one flood.
 const FLOODS: f64 = 0.3;
-/// after how many tricks at most;
+/// The maximum number of attacks before the flood.
 const FLOOD_AFTER_MAX: u64 = 50;
-/// what each record of a flood takes, bytes: [`MANY`] of them are nearly as much as one message may be;
+/// The size of each record of a flood, in bytes. [`MANY`] of them nearly reach the message size limit.
 const FLOOD_RECORD_BYTES: usize = 10_000;
-/// and how many such frames there are: twice what an owner that was quiet may write at once.
+/// The number of frames in a flood: twice the burst budget of an idle owner.
 const FLOOD_FRAMES: u64 = 2 * BURST_BYTES / (MANY * FLOOD_RECORD_BYTES as u64);
 
-/// What a hostile machine remembers.
+/// The state of a hostile machine.
 #[derive(Clone, Debug)]
 pub struct Hostile {
     me: PeerId,
-    /// The number of its last record.
+    /// The sequence number of its last record.
     last: u64,
     counter: u64,
     beat_us: u64,
-    /// How many tricks it has played.
+    /// The number of attacks so far.
     tricks: u64,
-    /// It floods the others,
+    /// Whether it sends a flood.
     floods: bool,
-    /// after so many tricks.
+    /// The number of attacks before the flood.
     flood_after: u64,
     dice: Dice,
 }
 
 impl Hostile {
-    /// A machine that has written so far and turns now.
+    /// Creates the state for a machine whose last honest record has the number `last`.
     pub fn new(me: PeerId, last: u64, seed: u64) -> Self {
         let mut flood = Dice::new(seed, "flood");
         let (floods, flood_after) = (flood.chance(FLOODS), flood.between(1, FLOOD_AFTER_MAX));
@@ -64,12 +64,12 @@ impl Hostile {
 }
 
 impl World {
-    /// One trick, and the next in a while.
+    /// Performs one attack and schedules the next.
     pub(super) fn mischief(&mut self, machine: usize) {
         let Some(mut hostile) = self.machines[machine].hostile.take() else { return };
         self.trick(machine, &mut hostile);
         hostile.tricks += 1;
-        // That nobody keeps to the budgets shows in a flood alone, and few seeds have one.
+        // Only a flood exposes ignored budgets, and few seeds have one.
         let floods = hostile.floods || self.plant == Some(Plant::Brain(Brained::IgnoreBudgets));
         if floods && hostile.tricks == hostile.flood_after {
             self.flood(machine, &mut hostile);
@@ -82,7 +82,7 @@ impl World {
     fn trick(&mut self, machine: usize, hostile: &mut Hostile) {
         let me = self.machines[machine].id;
         let others: Vec<usize> = (0..self.machines.len()).filter(|at| *at != machine).collect();
-        // It would be given up were it silent.
+        // Without heartbeats, the others would mark it down.
         if hostile.beat_us + 900_000 <= self.now_us {
             hostile.beat_us = self.now_us;
             for to in &others {
@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// What a hostile machine does about what it is told.
+    /// Responds to a message that a hostile machine receives.
     pub(super) fn hostile_hears(&mut self, machine: usize, from: usize, message: &Message) {
         let Some(mut hostile) = self.machines[machine].hostile.take() else { return };
         let answer = match message {
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// It is awarded work: it says that it has taken it, and says so of another task, too; or nothing.
+    /// Responds to an award by accepting it with invented claims, or not at all.
     fn broken_word(&mut self, hostile: &mut Hostile, machine: usize, award: &Arc<Award>) -> Option<Message> {
         for slot in &award.slots {
             let task = TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.slot.clone() };
@@ -149,7 +149,7 @@ impl World {
         hostile.dice.chance(0.5).then_some(Message::Verdict(answer))
     }
 
-    /// Sends past every rule of an honest driver.
+    /// Sends a message without the checks of an honest driver.
     fn whisper(&mut self, from: usize, to: usize, message: Message) {
         if !self.machines[to].is_up() || !self.network.open_both(from, to) {
             return;
@@ -160,7 +160,7 @@ impl World {
         }
     }
 
-    /// A record of its own, signed as it should be.
+    /// Builds a correctly signed record of its own.
     fn own(&mut self, hostile: &mut Hostile, me: PeerId, kind: Kind, id: &str, value: Option<Vec<u8>>) -> Message {
         let records = vec![record(me, hostile.last + 1, kind, id, value)];
         Message::Frame(Arc::new(self.framed(hostile, me, records)))
@@ -174,7 +174,7 @@ impl World {
         draft.seal(signature).0
     }
 
-    /// A record in the name of another, under a signature of its own making.
+    /// Builds a record in another peer's name, with a random signature.
     fn forged(&self, hostile: &mut Hostile, victim: PeerId, kind: Kind, id: &str, value: Vec<u8>) -> Message {
         let prev = self.promises.owners.last(&victim) + hostile.dice.below(3);
         let draft = Draft { owner: victim, prev, records: vec![record(victim, prev + 1, kind, id, Some(value))] };
@@ -184,8 +184,8 @@ impl World {
         if hostile.dice.chance(0.3) { Message::Told(stored) } else { Message::Frame(Arc::new(frame)) }
     }
 
-    /// Somebody who does not exist is let in: by another, by the hostile peer itself (as every member may, so that only
-    /// an allow list grows), or by it as if there were no cluster but its own.
+    /// Admits a peer that does not exist. The admission is forged in another peer's name, or names a different cluster,
+    /// or is valid. Every member may write a valid one, and it only grows an allow list.
     fn forged_admission(&mut self, hostile: &mut Hostile, victim: PeerId) -> Message {
         let peer = PeerId(hostile.dice.bytes());
         let mut admission =
@@ -200,7 +200,7 @@ impl World {
         self.own(hostile, me, Kind::ADMISSION, &peer.hex(), Some(encode(&admission)))
     }
 
-    /// Another is said to have ordered that a third be expelled.
+    /// Forges one peer's record of the removal of another.
     fn forged_departure(&mut self, hostile: &mut Hostile, others: &[usize]) -> Message {
         let mut one = || hostile.dice.pick(others).map_or(PeerId([0; 32]), |at| self.machines[*at].id);
         let (author, victim) = (one(), one());
@@ -208,7 +208,7 @@ impl World {
         self.forged(hostile, author, Kind::DEPARTURE, &victim.hex(), encode(&Departure { peer: victim, last }))
     }
 
-    /// What runs there is told to end, and to begin.
+    /// Sends stop and start commands for a task that runs on the target.
     fn orders(&mut self, hostile: &mut Hostile, to: usize) -> Vec<Message> {
         let live: Vec<(ClaimId, AppId)> = self.machines[to]
             .executor
@@ -220,8 +220,8 @@ impl World {
         vec![Message::Stop { claim, app: app.clone(), why: StopReason::Unwanted }, Message::Go { claim, app }]
     }
 
-    /// Answers that nobody asked for about what another wrote: with a number that it never reached, with the last record
-    /// and none of those before it, with the word that all the others are dead.
+    /// Sends an unsolicited sync response about another owner. It may claim a sequence number that the owner never
+    /// reached, omit all records but the last, or claim that all the others were replaced.
     fn half_the_truth(&mut self, hostile: &mut Hostile, machine: usize, to: usize) -> Vec<Message> {
         let lags = |at: &usize| {
             let brain = self.machines[to].brain.as_ref();
@@ -243,7 +243,7 @@ impl World {
         self.newest_record(machine).map_or(0, |one| one.record.seq)
     }
 
-    /// The last record that a machine made durable.
+    /// Returns the last durable record that a machine wrote.
     fn newest_record(&self, machine: usize) -> Option<Arc<Stored>> {
         let Machine { id, disk, .. } = &self.machines[machine];
         let key = |kind, text: &str| (*id, RecordKey { kind: Kind(kind), id: text.into() });
@@ -251,7 +251,7 @@ impl World {
         own.map(|(_, stored)| stored).max_by_key(|one| one.record.seq).cloned()
     }
 
-    /// The largest, oldest and liveliest machine there ever was.
+    /// Describes itself with extreme capacity, age and version values.
     fn boast(&mut self, hostile: &mut Hostile, me: PeerId) -> Vec<Message> {
         hostile.counter += 1;
         let extreme = |dice: &mut Dice| if dice.chance(0.5) { u64::MAX } else { 0 };
@@ -274,7 +274,7 @@ impl World {
         vec![self.own(hostile, me, Kind::MACHINE, "", Some(encode(&machine)))]
     }
 
-    /// Claims of tasks that run elsewhere: as old as can be, or finished.
+    /// Claims a task that runs elsewhere, with extreme timestamps or as finished.
     fn usurp(&mut self, hostile: &mut Hostile, me: PeerId, machine: usize) -> Vec<Message> {
         let live = |(at, one): (usize, &Machine)| {
             let tasks = one.executor.live.values().map(|container| container.spec.task.clone());
@@ -303,7 +303,7 @@ impl World {
         vec![self.own(hostile, me, Kind::CLAIM, &claim.id.hex(), Some(encode(&claim)))]
     }
 
-    /// What no kind reads, and a kind that nobody knows.
+    /// Sends malformed values and unknown record kinds.
     fn gibberish(&mut self, hostile: &mut Hostile, me: PeerId) -> Vec<Message> {
         let kinds = [1, 2, 3, 4, 5, 6, 7, 9, 0, 99, 255];
         let kind = Kind(hostile.dice.pick(&kinds).copied().unwrap_or(0));
@@ -335,7 +335,7 @@ impl World {
         Message::Vitals(vec![Arc::new(SignedVitals::new(me, vitals, signature))])
     }
 
-    /// Changes that are none: of apps there are, of the last generation there can be, and of none.
+    /// Sends invalid document changes: for existing apps, for the highest generation, and for unknown apps.
     fn bad_changes(&mut self, hostile: &mut Hostile, me: PeerId, machine: usize) -> Vec<Message> {
         let known = self.machines.iter().enumerate().filter(|(at, _)| *at != machine);
         let known: Vec<String> = known
@@ -350,13 +350,13 @@ impl World {
         vec![self.own(hostile, me, Kind::CHANGE, &id, Some(encode(&change)))]
     }
 
-    /// A frame with as many records as it holds, and a record that is too large.
+    /// Sends a frame with very many records, and a record over the size limit.
     fn too_much(&mut self, hostile: &mut Hostile, me: PeerId) -> Vec<Message> {
         let first = hostile.last + 1;
         let records = (0..MANY)
             .map(|n| record(me, first + n, Kind::EVENT, &format!("{}", (first + n) % 1_000), Some(vec![7; 50])));
         let many = Message::Frame(Arc::new(self.framed(hostile, me, records.collect())));
-        // It stays outside the sequence: nobody takes it, and nobody misses it.
+        // The record is outside the sequence, so its rejection leaves no gap.
         let draft = Draft {
             owner: me,
             prev: hostile.last,
@@ -367,8 +367,8 @@ impl World {
         vec![many, Message::Told(stored.clone()), Message::Keep { token: 1, records: stored }]
     }
 
-    /// More than its budget, to everybody at once. It is one record over and over, of a kind that nobody reads: whoever
-    /// takes some of it keeps next to nothing.
+    /// Sends more than its budget to all peers at once. The flood rewrites one record of an unknown kind, so a peer
+    /// that accepts part of it stores almost nothing.
     fn flood(&mut self, machine: usize, hostile: &mut Hostile) {
         let me = hostile.me;
         self.trace.line(self.now_us, || format!("m{machine} floods the others"));
@@ -385,7 +385,7 @@ impl World {
     }
 }
 
-/// The best bid there can be, for more than was asked.
+/// Builds a bid with the best possible score, sometimes for more tasks than were solicited.
 fn tempting(hostile: &mut Hostile, solicit: &Solicit) -> Message {
     Message::Bid(Bid {
         auction: solicit.auction,
@@ -406,7 +406,7 @@ mod tests {
     use super::*;
     use crate::invariants::BUDGET;
 
-    /// Four machines, of which one has flooded the others.
+    /// Returns four machines, one of which has flooded the others.
     fn flooded(plant: Option<Plant>) -> World {
         let mut world = World::new(1, 4);
         world.plant = plant;
@@ -419,15 +419,15 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_more_than_anybody_takes() {
+    fn peers_reject_the_part_of_a_flood_that_exceeds_the_budget() {
         let world = flooded(None);
-        // Each of three takes about half of it.
+        // Each of the three peers accepts about half of it.
         assert!(world.counts.refused["over_budget"] > FLOOD_FRAMES, "{:?}", world.counts.refused);
         assert_eq!(world.promises.violations(), []);
     }
 
     #[test]
-    fn who_takes_all_of_a_flood_is_seen() {
+    fn accepting_a_whole_flood_is_detected() {
         let world = flooded(Some(Plant::Brain(Brained::IgnoreBudgets)));
         assert_eq!(world.promises.violations().first().map(|broken| broken.promise), Some(BUDGET));
     }

@@ -1,4 +1,4 @@
-//! How a machine becomes a member: an invitation at some peer, `hello`, a chain of admissions.
+//! The join protocol: an invitation on some peer, the `hello` request, and the chain of admissions.
 
 use rialto_protocol::effect::{Refusal, Reply};
 use rialto_protocol::event::Request;
@@ -7,11 +7,11 @@ use rialto_protocol::ids::InvitationId;
 use crate::machine::Asker;
 use crate::world::{Happening, World};
 
-/// A newcomer that hears nothing tries again after this long, µs.
+/// The retry interval of a joining machine, in µs.
 const AGAIN_US: u64 = 2_000_000;
 
 impl World {
-    /// Has a machine join, and try until it is a member.
+    /// Starts joining a machine at `at_ms`. It retries until it is a member.
     pub fn join(&mut self, newcomer: usize, at_ms: u64) {
         self.schedule(at_ms * 1000, Happening::Hello { newcomer });
     }
@@ -38,7 +38,7 @@ impl World {
             }
             (Asker::Hello { newcomer }, Ok(Reply::Admitted { chain })) => {
                 let target = &mut self.machines[newcomer];
-                // It may have lost its disk, and with it its name, since it asked.
+                // The machine may have lost its disk and identity since it sent the request.
                 let is_it = chain.last().is_some_and(|last| *last.record.key.id == *target.id.hex());
                 if !target.joined && is_it {
                     target.joined = true;
@@ -47,7 +47,9 @@ impl World {
                     self.schedule(at_us, Happening::Start { machine: newcomer });
                 }
             }
-            (_, reply) => self.trace.line(self.now_us, || format!("m{machine} answers a newcomer: {reply:?}")),
+            (_, reply) => {
+                self.trace.line(self.now_us, || format!("m{machine} responds to a joining machine: {reply:?}"))
+            }
         }
     }
 

@@ -1,8 +1,8 @@
-//! A lock group for the virtual world, and the keepers of leases that ask it.
+//! A model of the lock group, and the lease renewers that use it.
 //!
-//! The keepers are those that ship. The group is a model: one store that never forgets, served where a machine reaches a
-//! peer that reaches most of the others; its leases end by the clock of whoever leads, and have their whole time anew when
-//! another does. That the real one is as good as that is for its own simulator to show.
+//! The renewers are the production code. The group is one store that never loses data. It serves a machine that reaches
+//! a peer which in turn reaches a majority. Leases expire on the leader's clock and are reset to their full TTL when
+//! the leader changes. The lock group's own simulator checks that the real group meets this model.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use crate::executor::Course;
 use crate::plants::Plant;
 use crate::world::{Happening, World};
 
-/// What is not answered by then is given up, µs.
+/// The timeout of a request to the group, in µs.
 const PATIENCE_US: u64 = 2_000_000;
-/// How long a paused daemon is left alone before it is looked at again, µs.
+/// The delay before an event for a paused daemon is retried, in µs.
 const PAUSED_US: u64 = 50_000;
 
-/// One lease as its group has it.
+/// A lease in the group's store.
 #[derive(Debug)]
 struct Lease {
     ends_us: u64,
@@ -34,7 +34,7 @@ struct Place {
     holder: String,
 }
 
-/// The group's store, and who leads it.
+/// The group's store and its leader.
 #[derive(Debug, Default)]
 pub struct LockGroup {
     leader: Option<usize>,
@@ -45,7 +45,7 @@ pub struct LockGroup {
     floors: BTreeMap<String, String>,
 }
 
-/// The keepers of one daemon: they die with it.
+/// The lease renewers of one daemon. They die with it.
 #[derive(Debug, Default)]
 pub struct Keepers {
     of: BTreeMap<ClaimId, Kept>,
@@ -55,9 +55,9 @@ pub struct Keepers {
 #[derive(Debug)]
 struct Kept {
     keeper: Keeper,
-    /// The question that is on its way.
+    /// The number of the request in flight.
     number: u64,
-    /// Until when the task may run, by the machine's clock, ms.
+    /// The task's deadline, in ms on the machine's clock.
     until_ms: Option<u64>,
 }
 
@@ -195,7 +195,7 @@ impl World {
         }
     }
 
-    /// A keeper's time has come.
+    /// Handles a lease renewer's timer.
     pub(super) fn keep(&mut self, machine: usize, process: u64, claim: ClaimId, due_ms: u64) {
         let target = &mut self.machines[machine];
         let Some(kept) = target.keepers.of.get(&claim).filter(|_| target.process == process) else { return };
@@ -211,7 +211,7 @@ impl World {
         self.keeper_acts(machine, claim, acts);
     }
 
-    /// A question reaches the group; or does not.
+    /// Delivers a request to the group, unless it is lost or there is no quorum.
     pub(super) fn asked(&mut self, machine: usize, process: u64, claim: ClaimId, number: u64, ask: Ask) {
         let sent = self.machines[machine].process == process;
         let lost = self.network.dice.chance(self.network.weather.loss);
@@ -227,7 +227,7 @@ impl World {
             (Ask::Await { wait_ms, .. }, Answer::Behind { .. }) => wait_ms * 1000,
             _ => 0,
         };
-        // What it did it has done, whether that is heard or not.
+        // The request has taken effect even if the response is lost.
         let lost = self.network.dice.chance(self.network.weather.loss);
         let (after_us, answer) = match lost {
             true => (PATIENCE_US, Err("no answer came".into())),
@@ -263,7 +263,7 @@ impl World {
         (0..self.machines.len()).filter(votes).collect()
     }
 
-    /// Whether a machine reaches most of those who vote.
+    /// Whether a machine reaches a majority of the voters.
     fn may_lead_locks(&self, at: usize, voters: &[usize]) -> bool {
         let serves = |at: usize| self.machines[at].answers();
         let reaches = |to: usize| at == to || self.network.open_both(at, to);
@@ -271,13 +271,13 @@ impl World {
         serves(at) && 2 * behind > voters.len()
     }
 
-    /// Whether somebody can grant leases: what runs under one waits where nobody can.
+    /// Whether any machine can grant leases. If none can, tasks that need a lease stay pending.
     pub fn grants_leases(&self) -> bool {
         let voters = self.lock_voters();
         voters.iter().any(|at| self.may_lead_locks(*at, &voters))
     }
 
-    /// Whoever leads the group, if this machine reaches it.
+    /// Returns the group's leader, if this machine can reach it.
     fn leader_for(&mut self, machine: usize) -> Option<usize> {
         let voters = self.lock_voters();
         let reaches = |from: usize, to: usize| from == to || self.network.open_both(from, to);
@@ -287,14 +287,14 @@ impl World {
         if self.locks.leader != Some(leader) {
             self.locks.expire(self.now_us);
             self.locks.leader = Some(leader);
-            // Whoever begins to lead cannot know when the one before it renewed which.
+            // A new leader cannot know when its predecessor renewed each lease.
             let now_us = self.now_us;
             self.locks.leases.values_mut().for_each(|lease| lease.ends_us = lease.ends_us.max(now_us + lease.ttl_us));
         }
         reaches(machine, leader).then_some(leader)
     }
 
-    /// Whether a task that needs a lease has one, for long enough to start it.
+    /// Whether a task needs no lease, or has one with enough time left to start.
     pub(super) fn may_run(&self, machine: usize, claim: &ClaimId, spec: &TaskSpec) -> bool {
         let target = &self.machines[machine];
         let is_free =
@@ -302,7 +302,7 @@ impl World {
         is_free || target.keepers.until_of(claim).is_some_and(|until| kill_at(until) > target.now(self.now_us).ms)
     }
 
-    /// The shim of a task hears until when it may run; the task is ended by then.
+    /// Passes a new lease deadline to a task's shim, which stops the task by then.
     pub(super) fn lease_until(&mut self, machine: usize, claim: ClaimId, until_ms: u64) {
         let target = &mut self.machines[machine];
         let Some(container) = target.executor.live.get_mut(&claim) else { return };

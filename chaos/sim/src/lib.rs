@@ -1,13 +1,20 @@
-//! The simulator: the production brain in a virtual world.
+//! A deterministic simulator that runs the production brain under injected faults.
 //!
-//! A seed decides what people ask for ([`workload`]), what breaks and when ([`faults`]), and what the
-//! promises of the design say about it ([`invariants`], [`oracle`]) is checked as it goes. What fails,
-//! fails again under the same seed.
+//! A seed determines the workload and the faults, and the invariants are checked throughout the run. The simulator
+//! reads no real clock and no real randomness, so a failing seed always fails in the same way.
 //!
-//! A world is a queue of happenings, ordered by virtual time and then by when they were scheduled.
-//! Each machine has a brain, a disk, an executor and clocks of its own; the network between them
-//! delays, loses, doubles, reorders and cuts as its weather and the faults say. Nothing here reads
-//! a real clock or a real source of chance: the seed is all there is, and one seed gives one story.
+//! The [`World`] is a queue of events, ordered by simulated time and then by insertion. Each machine has its own brain,
+//! disk, executor and clocks. The network delays, drops, duplicates and reorders messages, and can be partitioned.
+//!
+//! | Role | Modules |
+//! |---|---|
+//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `contention`; [`parallel`] runs many seeds |
+//! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases` |
+//! | Simulated parts | [`machine`], [`disk`], [`executor`], [`network`], [`signing`], [`rng`] |
+//! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `hostile` |
+//! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
+//! | Output | [`trace`], `trace_format` |
+//! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
 
 mod changes;
 pub mod dice;

@@ -1,8 +1,8 @@
-//! The virtual mesh: standing links that come and go.
+//! The simulated mesh of persistent connections, called links.
 //!
-//! A link stands where either end wants it, both daemons run, hold each other for members and can
-//! reach each other both ways. A killed daemon's links end at once, for its kernel says so; a
-//! machine without power and a cut say nothing, and are noticed after seconds.
+//! A link exists if either end wants it, both daemons run and accept each other as members, and traffic flows both
+//! ways. The links of a killed daemon close at once, because its kernel resets them. A power loss or a partition is
+//! silent, and takes seconds to detect.
 
 use rialto_protocol::Event;
 use rialto_protocol::ids::PeerId;
@@ -10,7 +10,7 @@ use rialto_protocol::ids::PeerId;
 use crate::network::{Link, Network};
 use crate::world::{Happening, World};
 
-/// A connection over a cut is given up after this long, µs.
+/// The range of the timeout for a silently broken connection, in µs.
 const GIVE_UP_US: (u64, u64) = (5_000_000, 10_000_000);
 
 impl World {
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Dials where a link is wanted and there is none.
+    /// Dials if the link is wanted and does not exist.
     pub(super) fn consider(&mut self, pair: (usize, usize)) {
         if pair.0 == pair.1 || !self.is_wanted(pair) {
             return;
@@ -80,13 +80,13 @@ impl World {
         link.failures = 0;
         link.standing = true;
         for side in 0..2 {
-            // An end that has not noticed the loss of the last connection does so now.
+            // An end that has not noticed the loss of the previous connection notices it now.
             self.tell_link(pair, side, false);
             self.tell_link(pair, side, true);
         }
     }
 
-    /// A connection over a cut is given up, unless it was mended in time.
+    /// Times out a connection across a partition, unless the partition has healed.
     pub(super) fn broken(&mut self, pair: (usize, usize), epoch: u64) {
         let mended = self.network.open_both(pair.0, pair.1);
         let Some(link) = self.network.links.get_mut(&pair) else { return };
@@ -112,7 +112,7 @@ impl World {
         }
     }
 
-    /// Makes every standing link across the cuts end in a while.
+    /// Schedules a timeout for every link that crosses a partition.
     pub fn notice_cuts(&mut self) {
         let cut = |network: &Network, (pair, link): (&(usize, usize), &Link)| {
             (link.standing && !network.open_both(pair.0, pair.1)).then_some((*pair, link.epoch))
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    /// A daemon is gone, and its links with it.
+    /// Closes the links of a daemon that has stopped.
     pub(super) fn hang_up(&mut self, machine: usize, silently: bool) {
         for other in 0..self.machines.len() {
             let pair = Network::pair(machine, other);
@@ -160,7 +160,7 @@ impl World {
         self.tell_link(pair, 1, false);
     }
 
-    /// Tells one end, where that is news to it.
+    /// Notifies one end of the link's state, if it has changed.
     fn tell_link(&mut self, pair: (usize, usize), side: usize, up: bool) {
         let Some(link) = self.network.links.get_mut(&pair) else { return };
         if std::mem::replace(&mut link.told[side], up) == up {

@@ -1,4 +1,4 @@
-//! One virtual machine: its brain, its disk, its containers and its clock.
+//! A simulated machine: its brain, disk, containers and clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use crate::executor::VirtualExecutor;
 use crate::hostile::Hostile;
 use crate::leases::Keepers;
 
-/// Of whose addresses tasks have theirs: few subnets, so that several machines take the same one now and then.
+/// The address range for tasks. It has few subnets, so that machines sometimes pick the same one.
 const RANGE: &str = "10.208.0.0/14";
-/// Wall clock at the beginning of the virtual world, ms since 1970.
+/// The wall clock at the start of the simulation, in Unix ms.
 pub(super) const EPOCH_MS: i64 = 1_750_000_000_000;
 
-/// Who asked a brain for something.
+/// The origin of a request to a brain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// The machine's own driver, which waits for nothing.
+    /// The machine's own driver, which ignores the response.
     Driver,
-    /// A newcomer's invitation.
+    /// The creation of an invitation for a joining machine.
     Invitation { newcomer: usize, secret_hash: [u8; 32], invitation: [u8; 16] },
-    /// A newcomer at `hello`.
+    /// A joining machine's `hello`.
     Hello { newcomer: usize },
-    /// Somebody outside, under a ticket; the change that is asked for.
+    /// An external client, with its ticket and the ID of the change that it submits.
     Outside { ticket: u64, change: Option<ChangeId> },
 }
 
@@ -39,67 +39,67 @@ pub enum Asker {
 pub struct Machine {
     pub id: PeerId,
     pub name: String,
-    /// `None`: the daemon does not run.
+    /// The brain, or `None` if the daemon is not running.
     pub brain: Option<Brain>,
-    /// Counts lives of the daemon: what was meant for an earlier one is dropped.
+    /// Identifies the current daemon run. Events for an earlier run are dropped.
     pub process: u64,
-    /// Counts lives of the machine: its containers belong to one.
+    /// Counts the machine's boots. Each container belongs to one boot.
     pub boot: u64,
-    /// It is a member, with a chain of admissions.
+    /// Whether the machine is a member, with a chain of admissions.
     pub joined: bool,
-    /// It will never come back.
+    /// Whether the machine is permanently down.
     pub dead: bool,
-    /// An administrator has ordered that it is a member no more.
+    /// Whether an operator has removed the machine from the cluster.
     pub departed: bool,
-    /// It belongs to somebody else now, and says what it likes.
+    /// The attacker's state, if the machine has been taken over.
     pub hostile: Option<Hostile>,
-    /// It runs a later version: its records and fields are not all known to the others.
+    /// Whether the machine runs a newer version, with records and fields that the others do not know.
     pub later: bool,
     pub paused: bool,
-    /// What came while it was paused.
+    /// The events that arrived while the daemon was paused.
     pub waiting: VecDeque<Event>,
     pub wall_offset_ms: i64,
-    /// How much too fast its clocks run, millionths.
+    /// The drift of the machine's clocks, in parts per million.
     pub drift_ppm: i64,
     pub disk: Disk,
-    /// Nothing more can be written.
+    /// Whether the disk is full, so that all writes fail.
     pub full: bool,
-    /// There is hardly any room left on it: enough for the ledger, and not for tasks.
+    /// Whether the disk is nearly full: it has space for the ledger, but not for tasks.
     pub short: bool,
-    /// The disk as it was once.
+    /// An earlier copy of the disk, for a rollback.
     pub snapshot: Option<Disk>,
-    /// When its disk was last lost, or put back to an earlier state, ms of the world.
+    /// When the disk was last lost or rolled back, in simulated ms.
     pub disk_lost_ms: Option<u64>,
     pub executor: VirtualExecutor,
-    /// Of leases that the daemon keeps.
+    /// The daemon's lease renewers.
     pub keepers: Keepers,
-    /// The machines that may speak to this one.
+    /// The machines from which this one accepts messages.
     pub members: BTreeSet<usize>,
-    /// The machines that this one keeps links with.
+    /// The machines to which this one wants links.
     pub wants: BTreeSet<usize>,
     pub capacity: Resources,
     pub labels: BTreeMap<String, String>,
-    /// What the driver tells of it, where it is not a machine like all others.
+    /// The description that the driver reports, if it differs from the default.
     pub own: Option<Description>,
-    /// The images that it has.
+    /// The images on the machine.
     pub images: Vec<String>,
     pub chain: Vec<Arc<Stored>>,
     pub founding: Option<[u8; 16]>,
-    /// The commit that is under way: there is one at most.
+    /// The commit in flight. There is at most one.
     pub commit: Option<u64>,
     pub asked: BTreeMap<u64, Asker>,
     pub next_request: u64,
-    /// When the machine was switched on, µs of the world: its monotonic clock counts from there.
+    /// The boot time, in simulated µs. The monotonic clock counts from it.
     pub booted_us: u64,
-    /// The deadline that a wake-up is scheduled for, ms of the daemon's clock.
+    /// The deadline of the scheduled wake-up, in ms on the daemon's clock.
     pub armed: Option<u64>,
-    /// Wake-ups in a row within one millisecond.
+    /// The number of consecutive wake-ups within one millisecond.
     pub spins: u32,
     seed: u64,
 }
 
 impl Machine {
-    /// A machine that has never run.
+    /// Creates a machine that has never run.
     pub fn new(seed: u64, at: usize, dice: &mut Dice) -> Self {
         let gib = 1 << 30;
         Self {
@@ -142,68 +142,68 @@ impl Machine {
         }
     }
 
-    /// Whether the daemon runs.
+    /// Whether the daemon is running.
     pub fn is_up(&self) -> bool {
         self.brain.is_some()
     }
 
-    /// Whether the daemon runs and answers.
+    /// Whether the daemon is running and not paused.
     pub fn answers(&self) -> bool {
         self.is_up() && !self.paused
     }
 
-    /// Whether it is an honest member that answers: one that people turn to, and that is held to the promises.
+    /// Whether the machine is a responsive member, which clients use and the invariants cover.
     pub fn serves(&self) -> bool {
         self.answers() && !self.departed
     }
 
-    /// Whether it is to be an honest member when all is well again.
+    /// Whether the machine should be an honest member after the faults end.
     pub fn belongs(&self) -> bool {
         !self.dead && !self.departed && self.hostile.is_none()
     }
 
-    /// What this machine's clocks show at `world_us`.
+    /// Reads the machine's clocks at the simulated time `world_us`.
     pub fn now(&self, world_us: u64) -> Now {
         Now { ms: self.drifted(world_us.saturating_sub(self.booted_us)) / 1000, wall: self.wall(world_us) }
     }
 
-    /// The wall clock, ms since 1970.
+    /// Reads the wall clock, in Unix ms.
     pub fn wall(&self, world_us: u64) -> u64 {
         (EPOCH_MS + (self.drifted(world_us) / 1000) as i64 + self.wall_offset_ms) as u64
     }
 
-    /// Has the wall clock show `wall` at `world_us`.
+    /// Sets the wall clock so that it shows `wall` at `world_us`.
     pub fn set_wall(&mut self, world_us: u64, wall: u64) {
         self.wall_offset_ms = wall as i64 - EPOCH_MS - (world_us / 1000) as i64;
     }
 
-    /// The time of the world, µs, at which the daemon's clock shows `ms`.
+    /// Returns the simulated time, in µs, at which the daemon's clock shows `ms`.
     pub fn world_us(&self, ms: u64) -> u64 {
         let rate = (1_000_000 + self.drift_ppm) as u128;
         let passed = (u128::from(ms) * 1_000_000_000).div_ceil(rate);
         self.booted_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
-    /// What the machine's crystal makes of so many µs.
+    /// Applies the machine's clock drift to a duration in µs.
     fn drifted(&self, us: u64) -> u64 {
         (u128::from(us) * (1_000_000 + self.drift_ppm) as u128 / 1_000_000) as u64
     }
 
-    /// What the brain is made with.
+    /// Builds the brain's configuration.
     pub fn config(&self, cluster: ClusterId, minority_hold_ms: Option<u64>, forget_after_ms: u64) -> Config {
         Config {
             me: self.id,
             cluster,
             founding: self.founding,
             chain: self.chain.clone(),
-            // Each life has other dice: a brain must not lean on drawing the same again.
+            // Each daemon run has a different seed, so that a brain cannot rely on repeating its draws.
             seed: self.seed ^ self.process,
             minority_hold_ms,
             forget_after_ms,
         }
     }
 
-    /// What the driver tells the brain about the machine.
+    /// Builds the machine description that the driver gives to the brain.
     pub fn description(&self) -> Description {
         self.own.clone().unwrap_or_else(|| Description {
             name: self.name.clone(),

@@ -1,7 +1,7 @@
-//! `sim`: runs seeds of the simulator, on every core.
+//! `sim`: runs simulator seeds on all cores.
 //!
-//! A failing seed is printed as `SEED=n` with what broke; `SEED=n sim` or `sim --seeds n..n` replays
-//! it exactly, and with `--trace` tells the whole story.
+//! A failing seed is printed as `SEED=n` with its violations. `SEED=n sim` or `sim --seeds n..n` replays it exactly,
+//! and `--trace` prints every event.
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
@@ -11,39 +11,39 @@ use clap::Parser;
 use rialto_sim::plants::PLANTS;
 use rialto_sim::{Plant, Ran, Scenario, Settings, run_many, scenario};
 
-/// A seed is mostly small things that come and go.
+/// A run consists mostly of small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(about = "Runs Rialto's brain in a virtual world, and breaks it", version)]
+#[command(about = "Simulate Rialto's brain under injected faults and check its invariants", version)]
 struct Args {
-    /// The seeds, both ends included: 1..200, or one.
+    /// Seeds to run: an inclusive range such as 1..200, or a single seed.
     #[arg(long, default_value = "1..200", value_parser = parse_span)]
     seeds: RangeInclusive<u64>,
-    /// The seed to replay; it goes before --seeds.
+    /// Seed to replay. Overrides --seeds.
     #[arg(long, env = "SEED", hide = true)]
     seed: Option<u64>,
-    /// How many machines; of a span like 3..10 each seed has its own number.
+    /// Number of machines. With a range such as 3..10, the number depends on the seed.
     #[arg(long, default_value = "3..10", value_parser = parse_peers)]
     peers: RangeInclusive<u64>,
-    #[arg(long, help = format!("A story instead of what the seed draws: {}", scenario::names().join(", ")))]
+    #[arg(long, help = format!("Run a scenario instead of random faults: {}", scenario::names().join(", ")))]
     scenario: Option<String>,
-    /// Plants a bug, which an invariant must catch; `list` names them.
+    /// Inject a bug that an invariant must detect. `list` prints the available bugs.
     #[arg(long)]
     plant: Option<String>,
-    /// Prints everything that happens.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// Prints a line for each seed.
+    /// Print a line for each seed.
     #[arg(long)]
     verbose: bool,
-    /// Prints no more of a failing seed than this many broken promises.
+    /// Maximum number of violations to print for a failing seed.
     #[arg(long, default_value_t = 5)]
     broken: usize,
 }
 
-/// The most machines of one seed.
+/// The maximum number of machines in a run.
 const PEERS_MAX: u64 = 1_000;
 
 fn parse_peers(text: &str) -> Result<RangeInclusive<u64>, String> {
@@ -52,14 +52,18 @@ fn parse_peers(text: &str) -> Result<RangeInclusive<u64>, String> {
     if is_some { Ok(peers) } else { Err(format!("{text} is not within 1..{PEERS_MAX}")) }
 }
 
-/// A number, or two with everything between them.
+/// Parses a number or an inclusive range.
 fn parse_span(text: &str) -> Result<RangeInclusive<u64>, String> {
     let number = |text: &str| text.trim().parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
     let (first, last) = match text.split_once("..") {
         Some((first, last)) => (number(first)?, number(last.trim_start_matches('='))?),
         None => (number(text)?, number(text)?),
     };
-    if first > last { Err(format!("{first} is beyond {last}")) } else { Ok(first..=last) }
+    if first > last {
+        Err(format!("the start of the range, {first}, is greater than its end, {last}"))
+    } else {
+        Ok(first..=last)
+    }
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -71,7 +75,8 @@ fn main() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let plant = args.plant.as_deref().map(|name| {
-        Plant::named(name).ok_or_else(|| anyhow::anyhow!("no plant is called {name}; `--plant list` names them"))
+        Plant::named(name)
+            .ok_or_else(|| anyhow::anyhow!("unknown injected bug {name}; list the available bugs with `--plant list`"))
     });
     let plant = plant.transpose()?;
     let scenario = args.scenario.as_deref().map(Scenario::named).transpose()?;
@@ -104,7 +109,7 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints what came of a seed, in one piece.
+/// Prints a seed's result in one write, so that threads do not interleave.
 fn tell(ran: &Ran, single: bool, broken_max: usize) {
     let mut text = if single { String::new() } else { format!("SEED={}\n", ran.seed) };
     let took = ran.took.as_secs_f64();
@@ -114,8 +119,8 @@ fn tell(ran: &Ran, single: bool, broken_max: usize) {
             let counts = &outcome.counts;
             let settled = outcome.settled_ms.map_or("never".into(), |ms| format!("after {:.1} s", ms as f64 / 1e3));
             text += &format!(
-                "  {:.1} s of virtual time in {took:.2} s, {} happenings, {} messages, {} commits, {} containers, \
-                 {} of {} wishes acknowledged, settled {settled}, refused {:?}, trace {:016x}\n",
+                "  {:.1} s of simulated time in {took:.2} s, {} events, {} messages, {} commits, {} containers, \
+                     {} of {} operations acknowledged, settled {settled}, rejected {:?}, trace {:016x}\n",
                 outcome.lasted_ms as f64 / 1e3,
                 counts.happenings,
                 counts.messages,

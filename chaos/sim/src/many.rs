@@ -1,4 +1,4 @@
-//! Many seeds, on every core.
+//! Runs many seeds in parallel on all cores.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -12,24 +12,24 @@ thread_local! {
     static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// What came of one seed.
+/// The result of one seed.
 #[derive(Debug)]
 pub struct Ran {
     pub seed: u64,
-    /// The words of the panic, where there was one.
+    /// The outcome, or the panic message if the run panicked.
     pub outcome: Result<Outcome, String>,
-    /// Real time.
+    /// The real time that the run took.
     pub took: Duration,
 }
 
 impl Ran {
-    /// Whether no promise was broken.
+    /// Whether the run ended without a violation or a panic.
     pub fn is_fine(&self) -> bool {
         self.outcome.as_ref().is_ok_and(|outcome| outcome.violations.is_empty())
     }
 }
 
-/// Runs these seeds, each with its settings, and tells of each as it ends; how many were not fine.
+/// Runs each seed with its settings and reports it as it finishes. Returns the number of failed seeds.
 pub fn run_many(
     seeds: RangeInclusive<u64>,
     settings: impl Fn(u64) -> Settings + Sync,

@@ -1,4 +1,4 @@
-//! A trace that people can read, one line for each thing that happens.
+//! Formats events and effects as the lines that `sim --trace` prints.
 
 use rialto_protocol::event::Request;
 use rialto_protocol::wire::Message;
@@ -6,7 +6,7 @@ use rialto_protocol::{Effect, Event};
 
 use crate::trace::Trace;
 
-/// What a brain is told.
+/// Prints an event that a brain receives.
 pub fn event(trace: &Trace, now_us: u64, machine: &str, event: &Event) {
     let text = match event {
         Event::Woke => return,
@@ -22,7 +22,7 @@ pub fn event(trace: &Trace, now_us: u64, machine: &str, event: &Event) {
     trace.line(now_us, || format!("{machine:<4} {text}"));
 }
 
-/// What a brain wants done.
+/// Prints an effect that a brain emits.
 pub fn effect(trace: &Trace, now_us: u64, machine: &str, effect: &Effect) {
     let text = match effect {
         Effect::Send { message: Message::Heartbeat { .. } | Message::Vitals(_), .. } => return,
@@ -70,7 +70,7 @@ fn word(message: &Message) -> String {
             format!("{} records of {} after {after} through {through}", records.records.len(), records.owner)
         }
         Message::Keep { token, records } => format!("keep {token}: {} records", records.len()),
-        Message::Told(records) => format!("told {} records", records.len()),
+        Message::Told(records) => format!("direct copy of {} records", records.len()),
         Message::Award(award) => {
             let slots: Vec<&str> = award.slots.iter().map(|slot| slot.slot.as_str()).collect();
             format!("award {}.{} slots {slots:?}", award.app, award.service)

@@ -1,4 +1,4 @@
-//! The virtual network: who can reach whom, and how long it takes.
+//! The simulated network: reachability, delay and message loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,22 +7,22 @@ use rialto_protocol::wire::Message;
 
 use crate::dice::Dice;
 
-/// How the network behaves apart from cuts.
+/// The behaviour of the network, apart from partitions.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Weather {
-    /// Every message takes at least this, µs.
+    /// The minimum delay of a message, in µs.
     pub delay_us: u64,
-    /// The mean of what comes on top, µs.
+    /// The mean additional delay, in µs.
     pub jitter_us: u64,
-    /// How often a message is held up for [`Weather::spike_ms`].
+    /// The probability that a message is delayed by up to [`NetworkConditions::spike_ms`].
     pub spike: f64,
-    /// The longest hold-up, ms.
+    /// The maximum delay spike, in ms.
     pub spike_ms: u64,
-    /// How often a message is lost.
+    /// The probability that a message is lost.
     pub loss: f64,
-    /// How often a message comes twice.
+    /// The probability that a message is duplicated.
     pub duplicate: f64,
-    /// How often a message may be overtaken by later ones.
+    /// The probability that later messages may overtake a message.
     pub reorder: f64,
 }
 
@@ -32,33 +32,33 @@ impl Weather {
         Weather { delay_us: 100, jitter_us: 100, spike: 0.0, spike_ms: 0, loss: 0.0, duplicate: 0.0, reorder: 0.0 };
 }
 
-/// The state of the standing link between two machines.
+/// The state of the persistent connection between two machines.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
-    /// Counts connections: what was scheduled for an earlier one finds another number.
+    /// Counts connections, so that events for an earlier one can be ignored.
     pub epoch: u64,
     pub standing: bool,
     pub dialing: bool,
-    /// Failures in a row: they slow the next dial down.
+    /// The number of consecutive failed dials, which sets the backoff.
     pub failures: u32,
-    /// What the lower and the higher machine's brain were last told.
+    /// The link state last reported to the brains of the lower and the higher machine.
     pub told: [bool; 2],
 }
 
-/// Everything between the machines.
+/// The network between all machines.
 #[derive(Debug)]
 pub struct Network {
     pub weather: Weather,
-    /// How many cuts stand between `from` and `to`.
+    /// The number of active cuts for each direction `(from, to)`.
     cuts: BTreeMap<(usize, usize), u32>,
-    /// When the last message of an ordered stream arrives, µs.
+    /// The arrival time of the last message of each ordered stream, in µs.
     last: BTreeMap<(usize, usize), u64>,
     pub links: BTreeMap<(usize, usize), Link>,
-    /// Owners whose frames get nowhere.
+    /// The owners whose frames are dropped.
     pub holes: BTreeSet<PeerId>,
-    /// The next message of which this says so gets nowhere;
+    /// If set, the next message that matches this predicate is dropped.
     pub loses: Option<fn(&Message) -> bool>,
-    /// who said it, and to whom.
+    /// The sender and recipient of the message that `loses` dropped.
     pub lost: Option<(usize, usize)>,
     pub dice: Dice,
 }
@@ -77,12 +77,12 @@ impl Network {
         }
     }
 
-    /// Nothing gets from `from` to `to` any more.
+    /// Blocks traffic from `from` to `to`.
     pub fn cut(&mut self, from: usize, to: usize) {
         *self.cuts.entry((from, to)).or_default() += 1;
     }
 
-    /// One of the cuts between `from` and `to` is gone.
+    /// Removes one cut from `from` to `to`.
     pub fn mend(&mut self, from: usize, to: usize) {
         if let Some(count) = self.cuts.get_mut(&(from, to)) {
             *count -= 1;
@@ -92,23 +92,23 @@ impl Network {
         }
     }
 
-    /// All cuts and holes are gone.
+    /// Removes all cuts and stops dropping frames.
     pub fn mend_all(&mut self) {
         self.cuts.clear();
         self.holes.clear();
     }
 
-    /// Whether anything gets from `from` to `to`.
+    /// Whether traffic flows from `from` to `to`.
     pub fn open(&self, from: usize, to: usize) -> bool {
         !self.cuts.contains_key(&(from, to))
     }
 
-    /// Whether a connection can be made: a handshake needs both ways.
+    /// Whether traffic flows both ways, as a handshake requires.
     pub fn open_both(&self, a: usize, b: usize) -> bool {
         self.open(a, b) && self.open(b, a)
     }
 
-    /// How long one way takes now, µs.
+    /// Draws a one-way delay, in µs.
     pub fn delay(&mut self) -> u64 {
         let Weather { delay_us, jitter_us, spike, spike_ms, .. } = self.weather;
         let mut delay = delay_us + self.dice.exponential(jitter_us);
@@ -118,8 +118,8 @@ impl Network {
         delay
     }
 
-    /// When a message that leaves at `now` (µs) arrives: never, once or twice. `setup`: round trips
-    /// that come first because a connection must be made for it.
+    /// Draws the arrival times of a message sent at `now`, in µs. It arrives never, once or twice. `setup` adds the
+    /// round trips for opening a connection.
     pub fn fate(&mut self, now: u64, from: usize, to: usize, setup: bool) -> [Option<u64>; 2] {
         let Weather { loss, duplicate, reorder, .. } = self.weather;
         if loss > 0.0 && self.dice.chance(loss) {
@@ -142,7 +142,7 @@ impl Network {
         [Some(arrival), again.then(|| arrival + 1 + self.dice.below(500_000))]
     }
 
-    /// The name of the pair that two machines are.
+    /// Returns the key of a pair of machines, with the lower index first.
     pub fn pair(a: usize, b: usize) -> (usize, usize) {
         (a.min(b), a.max(b))
     }

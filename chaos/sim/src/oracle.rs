@@ -1,4 +1,4 @@
-//! What people asked for and what they were told: the memory that the promises are judged by.
+//! The oracle: a record of client operations and their outcomes, from which it derives each app's allowed states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -9,21 +9,21 @@ use rialto_protocol::model::AppSpec;
 
 use crate::World;
 
-/// The most states of one app that are followed; an app with more is not judged.
+/// The maximum number of tracked states per app. An app with more is not checked.
 const STATES_MAX: usize = 64;
 
-/// What may be read of an app in the end.
+/// The states that an app may have at the end of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Possible {
     Anything,
-    /// It is there, however it reads.
+    /// The app exists, with any spec.
     Something,
-    /// One of these; `None`: there is no such app.
+    /// One of these specs. `None` means that the app does not exist.
     OneOf(Vec<Option<AppSpec>>),
 }
 
 impl Possible {
-    /// Whether this may be read.
+    /// Whether this state is allowed.
     pub fn allows(&self, read: Option<&AppSpec>) -> bool {
         match self {
             Possible::Anything => true,
@@ -33,7 +33,7 @@ impl Possible {
     }
 }
 
-/// What somebody wanted done to an app.
+/// An edit of an app.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Deed {
     Deploy(AppSpec),
@@ -42,7 +42,7 @@ pub enum Deed {
 }
 
 impl Deed {
-    /// The request that asks for it.
+    /// Builds the request for this edit.
     pub fn request(&self, change: ChangeId, app: &str) -> Request {
         let (author, app) = ("somebody".to_string(), app.to_string());
         match self.clone() {
@@ -54,7 +54,7 @@ impl Deed {
         }
     }
 
-    /// What the app reads after it; `None`: there is no such app.
+    /// Returns the app's spec after the edit. `None` means that the app does not exist.
     fn apply(&self, before: &Option<AppSpec>) -> Option<AppSpec> {
         match self {
             Deed::Deploy(spec) => Some(spec.clone()),
@@ -70,18 +70,18 @@ impl Deed {
     }
 }
 
-/// What became of a wish.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fate {
-    /// No answer came, or none yet: it may have been done.
+    /// No response has arrived, so the operation may or may not have been applied.
     Unknown,
-    /// It was acknowledged, and these machines held it on disk then; `changed`: as a change of its own.
+    /// The operation was acknowledged while `holders` had it on disk. `changed` is `false` if it was a no-op.
     Acknowledged { copies: u32, holders: Vec<usize>, changed: bool },
-    /// It was refused: it has not been done.
+    /// The operation was rejected and not applied.
     Refused(String),
 }
 
-/// One thing that somebody wanted.
+/// An edit that a client submitted, with its outcome.
 #[derive(Clone, Debug)]
 pub struct Wish {
     pub app: String,
@@ -93,13 +93,14 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Whether every disk that is known to have held it is gone. What no disk ever held was not lost with any.
+    /// Whether all disks known to have held the operation are lost. An operation that no disk held does not count as
+    /// lost.
     pub fn is_lost(&self, world: &World) -> bool {
         let was_held = matches!(&self.fate, Fate::Acknowledged { holders, .. } if !holders.is_empty());
         was_held && self.holders_left(world).is_empty()
     }
 
-    /// The machines that held it on disk when it was acknowledged, and have not lost that disk since.
+    /// Lists the machines that held the operation when it was acknowledged and still have that disk.
     pub fn holders_left(&self, world: &World) -> Vec<usize> {
         let Fate::Acknowledged { holders, .. } = &self.fate else { return Vec::new() };
         let is_left = |at: &usize| {
@@ -110,21 +111,21 @@ impl Wish {
     }
 }
 
-/// Everything that was ever wanted.
+/// The record of all submitted operations.
 #[derive(Debug, Default)]
 pub struct Oracle {
     wishes: Vec<Wish>,
-    /// By app: its wishes in the order in which they were asked, and whether all were asked at one
-    /// machine, so that each knew of the ones before.
+    /// For each app, its operations in submission order, and whether all went to one machine, so that each saw the
+    /// earlier ones.
     apps: BTreeMap<String, (Vec<usize>, bool)>,
-    /// Apps whose stewards or people may bring back what they were before.
+    /// The apps that a steward or an operator may roll back.
     come_back: BTreeSet<String>,
-    /// Single runs, which are removed some time after they have finished.
+    /// The single runs, which are removed some time after they finish.
     ends: BTreeSet<String>,
 }
 
 impl Oracle {
-    /// Remembers a wish; its ticket. `ordered`: the app is only ever edited at one machine.
+    /// Records an operation and returns its ticket. `ordered` means that the app is edited on only one machine.
     pub fn asked(&mut self, wish: Wish, ordered: bool) -> u64 {
         let ticket = self.wishes.len();
         let (wishes, all_ordered) = self.apps.entry(wish.app.clone()).or_insert((Vec::new(), true));
@@ -134,30 +135,30 @@ impl Oracle {
         ticket as u64
     }
 
-    /// What an app was before may come back without anybody's wish.
+    /// If `may` is set, allows an app to return to an earlier spec without a recorded operation.
     pub fn may_come_back(&mut self, app: &str, may: bool) {
         if may {
             self.come_back.insert(app.into());
         }
     }
 
-    /// An app may be gone without anybody's wish.
+    /// Allows an app to disappear without a recorded operation.
     pub fn may_end(&mut self, app: &str) {
         self.ends.insert(app.into());
     }
 
-    /// The wish of a ticket.
+    /// Returns the operation with this ticket.
     pub fn wish(&self, ticket: u64) -> Option<&Wish> {
         self.wishes.get(ticket as usize)
     }
 
-    /// The last wish about an app, with its ticket.
+    /// Returns an app's last operation and its ticket.
     pub fn last(&self, app: &str) -> Option<(u64, &Wish)> {
         let ticket = *self.apps.get(app)?.0.last()?;
         Some((ticket as u64, &self.wishes[ticket]))
     }
 
-    /// Notes what became of a wish. What was acknowledged once stays so.
+    /// Records an operation's outcome. An acknowledgement is final.
     pub fn told(&mut self, ticket: u64, fate: Fate) {
         if let Some(wish) = self.wishes.get_mut(ticket as usize)
             && !matches!(wish.fate, Fate::Acknowledged { .. })
@@ -166,17 +167,17 @@ impl Oracle {
         }
     }
 
-    /// The wishes that were acknowledged as changes.
+    /// Iterates over the acknowledged operations that changed an app.
     pub fn changes(&self) -> impl Iterator<Item = &Wish> {
         self.wishes.iter().filter(|wish| matches!(wish.fate, Fate::Acknowledged { changed: true, .. }))
     }
 
-    /// The apps that were ever asked for.
+    /// Iterates over all apps that have an operation.
     pub fn apps(&self) -> impl Iterator<Item = &str> {
         self.apps.keys().map(String::as_str)
     }
 
-    /// What an app may read in the end. `lost`: wishes that were acknowledged and need not be found.
+    /// Computes an app's allowed final states. `lost` selects the acknowledged operations that may be missing.
     pub fn possible(&self, app: &str, lost: impl Fn(&Wish) -> bool) -> Possible {
         let Some((tickets, ordered)) = self.apps.get(app) else { return Possible::Anything };
         let mut states: Vec<Option<AppSpec>> = vec![None];
@@ -199,7 +200,7 @@ impl Oracle {
             }
         }
         if !ordered {
-            // Concurrent edits merge: any of them may win, but somebody's must.
+            // Concurrent edits merge. Any of them may win, but one must.
             return self.merged(tickets, states, lost);
         }
         if self.come_back.contains(app) && states.iter().any(Option::is_some) {
@@ -216,8 +217,8 @@ impl Oracle {
         Possible::OneOf(states)
     }
 
-    /// Of how an app reads that was edited at several machines only this is sure: if something was
-    /// acknowledged and nobody ever removed it, it is there.
+    /// Computes the allowed states of an app that was edited on several machines. The only guarantee is that the app
+    /// exists if a deploy was acknowledged and no removal was submitted.
     fn merged(&self, tickets: &[usize], states: Vec<Option<AppSpec>>, lost: impl Fn(&Wish) -> bool) -> Possible {
         let wishes = || tickets.iter().map(|ticket| &self.wishes[*ticket]);
         let deployed = wishes().any(|wish| {
@@ -233,7 +234,7 @@ impl Oracle {
         }
     }
 
-    /// An app's wishes, for people.
+    /// Formats an app's operations for a violation message.
     pub fn story(&self, app: &str) -> String {
         let mut text = String::new();
         for wish in self.apps.get(app).into_iter().flat_map(|(tickets, _)| tickets).map(|at| &self.wishes[*at]) {
@@ -252,7 +253,7 @@ impl Oracle {
         text
     }
 
-    /// How many wishes there were, and how many of them were acknowledged.
+    /// Returns the total number of operations and the number of acknowledged ones.
     pub fn count(&self) -> (usize, usize) {
         let acknowledged = self.wishes.iter().filter(|wish| matches!(wish.fate, Fate::Acknowledged { .. })).count();
         (self.wishes.len(), acknowledged)
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unanswered_wish_may_have_been_done_and_an_acknowledged_one_was() {
+    fn an_unanswered_operation_is_optional_and_an_acknowledged_one_is_required() {
         let yes = || Fate::Acknowledged { copies: 3, holders: vec![0, 1, 2], changed: true };
         let mut oracle = Oracle::default();
         wish(&mut oracle, Deed::Deploy(spec(1)), yes());

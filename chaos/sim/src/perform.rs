@@ -1,4 +1,4 @@
-//! What the virtual driver does about each effect.
+//! The simulated driver, which performs each effect of a brain.
 
 use std::sync::Arc;
 
@@ -54,8 +54,9 @@ impl World {
                     Some(Asker::Driver) => {}
                     Some(asker) => self.joining_answered(machine, asker, reply),
                     None => {
-                        let text =
-                            format!("m{machine} answers request {request}, which nobody made or it has answered");
+                        let text = format!(
+                            "m{machine} responded to request {request}, which is unknown or already has a response"
+                        );
                         self.promises.broken("brain", self.now_us / 1000, text);
                     }
                 },
@@ -69,7 +70,9 @@ impl World {
                 Effect::Changed { .. } | Effect::Note { .. } => {}
                 Effect::Retire { reason } => {
                     if !self.promises.owners.is_forked(&self.machines[machine].id) {
-                        let text = format!("m{machine} retires though nobody else wrote in its name: {reason}");
+                        let text = format!(
+                            "m{machine} retired its identity although its disk was never rolled back: {reason}"
+                        );
                         self.promises.broken(OWNERS, self.now_us / 1000, text);
                     }
                     let process = self.machines[machine].process;
@@ -79,15 +82,15 @@ impl World {
         }
     }
 
-    /// The machines whose disks hold a change, or held it until they died, whoever wrote it. That its owner has forgotten it
-    /// is as good: who removed its app may have a clock by which that was long ago.
+    /// Lists the machines whose disks hold a change, or held it until they died, whichever peer wrote it. A record that
+    /// the change was garbage-collected also counts, because the peer that removed the app may have a skewed clock.
     fn holders(&self, change: ChangeId) -> Vec<usize> {
         let written = self.written(change);
         let holds = |at: &usize| written.iter().any(|change| self.machines[*at].disk.knows(change));
         (0..self.machines.len()).filter(holds).collect()
     }
 
-    /// The records of a change that became durable with those who wrote them.
+    /// Returns the records of a change that are durable on their writers.
     pub(super) fn written(&self, change: ChangeId) -> &[Arc<Stored>] {
         self.changes.get(&change.hex()).map_or(&[], Vec::as_slice)
     }
@@ -120,7 +123,7 @@ impl World {
             (self.network.loses, self.network.lost) = (None, Some((from, to)));
             return;
         }
-        // Without a standing link a connection is made, and a handshake needs both ways.
+        // Without a link, the message needs a new connection, and a handshake needs both directions.
         if !standing && !self.network.open_both(from, to) {
             return;
         }
@@ -137,7 +140,7 @@ impl World {
     pub(super) fn deliver(&mut self, from: usize, to: usize, process: u64, message: Message) {
         let target = &self.machines[to];
         let speaks = target.members.contains(&from) && self.machines[from].members.contains(&to);
-        // A sender that has crashed meanwhile has forgotten its members, but what it sent is on its way.
+        // A sender that has since crashed has no member list, but its messages are still in flight.
         let speaks = speaks || target.members.contains(&from) && !self.machines[from].is_up();
         if target.process != process || !self.network.open(from, to) || !speaks {
             return;
@@ -157,7 +160,7 @@ impl World {
         self.counts.commits += 1;
         let target = &mut self.machines[machine];
         if let Some(other) = target.commit.replace(commit) {
-            let text = format!("m{machine} begins commit {commit} while {other} is under way");
+            let text = format!("m{machine} began commit {commit} while commit {other} was in flight");
             self.promises.broken("brain", self.now_us / 1000, text);
         }
         let owner = target.id;
@@ -219,7 +222,7 @@ impl World {
         }
     }
 
-    /// The promises look at what has become durable.
+    /// Passes newly durable transactions to the invariants.
     pub(super) fn arrived(&mut self, machine: usize, transactions: &[Transaction]) {
         let now_ms = self.now_us / 1000;
         let owner = self.machines[machine].id;
@@ -276,7 +279,7 @@ impl World {
         }
     }
 
-    /// From now on the checks of an app's containers on a machine find this.
+    /// Sets the health check result of an app's containers on one machine.
     pub fn find(&mut self, machine: usize, app: &str, health: Health) {
         let live = self.machines[machine].executor.live.iter();
         let of_app = live.filter(|(_, container)| container.spec.task.app.name == app);

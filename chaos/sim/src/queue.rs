@@ -1,13 +1,13 @@
-//! What is going to happen, by time and then by when it was scheduled.
+//! The event queue, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// When, µs, the how many-th that was scheduled, and the place at which what happens then lies.
+/// A heap entry: the time in µs, the insertion number, and the slot that holds the event.
 type Scheduled = (u64, u64, usize);
 
-/// Happenings of a virtual world. What happens lies in a place of its own, for it is large, and the heap moves its
-/// entries often.
+/// A priority queue of events. Events are large and the heap moves its entries often, so they are stored in separate
+/// slots.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     order: BinaryHeap<Reverse<Scheduled>>,
@@ -33,7 +33,7 @@ impl<T> Queue<T> {
         self.order.push(Reverse((at_us, self.tie, place)));
     }
 
-    /// The next thing that is due by then, and when.
+    /// Removes the next event that is due by `until_us`, and returns it with its time.
     pub(crate) fn pop(&mut self, until_us: u64) -> Option<(u64, T)> {
         self.order.peek().filter(|next| next.0.0 <= until_us)?;
         let Reverse((at_us, _, place)) = self.order.pop()?;
@@ -41,7 +41,7 @@ impl<T> Queue<T> {
         Some((at_us, self.places[place].take()?))
     }
 
-    /// When the next thing is due, µs.
+    /// The time of the next event, in µs.
     pub(crate) fn next_us(&self) -> Option<u64> {
         self.order.peek().map(|next| next.0.0)
     }

@@ -1,5 +1,5 @@
-//! One run: a cluster is founded, people work while things break, everything is mended, and then
-//! all must be well.
+//! The phases of one run: form a cluster, submit work under faults, end the faults, and check that the cluster
+//! recovers.
 
 use std::collections::BTreeSet;
 
@@ -22,32 +22,32 @@ use crate::scenario::Scenario;
 use crate::workload::Workload;
 use crate::world::{Counts, World};
 
-/// A cluster has this long to be founded, ms.
+/// The timeout for forming the cluster, in ms.
 const FOUNDING_MS_MAX: u64 = 60_000;
-/// When all faults are gone everything settles in this time, ms: the longest hold of the storm gate,
-/// what it takes to see that a machine is lost, and the queue of work that has gathered.
+/// The timeout for settling after the faults end, in ms. It covers the longest hold of the mass-failure guard, failure
+/// detection and the backlog of work.
 const SETTLING_MS_MAX: u64 = 180_000;
-/// A change that replaces many tasks one by one may take longer, while it gets on within this time, ms.
+/// A long rollout may exceed that timeout as long as it makes progress within this many ms.
 const CHANGING_MS: u64 = 60_000;
-/// It has settled when it stays so for this long, ms.
+/// The cluster counts as settled once it has been correct for this long, in ms.
 const SETTLED_MS: u64 = 5_000;
-/// New work runs in this time in a cluster without faults, ms.
+/// The deadline for a new task in a cluster without faults, in ms.
 const PROBE_MS: u64 = 5_000;
-/// How often what runs is looked at, ms,
+/// The interval between checks of the containers, in ms.
 const LOOK_MS: u64 = 500;
-/// and what everybody believes and holds, at most.
+/// The minimum interval between comparisons of all views and disks, in ms.
 const THOROUGH_MS: u64 = 2_000;
-/// What a restart undoes is made good after this.
+/// The time that the cluster may take to recover from a restart, in ms.
 const RESTARTED_MS: u64 = 60_000;
-/// An instant's run is over after this long, ms.
+/// The maximum duration of a scheduled run, in ms.
 const RUN_MS: u64 = 20_000;
-/// In so long there is a moment at which no run of a schedule has just begun or ended, ms: runs each 4, 5 and 10 s come
-/// together each 20.
+/// Any period of this many ms has a moment at which no scheduled run has just started or ended. Schedules with periods
+/// of 4, 5 and 10 s repeat together every 20 s.
 const BETWEEN_MS_MAX: u64 = 20_000;
-/// When nothing breaks, everybody knows after this long what happened before, ms.
+/// Without faults, all peers learn of an event within this many ms.
 const KNOWN_MS: u64 = 20_000;
 
-/// What a run is made of.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub seed: u64,
@@ -57,45 +57,45 @@ pub struct Settings {
     pub plant: Option<Plant>,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub violations: Vec<Violation>,
-    /// The same for the same settings, always.
+    /// The trace hash. The same settings always give the same hash.
     pub trace_hash: u64,
     pub counts: Counts,
-    /// Wishes, and those that were acknowledged.
+    /// The total number of client operations and the number of acknowledged ones.
     pub wishes: (usize, usize),
-    /// How long it took to settle, ms; `None`: it never did.
+    /// The time that the cluster took to settle, in ms, or `None` if it never did.
     pub settled_ms: Option<u64>,
-    /// How many tasks got room in the rush, each in its turn.
+    /// The number of tasks that were placed in priority order during the contention phase.
     pub rushed: usize,
-    /// How long it lasted, ms of virtual time.
+    /// The length of the run, in simulated ms.
     pub lasted_ms: u64,
 }
 
 pub(super) struct Run {
-    /// How many machines there are from the beginning.
+    /// The initial number of machines.
     founders: usize,
     pub(super) world: World,
     pub(super) work: Workload,
     plan: Plan,
     pub(super) dice: Dice,
     probes: Vec<Probe>,
-    /// The apps that were ever probed with.
+    /// The apps of all probes.
     probed: BTreeSet<String>,
     pub(super) demands: Vec<u64>,
-    /// No container may be started before this time; how many had been.
+    /// The time until which no container may start, and the number started so far.
     pub(super) steady: Option<(u64, usize)>,
-    /// Nobody may write a record before this time; the numbers that all had reached.
+    /// The time until which no peer may write a record, and each peer's last sequence number.
     pub(super) quiet: Option<(u64, Vec<u64>)>,
     settled_ms: Option<u64>,
     pub(super) rushed: usize,
-    /// Those whom nobody knows any more were looked for.
+    /// Whether machines with lost admissions have already been rejoined.
     reminded: bool,
-    /// When all faults were gone, ms; and what had finished and what was gone when everybody could know.
+    /// When the faults ended, in ms.
     mended_ms: u64,
-    /// Times in which something may have broken: wall clock, ms.
+    /// The periods in which faults may have had an effect, in wall clock ms.
     broken: Vec<(u64, u64)>,
     known: Option<(Finished, Gone)>,
 }
@@ -124,14 +124,14 @@ pub fn run(settings: &Settings) -> Outcome {
         machine.wall_offset_ms = *offset;
         machine.executor.blind = *plant == Some(Plant::BlindExecutors);
     }
-    // People want no more than what is left when most is gone can give.
+    // The workload must fit on the machines that survive the worst fault.
     let killed = |step: &Step| if let Step::Crash { machines, .. } = step { machines.len() } else { 0 };
     let gone = match scenario {
         Some(_) => plan.steps.iter().map(|(_, step)| killed(step)).max().unwrap_or(0).max(plan.spoilt.len()),
         None => plan.spoilt.len(),
     };
     let jumps = |(_, step): &(u64, Step)| matches!(step, Step::Jump { .. });
-    // The clocks of newcomers are up to a minute ahead: where these are many, peers tell the time differently.
+    // The clocks of late joiners are up to a minute ahead. If there are many, peers disagree on the time.
     let are_right = plan.late * 3 < *machines && plan.clocks_ms.iter().take(*machines).all(|ms| *ms == 0);
     let clocks_agree = !plan.steps.iter().any(jumps) && are_right;
     let varies = (scenario.is_none(), clocks_agree);
@@ -185,7 +185,7 @@ pub fn run(settings: &Settings) -> Outcome {
 }
 
 impl Run {
-    /// Machine 0 founds a cluster and the others join; whether they all did.
+    /// Machine 0 creates a cluster and the others join. Returns whether all of them did.
     fn found(&mut self) -> bool {
         self.world.start(0);
         for newcomer in 1..self.founders {
@@ -206,12 +206,12 @@ impl Run {
             }
         }
         let joined = self.world.machines.iter().filter(|machine| machine.joined).count();
-        let text = format!("after {FOUNDING_MS_MAX} ms {joined} machines have joined and not all see each other");
+        let text = format!("after {FOUNDING_MS_MAX} ms, {joined} machines have joined and not all see each other");
         self.world.promises.broken(SETTLES, self.world.now_ms(), text);
         false
     }
 
-    /// Faults and work, as the plan says.
+    /// Runs the fault plan and the workload.
     fn break_things(&mut self) {
         let founded = self.world.now_ms();
         let mut steps = std::mem::take(&mut self.plan.steps).into_iter().peekable();
@@ -252,7 +252,7 @@ impl Run {
         self.probes.push(Probe { app, machine, asked_ms, due_ms: asked_ms + within_ms });
     }
 
-    /// Looks at the costly promises.
+    /// Runs the periodic checks: probes, deadlines and quiet periods.
     fn look(&mut self) {
         let now = self.world.now_ms();
         let world = &self.world;
@@ -268,13 +268,17 @@ impl Run {
             if differences.is_empty() {
                 self.demands.clear();
             } else if overdue {
-                self.world.promises.broken(SETTLES, now, format!("not as demanded: {}", differences.join("\n  ")));
+                self.world.promises.broken(
+                    SETTLES,
+                    now,
+                    format!("the desired tasks were not running by the deadline: {}", differences.join("\n  ")),
+                );
             }
         }
         if let Some((until, count)) = self.steady {
             let made = self.made();
             if made != count {
-                let text = format!("{} containers were made while nothing called for one", made - count);
+                let text = format!("{} containers were created while none was expected", made - count);
                 self.world.promises.broken(SETTLES, now, text);
             } else if until <= now {
                 self.steady = None;
@@ -283,7 +287,7 @@ impl Run {
         if let Some((until, before)) = &self.quiet {
             let after = self.numbers();
             if let Some(at) = (0..after.len()).find(|at| before[*at] != after[*at]) {
-                let text = format!("m{at} wrote {} records though nothing happened", after[at] - before[at]);
+                let text = format!("m{at} wrote {} records while the cluster was idle", after[at] - before[at]);
                 self.world.promises.broken(OWNERS, now, text);
             } else if *until <= now {
                 self.quiet = None;
@@ -291,17 +295,18 @@ impl Run {
         }
     }
 
-    /// How many containers were made but for probes.
+    /// Counts the containers created so far, excluding probes.
     pub(super) fn made(&self) -> usize {
         let probed = |task: &TaskId| self.probed.contains(&task.app.name);
         self.world.promises.history.all().filter(|(task, _)| !probed(task)).map(|(_, runs)| runs.len()).sum()
     }
 
-    /// While nothing breaks, nobody has a reason to start a single run twice.
+    /// Checks that no single run was started twice, which holds as long as there are no faults.
     pub(super) fn once(&mut self) {
         let twice = |(task, runs): (&TaskId, &[Made])| {
             let made: Vec<_> = runs.iter().map(|run| (run.machine, run.made_ms)).collect();
-            (self.work.is_single_run(&task.app.name) && made.len() > 1).then(|| format!("{task} ran at {made:?}"))
+            (self.work.is_single_run(&task.app.name) && made.len() > 1)
+                .then(|| format!("{task} ran more than once: {made:?}"))
         };
         let found: Vec<String> = self.world.promises.history.all().filter_map(twice).collect();
         for text in found {
@@ -313,7 +318,7 @@ impl Run {
         (0..self.world.machines.len()).map(|at| self.world.promises.owners.last(&self.world.machines[at].id)).collect()
     }
 
-    /// The network is well, and nobody is paused.
+    /// Restores the network, disks and executors, and resumes all paused daemons.
     pub(super) fn calm(&mut self) {
         self.world.network.weather = Weather::FAIR;
         self.world.network.mend_all();
@@ -325,20 +330,20 @@ impl Run {
         }
     }
 
-    /// All faults are gone, and everything that is not dead runs.
+    /// Ends all faults and starts every machine that is not permanently dead.
     fn mend(&mut self) {
         self.calm();
         let world = &mut self.world;
-        world.trace.line(world.now_us, || "** all faults are gone".into());
+        world.trace.line(world.now_us, || "** all faults have ended".into());
         (0..world.machines.len()).for_each(|machine| world.start(machine));
         self.mended_ms = self.world.now_ms();
-        // An order that was lost with the machine at which it was given is given again.
+        // Repeat the removals, in case one was lost with the machine that received it.
         let expelled = |at: &usize| !self.world.machines[*at].dead && !self.world.machines[*at].belongs();
         let expelled: Vec<usize> = (0..self.world.machines.len()).filter(expelled).collect();
         expelled.into_iter().for_each(|machine| self.world.depart(machine));
     }
 
-    /// Everything has to come right, and nothing acknowledged may be missing.
+    /// Waits for the cluster to settle, then checks that no acknowledged change is missing.
     fn settle(&mut self) {
         let drained = self.work.settle_drains(&mut self.world);
         let began = self.world.now_ms();
@@ -359,7 +364,7 @@ impl Run {
         let ordered = drained.map(|machine| (machine, self.world.machines[machine].id));
         while self.world.promises.is_kept() {
             self.world.run_until(self.world.now_ms() + LOOK_MS);
-            // An order is gone with the identity that it was given to.
+            // A drain request is lost with the identity that received it.
             let stands = |(machine, id): &(usize, PeerId)| self.world.machines[*machine].id == *id;
             let drained = ordered.filter(stands).map(|(machine, _)| machine);
             self.work.hear(&mut self.world);
@@ -373,15 +378,15 @@ impl Run {
             if !settles::unsettled_work(&self.world, drained).is_empty() {
                 since = None;
             } else if over || since.is_none() && now >= thorough {
-                // The costly look: at the beginning and at the end of the time in which all stays well. The costliest part,
-                // what everybody believes, only at the end.
+                // The expensive checks run at the start and the end of the stable period. The most expensive one, the
+                // comparison of views, runs only at the end.
                 let work = settles::batches(&self.world).is_empty() && rollout_ends::going(&self.world).is_empty();
                 let agree = if over { convergence::agree } else { convergence::hold_the_same };
                 let settled = work && agree(&self.world) && addresses::shared(&self.world).is_empty();
                 if settled && over {
                     return true;
                 }
-                // What runs every few seconds is news that some have not heard yet: there is a moment between two runs.
+                // With frequent cron runs, some peer always lags. Wait for a moment between two runs.
                 let may_come = self.work.has_schedules() && work;
                 let waits = may_come && since.is_some_and(|since| now < since + SETTLED_MS + BETWEEN_MS_MAX);
                 since = if settled { Some(now) } else { since.filter(|_| waits) };
@@ -408,9 +413,10 @@ impl Run {
         false
     }
 
-    /// The admission of a newcomer may have been on its introducer's disk alone, and lost with it: then nobody knows the
-    /// newcomer but whom it introduced itself. Or the newcomer's disk was full, and it knows nobody but an introducer that is
-    /// gone. People see that, and have them join anew.
+    /// Rejoins the machines that the cluster does not know, as an operator would.
+    ///
+    /// An admission may have been only on the introducer's disk and lost with it. Or the joining machine's disk was
+    /// full, and it knows only an introducer that is gone.
     fn join_forgotten_anew(&mut self) {
         let now = self.world.now_ms();
         if self.mended_ms == 0 || now < self.mended_ms + KNOWN_MS || std::mem::replace(&mut self.reminded, true) {
@@ -418,7 +424,8 @@ impl Run {
         }
         let honest: Vec<usize> =
             settles::honest(&self.world).filter(|machine| self.world.machines[*machine].joined).collect();
-        // Those that they introduced since are as unknown: whoever is of one mind with most is of the cluster.
+        // Machines that those introduced are unknown too. The largest group of machines that know each other is the
+        // cluster.
         let knows = |by: usize, of: usize| by == of || self.world.machines[by].members.contains(&of);
         let agree = |one: usize, other: usize| knows(one, other) && knows(other, one);
         let agreed = |of: &usize| honest.iter().filter(|other| agree(*of, **other)).count();
@@ -427,7 +434,7 @@ impl Run {
         forgotten.into_iter().for_each(|machine| self.world.lose_disk(machine, false));
     }
 
-    /// When everybody may know what has finished and what is gone, neither comes back.
+    /// Checks that finished tasks and removed apps do not come back once all peers can know of them.
     fn judge_known(&mut self) {
         let now = self.world.now_ms();
         if self.known.is_none() && now >= self.mended_ms + 2 * KNOWN_MS {
@@ -443,7 +450,7 @@ impl Run {
         }
     }
 
-    /// Every instant of every schedule had its run; then all of them end, and leave their room to others.
+    /// Checks that every scheduled time had its run. Then removes the scheduled apps to free their capacity.
     fn judge_instants(&mut self) {
         let now = self.world.now_ms();
         let until = self.world.wall_ms().saturating_sub(RUN_MS);
@@ -480,8 +487,8 @@ impl Run {
         }
     }
 
-    /// A settled cluster takes new work at once; and when a daemon and a machine are restarted,
-    /// finished work is not run again.
+    /// Checks that the settled cluster runs a new task at once. Then restarts a daemon and a machine, and checks that
+    /// finished work does not run again.
     fn shake(&mut self) {
         if !self.world.promises.is_kept() {
             return;
@@ -495,7 +502,7 @@ impl Run {
         let drained = self.work.settle_drains(&mut self.world);
         self.wait_settled(drained);
         if self.world.promises.is_kept() {
-            // It has settled: everybody knows.
+            // The cluster has settled, so all peers know which work has finished.
             let now = self.world.now_ms();
             self.known = Finished::look(&self.world, now).zip(Gone::look(&self.world));
         }

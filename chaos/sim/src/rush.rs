@@ -1,5 +1,5 @@
-//! The rush: when all is well the cluster is filled to the brim, several apps want more, and room comes free task by
-//! task. So every seed tells whether what goes first gets it.
+//! The contention phase, which checks priority order in every seed. It fills the settled cluster, deploys competing
+//! apps, and frees capacity one task at a time.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +14,22 @@ use crate::invariants::{PRIORITY, settles};
 use crate::machine::Machine;
 use crate::run::Run;
 
-/// What each task of the rush takes, millicores: the most that leaves room for all contenders' tasks.
+/// The candidate task sizes, in millicores. The phase uses the largest at which all contenders' tasks fit.
 const TASK_MILLIS: [u64; 4] = [1_000, 500, 200, 100];
-/// Nobody is ended for any of these, whatever runs.
+/// The contenders' priorities. None is high enough to preempt a running task.
 const PRIORITIES: [i32; 3] = [-5, 0, 4];
-/// How many tasks each contender has.
+/// The number of tasks per contender.
 const TASKS: usize = 2;
 const FILLER: &str = "rush-filler";
 const FILLER_PRIORITY: i32 = 4;
-/// The cluster is full when nothing more has started for this long, ms.
+/// The cluster counts as full when no task has started for this long, in ms.
 const FULL_MS: u64 = 3_000;
-/// Everybody knows after this long what waits, ms.
+/// The time in which all peers learn of the pending tasks, in ms.
 const KNOWN_MS: u64 = 5_000;
-/// No life is so young any more that stewards are about to change, ms: who looks after an app only since a moment ago
-/// waits before it asks for anything, and others may pass it meanwhile.
+/// The time after which no incarnation is young enough to cause a steward change, in ms. A new steward waits before it
+/// places tasks, and other apps could overtake it meanwhile.
 const MATURE_MS: u64 = 70_000;
-/// Room that comes free is used after this long, ms.
+/// The deadline for using freed capacity, in ms.
 const USED_MS_MAX: u64 = 15_000;
 const STEP_MS: u64 = 20;
 
@@ -52,12 +52,12 @@ impl Run {
             if let Some(text) = out_of_turn(&self.world, &contenders) {
                 self.complain(text);
             } else if !given {
-                self.complain(format!("room came free, and {USED_MS_MAX} ms later nobody has it"));
+                self.complain(format!("freed capacity is still unused after {USED_MS_MAX} ms"));
             }
         }
     }
 
-    /// How many tasks of this size the machines have room for.
+    /// Counts the tasks of this size that fit on the machines.
     fn rooms(&self, millis: u64) -> usize {
         let of = |at: usize| {
             let machine = &self.world.machines[at];
@@ -67,7 +67,7 @@ impl Run {
         settles::honest(&self.world).map(of).sum()
     }
 
-    /// Fills the cluster; with how many tasks, or `None` where that went wrong.
+    /// Fills the cluster. Returns the number of filler tasks, or `None` on failure.
     fn fill(&mut self, millis: u64) -> Option<usize> {
         let most = |machine: &Machine| machine.capacity.get(CPU_MILLIS) / millis;
         let most: u64 = self.world.machines.iter().map(most).sum();
@@ -80,16 +80,19 @@ impl Run {
                 (full, since) = (now, self.world.now_ms());
             }
         }
-        // What waits is not wanted any more; some of what runs may have to make way for it.
+        // Drop the pending filler tasks. Some running ones may be replaced by lower slots.
         self.scale_filler(full);
         let filled = self.wait(|world| of_app(FILLER, world) == full);
         if !filled {
-            self.complain(format!("{full} tasks fill the cluster, and {USED_MS_MAX} ms later they do not"));
+            self.complain(format!(
+                "{full} tasks filled the cluster, but {USED_MS_MAX} ms after scaling to that number a different \
+                 number runs"
+            ));
         }
         filled.then_some(full)
     }
 
-    /// Apps that all want the same room, asked for in any order.
+    /// Deploys the competing apps in random order.
     fn contend(&mut self, millis: u64) -> Vec<Contender> {
         let mut left = PRIORITIES.to_vec();
         let mut contenders = Vec::new();
@@ -125,7 +128,7 @@ impl Run {
         self.demand(|change| Request::Scale { change, author, app, service: None, replicas });
     }
 
-    /// Asks any machine that is held to the promises.
+    /// Sends a request to a random honest member.
     pub(super) fn demand(&mut self, request: impl FnOnce(ChangeId) -> Request) {
         let able: Vec<usize> = settles::honest(&self.world).collect();
         if let Some(machine) = self.dice.pick(&able).copied() {

@@ -1,4 +1,4 @@
-//! Stories written down by hand: what breaks when, in TOML under `scenarios/`.
+//! Scenarios: fixed fault plans, written as TOML files in `scenarios/`.
 
 use serde::Deserialize;
 
@@ -6,52 +6,52 @@ use crate::dice::Dice;
 use crate::faults::{Plan, Step};
 use crate::network::Weather;
 
-/// A story.
+/// A fixed fault plan.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What it shows, for people.
+    /// A description of the behaviour that the scenario tests.
     pub about: String,
-    /// How many machines it needs; otherwise as many as the command line says.
+    /// The number of machines. If it is absent, the command line decides.
     pub peers: Option<usize>,
-    /// How long people go on asking for things, seconds after the founding.
+    /// How long clients submit requests, in seconds after the cluster formed.
     pub work_s: u64,
-    /// How long it lasts, seconds after the founding.
+    /// The length of the scenario, in seconds after the cluster formed.
     pub faults_s: u64,
     #[serde(default)]
     pub step: Vec<Line>,
 }
 
-/// One step of a story.
+/// One step of a scenario.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Line {
-    /// Seconds after the founding.
+    /// The time of the step, in seconds after the cluster formed.
     pub at_s: f64,
     #[serde(flatten)]
     pub what: What,
 }
 
-/// What a step does.
+/// The action of a step.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum What {
-    /// So many machines lose power at once, the seed says which; or those of one rack.
+    /// Cuts power to `count` random machines, or to one rack, at once.
     Kill {
         count: Option<usize>,
         rack: Option<usize>,
     },
-    /// So many machines lose power at once and never come back.
+    /// Cuts power to `count` random machines permanently.
     Die {
         count: usize,
     },
-    /// Everything that is off is switched on.
+    /// Starts all machines that are off.
     StartAll {},
-    /// One after the other says that it goes, goes, and is back after `back_s`.
+    /// Restarts each daemon gracefully in turn. Each is down for `back_s`.
     Roll {
         gap_s: f64,
         back_s: f64,
     },
-    /// Two parts of the cluster do not hear each other, for so long.
+    /// Partitions the cluster in two for `for_s`.
     Split {
         first: usize,
         for_s: f64,
@@ -77,12 +77,12 @@ pub enum What {
     Once {},
 }
 
-/// Why there is no such story.
+/// An error from loading a scenario.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
-    #[error("no scenario is called {0}; there are {names}", names = names().join(", "))]
+    #[error("unknown scenario {0}; available scenarios: {names}", names = names().join(", "))]
     Unknown(String),
-    #[error("scenario {0}: {1}")]
+    #[error("cannot parse scenario {0}: {1}")]
     Unreadable(String, toml::de::Error),
 }
 
@@ -97,13 +97,13 @@ const SCENARIOS: [(&str, &str); 8] = [
     ("two-of-three", include_str!("../scenarios/two-of-three.toml")),
 ];
 
-/// The names of all stories.
+/// Lists the names of all scenarios.
 pub fn names() -> Vec<&'static str> {
     SCENARIOS.iter().map(|(name, _)| *name).collect()
 }
 
 impl Scenario {
-    /// The story of this name.
+    /// Loads the scenario with this name.
     pub fn named(name: &str) -> Result<Self, ScenarioError> {
         let (_, text) = SCENARIOS
             .iter()
@@ -112,7 +112,7 @@ impl Scenario {
         toml::from_str(text).map_err(|error| ScenarioError::Unreadable(name.to_string(), error))
     }
 
-    /// What it comes to for this seed and so many machines.
+    /// Builds the fault plan for a seed and a number of machines.
     pub fn plan(&self, seed: u64, machines: usize) -> Plan {
         let mut dice = Dice::new(seed, "scenario");
         let mut plan = Plan::calm(machines, self.faults_s * 1000, self.work_s * 1000);
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_story_can_be_read() {
+    fn every_scenario_parses() {
         for name in names() {
             let scenario = Scenario::named(name).unwrap();
             let plan = scenario.plan(1, scenario.peers.unwrap_or(10));

@@ -1,11 +1,11 @@
-//! Signatures that cost nothing: a keyed hash stands in for ed25519. Nobody in the virtual world
-//! holds the key but the world, so a signature still proves who made it and over what.
+//! Cheap signatures: a keyed hash replaces ed25519. Only the simulator has the key, so a signature still proves the
+//! signer and the content.
 
 use rialto_protocol::ids::PeerId;
 use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::wire::Message;
 
-/// Makes and checks every signature of one world.
+/// Creates and verifies all signatures of one world.
 #[derive(Clone, Debug)]
 pub struct Signer {
     key: [u8; 32],
@@ -16,7 +16,7 @@ impl Signer {
         Self { key }
     }
 
-    /// What `owner` puts under `digest`.
+    /// Signs `digest` as `owner`.
     pub fn sign(&self, owner: &PeerId, digest: &[u8; 32]) -> Signature {
         let mut hash = blake3::Hasher::new_keyed(&self.key);
         hash.update(&owner.0);
@@ -26,7 +26,7 @@ impl Signer {
         Signature(signature)
     }
 
-    /// Whether every signature in a message is its owner's, as a driver would check it.
+    /// Verifies all signatures in a message, as a driver does.
     pub fn verify(&self, message: &Message) -> bool {
         match message {
             Message::Frame(frame) => frame.is_sound() && self.sign(&frame.owner, &frame.signed()) == frame.signature,

@@ -1,7 +1,7 @@
-//! `size`: many peers with the production brain in one process, from a ledger that is already there.
+//! `size`: runs many production brains in one process, starting from a generated ledger.
 //!
-//! It prints what a peer says and hears, idle and under load, what its events cost, what its ledger
-//! takes, and how long one record takes to all.
+//! It prints the traffic per peer when idle and under load, the cost of events, the size of the ledger, and the time
+//! that one record takes to reach all peers.
 
 use std::time::{Duration, Instant};
 
@@ -16,38 +16,38 @@ use rialto_sim::size::standing::service;
 use rialto_sim::size::tally::Cost;
 use rialto_sim::size::{Crowd, Standing, Tally};
 
-/// What one core has made another lets go, millions of times a second.
+/// One core frees the allocations of another millions of times per second.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(about = "Runs Rialto's brain a thousand times in one process, and counts", version)]
+#[command(about = "Measure the traffic and CPU cost of a large simulated Rialto cluster in one process", version)]
 struct Args {
     #[arg(long, default_value_t = 100, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     peers: usize,
     #[arg(long, default_value_t = 1_000)]
     tasks: usize,
-    /// How long the peers live before anything is counted, s.
+    /// Length of the settling phase, in simulated seconds.
     #[arg(long, default_value_t = 30)]
     settle: u64,
-    /// How long nothing happens, s.
+    /// Length of the idle phase, in simulated seconds.
     #[arg(long, default_value_t = 30)]
     idle: u64,
-    /// How long tasks are placed, s.
+    /// Length of the load phase, in simulated seconds.
     #[arg(long, default_value_t = 10)]
     load: u64,
-    /// Placements a second under load.
+    /// Placements per second in the load phase.
     #[arg(long, default_value_t = 100)]
     rate: u64,
-    /// How many records' ways to all are timed.
+    /// Number of records whose dissemination is timed.
     #[arg(long, default_value_t = 20)]
     records: usize,
-    /// Halves the cluster for so long and heals it, in place of the other measurements, s.
+    /// Instead of the other phases, partition the cluster in half for this many seconds and time the recovery.
     #[arg(long)]
     split: Option<u64>,
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Prints every kind of message and event.
+    /// Print a breakdown by kind of message and event.
     #[arg(long)]
     kinds: bool,
 }
@@ -76,7 +76,7 @@ fn main() {
     let mut apps = 0;
     let rate = args.rate;
     phase(&mut crowd, &args, "load", args.load, |crowd, _| {
-        // Ten apps a second, each on some peer's word.
+        // Ten apps per second, each submitted to a random peer.
         apps += 1;
         let mut web = service((rate / 10).max(1) as u32);
         web.environment.insert("RUN".into(), apps.to_string());
@@ -90,16 +90,16 @@ fn main() {
         println!("placed: {} of {}", running(&crowd, &args), args.tasks as u64 + apps * (rate / 10).max(1));
     }
     spread(&mut crowd, &args, &mut dice);
-    println!("{} MiB resident, {:.0} s in all", resident_mib(), began.elapsed().as_secs_f64());
+    println!("{} MiB resident, {:.0} s in total", resident_mib(), began.elapsed().as_secs_f64());
 }
 
-/// Claims that run, as one peer sees them.
+/// Counts the running claims in one peer's view.
 fn running(crowd: &Crowd, args: &Args) -> usize {
     let view = crowd.brain(args.peers / 2).view(crowd.now());
     view.tasks(&Default::default()).iter().filter(|row| row.state == "running").count()
 }
 
-/// Lets `seconds` pass, ten times a second with a word to the crowd, and tells what was counted.
+/// Runs a phase of `seconds`, calls `each` ten times per second, and prints the counters.
 fn phase(crowd: &mut Crowd, args: &Args, name: &str, seconds: u64, mut each: impl FnMut(&mut Crowd, u64)) {
     if seconds == 0 {
         return;
@@ -120,10 +120,10 @@ fn tell(crowd: &Crowd, tally: &Tally, name: &str, seconds: u64, took: (Duration,
     let (links, links_most) = crowd.links();
     let (connections, connections_most) = crowd.connections();
     println!(
-        "{name}: {seconds} s in {:.1} s real, {:.1} s of the processor; a peer: {:.1} messages/s, {:.0} bytes/s \
-         ({:.0} kb/s), {links:.1} links (most {links_most}, eager {:.2}), {connections} connections in the median \
-         (most {connections_most}), {:.1} events/s, {:.1} us an event (most {:.1} ms), {:.2} % of a core; \
-         frames new {} again {}, vitals new {} again {}; refused {:?}",
+        "{name}: {seconds} s in {:.1} s real, {:.1} s CPU; per peer: {:.1} messages/s, {:.0} bytes/s ({:.0} \
+             kb/s), {links:.1} links (max {links_most}, eager {:.2}), median {connections} connections (max \
+             {connections_most}), {:.1} events/s, {:.1} us per event (max {:.1} ms), {:.2} % of a core; frames new \
+             {} duplicate {}, clock reports new {} duplicate {}; rejected {:?}",
         took.0.as_secs_f64(),
         took.1,
         total.messages as f64 / each,
@@ -145,7 +145,7 @@ fn tell(crowd: &Crowd, tally: &Tally, name: &str, seconds: u64, took: (Duration,
         for (word, cost) in &tally.costs {
             let most = cost.most.as_secs_f64() * 1e3;
             println!(
-                "    {word:<14} {:>9.2} events/s {:>9.1} us, most {most:.1} ms",
+                "    {word:<14} {:>9.2} events/s {:>9.1} us, max {most:.1} ms",
                 cost.events as f64 / each,
                 micros(cost)
             );
@@ -164,7 +164,7 @@ fn micros(cost: &Cost) -> f64 {
     cost.took.as_secs_f64() * 1e6 / cost.events.max(1) as f64
 }
 
-/// How long single records take to all.
+/// Measures how long single records take to reach all peers.
 fn spread(crowd: &mut Crowd, args: &Args, dice: &mut Dice) {
     let (mut took, mut last, mut late) = (Vec::new(), Vec::new(), 0);
     for _ in 0..args.records {
@@ -181,7 +181,8 @@ fn spread(crowd: &mut Crowd, args: &Args, dice: &mut Dice) {
         all.get(((all.len() as f64 - 1.0) * share) as usize).map_or(0.0, |us| *us as f64 / 1e3)
     };
     println!(
-        "one record to a peer: p50 {:.1} ms, p99 {:.1} ms, most {:.1} ms; to all: p50 {:.1} ms; never in 30 s: {late}",
+        "record latency to one peer: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; to all: p50 {:.1} ms; not \
+             delivered in 30 s: {late}",
         ms(&took, 0.5),
         ms(&took, 0.99),
         ms(&took, 1.0),
@@ -189,8 +190,8 @@ fn spread(crowd: &mut Crowd, args: &Args, dice: &mut Dice) {
     );
 }
 
-/// Halves the cluster, lets people edit on both sides, heals it, and tells when all hold one ledger and exactly
-/// the wanted tasks run.
+/// Partitions the cluster in half, edits apps on both sides and heals it. Prints when the ledgers have converged and
+/// when exactly the desired tasks run.
 fn split(crowd: &mut Crowd, args: &Args, seconds: u64) {
     const LOOK_MS: u64 = 100;
     const HEALED_MS_MAX: u64 = 120_000;
@@ -209,7 +210,7 @@ fn split(crowd: &mut Crowd, args: &Args, seconds: u64) {
     }
     let (missing, extra) = crowd.unsettled();
     println!(
-        "split for {seconds} s: {} of {} hold another ledger than the first; {missing} tasks missing, {extra} twice",
+        "split for {seconds} s: {} of {} ledgers differ from the first; {missing} tasks missing, {extra} extra",
         crowd.differing(),
         args.peers
     );
@@ -224,22 +225,22 @@ fn split(crowd: &mut Crowd, args: &Args, seconds: u64) {
         one_digest = if differing == 0 { one_digest.or(Some(after)) } else { None };
         settled = if unsettled == (0, 0) { settled.or(Some(after)) } else { None };
         if args.kinds {
-            println!("    {after} ms: {differing} differ, {} missing, {} twice", unsettled.0, unsettled.1);
+            println!("    {after} ms: {differing} differ, {} missing, {} extra", unsettled.0, unsettled.1);
         }
     }
     let bytes = crowd.tally.total().bytes / args.peers as u64;
     if args.kinds {
-        tell_traffic(&crowd.tally, args.peers as f64, " a peer");
+        tell_traffic(&crowd.tally, args.peers as f64, " per peer");
     }
     let told = |ms: Option<u64>| ms.map_or("never".to_string(), |ms| format!("after {:.1} s", ms as f64 / 1e3));
     println!(
-        "healed: one digest {}, exactly the wanted tasks {}; {bytes} bytes a peer",
+        "healed: ledgers converged {}, tasks converged {}; {bytes} bytes per peer",
         told(one_digest),
         told(settled)
     );
 }
 
-/// The processor's time that this process has had, s; in Linux's hundredths.
+/// The CPU time of this process, in seconds. Linux reports it in hundredths.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let behind_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -247,7 +248,7 @@ fn processor_seconds() -> f64 {
     ticks.sum::<u64>() as f64 / 100.0
 }
 
-/// What this process takes, MiB.
+/// The resident memory of this process, in MiB.
 fn resident_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();

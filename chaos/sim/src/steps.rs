@@ -1,15 +1,15 @@
-//! What each step of a plan does to the world.
+//! Applies the steps of a fault plan to the world.
 
 use rialto_protocol::event::Request;
 
 use crate::faults::Step;
 use crate::run::Run;
 
-/// No clock is further from the truth than this, ms.
+/// The maximum offset of a wall clock, in ms.
 const CLOCK_MS_MAX: i64 = 7_200_000;
 
 impl Run {
-    /// Does what a step says. `founded`: when the cluster was, ms.
+    /// Applies one step. `founded` is the time at which the cluster formed, in ms.
     pub(super) fn take(&mut self, founded: u64, step: Step) {
         let world = &mut self.world;
         world.trace.line(world.now_us, || format!("** {step:?}"));
@@ -33,7 +33,7 @@ impl Run {
             Step::Pause { machine, ms } => world.pause(machine, ms),
             Step::Jump { machine, ms } => {
                 let target = &mut world.machines[machine];
-                // Nobody's clock is before the epoch.
+                // The limit keeps every clock after the epoch.
                 target.wall_offset_ms = (target.wall_offset_ms + ms).clamp(-CLOCK_MS_MAX, CLOCK_MS_MAX);
             }
             Step::Fill { machine } => world.fill(machine),

@@ -1,6 +1,6 @@
-//! What stories of the tests begin with: a cluster that has been founded, and a person at one of its machines.
+//! A fixture for tests: a formed cluster with a client on one of its machines.
 //!
-//! All of it panics where the story does not go as it is told, or a promise is broken: that is what fails the test.
+//! Its methods panic if an expected state is not reached or an invariant is violated, which fails the test.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::executor::{Container, Phase};
 use crate::invariants::settles;
 use crate::network::Weather;
 
-/// A cluster, and the machine at which a person asks for things.
+/// A simulated cluster, and the machine to which the client sends requests.
 #[derive(Debug)]
 pub struct Town {
     pub world: World,
@@ -29,7 +29,7 @@ impl Town {
         world.network.weather = Weather::FAIR;
         world.gather();
         let mut town = Self { world, at: 0, asked: 0 };
-        // Executors have been looked through, and everybody bids.
+        // Wait until every peer has scanned its executor and bids.
         town.run(5_000);
         town
     }
@@ -64,7 +64,7 @@ impl Town {
         assert_eq!(self.world.promises.violations(), [], "at {} ms", self.world.now_ms());
     }
 
-    /// Goes on until something is so; how long that took, ms.
+    /// Runs until a condition holds. Returns the elapsed time in ms.
     pub fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&Town) -> bool) -> u64 {
         let began = self.world.now_ms();
         while !is_so(self) {
@@ -74,7 +74,7 @@ impl Town {
         self.world.now_ms() - began
     }
 
-    /// Goes on until a machine says something of this kind to another, and that is lost; who said it, and to whom.
+    /// Runs until a machine sends a matching message, and drops it. Returns its sender and recipient.
     pub fn lose(&mut self, is_it: fn(&Message) -> bool) -> (usize, usize) {
         self.world.network.loses = Some(is_it);
         let until = self.world.now_ms() + 10_000;
@@ -83,11 +83,11 @@ impl Town {
             if let Some(lost) = self.world.network.lost.take() {
                 return lost;
             }
-            assert!(self.world.now_ms() < until, "nobody says it: {:?}", self.all());
+            assert!(self.world.now_ms() < until, "no matching message was sent: {:?}", self.all());
         }
     }
 
-    /// Nobody hears a machine any more, nor does it hear anybody.
+    /// Isolates a machine from all others, in both directions.
     pub fn cut_off(&mut self, machine: usize) {
         for other in (0..self.world.machines.len()).filter(|other| *other != machine) {
             self.world.network.cut(machine, other);
@@ -96,24 +96,24 @@ impl Town {
         self.world.notice_cuts();
     }
 
-    /// What a machine believes.
+    /// Returns a machine's view.
     pub fn view(&self, at: usize) -> View<'_> {
-        settles::look(&self.world, at).expect("it runs")
+        settles::look(&self.world, at).expect("the daemon is running")
     }
 
-    /// The machine that looks after an app, as the person's own sees it.
+    /// Returns the machine that is an app's steward, in the view of the client's machine.
     pub fn steward(&self, app: &str) -> usize {
-        let steward = self.view(self.at).steward(app).expect("it has one");
-        self.world.machine_of(&steward).expect("it is one of them")
+        let steward = self.view(self.at).steward(app).expect("the app has a steward");
+        self.world.machine_of(&steward).expect("the steward is a simulated machine")
     }
 
-    /// What runs of an app on a machine.
+    /// Lists an app's running containers on a machine.
     pub fn containers(&self, machine: usize, app: &str) -> Vec<&Container> {
         let live = self.world.machines[machine].executor.live.values();
         live.filter(|one| one.spec.task.app.name == app && one.phase == Phase::Running).collect()
     }
 
-    /// How many tasks of an app run, by machine.
+    /// Counts an app's running tasks on each machine.
     pub fn by_machine(&self, app: &str) -> Vec<usize> {
         (0..self.world.machines.len()).map(|at| self.containers(at, app).len()).collect()
     }
@@ -122,7 +122,7 @@ impl Town {
         self.by_machine(app).into_iter().sum()
     }
 
-    /// How many containers each app has, whatever these do.
+    /// Counts each app's containers, in any phase.
     pub fn all(&self) -> BTreeMap<String, usize> {
         let live = self.world.machines.iter().flat_map(|machine| machine.executor.live.values());
         let mut all = BTreeMap::new();
@@ -131,7 +131,7 @@ impl Town {
     }
 }
 
-/// A service of so many tasks of so many thousandths of a core; a machine has 4,000.
+/// Returns a service with `replicas` tasks of `cpu_millis` millicores each. A machine has 4,000.
 pub fn service(replicas: u32, cpu_millis: u64) -> ServiceSpec {
     ServiceSpec {
         image: "host".into(),

@@ -6,7 +6,7 @@ use rialto_protocol::Effect;
 use rialto_protocol::effect::{Local, Reply, StoreOp};
 use rialto_protocol::wire::encode;
 
-/// A running hash of everything that happens in a world; two runs of one seed give the same.
+/// A running hash of all events in a world. Two runs of one seed give the same hash.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -17,14 +17,14 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Mixes a number in (the step of splitmix64).
+    /// Mixes in a number, with a splitmix64 step.
     pub fn mix(&mut self, number: u64) {
         let mut x = self.hash.rotate_left(5) ^ number.wrapping_add(0x9e37_79b9_7f4a_7c15);
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         self.hash = x ^ (x >> 27);
     }
 
-    /// Mixes bytes in.
+    /// Mixes in bytes.
     pub fn mix_bytes(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut eight = [0; 8];
@@ -83,7 +83,7 @@ impl Trace {
         self.mix_part("debug", text.as_bytes());
     }
 
-    /// Prints a line, where lines are wanted.
+    /// Prints a line, if printing is enabled.
     pub fn line(&self, now_us: u64, text: impl FnOnce() -> String) {
         if self.print {
             println!("{:>10.3}  {}", now_us as f64 / 1e6, text());

@@ -1,5 +1,8 @@
-//! What people do while things break: they deploy, run, scale, remove, make again and drain, at
-//! whatever peer is at hand.
+//! The client workload: random deploys, runs, scaling, removals, recreations and drains, sent to any available peer.
+//!
+//! - `app_kinds`: scheduled jobs, rollouts and global services.
+//! - `placement`: priorities, gangs and placement constraints.
+//! - `hardware`: GPUs and other special resources.
 
 mod hardware;
 mod orders;
@@ -26,70 +29,70 @@ use hardware::Hardware;
 use orders::Orders;
 use variety::{Kind, Variety};
 
-/// Tickets from here on are not wishes about apps.
+/// Tickets from this value on belong to requests that the oracle does not track.
 const ELSE: u64 = 1 << 40;
 
-/// A change of what is checked may make no headway for so long, ms.
+/// The progress deadline for rollouts of services with health checks, in ms.
 const UNFIT_MS: u64 = 40_000;
-/// How often volumes of machines that are down are given up, ms.
+/// The interval at which the volumes of down machines are released, in ms.
 const RELEASE_MS: u64 = 30_000;
 
-/// What a person knows of an app of theirs.
+/// A client's record of one of its apps.
 #[derive(Clone, Debug)]
 struct App {
-    /// It is edited at this machine alone; `None`: anywhere.
+    /// The only machine on which the app is edited, or `None` for any.
     home: Option<usize>,
     spec: AppSpec,
     removed: bool,
-    /// It may be given as many replicas as anybody likes.
+    /// Whether the app may be scaled freely.
     scales: bool,
-    /// The most millicores that its services ever wanted.
+    /// The highest total millicores that the app's services ever requested.
     cost: u64,
     kind: Kind,
 }
 
-/// The people.
+/// The generator of client requests.
 #[derive(Debug)]
 pub struct Workload {
     dice: Dice,
     pub oracle: Oracle,
     apps: BTreeMap<String, App>,
-    /// Millicores that services may want in all.
+    /// The total millicores that services may request.
     budget: u64,
     orders: Orders,
     variety: Variety,
     hardware: Hardware,
     machines: usize,
-    /// The machines that were ever asked to drain, and whether the last order was to drain.
+    /// The machines that ever got a drain request, each with whether the last request turned draining on.
     drained: BTreeMap<usize, bool>,
     drains: bool,
     tickets: u64,
     next_port: u16,
     released_ms: u64,
-    /// Its own, so that what else people want is the same; in some worlds nobody keeps anything.
+    /// A separate stream for volumes, or `None` in runs without them.
     volumes: Option<Dice>,
-    /// So are those who want only one of a kind,
+    /// A separate stream for strict singletons.
     strict: Dice,
-    /// and those who have their tasks checked: in some worlds nobody does.
+    /// A separate stream for health checks, or `None` in runs without them.
     checks: Option<Dice>,
 }
 
 impl Workload {
-    /// People who want no more than `survivors` machines of `machines` can give. `varies`: of all kinds of things;
-    /// `clocks_agree`: they know what time it is.
+    /// Creates a workload that fits on `survivors` of the `machines`. `varies` enables the additional kinds of app, and
+    /// `clocks_agree` allows schedules.
     pub fn new(seed: u64, machines: usize, survivors: usize, (varies, clocks_agree): (bool, bool)) -> Self {
         let mut dice = Dice::new(seed, "workload");
         let drains = survivors > 2 && survivors == machines && dice.chance(0.4);
         let usable = if drains { survivors - 1 } else { survivors };
-        // Some clusters are nearly full: what is left on each machine still holds any one task.
+        // Some clusters are nearly full. The free capacity of each machine still fits any single task.
         let share = if dice.chance(0.3) { 85 } else { 45 };
         let mut volumes = Dice::new(seed, "volumes");
         let mut checks = Dice::new(seed, "checks");
         let checked = checks.chance(0.4) && varies;
-        // There is room for what is pinned on any machine that may be there in the end.
+        // Volumes need spare capacity, so that a pinned task fits on any surviving machine.
         let keeps = share < 50 && !drains && volumes.chance(0.4);
-        // What needs no GPU gathers where there are none: what is choosy then finds room only if much is free, and what
-        // is pinned perhaps none. And a machine that stays drained has no place for what needs one.
+        // Tasks without GPUs gather on machines without GPUs. Constrained tasks then fit only with much free capacity,
+        // and pinned tasks may not fit at all. A machine that stays drained also removes its GPU slots.
         let equips = varies && share < 50 && !drains && !keeps;
         let orders = Orders::draw(Dice::new(seed, "orders"), usable, share < 50);
         Self {
@@ -112,12 +115,12 @@ impl Workload {
         }
     }
 
-    /// How long until somebody wants something again, ms.
+    /// Draws the delay until the next client action, in ms.
     pub fn pause_ms(&mut self) -> u64 {
         self.dice.exponential(1_500).max(20)
     }
 
-    /// Somebody wants something.
+    /// Performs one random client action.
     pub fn act(&mut self, world: &mut World) {
         if self.want_hardware(world) || self.vary(world) {
             return;
@@ -139,23 +142,24 @@ impl Workload {
         }
     }
 
-    /// Takes the answers that have come.
+    /// Processes the responses that have arrived.
     pub fn hear(&mut self, world: &mut World) {
         while let Some(answer) = world.answers.pop_front() {
             let Some(wish) = self.oracle.wish(answer.ticket) else { continue };
             let fate = match answer.reply {
-                // It read so already: there is no change to keep, and this machine knew.
+                // The edit was a no-op, so there is no change to store. This machine already had the state.
                 Ok(Reply::Changed { copies, changed: false, .. }) => {
                     Fate::Acknowledged { copies, holders: vec![answer.machine], changed: false }
                 }
                 Ok(Reply::Changed { copies, .. }) => {
                     let holders = answer.holders;
-                    // A disk that was lost or put back since may have held it.
+                    // A disk that was since lost or rolled back may have held the change.
                     let lost = |ms: u64| ms >= wish.asked_ms;
                     let intact = !world.machines.iter().any(|machine| machine.disk_lost_ms.is_some_and(lost));
                     if (holders.len() as u32) < copies && intact {
                         let text = format!(
-                            "m{} says that {copies} hold a change of {}, and it is on the disks of {holders:?}",
+                            "m{} reported {copies} copies of a change of {}, but it is only on the disks of \
+                                 {holders:?}",
                             answer.machine, wish.app
                         );
                         world.promises.broken(ACKNOWLEDGED, world.now_ms(), text);
@@ -163,21 +167,23 @@ impl Workload {
                     Fate::Acknowledged { copies, holders, changed: true }
                 }
                 Ok(other) => Fate::Refused(format!("{other:?}")),
-                // Nothing is said of whether it was done before.
+                // This error leaves open whether an earlier attempt was applied.
                 Err(Refusal::Busy) => Fate::Unknown,
                 Err(refusal) => Fate::Refused(refusal.to_string()),
             };
             world.trace.mix(answer.ticket);
             let now_us = world.now_us;
-            world.trace.line(now_us, || format!("m{} answers wish {}: {fate:?}", answer.machine, answer.ticket));
+            world
+                .trace
+                .line(now_us, || format!("m{} responds to operation {}: {fate:?}", answer.machine, answer.ticket));
             self.oracle.told(answer.ticket, fate);
         }
     }
 
-    /// The last orders about draining, given again to machines that may have missed them; the
-    /// machine that stays drained, in some worlds.
+    /// Sends a final drain request to each machine that ever got one, in case it missed the last. Returns the machine
+    /// that stays drained, if any.
     pub fn settle_drains(&mut self, world: &mut World) -> Option<usize> {
-        // Of those that can be asked.
+        // Keep only the machines that can respond.
         self.drained.retain(|machine, _| world.machines[*machine].serves());
         let stays = self.drained.keys().next().copied().filter(|_| self.dice.chance(0.5));
         for machine in self.drained.keys().copied().collect::<Vec<_>>() {
@@ -186,7 +192,7 @@ impl Workload {
         stays
     }
 
-    /// Whether a machine was ever asked to drain.
+    /// Whether a machine ever got a drain request.
     pub fn is_drained(&self, machine: usize) -> bool {
         self.drained.contains_key(&machine)
     }
@@ -196,7 +202,7 @@ impl Workload {
         self.apps.get(app).is_some_and(|app| app.spec.single_run)
     }
 
-    /// Asks a machine for one new task; the name of its app.
+    /// Submits one new task to a machine. Returns the name of its app.
     pub fn probe(&mut self, world: &mut World, machine: usize) -> String {
         let mut service = service(1, &["true"]);
         service.restart = Restart::No;
@@ -206,7 +212,7 @@ impl Workload {
         name
     }
 
-    /// Somebody asks a machine for something of which the oracle keeps no account.
+    /// Sends a machine a request that the oracle does not track.
     pub fn demand(&mut self, world: &mut World, machine: usize, request: impl FnOnce(ChangeId) -> Request) {
         self.tickets += 1;
         let change = ChangeId(self.dice.bytes());
@@ -222,7 +228,7 @@ impl Workload {
         let command: &[&str] = if self.dice.chance(0.1) { &["until", "2", "forever"] } else { &["forever"] };
         let mut web = service(replicas, command);
         if self.dice.chance(0.25) {
-            // Every replica takes the port of a whole machine.
+            // Each replica needs the fixed host port, and so a machine of its own.
             web.replicas = replicas.min((self.machines as u32 / 2).max(1));
             self.next_port += 1;
             let host = Some(self.next_port);
@@ -256,7 +262,7 @@ impl Workload {
         self.apps.entry(name).and_modify(|app| app.scales = scales);
     }
 
-    /// Some services keep what they write, and so run where it is; whether this one does.
+    /// May add a volume to the first service, which pins it to a machine. Returns whether it did.
     fn keep(&mut self, services: &mut [(&str, ServiceSpec)]) -> bool {
         let Some(dice) = &mut self.volumes else { return false };
         let Some((_, web)) = services.first_mut() else { return false };
@@ -270,11 +276,11 @@ impl Workload {
         true
     }
 
-    /// Some services are checked: what is slow is fit after a while, some are not always fit, and some never are.
+    /// May add health checks that pass after a delay, flap, or never pass.
     fn check(&mut self, services: &mut [(&str, ServiceSpec)]) {
         let Some(dice) = &mut self.checks else { return };
         if services.iter().any(|(_, service)| !service.depends_on.is_empty()) {
-            // A change that is given up half way would have the others wait for ever.
+            // A rollout that is abandoned halfway would block the dependent services forever.
             return;
         }
         for (_, service) in services.iter_mut().filter(|(_, service)| service.singleton == Singleton::No) {
@@ -284,17 +290,17 @@ impl Workload {
                 7 => "unfit",
                 _ => continue,
             };
-            // One after the other all of them are changed within the time that everything has to settle.
+            // A sequential rollout of all replicas must fit within the settling timeout.
             let longest_ms = 60_000 / u64::from(service.replicas.max(4));
             let words = [how.to_string(), dice.between(100, longest_ms).to_string()].to_vec();
             let test = Some(HealthTest::Command(words));
             service.container.health = Some(HealthCheck { test, ..HealthCheck::default() });
-            // What never is fit never is changed either: people do not wait for that for long.
+            // The rollout of a service that is never healthy makes no progress, so it gets a short deadline.
             service.rollout.progress_deadline_ms = Some(UNFIT_MS);
         }
     }
 
-    /// When all is well again, people give up what lies on machines that will not be back.
+    /// Releases the volumes of machines that are still down after the faults have ended.
     pub fn release_volumes(&mut self, world: &mut World) {
         let now_ms = world.now_ms();
         if self.volumes.is_none() || now_ms < self.released_ms + RELEASE_MS {
@@ -330,7 +336,7 @@ impl Workload {
         self.create(world, name, vec![("work", batch)], home, 0);
     }
 
-    /// One piece of work, some after it, and one after those.
+    /// Deploys a dependency graph: one task, then several in parallel, then one.
     fn deploy_graph(&mut self, world: &mut World) {
         let ms = self.dice.between(10, 3_000).to_string();
         let middle = self.dice.between(1, 8) as u32;
@@ -403,13 +409,13 @@ impl Workload {
         if self.spent() + cost - app.cost > self.budget {
             return;
         }
-        let app = self.apps.get_mut(name).expect("it was found above");
+        let app = self.apps.get_mut(name).expect("the app was found above");
         app.spec = spec;
         app.cost = cost;
         self.wish(world, name, Deed::Scale { service: "web".into(), replicas }, None);
     }
 
-    /// Deploys the app again with something changed that restarts its tasks.
+    /// Redeploys an app with a change that restarts its tasks.
     fn revise(&mut self, world: &mut World, name: &str) {
         let number = self.dice.number().to_string();
         let is_revised =
@@ -439,7 +445,7 @@ impl Workload {
         self.wish(world, name, deed, None);
     }
 
-    /// Somebody has heard no answer and asks again: the same change, sent twice, is harmless.
+    /// Retries a request that got no response. Sending the same change twice must be harmless.
     fn repeat(&mut self, world: &mut World, name: &str) {
         let Some((ticket, wish)) = self.oracle.last(name) else { return };
         if wish.fate != Fate::Unknown {
@@ -477,7 +483,7 @@ impl Workload {
         let request = deed.request(change, name);
         let (app, asked_ms, fate) = (name.to_string(), world.now_ms(), Fate::Unknown);
         if !world.machines[machine].answers() {
-            // Nobody is there to ask: nothing was asked.
+            // The daemon is not responding, so the request is never sent.
             return;
         }
         let ordered = home.is_some() && !self.is_new_to(world, machine, name);
@@ -485,7 +491,7 @@ impl Workload {
         world.ask(machine, ticket, request);
     }
 
-    /// Whether a machine has lost its disk since an app was last edited, and has not heard of that again yet.
+    /// Whether a machine lost its disk after an app's last edit and has not received that edit again.
     fn is_new_to(&self, world: &World, machine: usize, name: &str) -> bool {
         let Some((_, last)) = self.oracle.last(name) else { return false };
         let is_anew = world.machines[machine].disk_lost_ms.is_some_and(|lost| lost >= last.asked_ms);
@@ -507,7 +513,7 @@ impl Workload {
     }
 }
 
-/// Millicores that a service wants in all.
+/// The total millicores that a service requests.
 fn cost(service: &ServiceSpec) -> u64 {
     service.need().get(CPU_MILLIS) * u64::from(service.replicas)
 }

@@ -1,4 +1,4 @@
-//! The world: a queue of happenings in virtual time, and the machines they happen to.
+//! The world: the machines, the network and the queue of events in simulated time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,65 +23,65 @@ use crate::queue::Queue;
 use crate::signing::Signer;
 use crate::trace::Trace;
 
-/// Wake-ups within one millisecond that mean that a brain spins.
+/// A brain that requests more wake-ups than this within one millisecond is spinning.
 const SPINS_MAX: u32 = 1_000;
 
-/// One thing that is going to happen.
+/// A scheduled event of the simulation.
 #[derive(Debug)]
 pub(super) enum Happening {
-    /// A keeper of a lease has something to do,
+    /// A lease renewer's timer fires.
     Keep { machine: usize, process: u64, claim: ClaimId, due_ms: u64 },
-    /// a question of one reaches the lock group,
+    /// A lease renewer's request reaches the lock group.
     Asked { machine: usize, process: u64, claim: ClaimId, number: u64, ask: Ask },
-    /// and comes back with an answer, or without.
+    /// A lease renewer's request gets a response or times out.
     Answered { machine: usize, process: u64, claim: ClaimId, number: u64, answer: Result<LeaseAnswer, String> },
-    /// A brain's deadline.
+    /// A brain's deadline is reached.
     Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
     Deliver { from: usize, to: usize, process: u64, message: Message },
-    /// The disk has written everything through a transaction.
+    /// The disk has written all transactions up to this number.
     Durable { machine: usize, process: u64, number: u64 },
-    /// Something is told to a brain.
+    /// A brain receives an event.
     Tell { machine: usize, process: u64, event: Event },
-    /// A container moves on.
+    /// A container changes state.
     Course { machine: usize, boot: u64, claim: ClaimId, course: Course },
-    /// The daemon looks at its machine.
+    /// The daemon samples its machine's load.
     Measure { machine: usize, process: u64 },
-    /// A paused daemon goes on.
+    /// A paused daemon resumes.
     Resume { machine: usize, process: u64 },
-    /// A daemon has ended because its identity must write no more.
+    /// A daemon exits because its identity is retired.
     Retired { machine: usize, process: u64 },
-    /// A hostile machine does something.
+    /// A hostile machine attacks.
     Mischief { machine: usize },
-    /// A newcomer tries to join.
+    /// A machine tries to join.
     Hello { newcomer: usize },
-    /// A newcomer's `hello` reaches the introducer.
+    /// A joining machine's `hello` reaches the introducer.
     Admit { newcomer: usize, introducer: usize, secret_hash: [u8; 32], invitation: [u8; 16] },
     /// A daemon starts.
     Start { machine: usize },
-    /// A connection is tried.
+    /// A connection attempt starts.
     Dial { pair: (usize, usize) },
-    /// The handshake of a connection is over.
+    /// A connection's handshake ends.
     Dialed { pair: (usize, usize), epoch: u64 },
-    /// A connection over a cut is given up.
+    /// A connection across a partition times out.
     Broken { pair: (usize, usize), epoch: u64 },
     /// One end notices that the connection is gone.
     Noticed { pair: (usize, usize), side: usize },
-    /// A link that nobody wants any more ends.
+    /// A link that neither end wants is closed.
     Unwanted { pair: (usize, usize), epoch: u64 },
 }
 
-/// A brain's answer to somebody outside.
+/// A brain's response to an external client.
 #[derive(Debug)]
 pub struct Answer {
     pub ticket: u64,
     pub machine: usize,
     pub reply: Result<Reply, Refusal>,
-    /// The machines whose disks held the change then.
+    /// The machines whose disks held the change at the time of the response.
     pub holders: Vec<usize>,
 }
 
-/// Counts of what went on, for the summary.
+/// Counters for the summary of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Counts {
     pub happenings: u64,
@@ -91,7 +91,7 @@ pub struct Counts {
     pub refused: BTreeMap<&'static str, u64>,
 }
 
-/// Everything there is.
+/// The whole state of a simulation.
 #[derive(Debug)]
 pub struct World {
     pub now_us: u64,
@@ -104,22 +104,22 @@ pub struct World {
     pub trace: Trace,
     pub cluster: ClusterId,
     pub minority_hold_ms: Option<u64>,
-    /// How long what is left of a removed app is kept.
+    /// How long the records of a removed app are kept, in ms.
     pub forget_after_ms: u64,
-    /// Machines that run an earlier version until their daemons start anew.
+    /// The machines that run an older version until their daemon restarts.
     pub earlier: BTreeSet<usize>,
     pub promises: Promises,
-    /// The lock group of all of them.
+    /// The model of the lock group.
     pub locks: LockGroup,
     pub answers: VecDeque<Answer>,
-    /// Every change that became durable with who wrote it, by its name: more than one peer may have been asked for it.
+    /// The durable records of each change, by change ID. Several peers may have received and written the same change.
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
     pub counts: Counts,
     pub plant: Option<Plant>,
 }
 
 impl World {
-    /// A world of `n` machines that have never run. Machine 0 will found the cluster.
+    /// Creates a world of `n` machines that have never run. Machine 0 will create the cluster.
     pub fn new(seed: u64, n: usize) -> Self {
         let mut dice = Dice::new(seed, "world");
         let mut machines: Vec<Machine> = (0..n).map(|at| Machine::new(seed, at, &mut dice)).collect();
@@ -130,7 +130,7 @@ impl World {
         Self::with(dice, seed, machines, cluster)
     }
 
-    /// A world of these machines, members of a cluster or about to be.
+    /// Creates a world of these machines, which are members of `cluster` or will join it.
     pub fn of(seed: u64, machines: Vec<Machine>, cluster: ClusterId) -> Self {
         Self::with(Dice::new(seed, "world"), seed, machines, cluster)
     }
@@ -164,27 +164,27 @@ impl World {
         self.machine_of(peer).filter(|at| self.machines[*at].id == *peer)
     }
 
-    /// The machine that has this identity, or had it.
+    /// The machine that has or had this identity.
     pub fn machine_of(&self, peer: &PeerId) -> Option<usize> {
         self.at.get(peer).copied()
     }
 
-    /// The time of the world, ms.
+    /// The simulated time, in ms.
     pub fn now_ms(&self) -> u64 {
         self.now_us / 1000
     }
 
-    /// What a clock shows that is right, ms since 1970.
+    /// The true wall clock time, in Unix ms.
     pub fn wall_ms(&self) -> u64 {
         self.wall_at(self.now_ms())
     }
 
-    /// What it showed at a time of the world, ms.
+    /// Converts a simulated time in ms to the true wall clock time.
     pub fn wall_at(&self, ms: u64) -> u64 {
         EPOCH_MS.saturating_add_unsigned(ms).unsigned_abs()
     }
 
-    /// Lets everything happen through `until_ms`, or until a promise is broken.
+    /// Processes events up to and including `until_ms`. Stops early if an invariant is violated.
     pub fn run_until(&mut self, until_ms: u64) {
         let until_us = until_ms * 1000;
         while self.promises.is_kept()
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// Tells a brain something, or keeps it for when the daemon goes on.
+    /// Passes an event to a brain, or queues it while the daemon is paused.
     pub(super) fn feed(&mut self, machine: usize, mut event: Event) {
         let now = self.machines[machine].now(self.now_us);
         let target = &mut self.machines[machine];
@@ -246,7 +246,7 @@ impl World {
             return;
         }
         let Some(brain) = target.brain.as_mut() else { return };
-        // As the driver does: what is known already when its turn comes costs no signature.
+        // Like the real driver, skip the signature check for a message that the brain already knows.
         if let Event::Received { message, verified, .. } = &mut event {
             *verified = brain.is_news(message) && self.signer.verify(message);
         }
@@ -259,7 +259,7 @@ impl World {
         self.arm(machine);
     }
 
-    /// Asks a brain for something; the answer comes in [`World::answers`] under the ticket.
+    /// Sends a request to a brain. The response appears in [`World::answers`] with the same ticket.
     pub fn ask(&mut self, machine: usize, ticket: u64, request: Request) {
         let change = match &request {
             Request::Deploy { change, .. } | Request::Scale { change, .. } | Request::Remove { change, .. } => {
@@ -281,11 +281,11 @@ impl World {
         self.feed(machine, Event::Request { id, request });
     }
 
-    /// The first machine founds a cluster, the others join it, and all come to see each other.
+    /// Forms a cluster: machine 0 creates it, the others join, and all come to see each other.
     ///
     /// # Panics
     ///
-    /// Where they do not within a minute, or a promise is broken: a story that is to begin thus cannot.
+    /// Panics if that takes more than a simulated minute or an invariant is violated.
     pub fn gather(&mut self) {
         let all = self.machines.len();
         self.start(0);
@@ -294,27 +294,27 @@ impl World {
         while !(0..all).all(|at| settles::look(self, at).is_some_and(|view| view.members_seen() as usize == all)) {
             assert!(
                 self.promises.is_kept() && self.now_ms() < until_ms,
-                "not all see each other: {:?}",
+                "the cluster did not form: {:?}",
                 self.promises.violations()
             );
             self.run_until(self.now_ms() + 20);
         }
     }
 
-    /// Starts a daemon whose machine has joined.
+    /// Starts the daemon of a machine that has joined.
     pub fn start(&mut self, machine: usize) {
         self.start_like(machine, None);
     }
 
-    /// The same. `other`: a machine whose daemon has only just begun, and whose disk holds the same ledger; this one's need
-    /// not.
+    /// Like [`World::start`], but shares the ledger of `other`, whose daemon must have just started. This machine's
+    /// disk then need not hold the ledger.
     pub fn start_like(&mut self, machine: usize, other: Option<usize>) {
         let target = &mut self.machines[machine];
         if target.is_up() || target.dead || !target.joined || target.hostile.is_some() {
             return;
         }
         if target.full && self.dice.chance(0.5) {
-            // The store wants to write when it is opened.
+            // Opening the store needs a write.
             return self.schedule(self.now_us + 1_000_000, Happening::Start { machine });
         }
         let target = &mut self.machines[machine];
@@ -334,14 +334,14 @@ impl World {
             brain.plant(plant);
         }
         if self.earlier.remove(&machine) {
-            self.trace.line(self.now_us, || format!("m{machine} runs an earlier version until it starts anew"));
+            self.trace.line(self.now_us, || format!("m{machine} runs an older version until it restarts"));
             brain.plant(Brained::EarlierVersion);
         } else if target.later {
             brain.plant(Brained::LaterVersion);
         }
         target.brain = Some(brain);
         let process = target.process;
-        self.trace.line(self.now_us, || format!("m{machine} starts, life {process} of its daemon"));
+        self.trace.line(self.now_us, || format!("m{machine} starts daemon run {process}"));
         self.perform(machine, effects);
         let mut description = self.machines[machine].description();
         if self.plant == Some(Plant::BoastRoom) {
@@ -364,7 +364,7 @@ impl World {
         }
     }
 
-    /// What the brains have read alike, each for itself, they hold once from now on: of many machines.
+    /// Deduplicates the identical state of all brains, which saves memory in large worlds.
     pub fn share(&mut self) {
         let mut brains = self.machines.iter_mut().filter_map(|machine| machine.brain.as_mut());
         if let Some(first) = brains.next() {
@@ -379,7 +379,7 @@ impl World {
         self.crash_keeping(machine, power, kept);
     }
 
-    /// The same; of the transactions on their way to the disk the first `kept` arrive.
+    /// Like [`World::crash`], but exactly the first `kept` pending transactions reach the disk.
     pub(super) fn crash_keeping(&mut self, machine: usize, power: bool, kept: usize) {
         let target = &mut self.machines[machine];
         let was_up = target.brain.take().is_some();
@@ -407,7 +407,7 @@ impl World {
         }
     }
 
-    /// Stops a daemon for a while, as SIGSTOP does.
+    /// Pauses a daemon for `ms`, as SIGSTOP does.
     pub fn pause(&mut self, machine: usize, ms: u64) {
         let target = &mut self.machines[machine];
         if !target.answers() {
@@ -419,7 +419,7 @@ impl World {
         self.schedule(self.now_us + ms * 1000, Happening::Resume { machine, process });
     }
 
-    /// Ends every pause.
+    /// Resumes all paused daemons.
     pub fn resume_all(&mut self) {
         for machine in 0..self.machines.len() {
             self.resume(machine, self.machines[machine].process);
@@ -432,13 +432,13 @@ impl World {
             return;
         }
         target.paused = false;
-        self.trace.line(self.now_us, || format!("m{machine} goes on"));
-        // Whether the timer or the socket is read first is chance in a real daemon, too.
+        self.trace.line(self.now_us, || format!("m{machine} resumes"));
+        // A real daemon may also handle either its timer or its socket first.
         if self.dice.chance(0.5) {
             self.feed(machine, Event::Woke);
         }
         let waiting = std::mem::take(&mut self.machines[machine].waiting);
-        // And its containers have to be looked at, before it hears what became of them.
+        // Task reports arrive later, because the daemon must first inspect its containers.
         let (tasks, said): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|one| matches!(one, Event::Task { .. }));
         let mut at_us = self.now_us;
         for event in tasks {
@@ -466,7 +466,7 @@ impl World {
         }
     }
 
-    /// Schedules the next wake-up where the brain wants one earlier than the one scheduled.
+    /// Schedules a wake-up if the brain's deadline is earlier than the scheduled one.
     fn arm(&mut self, machine: usize) {
         let target = &mut self.machines[machine];
         let Some(due) = target.brain.as_ref().and_then(Brain::next_deadline) else { return };
@@ -476,7 +476,9 @@ impl World {
         let now_ms = target.now(self.now_us).ms;
         target.spins = if due <= now_ms { target.spins + 1 } else { 0 };
         if target.spins > SPINS_MAX {
-            let text = format!("m{machine} wants to be woken at {due} ms, and it is {now_ms} ms: it spins");
+            let text = format!(
+                "m{machine} is spinning: it keeps requesting a wake-up at {due} ms, and the time is {now_ms} ms"
+            );
             self.promises.broken("brain", self.now_us / 1000, text);
             return;
         }

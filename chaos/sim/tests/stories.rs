@@ -1,4 +1,4 @@
-//! Stories of clusters that are simulated. One program: each more would link brain and simulator once more.
+//! Integration tests on simulated clusters. They share one binary, so that the brain and the simulator are linked once.
 
 mod story;
 

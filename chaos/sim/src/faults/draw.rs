@@ -1,16 +1,16 @@
-//! What a seed draws: which kinds of fault are on, and when each strikes whom.
+//! Draws a fault plan from a seed: the enabled kinds of fault, their times and their targets.
 
 use super::kinds::Kinds;
 use super::{Plan, Step};
 use crate::dice::Dice;
 use crate::network::Weather;
 
-/// The clocks that reach a brain run up to one in a hundred too fast or too slow, millionths.
+/// The maximum clock drift in either direction, in parts per million.
 const DRIFT_PPM_MAX: u64 = 10_000;
-/// Wall clocks are up to an hour wrong, ms.
+/// The maximum wall clock offset in either direction, in ms.
 const CLOCK_MS_MAX: u64 = 3_600_000;
 
-/// A fault that strikes again and again.
+/// A kind of fault that recurs during a run.
 #[derive(Clone, Copy)]
 enum Strike {
     Split { one_way: bool, bridged: bool },
@@ -25,7 +25,7 @@ enum Strike {
 }
 
 impl Plan {
-    /// What the seed draws.
+    /// Draws the plan of a seed.
     pub fn draw(seed: u64, machines: usize) -> Self {
         let mut dice = Dice::new(seed, "faults");
         let faults_ms = dice.between(50_000, 100_000);
@@ -74,8 +74,8 @@ impl Plan {
         plan
     }
 
-    /// In some worlds what was removed is forgotten soon. In some of these a few machines are of a version that does not
-    /// know how, and the others have to wait for them.
+    /// In some runs, removed apps are garbage-collected early. In some of those, a few machines run an older version
+    /// without garbage collection, and the others must wait for them.
     fn forgets(&mut self, seed: u64, machines: usize) {
         let mut forgetting = Dice::new(seed, "forgetting");
         if !forgetting.chance(0.4) {
@@ -89,8 +89,8 @@ impl Plan {
         }
     }
 
-    /// Machines that die, are expelled, lose their disks or turn hostile: never more than two in
-    /// five, and each of them in one way.
+    /// Schedules permanent faults: death, removal, disk loss or rollback, and hostile takeover. They hit at most two in
+    /// five machines, each in only one way.
     fn ends(&mut self, kinds: &Kinds, machines: usize, dice: &mut Dice) {
         if machines < 2 {
             return;
@@ -136,20 +136,20 @@ impl Plan {
         self.spoilt.extend(&self.doomed);
     }
 
-    /// When the other faults are over most machines lose power, and those that are left go on.
+    /// After the other faults, cuts power to most machines and checks that the survivors keep working.
     fn leave_few(&mut self, machines: usize, dice: &mut Dice) {
         let calm_ms = self.faults_ms;
         let all = (0..machines).collect();
         self.steps.retain(|(at, step)| *at < calm_ms || !matches!(step, Step::Weather(_)));
         self.steps.push((calm_ms, Step::Calm));
         self.steps.push((calm_ms, Step::Start { machines: all }));
-        // Who heard badly before has come to trust its ears again.
+        // Leave time for failure detectors that saw a bad network to return to normal timeouts.
         let lost_ms = calm_ms + 70_000;
         let mut able: Vec<usize> = dice.sample(machines, machines);
         able.retain(|at| !self.spoilt.contains(at));
         let left = dice.between(1, (able.len() as u64 / 2).max(1)) as usize;
         let lost = able.split_off(left);
-        // Each that is left finds about four in a round of five seconds, and then a new steward settles for four.
+        // Each survivor detects about four failures per five-second round. A new steward then waits four seconds.
         let rounds = lost.len().div_ceil(4 * left).max(3) as u64;
         let within_ms = rounds * 5_000 + 5_000;
         self.steps.push((lost_ms, Step::Crash { machines: lost, power: true }));
@@ -165,7 +165,7 @@ impl Plan {
                 let mut all = dice.sample(machines, machines);
                 let to = all.split_off(some);
                 if bridged && all.len() > 1 {
-                    // One machine hears both sides.
+                    // One machine stays connected to both sides.
                     all.pop();
                 }
                 let until = at + dice.between(1_000, 45_000);
@@ -203,7 +203,7 @@ impl Plan {
 }
 
 impl Kinds {
-    /// What strikes again and again.
+    /// Lists the enabled recurring faults.
     fn strikes(&self) -> Vec<Strike> {
         let split = |one_way, bridged| Strike::Split { one_way, bridged };
         let all = [

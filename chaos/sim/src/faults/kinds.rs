@@ -1,5 +1,5 @@
-//! The kinds of fault that a seed has switched on (swarm testing: Groce et al., 2012): a world in
-//! which everything happens at once never shows what one fault alone does over and over.
+//! The kinds of fault that a seed enables. This is swarm testing (Groce et al., 2012): a run with all faults at once
+//! never shows the effect of one fault that repeats.
 
 use crate::dice::Dice;
 use crate::network::Weather;
@@ -70,7 +70,7 @@ impl Kinds {
         }
     }
 
-    /// The weather of the whole run: loss of up to a fifth, most often less.
+    /// Draws the baseline network conditions of a run. Loss is at most 20%, and usually much lower.
     pub fn weather(&self, dice: &mut Dice) -> Weather {
         let mut weather = Weather::FAIR;
         if self.loss {
@@ -92,7 +92,7 @@ impl Kinds {
         weather
     }
 
-    /// The weather of a gust: for seconds everything is late, lost, doubled or out of order.
+    /// Draws the conditions of a short burst of delay, loss, duplication and reordering.
     pub fn gust(&self, dice: &mut Dice) -> Weather {
         Weather {
             delay_us: dice.between(100, 50_000),

@@ -1,13 +1,13 @@
-//! `rialto foresee`: the production brain of every machine, run on the ledger of a live cluster in the virtual
-//! world, to tell what would happen.
+//! `rialto foresee`: predicts the effect of a change by simulating a live cluster with the production brain.
 //!
-//! A snapshot of one peer's ledger is brought to life ([`revive`]): each machine that lives gets a brain which starts
-//! from that ledger as after a restart, with the tasks it runs taken as running, and running on; schedules start none
-//! any more ([`schedules`]). Nobody's key is needed, for in the virtual world the signer vouches for everybody. When
-//! all is calm, what is asked about happens ([`story`]), and the difference between before and after is what is told
-//! ([`report`]).
+//! 1. `restore` builds a simulated cluster from a snapshot of one peer's ledger. Each live machine gets a brain that
+//!    starts from that ledger, as after a restart, and its tasks keep running. No private keys are needed, because the
+//!    simulator signs for every peer.
+//! 2. `schedules` stops cron schedules from starting new runs.
+//! 3. `simulation` waits for the cluster to settle, applies the changes, and waits again.
+//! 4. `report` compares the placement before and after.
 //!
-//! The same snapshot, questions and seed give the same answer, always.
+//! The same snapshot, changes and seed always give the same forecast.
 
 mod report;
 mod revive;
@@ -22,65 +22,67 @@ use rialto_protocol::snapshot::Snapshot;
 
 pub use report::{Move, Outlook};
 
-/// The most machines whose brains are run: each answers for itself, and takes its time.
+/// The maximum number of machines. Each runs its own brain, which takes time.
 pub const MACHINES_MAX: usize = 1_000;
-/// The most tasks that are wanted of all apps together.
+/// The maximum number of desired tasks over all apps.
 pub const TASKS_MAX: usize = 20_000;
 
-/// What is asked about. All of it happens: newcomers join, then apps are deployed, then machines are lost.
+/// The changes to simulate. They apply in this order: machines join, apps are deployed, machines are lost.
 #[derive(Clone, Debug, Default)]
 pub struct Questions {
     pub add: Vec<Newcomers>,
-    /// Apps by name.
+    /// The apps to deploy, with their names.
     pub deploy: Vec<(String, AppSpec)>,
-    /// Machines that lose power at one moment, by name or by the beginning of the identity.
+    /// The machines that lose power at the same time, each by name or by a prefix of its peer ID.
     pub lose: Vec<String>,
     pub seed: u64,
 }
 
-/// Machines that join.
+/// A group of identical machines that join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Newcomers {
     pub count: usize,
-    /// The machine whose capacity, labels and version they have, by name.
+    /// The name of the machine whose capacity, labels and version they copy.
     pub like: String,
 }
 
-/// Why nothing can be foreseen.
+/// The reason why no forecast can be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForeseeError {
-    #[error("no machine is called {0}; there are {1}")]
+    #[error("machine {0} not found; known machines: {1}")]
     NoMachine(String, String),
-    #[error("{0} is down already")]
+    #[error("machine {0} is already down")]
     Down(String),
-    #[error("nobody would be left: {0} are all the machines that live")]
+    #[error(
+        "cannot simulate the loss of {0}: no live machine would remain; lose fewer machines or add some with --add"
+    )]
     NobodyLeft(String),
-    #[error("{0} machines are more than can be foreseen here: at most {MACHINES_MAX}, each of which runs its brain")]
+    #[error("cannot simulate {0} machines: the limit is {MACHINES_MAX}")]
     TooManyMachines(usize),
-    #[error("{0} tasks are more than can be foreseen here: at most {TASKS_MAX}")]
+    #[error("cannot simulate {0} tasks: the limit is {TASKS_MAX}")]
     TooManyTasks(usize),
-    #[error("the ledger has no machine that lives")]
+    #[error("the ledger has no live machine to simulate")]
     Nobody,
-    #[error("the app {0} is refused: {1}")]
+    #[error("app {0} was rejected: {1}")]
     Refused(String, String),
-    #[error("{0} did not come about within {1} s of virtual time")]
+    #[error("{0} did not finish within {1} s of simulated time")]
     NotInTime(&'static str, u64),
-    /// A promise of the brain's was broken on the way: what it would tell is worth nothing.
-    #[error("the simulation broke a promise, and its answer would be worth nothing: {0}")]
+    /// The simulation violated an invariant, so its forecast would be unreliable.
+    #[error("no forecast is possible because the simulation violated an invariant: {0}")]
     Broken(String),
 }
 
-/// Tells what would happen.
+/// Simulates the changes and returns the forecast.
 ///
 /// # Errors
 ///
-/// A machine or app that is asked about is not there, the cluster is too large, or the virtual world did not come to
-/// rest.
+/// Fails if a named machine is unknown or down, an app is rejected, the cluster is too large, or the simulation times
+/// out or violates an invariant.
 pub fn foresee(snapshot: &Snapshot, questions: &Questions) -> Result<Outlook, ForeseeError> {
     foresee_watched(snapshot, questions, Arc::default())
 }
 
-/// The same for who waits for it. `lived_ms`: how much virtual time has passed.
+/// Like [`foresee`], and publishes the elapsed simulated time in `lived_ms` for a progress display.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! What is told: the tasks that are elsewhere, those that wait, and why.
+//! The forecast: the tasks that move, the tasks that stay pending, and the reasons.
 
 use std::collections::BTreeMap;
 
@@ -10,66 +10,66 @@ use serde::Serialize;
 use super::story::look;
 use crate::world::World;
 
-/// What would happen.
+/// The predicted effect of the changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Outlook {
     pub seed: u64,
-    /// When the ledger was taken: RFC 3339.
+    /// The time of the ledger snapshot, in RFC 3339 format.
     pub as_of: String,
-    /// Machines that live before, newcomers aside.
+    /// The number of live machines before the changes.
     pub machines: usize,
     pub lost: Vec<String>,
     pub added: Vec<String>,
     pub deployed: Vec<String>,
-    /// What the cluster was about to do in any case.
+    /// The moves that would happen even without the changes.
     pub under_way: Vec<Move>,
-    /// Tasks that are elsewhere afterwards, run for the first time, or run no more.
+    /// The tasks that move, start or stop because of the changes.
     pub moves: Vec<Move>,
-    /// Tasks that run where they ran.
+    /// The number of tasks that stay on their machine.
     pub unmoved: usize,
-    /// Tasks that wait afterwards, and of those the ones that waited before.
+    /// The tasks that are pending afterwards. `waited_before` lists those of them that were already pending.
     pub waiting: Vec<String>,
     pub waited_before: Vec<String>,
-    /// Why they wait, as their stewards explain it.
+    /// The stewards' explanations for the pending tasks.
     pub why: Vec<Explanation>,
-    /// What is held back afterwards.
+    /// Notes on the final state, such as replacements that are held back.
     pub remarks: Vec<String>,
-    /// From the loss, or else from the first change, to the last task's start; none where no task moved.
+    /// The time from the loss, or else from the first change, to the last task's start. `None` if no task moved.
     pub settled_ms: Option<u64>,
-    /// The virtual time that was lived through.
+    /// The total simulated time.
     pub simulated_ms: u64,
 }
 
-/// One task's way.
+/// A change in the placement of one task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Move {
     /// `app.service.slot`.
     pub task: String,
-    /// None where it ran nowhere before,
+    /// The previous machine, or `None` if the task was not running.
     pub from: Option<String>,
-    /// and where it runs nowhere afterwards.
+    /// The new machine, or `None` if the task no longer runs.
     pub to: Option<String>,
 }
 
-/// Where every task is.
+/// The machine of every task.
 #[derive(Clone, Debug, Default)]
 pub struct Placement {
     pub at: BTreeMap<String, String>,
     pub waiting: Vec<String>,
-    /// Tasks that are wanted, finished ones included.
+    /// The number of desired tasks, including finished ones.
     pub wanted: usize,
     machines: usize,
 }
 
 impl Placement {
-    /// As one peer sees it.
+    /// Reads the placement from one peer's view.
     pub fn of(view: View<'_>) -> Self {
         let mut placement = Self { machines: view.members_seen() as usize, ..Self::default() };
         let services = view.apps().into_iter().flat_map(|app| app.spec.services.into_values());
         placement.wanted = services.map(|service| service.replicas as usize).sum();
         for row in view.tasks(&TaskFilter::default()) {
             match (row.state.as_str(), row.machine) {
-                // It has a place, and not what it needs of the lock group.
+                // The task is placed but waits for the lock group.
                 ("accepted", _) if row.reason.is_some() => placement.waiting.push(row.task),
                 ("accepted" | "starting" | "running", Some(machine)) => drop(placement.at.insert(row.task, machine)),
                 ("pending", _) => placement.waiting.push(row.task),
@@ -80,7 +80,7 @@ impl Placement {
     }
 }
 
-/// The tasks that are elsewhere.
+/// Lists the tasks whose machine differs between two placements.
 pub fn differences(before: &Placement, after: &Placement) -> Vec<Move> {
     let gone = before.at.keys().filter(|task| !after.at.contains_key(*task));
     let all = after.at.keys().chain(gone);
@@ -93,13 +93,13 @@ pub fn differences(before: &Placement, after: &Placement) -> Vec<Move> {
     moved
 }
 
-/// Slots by number.
+/// Returns a sort key that orders slots numerically.
 fn in_order(task: &str) -> (String, u64) {
     let (service, slot) = task.rsplit_once('.').unwrap_or((task, ""));
     (service.to_string(), slot.parse().unwrap_or(u64::MAX))
 }
 
-/// What can be told from a world that has come to rest.
+/// Builds the forecast from a simulation that has settled.
 pub fn outlook(world: &World, before: &Placement, after: Placement, under_way: Vec<Move>) -> Outlook {
     let moves = differences(before, &after);
     let unmoved = after.at.iter().filter(|(task, machine)| before.at.get(*task) == Some(machine)).count();
@@ -119,7 +119,7 @@ pub fn outlook(world: &World, before: &Placement, after: Placement, under_way: V
     }
 }
 
-/// What an app's steward says of what waits.
+/// Returns the steward's explanation for an app's pending tasks.
 fn explanation(world: &World, app: &str) -> Option<Explanation> {
     let steward = look(world, |view| view.steward(app)).flatten()?;
     let machine = &world.machines[world.machine_of(&steward)?];

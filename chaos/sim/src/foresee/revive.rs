@@ -1,4 +1,4 @@
-//! A virtual world from the ledger of a real one.
+//! Builds a simulated cluster from the ledger snapshot of a real one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use crate::executor::Container;
 use crate::machine::Machine;
 use crate::world::World;
 
-/// Where membership keeps its memory on disk.
+/// The local storage key of the membership state.
 const MEMBERSHIP: &str = "membership";
-/// And under what, by claim, a machine keeps what it is to run.
+/// The prefix of the local storage keys that hold each claim's task spec.
 const TASK: &str = "task";
 
-/// Everybody that the ledger knows of, and the newcomers, who have not joined yet.
+/// Builds a world with all machines of the ledger, and the new machines, which have not joined yet.
 pub fn revive(snapshot: &Snapshot, newcomers: &[Newcomers], seed: u64) -> Result<World, ForeseeError> {
     let described = descriptions(snapshot);
     let live: BTreeSet<PeerId> = snapshot.live.iter().copied().filter(|peer| described.contains_key(peer)).collect();
@@ -70,7 +70,7 @@ pub fn revive(snapshot: &Snapshot, newcomers: &[Newcomers], seed: u64) -> Result
         let own = own.remove(&world.machines[at].id).unwrap_or_default();
         fill(&mut world, at, snapshot, &documents, &own);
     }
-    // The others begin with what the first has read.
+    // Only the first machine loads the ledger. The others share its copy.
     if let Some(first) = world.machines.iter_mut().find(|machine| !machine.dead) {
         first.disk.records.extend(records.iter().map(entry));
         first.disk.owners.extend(snapshot.owners.iter().map(|(owner, complete, floor)| (*owner, (*complete, *floor))));
@@ -78,7 +78,7 @@ pub fn revive(snapshot: &Snapshot, newcomers: &[Newcomers], seed: u64) -> Result
     let on_volumes = [Kind::VOLUME, Kind::RELEASE, Kind::DEPARTURE];
     let watched: Vec<_> = records.iter().filter(|stored| on_volumes.contains(&stored.record.key.kind)).collect();
     for machine in world.machines.iter_mut().filter(|machine| !machine.dead) {
-        // Whoever sees to it that tasks are where their volumes are looks at the disk.
+        // The volume invariant reads these records from each disk.
         machine.disk.records.extend(watched.iter().map(|stored| entry(stored)));
     }
     for machine in &mut world.machines {
@@ -92,21 +92,21 @@ fn entry(stored: &Arc<Stored>) -> ((PeerId, RecordKey), Arc<Stored>) {
     ((stored.record.owner, stored.record.key.clone()), stored.clone())
 }
 
-/// What people want, app by app.
+/// Rebuilds the document of every app.
 fn documents(snapshot: &Snapshot) -> BTreeMap<AppId, Document> {
     let read = |stored: &Arc<Stored>| {
         let value = stored.record.value.as_deref().filter(|_| stored.record.key.kind == Kind::CHANGE)?;
         Some((wire::decode::<ChangeValue>(value).ok()?, stored.record.stamp))
     };
     let mut changes: Vec<(ChangeValue, u64)> = snapshot.records.iter().filter_map(read).collect();
-    // The older first, for a change waits until those that it builds on are there.
+    // Apply the oldest first, because a change waits for the ones that it depends on.
     changes.sort_by_cached_key(|(change, stamp)| (change.app.clone(), *stamp));
     let by_app = changes.chunk_by(|(one, _), (other, _)| one.app == other.app);
     let document = |changes: &[(ChangeValue, u64)]| {
         let app = changes.first()?.0.app.clone();
         let mut document = Document::new(app.clone());
         for (change, _) in changes {
-            // What does not apply counts for no brain either.
+            // The brain also ignores a change that does not apply.
             let _ = document.apply(&change.bytes);
         }
         document.close();
@@ -115,7 +115,7 @@ fn documents(snapshot: &Snapshot) -> BTreeMap<AppId, Document> {
     by_app.filter_map(document).collect()
 }
 
-/// What a machine remembers for itself, and its containers, by what it wrote and what people want.
+/// Restores a machine's local state and containers from its own records and the app documents.
 fn fill(
     world: &mut World,
     at: usize,
@@ -129,7 +129,8 @@ fn fill(
     if !machine.dead {
         machine.disk.local = BTreeMap::from([(MEMBERSHIP.to_string(), snapshot.membership.clone())]);
         for claim in own.iter().filter_map(|stored| claim_of(stored)).filter(|claim| !claim.state.has_ended()) {
-            // It waits for the lock group, and asks anew: once, for nobody keeps a lease here for what runs.
+            // The task waits for the lock group and must repeat its request. `Guard::Once` is used because running
+            // tasks hold no lease in this simulation.
             let waits = claim.state == ClaimState::Accepted && claim.reason.is_some();
             let app = documents.get(&claim.task.app);
             let service = app.and_then(|app| app.spec.services.get(&claim.task.service)).unwrap_or(&usual);
@@ -153,14 +154,14 @@ fn fill(
         let images = own.iter().filter(|stored| stored.record.key.kind == Kind::IMAGE && stored.record.value.is_some());
         machine.images = images.map(|stored| stored.record.key.id.to_string()).collect();
     }
-    // What was durable before is so now: the promises that are watched begin from there.
+    // Existing records are the baseline for the invariants.
     for stored in own {
         world.promises.durable(0, at, &me, stored, &world.machines[at].executor);
     }
     world.promises.capacity.concede(at);
 }
 
-/// The same record under a signature of this world's.
+/// Signs a record again with the simulator's signer.
 fn vouched(world: &World, stored: &Stored) -> Stored {
     let mut vouched = stored.clone();
     let owner = vouched.record.owner;
@@ -190,7 +191,7 @@ fn claim_of(stored: &Stored) -> Option<Claim> {
     stored.record.value.as_deref().filter(|_| is_claim).and_then(|value| wire::decode(value).ok())
 }
 
-/// What each machine says of itself; those aside that have departed.
+/// Returns the description of each machine that has not been removed.
 fn descriptions(snapshot: &Snapshot) -> BTreeMap<PeerId, Described> {
     let of_kind = |kind: Kind| snapshot.records.iter().filter(move |stored| stored.record.key.kind == kind);
     let departed: BTreeSet<&str> = of_kind(Kind::DEPARTURE).map(|stored| &*stored.record.key.id).collect();
@@ -202,7 +203,7 @@ fn descriptions(snapshot: &Snapshot) -> BTreeMap<PeerId, Described> {
     machines.filter(|(peer, _)| !departed.contains(peer.hex().as_str())).collect()
 }
 
-/// A machine by name, one that lives before others; or by the beginning of its identity.
+/// Finds a machine by name, preferring a live one, or else by a prefix of its peer ID.
 fn named(described: &BTreeMap<PeerId, Described>, live: &BTreeSet<PeerId>, name: &str) -> Result<PeerId, ForeseeError> {
     let found = described.iter().filter(|(_, own)| own.name == name).map(|(peer, _)| *peer);
     let by_id = || described.keys().copied().find(|peer| name.len() >= 6 && peer.hex().starts_with(name));
@@ -213,7 +214,7 @@ fn named(described: &BTreeMap<PeerId, Described>, live: &BTreeSet<PeerId>, name:
     })
 }
 
-/// The places of machines in a world, by name; each must live.
+/// Resolves machine names to indexes in the world. Every machine must be live.
 pub fn places(world: &World, snapshot: &Snapshot, names: &[String]) -> Result<Vec<usize>, ForeseeError> {
     let described = descriptions(snapshot);
     let live: BTreeSet<PeerId> = snapshot.live.iter().copied().collect();

@@ -1,5 +1,5 @@
-//! Schedules end with the snapshot: what comes due later has nothing to do with what is asked about, and yet it would
-//! take room, or the place of what runs.
+//! Ends all cron schedules at the time of the snapshot. Later runs are unrelated to the simulated changes, but they
+//! would use capacity or replace running tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use rialto_protocol::wire;
 
 use crate::dice::Dice;
 
-/// The same ledger, in which the peer where it was taken has ended all schedules of its apps.
+/// Returns the snapshot with added changes, written by its own peer, that end all schedules.
 pub fn end(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Snapshot {
     let changes = endings(snapshot, documents);
     let mut snapshot = snapshot.clone();
@@ -34,7 +34,7 @@ pub fn end(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Sn
     snapshot
 }
 
-/// The changes that do so: one for each app that has schedules.
+/// Builds one such change for each app with a schedule.
 fn endings(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Vec<ChangeValue> {
     let ending = |document: &mut Document| {
         let has_schedule = document.spec.services.values().any(|service| service.schedule.is_some());
@@ -49,8 +49,8 @@ fn endings(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Ve
     documents.values_mut().filter_map(ending).collect()
 }
 
-/// An app whose schedules have one instant each, the last that has come: its run may go on still, or wait for room. Of one
-/// that is still to begin it is the first that an expression may name.
+/// Limits each schedule to its last scheduled time up to `as_of`, whose run may still be running or pending. A schedule
+/// that has not started yet gets the earliest time that a cron expression can name.
 pub fn ended(spec: &AppSpec, as_of: u64) -> AppSpec {
     let mut spec = spec.clone();
     for schedule in spec.services.values_mut().filter_map(|service| service.schedule.as_mut()) {
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_instant_that_has_come_stays_and_none_follows() {
+    fn only_the_last_scheduled_time_remains() {
         let as_of = instant_of("20260301t083015z").unwrap();
         for (cron, time_zone, last) in [
             ("*/30 * * * * *", "", "20260301t083000z"),

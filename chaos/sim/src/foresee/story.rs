@@ -1,4 +1,4 @@
-//! What happens in the virtual world: it comes to rest, what is asked about happens, and it comes to rest again.
+//! Runs the forecast simulation: lets the cluster settle, applies the changes, and lets it settle again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,24 +20,24 @@ use crate::executor::Phase;
 use crate::machine::Machine;
 use crate::world::World;
 
-/// How often it is looked whether anything moves, ms.
+/// The interval between checks for container changes, in ms.
 const LOOK_MS: u64 = 250;
-/// Brains that begin have heard of each other, and of the tasks that run, in this time, ms.
+/// The timeout for starting brains to discover each other and the running tasks, in ms.
 const GATHERING_MS_MAX: u64 = 60_000;
-/// It rests when no container has come, gone or changed for so long, ms: longer than the sweep of the stewards, and than
-/// the longest pause between two tries of what does not fit.
+/// The cluster has settled when no container has changed for this long, in ms. It exceeds the stewards' sweep interval
+/// and the longest backoff between placement attempts.
 const REST_MS: u64 = 35_000;
-/// At first nothing of that is expected, and less will do, ms: a steward that has just begun listens for 4 s.
+/// The shorter quiet period before any change is applied, in ms. It covers the 4 s that a new steward waits.
 const FIRST_REST_MS: u64 = 12_000;
-/// The longest that the storm gate is waited for, or what comes of a loss only after a while, ms;
+/// The longest wait for the mass-failure guard or another delayed effect of a loss, in ms.
 const HOLD_MS_MAX: u64 = 900_000;
-/// and so long after that what there is is told, though it does not rest.
+/// After this much more time, in ms, the forecast is reported even if the cluster has not settled.
 const RESTLESS_MS_MAX: u64 = 300_000;
 
-/// Containers: the machine and phase of each.
+/// The phase of each container, by machine and claim.
 type Containers = BTreeMap<(usize, ClaimId), Phase>;
 
-/// A world in which something is about to happen.
+/// A restored cluster that is ready for the changes.
 #[derive(Debug)]
 pub struct Story {
     world: World,
@@ -45,18 +45,18 @@ pub struct Story {
     lose: Vec<usize>,
     newcomers: Vec<usize>,
     as_of: u64,
-    /// Where each task was when the snapshot was taken.
+    /// The placement at the time of the snapshot.
     initial: Placement,
-    /// Until then something may still come of the loss though nothing moves: virtual time, ms.
+    /// The simulated time, in ms, until which the loss may have delayed effects.
     patient_until_ms: u64,
-    /// Tasks still came and went when it was given up waiting for them to rest.
+    /// Whether tasks were still changing when the wait timed out.
     restless: bool,
-    /// How much virtual time has passed, for who waits.
+    /// The elapsed simulated time, for a progress display.
     lived_ms: Arc<AtomicU64>,
 }
 
 impl Story {
-    /// Brings the snapshot to life, and waits until all see each other.
+    /// Restores the snapshot and waits until all machines see each other and the cluster has settled.
     pub fn begin(snapshot: &Snapshot, questions: &Questions, lived_ms: Arc<AtomicU64>) -> Result<Self, ForeseeError> {
         let mut world = revive(snapshot, &questions.add, questions.seed)?;
         let lose = places(&world, snapshot, &questions.lose)?;
@@ -67,7 +67,7 @@ impl Story {
         }
         let added: usize = questions.add.iter().map(|some| some.count).sum();
         let newcomers = (world.machines.len() - added..world.machines.len()).collect();
-        // All begin with one ledger: it is read, and held, once.
+        // All machines start from the same ledger, so they share one parsed copy.
         let first = members.first().copied();
         members.iter().for_each(|at| world.start_like(*at, first.filter(|first| first != at)));
         miss_voters(&mut world, members.len());
@@ -94,7 +94,7 @@ impl Story {
         Ok(story)
     }
 
-    /// Has everything happen that is asked about, and tells what came of it.
+    /// Applies all changes and returns the forecast.
     pub fn tell(mut self, questions: &Questions) -> Result<Outlook, ForeseeError> {
         let before = self.placement();
         let under_way = differences(&self.initial, &before);
@@ -113,7 +113,7 @@ impl Story {
         }
         let lost_ms = self.world.now_ms();
         self.patient_until_ms = lost_ms.saturating_add(self.patience_ms());
-        // They are members still, and so the lock group misses their votes.
+        // Lost machines stay members, so the lock group misses their votes.
         for at in self.lose.clone() {
             self.world.crash(at, true);
         }
@@ -125,7 +125,7 @@ impl Story {
         } else if questions.deploy.is_empty() {
             last_ms = self.rest(REST_MS)?;
         }
-        // What the deploy took before the loss is no part of how long the loss takes.
+        // The time to recover from a loss excludes the deploy before it.
         let since = if self.lose.is_empty() { began_ms } else { lost_ms };
         let settled_ms = last_ms.map(|last| last.saturating_sub(since));
         let name = |at: &usize| self.world.machines[*at].name.clone();
@@ -137,7 +137,9 @@ impl Story {
         let mut told = outlook(&self.world, &before, self.placement(), under_way);
         if self.restless {
             let minutes = (RESTLESS_MS_MAX + HOLD_MS_MAX) / 60_000;
-            told.remarks.push(format!("after {minutes} minutes tasks still come and go: this never comes to rest"));
+            told.remarks.push(format!(
+                "the cluster does not settle: tasks are still starting and stopping after {minutes} minutes"
+            ));
         }
         Ok(Outlook {
             seed: questions.seed,
@@ -155,8 +157,8 @@ impl Story {
         look(&self.world, Placement::of).unwrap_or_default()
     }
 
-    /// How long after the loss something may still come of it though nothing moves, ms: what ran on the lost machines
-    /// waits for them to come back, and a machine that is left alone ends what may not run there for ever.
+    /// Returns the longest delay of an effect of the loss, in ms. Lost tasks wait for their machine to return, and a
+    /// machine that is left alone stops tasks with an isolation timeout.
     fn patience_ms(&self) -> u64 {
         let apps = look(&self.world, |view| view.apps()).unwrap_or_default();
         let specs: BTreeMap<&str, &AppSpec> = apps.iter().map(|app| (app.app.as_str(), &app.spec)).collect();
@@ -171,8 +173,8 @@ impl Story {
         wanted.filter_map(|service| service.stop_when_isolated_ms).fold(replaced_ms, u64::max)
     }
 
-    /// Nobody is left who could renew a lease. What ran under one when the snapshot was taken has no keeper here that
-    /// would say so.
+    /// Expires all leases after the lock group has lost its quorum. Tasks restored from the snapshot have no lease
+    /// renewer that would report this.
     fn end_leases(&mut self) {
         let apps = look(&self.world, |view| view.apps()).unwrap_or_default();
         let has_lease = |task: &TaskId| {
@@ -193,7 +195,7 @@ impl Story {
         (0..self.world.machines.len()).filter(|at| self.world.machines[*at].is_up()).collect()
     }
 
-    /// Waits until so many machines run and each sees all of them.
+    /// Waits until `count` machines are up and each sees all of them.
     fn gather(&mut self, count: usize) -> Result<(), ForeseeError> {
         let until = self.world.now_ms() + GATHERING_MS_MAX;
         loop {
@@ -208,7 +210,7 @@ impl Story {
                 return Ok(());
             }
             if self.world.now_ms() >= until {
-                return Err(ForeseeError::NotInTime("that all machines see each other", GATHERING_MS_MAX / 1000));
+                return Err(ForeseeError::NotInTime("machine discovery", GATHERING_MS_MAX / 1000));
             }
         }
     }
@@ -236,7 +238,7 @@ impl Story {
         Ok(())
     }
 
-    /// Waits until nothing moves any more; when the last thing moved, if anything did.
+    /// Waits until no container has changed for `quiet_ms`. Returns the time of the last change, if there was one.
     fn rest(&mut self, quiet_ms: u64) -> Result<Option<u64>, ForeseeError> {
         let began = self.world.now_ms();
         let mut seen = self.containers();
@@ -251,7 +253,7 @@ impl Story {
             let passed = now - began;
             let holds = || self.up().iter().any(|at| is_held(&self.world, *at));
             if passed < HOLD_MS_MAX && (now < self.patient_until_ms || holds()) {
-                // Much is about to move.
+                // Delayed moves are still to come.
                 stirred = now;
             } else if now - stirred >= quiet_ms {
                 return Ok(last);
@@ -281,8 +283,8 @@ impl Story {
     }
 }
 
-/// The lock group has five voters, or three where there are fewer machines. Who is down keeps its vote where nobody who
-/// lives is left to take it, and is missed.
+/// Models the lock group's missing votes. The group has five voters, or three in a smaller cluster. A machine that is
+/// down stays a voter if no live machine can replace it.
 fn miss_voters(world: &mut World, live: usize) {
     let is_down = |machine: &&mut Machine| machine.dead && machine.own.is_some();
     let down: Vec<&mut Machine> = world.machines.iter_mut().filter(is_down).collect();
@@ -290,18 +292,18 @@ fn miss_voters(world: &mut World, live: usize) {
     down.into_iter().take(voters.saturating_sub(live)).for_each(|machine| machine.dead = false);
 }
 
-/// Whether the storm gate of a machine will open by itself.
+/// Whether a machine's mass-failure guard holds replacements for a limited time.
 fn is_held(world: &World, at: usize) -> bool {
     let machine = &world.machines[at];
     let now = machine.now(world.now_us);
     machine.brain.as_ref().is_some_and(|brain| {
         let view = brain.view(now);
-        // The cheap look comes first: mostly nothing is held.
+        // The cheap check comes first, because usually nothing is held.
         !view.remarks().is_empty() && view.status().holding_back_ms.is_some()
     })
 }
 
-/// What the first machine that runs believes.
+/// Reads the view of the first running machine.
 pub fn look<T>(world: &World, read: impl FnOnce(View<'_>) -> T) -> Option<T> {
     let machine = world.machines.iter().find(|machine| machine.is_up())?;
     Some(read(machine.brain.as_ref()?.view(machine.now(world.now_us))))

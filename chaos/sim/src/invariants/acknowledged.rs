@@ -1,5 +1,5 @@
-//! P2: nothing accepted is lost. An acknowledged change is found in what everybody believes in the
-//! end, and on every disk, unless every disk that held it is lost.
+//! P2: no acknowledged change is lost. At the end it is in every peer's view and on every disk, unless all disks that
+//! held it were lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,27 +14,27 @@ use crate::World;
 use crate::disk::Disk;
 use crate::oracle::Oracle;
 
-/// The acknowledged changes that some machine does not hold, when all are to hold the same. How an app reads does not
-/// tell of them where it was changed at several machines at once, or removed and made again.
+/// Lists the acknowledged changes that a machine lacks after convergence. An app's spec alone cannot reveal these if
+/// the app was edited concurrently, or removed and recreated.
 pub fn lost(world: &World, oracle: &Oracle) -> Vec<String> {
     let Some(wanted) = settles::wanted_apps(world) else { return Vec::new() };
     let mut found = Vec::new();
     for wish in oracle.changes().filter(|wish| !wish.is_lost(world)) {
         let written = world.written(wish.change);
-        // What a hostile machine wrote, or one whose disk was put back, need not be everywhere: who held it holds it.
+        // A change by a hostile or rolled-back machine need not spread, but the machines that held it must keep it.
         let spreads = written.iter().all(|one| convergence::is_honest(world, &one.record.owner));
         let due: Vec<usize> = if spreads { settles::honest(world).collect() } else { wish.holders_left(world) };
         let keeps = |at: &usize| written.iter().any(|one| is_kept(one, &world.machines[*at].disk, &wanted));
         let without: Vec<usize> = due.into_iter().filter(|at| !keeps(at)).collect();
         if !without.is_empty() {
             let (change, app, told) = (wish.change, &wish.app, oracle.story(&wish.app));
-            found.push(format!("{change} of {app} is not on the disks of {without:?}\n  after {told}"));
+            found.push(format!("change {change} of {app} is missing from the disks of {without:?}\n  history: {told}"));
         }
     }
     found
 }
 
-/// Whether a disk holds a change, or knows that it was forgotten with its app: of one that lives nothing is.
+/// Whether a disk holds a change, or knows that it was garbage-collected. The latter is valid only for a removed app.
 fn is_kept(change: &Stored, disk: &Disk, wanted: &BTreeSet<AppId>) -> bool {
     let lives = || {
         let value = change.record.value.as_deref().and_then(|value| wire::decode::<ChangeValue>(value).ok());
@@ -43,7 +43,7 @@ fn is_kept(change: &Stored, disk: &Disk, wanted: &BTreeSet<AppId>) -> bool {
     disk.holds(change) || disk.knows(change) && !lives()
 }
 
-/// What was acknowledged and is not found, in the belief of one machine that runs.
+/// Lists the apps whose spec in one machine's view contradicts the acknowledged operations.
 pub fn missing(world: &World, oracle: &Oracle, reader: usize) -> Vec<String> {
     let Some(read) = read(world, reader) else { return Vec::new() };
     let mut found = Vec::new();
@@ -52,23 +52,26 @@ pub fn missing(world: &World, oracle: &Oracle, reader: usize) -> Vec<String> {
         let actual = read.get(app);
         if !possible.allows(actual) {
             let told = oracle.story(app);
-            found.push(format!("{app} reads {actual:?}\n  and could only read {possible:?}\n  after {told}"));
+            found.push(format!(
+                "{app} has the spec {actual:?}\n  but only these are possible: {possible:?}\n  history: {told}"
+            ));
         }
     }
     for app in read.keys() {
         if !oracle.apps().any(|name| name == app) {
-            found.push(format!("{app} was never asked for"));
+            found.push(format!("{app} exists but was never deployed"));
         }
     }
     found
 }
 
-/// Every app as one machine believes it to be, in the words in which it was asked for; `None`: the machine does not run.
+/// Returns every app's spec in one machine's view, in the form in which it was submitted. Returns `None` if the daemon
+/// is not running.
 pub fn read(world: &World, reader: usize) -> Option<BTreeMap<String, AppSpec>> {
     let wanted = settles::wanted(&settles::look(world, reader)?).into_iter();
     let asked = wanted.map(|app| {
         let mut spec = app.spec;
-        // Since when a schedule holds is the peer's to say at which it was deployed.
+        // The peer that accepts a deploy sets the start time of its schedules.
         spec.services.values_mut().filter_map(|service| service.schedule.as_mut()).for_each(|one| one.since = 0);
         (app.app, spec)
     });
@@ -90,7 +93,7 @@ mod tests {
     use crate::oracle::{Deed, Fate, Wish};
     use crate::town::service;
 
-    /// An app is changed at two machines, and the second loses power as soon as it has answered: what is lost.
+    /// Changes an app on two machines, and cuts power to the second right after its response. Returns the lost changes.
     fn lost_with_power(plant: Option<Plant>) -> Vec<String> {
         let mut world = World::new(1, 3);
         world.plant = plant;
@@ -114,19 +117,19 @@ mod tests {
         world.start(1);
         world.run_until(world.now_ms() + 20_000);
         assert_eq!(world.promises.violations(), []);
-        assert_eq!(missing(&world, &oracle, 0), Vec::<String>::new(), "the app reads as it may");
+        assert_eq!(missing(&world, &oracle, 0), Vec::<String>::new(), "the app has an allowed spec");
         lost(&world, &oracle)
     }
 
     #[test]
-    fn a_change_that_is_lost_is_missed_though_its_app_is_there() {
+    fn a_lost_change_is_detected_although_its_app_exists() {
         assert_eq!(lost_with_power(None), Vec::<String>::new());
         let lost = lost_with_power(Some(Plant::Brain(Brained::AnswerEarly)));
         assert!(lost.len() == 1 && lost[0].starts_with(&ChangeId([2; 16]).hex()), "{lost:?}");
     }
 
     #[test]
-    fn a_change_may_be_forgotten_when_its_app_is_gone() {
+    fn a_change_may_be_purged_once_its_app_is_removed() {
         let (owner, app) = (PeerId([1; 32]), AppId { name: "shop".into(), ..AppId::default() });
         let stored = |key: RecordKey, seq: u64, value: Vec<u8>| {
             let record = Record { owner, key, seq, stamp: 0, schema: SCHEMA, value: Some(value) };

@@ -1,4 +1,4 @@
-//! Every address is one task's, and every subnet one machine's, when the faults are gone.
+//! After the faults end, no two tasks share an address and no two machines share a subnet.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -9,7 +9,7 @@ use rialto_protocol::model::Subnet;
 use super::settles::{DIFFERENCES_MAX, honest, look};
 use crate::World;
 
-/// What is not so; empty: all is well.
+/// Lists the violations.
 pub fn shared(world: &World) -> Vec<String> {
     let mut found = Vec::new();
     let mut subnets: BTreeMap<Subnet, usize> = BTreeMap::new();
@@ -18,26 +18,26 @@ pub fn shared(world: &World) -> Vec<String> {
     let networks: Vec<_> = views.iter().map(|(at, view)| (*at, view.network_machines())).collect();
     for ((at, view), (_, network)) in views.iter().zip(&networks) {
         let Some((_, own)) = network.own else {
-            found.push(format!("m{at} has no addresses"));
+            found.push(format!("m{at} has no subnet"));
             continue;
         };
         if let Some(other) = subnets.insert(own, *at) {
-            found.push(format!("m{other} and m{at} both have {own}"));
+            found.push(format!("m{other} and m{at} both have the subnet {own}"));
         }
         for task in view.network_apps(None).into_values().flat_map(|app| app.here) {
             if !own.contains(task.address) {
                 found.push(format!("m{at} has a task at {}, outside of {own}", task.address));
             }
             if let Some(other) = tasks.insert(task.address, format!("m{at}'s {}", task.claim)) {
-                found.push(format!("{other} and m{at}'s {} are both at {}", task.claim, task.address));
+                found.push(format!("{other} and m{at}'s {} both have the address {}", task.claim, task.address));
             }
         }
-        // And everybody knows the others by what they say themselves.
+        // Every peer must also know the subnet that each other peer uses.
         let said: BTreeMap<PeerId, Subnet> =
             network.others.iter().map(|machine| (machine.peer, machine.subnet)).collect();
         for (other, is) in networks.iter().filter(|(other, _)| other != at) {
             if is.own.is_some_and(|(_, is)| said.get(&world.machines[*other].id) != Some(&is)) {
-                found.push(format!("m{at} takes another subnet for m{other}'s"));
+                found.push(format!("m{at} has the wrong subnet for m{other}"));
             }
         }
     }

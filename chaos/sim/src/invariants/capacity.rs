@@ -1,7 +1,7 @@
-//! P1: no machine promises more than it has.
+//! P1: no machine commits more resources than it has.
 //!
-//! Judged from what is durable: a claim takes its room from the moment it is on disk until a record
-//! that ends it is, and that record may only be written when the container is gone.
+//! The check uses durable state. A claim holds its resources from the time it is on disk until a record that ends it is
+//! on disk. That record may be written only after the container is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,17 +20,17 @@ struct Open {
     claim: ClaimId,
     need: Resources,
     ports: Vec<(u16, String)>,
-    /// Claims whose room it takes over: while they live, what both take counts once.
+    /// The claims that this one preempts. While they are live, shared resources count once.
     takes_over: Vec<ClaimId>,
 }
 
-/// Every machine's durable claims that have not ended, by record.
+/// The live durable claims of every machine, by record ID.
 #[derive(Debug)]
 pub struct Capacity {
     accounts: Vec<BTreeMap<Arc<str>, Open>>,
-    /// Promises of identities that are lost: they count for as long as their containers live.
+    /// The claims of lost identities. They count as long as their containers run.
     strays: Vec<Vec<Open>>,
-    /// What a machine that offers less than it did had promised before.
+    /// The resources that a machine had committed before its capacity was reduced.
     conceded: Vec<Resources>,
 }
 
@@ -43,12 +43,12 @@ impl Capacity {
         }
     }
 
-    /// What a machine has promised by now is no broken promise, though it may offer less than that since.
+    /// Exempts a machine's current claims, even if they exceed its present capacity.
     pub fn concede(&mut self, machine: usize) {
         self.conceded[machine] = self.used(machine);
     }
 
-    /// Takes note of a durable claim; none: it is forgotten.
+    /// Records a durable claim. `None` means that the claim was purged.
     pub fn durable(&mut self, machine: usize, id: &Arc<str>, claim: Option<Claim>) {
         match claim.filter(|claim| !claim.state.has_ended()) {
             Some(claim) => {
@@ -61,13 +61,13 @@ impl Capacity {
         }
     }
 
-    /// The machine has lost its identity, and its promises with it.
+    /// Records that a machine lost its identity and its claims.
     pub fn renewed(&mut self, machine: usize) {
         let open = std::mem::take(&mut self.accounts[machine]);
         self.strays[machine].extend(open.into_values());
     }
 
-    /// The machine has lost power, and its disk is this one.
+    /// Reloads a machine's claims from a rolled-back disk.
     pub fn put_back(&mut self, machine: usize, owner: &PeerId, disk: &Disk) {
         self.accounts[machine].clear();
         let own = disk.records.iter().filter(|((by, key), _)| by == owner && key.kind == Kind::CLAIM);
@@ -77,7 +77,7 @@ impl Capacity {
         }
     }
 
-    /// The sum of what is claimed, and every host port, fit the machine.
+    /// Checks that the claims fit the machine and that no host port is used twice.
     pub fn check(&mut self, machine: usize, capacity: &Resources, executor: &VirtualExecutor) -> Result<(), String> {
         self.strays[machine].retain(|stray| executor.live.contains_key(&stray.claim));
         let capacity = capacity.most(&self.conceded[machine]);
@@ -89,27 +89,27 @@ impl Capacity {
             let mut inherited = Resources::default();
             victims.iter().for_each(|victim| inherited.add(&victim.need));
             need.sub(&inherited.least(&open.need));
-            // What says only how much of a GPU it takes, and not of which, would be in the account of none.
+            // A GPU request that is not bound to a device would be counted against none.
             let unbound = [GPUS, GPU_SHARE].into_iter().find(|name| need.get(name) > 0).map(String::from);
             if let Some(dimension) = unbound.or_else(|| capacity.lacks(&used, &need)) {
                 let (claims, strays) = (self.accounts[machine].len(), self.strays[machine].len());
                 return Err(format!(
-                    "m{machine} has promised more {dimension} than it has, in {claims} claims beside {strays} containers \
-                     of an identity that it lost"
+                    "m{machine} overcommitted {dimension} with {claims} claims and {strays} containers of a \
+                         lost identity"
                 ));
             }
             used.add(&need);
             for port in &open.ports {
                 let is_inherited = victims.iter().any(|victim| victim.ports.contains(port));
                 if !is_inherited && !ports.insert(port) {
-                    return Err(format!("m{machine} has given port {}/{} away twice", port.0, port.1));
+                    return Err(format!("m{machine} assigned port {}/{} twice", port.0, port.1));
                 }
             }
         }
         Ok(())
     }
 
-    /// Those of these claims that have not ended.
+    /// Returns those of `claims` that have not ended.
     fn living(&self, machine: usize, claims: &[ClaimId]) -> Vec<&Open> {
         if claims.is_empty() {
             return Vec::new();
@@ -117,26 +117,26 @@ impl Capacity {
         self.accounts[machine].values().filter(|open| claims.contains(&open.claim)).collect()
     }
 
-    /// A container may be made only for a durable claim, and when the claims whose room it takes are gone.
+    /// Checks that a new container has a durable claim and that the claims it preempts have ended.
     pub fn made(&self, machine: usize, claim: ClaimId, task: &TaskId) -> Result<(), String> {
         let Some(open) = self.accounts[machine].values().find(|open| open.claim == claim) else {
-            return Err(format!("m{machine} makes a container for {task} without a durable claim"));
+            return Err(format!("m{machine} created a container for {task} without a durable claim"));
         };
         match self.living(machine, &open.takes_over)[..] {
             [] => Ok(()),
             [first, ..] => Err(format!(
-                "m{machine} makes a container for {task} in the room of claim {}, which lives",
+                "m{machine} created a container for {task} before the preempted claim {} ended",
                 first.claim
             )),
         }
     }
 
-    /// Whether one more task of this need would fit beside a machine's durable claims.
+    /// Whether a task with this need fits next to a machine's durable claims.
     pub fn has_room(&self, machine: usize, capacity: &Resources, need: &Resources) -> bool {
         capacity.lacks(&self.used(machine), need).is_none()
     }
 
-    /// What its durable claims take.
+    /// The resources that a machine's durable claims hold.
     pub fn used(&self, machine: usize) -> Resources {
         let mut used = Resources::default();
         self.accounts[machine].values().for_each(|open| used.add(&open.need));
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_a_machine_has_is_promised_twice() {
+    fn no_resource_can_be_committed_twice() {
         let mut machine = Resources::of(1_000, 1_000);
         for (name, amount) in [("gpu_milli:0", 1_000), ("gpu_milli:1", 1_000), ("disk_bytes", 10), ("licence", 1)] {
             machine.set(name, amount);

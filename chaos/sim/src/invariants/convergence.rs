@@ -1,4 +1,4 @@
-//! P4: everybody holds the same ledger, and believes the same, when the faults are gone.
+//! P4: after the faults end, all peers hold the same ledger and have the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use rialto_protocol::view::TaskFilter;
 use super::settles::{DIFFERENCES_MAX, honest, look, stewards, wanted};
 use crate::World;
 
-/// In what the machines that run differ; empty: in nothing.
+/// Lists the differences between the running machines.
 pub fn differences(world: &World) -> Vec<String> {
     let up: Vec<usize> = honest(world).collect();
     let mut found = beliefs(world, &up);
@@ -27,33 +27,33 @@ pub fn differences(world: &World) -> Vec<String> {
     found
 }
 
-/// Whether they differ in nothing: [`differences`] is empty, looked at in the order of what a look costs.
+/// Whether [`differences`] would be empty. Runs the cheapest checks first.
 pub fn agree(world: &World) -> bool {
     hold_the_same(world) && beliefs(world, &honest(world).collect::<Vec<_>>()).is_empty()
 }
 
-/// Whether their disks differ in nothing: the cheap part of [`agree`].
+/// Whether all disks hold the same records. This is the cheap part of [`agree`].
 pub fn hold_the_same(world: &World) -> bool {
     let up: Vec<usize> = honest(world).collect();
     numbers(world, &up).is_empty() && ledgers(world, &up).is_empty()
 }
 
-/// What some disk holds in the name of another that never wrote it.
+/// Lists the records on the first honest machine that their owner never wrote.
 pub fn forged(world: &World) -> Vec<String> {
     honest(world).next().map(|at| forgeries(world, at)).unwrap_or_default()
 }
 
-/// Of an identity whose disk was put back, and is dead, nobody can say what is true; and what a hostile machine says
-/// of itself it may say to everybody otherwise.
+/// Whether an owner's records must converge. A rolled-back identity has no single history, and a hostile machine may
+/// send each peer different records.
 pub(super) fn is_honest(world: &World, owner: &PeerId) -> bool {
     let machine = world.machine_of(owner).map(|at| &world.machines[at]);
     !world.promises.owners.is_forked(owner) && machine.is_some_and(|machine| machine.hostile.is_none())
 }
 
-/// Everybody believes the same about what is wanted and what runs.
+/// Compares the peers' views of the desired state and the live tasks.
 fn beliefs(world: &World, up: &[usize]) -> Vec<String> {
     let mut found = Vec::new();
-    // Finished tasks are shown by age, and clocks differ.
+    // Finished tasks are listed by age, which depends on each peer's clock.
     let live = |row: TaskRow| {
         let ended = matches!(row.state.as_str(), "exited" | "failed" | "stopped" | "preempted" | "superseded");
         (!ended).then_some((row.task, row.state, row.machine, row.claim, row.attempt))
@@ -88,8 +88,8 @@ fn first_difference<T: std::fmt::Debug + PartialEq>(one: &[T], other: &[T]) -> O
     (0..length).find(|n| one.get(*n) != other.get(*n)).map(|n| (show(one.get(n)), show(other.get(n))))
 }
 
-/// Every disk holds the same records. By which word a record is gone may differ: a liar may have had somebody skip the last of
-/// several, and none of them is ever missed.
+/// Compares the records on all disks. Tombstones may differ: a hostile peer can make another skip the last of several,
+/// which is harmless.
 fn ledgers(world: &World, up: &[usize]) -> Vec<String> {
     let mut found = Vec::new();
     let held = |at: usize| {
@@ -116,14 +116,14 @@ fn ledgers(world: &World, up: &[usize]) -> Vec<String> {
     found
 }
 
-/// What every disk holds is what its owner wrote.
+/// Lists the records on one disk that their owner never wrote.
 fn forgeries(world: &World, at: usize) -> Vec<String> {
     let records = world.machines[at].disk.records.iter().filter(|((owner, _), _)| is_honest(world, owner));
     let forged = records.filter(|(_, stored)| !world.promises.owners.wrote(stored));
     forged.map(|((_, key), _)| format!("m{at} holds {key:?}, which its owner never wrote")).take(3).collect()
 }
 
-/// Everybody is complete through the same numbers.
+/// Compares the sequence numbers up to which the peers hold each owner's records.
 fn numbers(world: &World, up: &[usize]) -> Vec<String> {
     let complete = |at: usize| {
         let owners = world.machines[at].disk.owners.iter().map(|(owner, (complete, _))| (*owner, *complete));
@@ -135,7 +135,7 @@ fn numbers(world: &World, up: &[usize]) -> Vec<String> {
         if let Some(owner) = one.keys().chain(other.keys()).find(|owner| one.get(owner) != other.get(owner)) {
             let name = world.machine_of(owner).map_or("?".into(), |at| format!("m{at}"));
             let [one, other] = [&one, &other].map(|held| held.get(owner).copied().unwrap_or_default());
-            found.push(format!("m{} holds {name}'s through {one}, m{at} through {other}", up[0]));
+            found.push(format!("m{} has {name}'s records through {one}, m{at} through {other}", up[0]));
         }
     }
     found

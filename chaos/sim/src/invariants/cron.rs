@@ -1,5 +1,5 @@
-//! Every instant of a schedule is run at least once; exactly once where nothing broke around it; and where it was run
-//! twice, the event log says so.
+//! Every scheduled time of a cron schedule runs at least once, and exactly once if no fault occurred near it. The event
+//! log reports every duplicate run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +11,18 @@ use rialto_protocol::view::View;
 
 use crate::World;
 
-/// Clocks that agree are apart by no more than this, ms.
+/// The maximum difference between clocks that count as synchronized, in ms.
 pub const AGREE_MS: u64 = 6_000;
 
-/// A schedule that was in force, and when its runs had to be.
+/// A schedule and the period in which its runs are checked.
 pub struct Times<'a> {
     pub app: &'a str,
     pub service: &'a str,
     pub generation: Option<u32>,
     pub schedule: &'a Schedule,
-    /// The instants after the first and through the second: wall clock, ms.
+    /// The period, in wall clock ms. The start is exclusive and the end inclusive.
     pub span: (u64, u64),
-    /// Times in which machines died or did not hear each other.
+    /// The periods with crashes or partitions.
     pub broken: &'a [(u64, u64)],
 }
 
@@ -42,9 +42,9 @@ impl Times<'_> {
         self.broken.iter().any(|(from, until)| (*from..=*until).contains(&instant))
     }
 
-    /// Whether its rule for runs that overlap lets it pass over an instant though nothing breaks: another peer becomes the
-    /// steward, as that has been up for long enough, and waits before it starts anything. A run that came late by that
-    /// was still going on, or the next instant came before this one's run could begin; never twice in a row.
+    /// Whether the overlap policy allows this time to be skipped without a fault. When a peer becomes old enough to
+    /// take over as steward, it waits before it starts tasks. The delayed run may then still be active at the next
+    /// time, or be replaced before it starts. This never happens twice in a row.
     fn is_passed(&self, world: &World, instant: u64) -> bool {
         let of = |task: &TaskId| task.app.name == self.app && task.service == self.service;
         let all = world.promises.history.all().filter(|(task, _)| of(task));
@@ -65,7 +65,7 @@ impl Times<'_> {
         }
     }
 
-    /// How often each task of it was run.
+    /// Counts the runs of each task of the schedule.
     fn runs(&self, world: &World) -> BTreeMap<String, usize> {
         let of = |task: &TaskId| {
             task.app.name == self.app
@@ -77,7 +77,7 @@ impl Times<'_> {
     }
 }
 
-/// What is wrong with the runs of a schedule of which every instant is to be run.
+/// Lists the violations of a schedule that must run at every scheduled time.
 pub fn faults(
     world: &World,
     view: View<'_>,
@@ -98,24 +98,26 @@ pub fn faults(
             0 => found.push(format!("{subject} was never run")),
             1 => {}
             _ if !times.is_excused(instant) => {
-                found.push(format!("{subject} was run {count} times though nothing broke"));
+                found.push(format!("{subject} was run {count} times without a fault"));
             }
-            _ if !told.contains(&subject) => found.push(format!("{subject} was run {count} times, and nobody says so")),
+            _ if !told.contains(&subject) => {
+                found.push(format!("{subject} was run {count} times, but no event reports it"))
+            }
             _ => {}
         }
     }
     found
 }
 
-/// What is wrong with the runs of a schedule in a world in which anything may have broken. What its own rules let it pass
-/// over need not have been run where something broke. Of what ran twice the log says so where both copies came to a good
-/// end, and are known to: a copy that its machine or another's word ended was no second run.
+/// Lists the violations of any schedule under arbitrary faults. Near a fault, the schedule's policies may skip runs. A
+/// duplicate needs an event only if both copies are known to have succeeded, because a copy that was stopped is not a
+/// second run.
 pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u32) -> Vec<String> {
     let runs = times.runs(world);
     let told = told_of(view, times.app);
     let may_pass = times.schedule.catch_up != CatchUp::All || times.schedule.overlap != Overlap::Allow;
     let mut ended_well: BTreeMap<String, usize> = BTreeMap::new();
-    // No container could be made: that was its only try.
+    // The tasks whose container could not be created. That counts as their only attempt.
     let mut unmade: BTreeSet<String> = BTreeSet::new();
     for entry in view.claims(times.app) {
         if entry.row.state == "failed" {
@@ -139,11 +141,11 @@ pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u3
                 0 if may_pass && (is_excused || times.is_passed(world, instant)) => {}
                 0 => found.push(format!("{subject} was never run: {:?}", times.schedule)),
                 1 => {}
-                count if !is_excused => found.push(format!("{subject} was run {count} times though nothing broke")),
+                count if !is_excused => found.push(format!("{subject} was run {count} times without a fault")),
                 count => {
                     let twice = ended_well.get(&subject).is_some_and(|ended| *ended > 1);
                     if twice && !told.contains(&subject) {
-                        found.push(format!("{subject} was run {count} times, and nobody says so"));
+                        found.push(format!("{subject} was run {count} times, but no event reports it"));
                     }
                 }
             }
@@ -152,7 +154,7 @@ pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u3
     found
 }
 
-/// The tasks of which the log says that they were run twice.
+/// Lists the tasks for which the event log reports a duplicate run.
 fn told_of(view: &View<'_>, app: &str) -> Vec<String> {
     view.events(app).into_iter().filter(|event| event.what == "overlap").map(|event| event.subject).collect()
 }

@@ -1,5 +1,4 @@
-//! P4: finished work stays finished. When everybody may know that a run has ended as it should, it
-//! is not run again, whoever is restarted.
+//! P4: finished work stays finished. Once all peers can know that a task completed, no restart makes it run again.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +7,16 @@ use rialto_protocol::ids::TaskId;
 use super::settles;
 use crate::World;
 
-/// What a task ends with that was told to stop: its machine is to be empty, or is a member no more, or a member has gone mad.
-/// It is to be run again.
+/// The exit code of a task that was stopped: by a drain, a machine removal or a hostile member. Such a task must run
+/// again.
 const STOPPED: i32 = 128 + 15;
 
-/// Finished runs, and how often each had been started.
+/// The finished tasks, each with its number of starts.
 #[derive(Debug)]
 pub struct Finished(BTreeMap<TaskId, usize>);
 
 impl Finished {
-    /// The tasks of batches that had finished by `until_ms`, as a serving machine believes.
+    /// Collects the batch tasks that had finished by `until_ms`, in the view of a serving machine.
     pub fn look(world: &World, until_ms: u64) -> Option<Self> {
         let view = settles::reader(world)?;
         let mut finished = BTreeMap::new();
@@ -35,11 +34,11 @@ impl Finished {
         Some(Self(finished))
     }
 
-    /// What was started again all the same.
+    /// Describes a finished task that was started again, if there is one.
     pub fn again(&self, world: &World) -> Option<String> {
         let more = |(task, before): (&TaskId, &usize)| {
             let runs = world.promises.history.of(task).len();
-            (runs > *before).then(|| format!("{task} had finished, and was started {} times more", runs - before))
+            (runs > *before).then(|| format!("{task} had finished, but was started {} more times", runs - before))
         };
         self.0.iter().find_map(more)
     }

@@ -1,5 +1,5 @@
-//! Of a gang no task is started before there was, at one time, a durable claim for each. (What is lost between that and
-//! the start is replaced one by one.)
+//! No task of a gang starts before all its tasks have had durable claims at the same time. Tasks that are lost after
+//! that point are replaced individually.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ type Name = (AppId, String, u64);
 
 #[derive(Debug, Default)]
 struct Gang {
-    /// By slot, the claims that have not ended.
+    /// The live claims, by slot.
     claims: BTreeMap<String, BTreeSet<ClaimId>>,
-    /// The most of its tasks that were claimed at one time: from when that was all it is a service like any other.
+    /// The highest number of tasks claimed at once. After it reaches the gang's size, the service is like any other.
     gathered: u32,
 }
 
@@ -28,12 +28,12 @@ pub struct Gangs {
 }
 
 impl Gangs {
-    /// A service of an app is a gang of so many.
+    /// Registers a service as a gang of `size` tasks.
     pub fn expect(&mut self, app: &str, service: &str, size: u32) {
         self.sizes.insert((app.into(), service.into()), size);
     }
 
-    /// Takes note of a durable record.
+    /// Tracks a durable record.
     pub fn durable(&mut self, stored: &Stored) {
         let record = &stored.record;
         let Some(value) = record.value.as_ref().filter(|_| record.key.kind == Kind::CLAIM) else { return };
@@ -54,7 +54,7 @@ impl Gangs {
         }
     }
 
-    /// A container has been made.
+    /// Checks a new container.
     pub fn made(&mut self, claim: ClaimId) -> Result<(), String> {
         let Some(name) = self.members.get(&claim) else { return Ok(()) };
         let Some(gang) = self.gangs.get(name) else { return Ok(()) };
@@ -62,7 +62,9 @@ impl Gangs {
         let Some(size) = self.sizes.get(&(app.name.clone(), service.clone())) else { return Ok(()) };
         match gang.gathered >= *size {
             true => Ok(()),
-            false => Err(format!("{}.{service} starts with {} of its {size} tasks claimed", app.name, gang.gathered)),
+            false => {
+                Err(format!("{}.{service} started with only {} of its {size} tasks claimed", app.name, gang.gathered))
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Nothing starts before what it waits for: when a container is made, the condition has held.
+//! No task starts before its `depends_on` conditions have been met.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +7,15 @@ use rialto_protocol::model::{AppSpec, Condition};
 
 use super::history::History;
 
-/// What services wait for, by app and service: the other, how many tasks it has, and the condition.
+/// The dependencies of each service, by app and service name.
 #[derive(Debug, Default)]
 pub struct Graph(BTreeMap<(String, String), Vec<Wait>>);
 
-/// Another service, how many tasks it has, and what has to be true of them.
+/// A dependency: the other service, its number of tasks, and the condition.
 type Wait = (String, u32, Condition);
 
 impl Graph {
-    /// An app is deployed once, and its tasks are never run anew.
+    /// Registers an app's dependencies. The app must be deployed only once, and its tasks never rerun.
     pub fn expect(&mut self, app: &str, spec: &AppSpec) {
         for (name, service) in spec.services.iter().filter(|(_, service)| !service.depends_on.is_empty()) {
             let of = |(other, condition): (&String, &Condition)| {
@@ -26,7 +26,7 @@ impl Graph {
         }
     }
 
-    /// A container is made. Of what a hostile machine said to have run nobody can know.
+    /// Checks a new container. Tasks that a hostile machine claimed count as done, because their state is unknowable.
     pub fn made(&self, task: &TaskId, history: &History, forged: &BTreeSet<TaskId>) -> Result<(), String> {
         let Some(waits) = self.0.get(&(task.app.name.clone(), task.service.clone())) else { return Ok(()) };
         for (service, tasks, condition) in waits {
@@ -44,7 +44,7 @@ impl Graph {
                 }
             };
             if let Some(slot) = (1..=*tasks).find(|slot| !held(*slot)) {
-                return Err(format!("{task} starts, and waits for {service}.{slot}, which is not there yet"));
+                return Err(format!("{task} started before its dependency {service}.{slot} was ready"));
             }
         }
         Ok(())

@@ -1,32 +1,32 @@
-//! What has run, where and how often: the ground truth that P4 is judged by.
+//! The record of every container run. It is the ground truth for the P4 checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::ids::{ClaimId, TaskId};
 
-/// One container's life.
+/// One run of a container.
 #[derive(Clone, Debug)]
 pub struct Run {
     pub claim: ClaimId,
     pub machine: usize,
     pub attempt: u32,
     pub made_ms: u64,
-    /// When it ended, and with which code; no code: it went with its machine.
+    /// The end time and the exit code. A container that died with its machine has no code.
     pub ended: Option<(u64, Option<i32>)>,
 }
 
-/// Every container that was ever made.
+/// All containers that were ever created.
 #[derive(Debug, Default)]
 pub struct History {
     runs: BTreeMap<TaskId, Vec<Run>>,
     tasks: BTreeMap<ClaimId, TaskId>,
-    /// Machines whose disks were put back: they may have forgotten that a claim has had its container.
+    /// The machines whose disks were rolled back. They may not know that a claim already had a container.
     forked: BTreeSet<usize>,
 }
 
 impl History {
-    /// A container has been made. A claim has one, and another only when the machine lost power
-    /// before it could write that the first had run.
+    /// Records a new container. A claim may get a second one only if its machine lost power before it could record the
+    /// first.
     pub fn made(
         &mut self,
         at_ms: u64,
@@ -43,7 +43,7 @@ impl History {
                     runs.push(Run { claim, machine, attempt, made_ms: at_ms, ended: None });
                     return Ok(());
                 }
-                return Err(format!("m{machine} makes a second container for a claim of {task}"));
+                return Err(format!("m{machine} created a second container for a claim of {task}"));
             };
             runs.remove(before);
         }
@@ -51,17 +51,17 @@ impl History {
         Ok(())
     }
 
-    /// A machine's disk was put back to an earlier state.
+    /// Records that a machine's disk was rolled back.
     pub fn forked(&mut self, machine: usize) {
         self.forked.insert(machine);
     }
 
-    /// A container has ended with a code.
+    /// Records a container's exit.
     pub fn ended(&mut self, claim: ClaimId, at_ms: u64, code: i32) {
         self.end(claim, at_ms, Some(code));
     }
 
-    /// A container is gone with its machine.
+    /// Records that a container died with its machine.
     pub fn vanished(&mut self, claim: ClaimId, at_ms: u64) {
         self.end(claim, at_ms, None);
     }

@@ -1,5 +1,17 @@
-//! The promises of the design, one file each. The cheap ones are judged after every step, the
-//! costly ones when the faults are gone.
+//! The invariants, one per module. The cheap ones are checked after every event, and the expensive ones after the
+//! faults end. P1 to P7 number the guarantees of the design.
+//!
+//! | Topic | Modules |
+//! |---|---|
+//! | Resources (P1) | [`capacity`], [`release_order`] |
+//! | Ledger (P2, P3) | [`acknowledged`], [`owners`], [`budget`] |
+//! | Recovery (P4) | [`settles`], [`convergence`], [`finished`], [`resurrection`], [`stop_authority`] |
+//! | Singletons (P5) | [`strict`] |
+//! | Availability (P7) | [`survivors`] |
+//! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], [`addresses`] |
+//! | Rollouts | [`rollout`], [`rollout_ends`] |
+//!
+//! [`history`] records the container runs on which several checks rely.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -43,59 +55,59 @@ use resurrection::Resurrection;
 use strict::Strict;
 use volumes::Volumes;
 
-/// P1: no machine promises more than it has.
+/// P1: no machine commits more resources than it has.
 pub const CAPACITY: &str = "capacity";
-/// P1: room is free only when the container is gone.
+/// P1: resources are released only after the container is gone.
 pub const ROOM: &str = "room-freed-last";
-/// P2: what was acknowledged is found.
+/// P2: no acknowledged change is lost.
 pub const ACKNOWLEDGED: &str = "acknowledged-kept";
-/// P3: a record is written by its owner alone, and once.
+/// P3: only its owner writes a record, and each sequence number is used once.
 pub const OWNERS: &str = "owners-only";
-/// Of no owner more is taken than it may write.
+/// No peer accepts more data from an owner than the owner's budget.
 pub const BUDGET: &str = "budget-held";
-/// P4: exactly the wanted tasks run when the faults are gone.
+/// P4: after the faults end, exactly the desired tasks run.
 pub const SETTLES: &str = "settles";
-/// P4: what was removed or has ended does not come back.
+/// P4: removed apps and ended claims do not come back.
 pub const RESURRECTION: &str = "no-resurrection";
 /// P4: finished work is not run again.
 pub const FINISHED: &str = "finished-stays-finished";
-/// P4: everybody holds and believes the same when the faults are gone.
+/// P4: after the faults end, all peers have the same ledger and view.
 pub const CONVERGENCE: &str = "convergence";
-/// An address is one task's, and a subnet one machine's.
+/// No two tasks share an address, and no two machines share a subnet.
 pub const ADDRESSES: &str = "addresses-apart";
-/// P4: a claim ends on the word of its machine or of a steward.
+/// P4: only a claim's machine or a steward can end the claim.
 pub const STEWARDS: &str = "stewards-only";
-/// Of a gang no task starts before all are claimed.
+/// No task of a gang starts before all are claimed.
 pub const GANGS: &str = "gang-atomic";
-/// A task with a volume runs where the volume is.
+/// A task with a volume runs on the machine that has the volume.
 pub const VOLUMES: &str = "volumes-pinned";
-/// Nothing starts before what it waits for.
+/// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
-/// Every instant of a schedule is run, and once where nothing breaks.
+/// Every scheduled time runs, and runs only once if there is no fault.
 pub const INSTANTS: &str = "instants-run";
-/// A change leaves as many tasks running as its policy says.
+/// A rollout keeps as many tasks running as its policy requires.
 pub const ROLLOUT: &str = "rollout-spares";
-/// A change ends.
+/// Every rollout ends.
 pub const ROLLOUT_ENDS: &str = "rollout-ends";
-/// What waits gets room in the order of its ranks.
+/// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
-/// P5: strict work never overlaps.
+/// P5: the runs of a strict singleton never overlap.
 pub const STRICT: &str = "strict-apart";
-/// P7: any surviving subset goes on.
+/// P7: any surviving subset of machines keeps working.
 pub const SURVIVORS: &str = "survivors";
-/// A law of the brain itself: it neither panics, nor spins, nor answers twice.
+/// The brain does not panic, spin or respond twice to a request.
 pub const BRAIN: &str = "brain";
 
-/// A broken promise.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant: [`CAPACITY`] and its siblings.
+    /// The invariant's name, such as [`CAPACITY`].
     pub promise: &'static str,
     pub at_ms: u64,
     pub text: String,
 }
 
-/// What is watched all the time.
+/// The state of the invariants that are checked continuously, and the violations so far.
 #[derive(Debug)]
 pub struct Promises {
     pub capacity: Capacity,
@@ -107,7 +119,7 @@ pub struct Promises {
     pub budget: Budget,
     pub history: History,
     resurrection: Resurrection,
-    /// Tasks of which a hostile machine said that it had them: whether they ran nobody can know.
+    /// The tasks that a hostile machine claimed. Whether they ran is unknowable.
     pub forged: BTreeSet<TaskId>,
     violations: Vec<Violation>,
 }
@@ -129,7 +141,7 @@ impl Promises {
         }
     }
 
-    /// Whether nothing has been broken yet.
+    /// Whether no invariant has been violated yet.
     pub fn is_kept(&self) -> bool {
         self.violations.is_empty()
     }
@@ -138,25 +150,25 @@ impl Promises {
         &self.violations
     }
 
-    /// Notes a broken promise.
+    /// Records a violation.
     pub fn broken(&mut self, promise: &'static str, at_ms: u64, text: String) {
         self.violations.push(Violation { promise, at_ms, text });
     }
 
-    /// Notes what a judge says.
+    /// Records a violation if `result` is an error.
     pub(crate) fn judge(&mut self, promise: &'static str, at_ms: u64, result: Result<(), String>) {
         if let Err(text) = result {
             self.broken(promise, at_ms, text);
         }
     }
 
-    /// A machine signs records of its own.
+    /// Checks the records that a machine signs.
     pub fn signed(&mut self, at_ms: u64, machine: usize, owner: &PeerId, draft: &Draft, signature: &Signature) {
         let result = self.owners.signed(machine, owner, draft, signature);
         self.judge(OWNERS, at_ms, result);
     }
 
-    /// A machine's own record has become durable.
+    /// Checks one of a machine's own records that has become durable.
     pub fn durable(&mut self, at_ms: u64, machine: usize, owner: &PeerId, stored: &Stored, executor: &VirtualExecutor) {
         let result = self.owners.durable(machine, owner, stored);
         self.judge(OWNERS, at_ms, result);
@@ -168,7 +180,9 @@ impl Promises {
         let claim = record.value.as_ref().map(|value| wire::decode::<Claim>(value));
         let claim = match claim.transpose() {
             Ok(claim) => claim,
-            Err(error) => return self.broken(BRAIN, at_ms, format!("m{machine} writes a claim: {error}")),
+            Err(error) => {
+                return self.broken(BRAIN, at_ms, format!("m{machine} wrote a claim that cannot be decoded: {error}"));
+            }
         };
         let result = room::durable(machine, &record.key.id, claim.as_ref(), executor);
         self.judge(ROOM, at_ms, result);
@@ -177,19 +191,19 @@ impl Promises {
         self.capacity.durable(machine, &record.key.id, claim);
     }
 
-    /// A machine's account, after its durable claims have changed.
+    /// Checks a machine's capacity after its durable claims have changed.
     pub fn room(&mut self, at_ms: u64, machine: usize, capacity: &Resources, executor: &VirtualExecutor) {
         let result = self.capacity.check(machine, capacity, executor);
         self.judge(CAPACITY, at_ms, result);
     }
 
-    /// A machine has lost its disk: what it had promised counts for as long as its containers live.
+    /// Records that a machine lost its disk. Its old claims count as long as their containers run.
     pub fn renewed(&mut self, machine: usize) {
         self.capacity.renewed(machine);
         self.volumes.forgot(machine);
     }
 
-    /// A machine's disk is what it was once: its owner may use numbers again that it had used.
+    /// Records that a machine's disk was rolled back. Its owner may then reuse sequence numbers.
     pub fn put_back(&mut self, machine: usize, owner: &PeerId, disk: &Disk) {
         self.owners.forked(*owner);
         self.volumes.forgot(machine);
@@ -199,13 +213,13 @@ impl Promises {
         self.capacity.put_back(machine, owner, disk);
     }
 
-    /// A machine says something.
+    /// Checks a message that a machine sends.
     pub fn sent(&mut self, at_ms: u64, machine: usize, message: &Message) {
         let result = self.owners.sent(machine, message);
         self.judge(OWNERS, at_ms, result);
     }
 
-    /// A container has been made.
+    /// Checks a new container.
     pub fn made(&mut self, at_ms: u64, machine: usize, claim: ClaimId, task: TaskId, attempt: u32) {
         let result = self.capacity.made(machine, claim, &task);
         self.judge(CAPACITY, at_ms, result);
@@ -217,11 +231,11 @@ impl Promises {
         self.judge(RESURRECTION, at_ms, result);
     }
 
-    /// A brain reports bad input; in a world of honest peers there is none of most kinds.
+    /// Checks a brain's report of bad input. Honest peers never cause most kinds.
     pub fn reported(&mut self, at_ms: u64, machine: usize, from: Option<usize>, what: Bad) {
         if matches!(what, Bad::Signature | Bad::Malformed | Bad::Unreadable | Bad::Inapplicable) {
             let from = from.map_or("somebody".to_string(), |from| format!("m{from}"));
-            let text = format!("m{machine} refuses what honest {from} sent: {}", what.name());
+            let text = format!("m{machine} rejected input from honest {from}: {}", what.name());
             self.broken(BRAIN, at_ms, text);
         }
     }

@@ -1,9 +1,8 @@
-//! What goes first gets room first: among tasks that wait for the same, none of a lower rank starts before all of a
-//! higher one.
+//! Priority order: among pending tasks with the same need, none starts before all those with a higher priority.
 
 use crate::World;
 
-/// An app whose tasks wait, each for the same room.
+/// An app whose pending tasks compete for the same resources.
 #[derive(Clone, Debug)]
 pub struct Contender {
     pub app: String,
@@ -12,13 +11,13 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// How many containers it has.
+    /// The app's number of containers.
     pub fn has(&self, world: &World) -> usize {
         world.machines.iter().map(|machine| machine.executor.of_app(&self.app)).sum()
     }
 }
 
-/// The first contender that has what a higher one still waits for.
+/// Describes a contender that has containers while one with a higher priority still waits, if there is one.
 pub fn out_of_turn(world: &World, contenders: &[Contender]) -> Option<String> {
     let waits = contenders.iter().filter(|one| one.has(world) < one.tasks).max_by_key(|one| one.priority)?;
     let other = contenders.iter().find(|other| other.priority < waits.priority && other.has(world) > 0)?;

@@ -1,5 +1,5 @@
-//! P4: nothing is risen from the dead. A claim that has ended never lives again, and an app that
-//! was removed runs nothing once everybody may know.
+//! P4: nothing is resurrected. An ended claim never becomes live again, and a removed app starts no task once all peers
+//! can know of the removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub struct Resurrection {
 }
 
 impl Resurrection {
-    /// Judges a claim that has become durable; none: it is forgotten, and for good.
+    /// Checks a claim that has become durable. `None` means that the claim was purged, which is final.
     pub fn durable(&mut self, machine: usize, owner: &PeerId, id: &str, claim: Option<&Claim>) -> Result<(), String> {
         if self.forked.contains(owner) {
             return Ok(());
@@ -26,7 +26,9 @@ impl Resurrection {
         match claim {
             Some(claim) if !claim.state.has_ended() => {
                 let dead = self.ended.contains(&(*owner, id.to_string()));
-                let text = || format!("m{machine} calls {} {}, and it had ended", claim.task, claim.state.word());
+                let text = || {
+                    format!("m{machine} recorded {} as {} after its claim had ended", claim.task, claim.state.word())
+                };
                 if dead { Err(text()) } else { Ok(()) }
             }
             _ => {
@@ -36,18 +38,18 @@ impl Resurrection {
         }
     }
 
-    /// An owner whose disk was put back knows nothing of what ended since.
+    /// Exempts an owner whose disk was rolled back, because it does not know which claims ended since.
     pub fn forked(&mut self, owner: PeerId) {
         self.forked.insert(owner);
     }
 }
 
-/// What belongs to apps that are gone, and how often it has run, as everybody may know by now.
+/// The tasks of removed apps, each with its number of runs.
 #[derive(Debug)]
 pub struct Gone(BTreeMap<TaskId, usize>);
 
 impl Gone {
-    /// Looks, at a time at which everybody may know.
+    /// Collects the tasks. Call it only when all peers can know of the removals.
     pub fn look(world: &World) -> Option<Self> {
         let wanted = settles::wanted_apps(world)?;
         let gone = |task: &TaskId| !wanted.contains(&task.app);
@@ -55,11 +57,11 @@ impl Gone {
         Some(Self(runs.map(|(task, runs): (&TaskId, &[Run])| (task.clone(), runs.len())).collect()))
     }
 
-    /// What has run since then all the same.
+    /// Describes one of these tasks that has started since, if there is one.
     pub fn risen(&self, world: &World) -> Option<String> {
         let more = |(task, before): (&TaskId, &usize)| {
             let runs = world.promises.history.of(task).len();
-            (runs > *before).then(|| format!("{task} belongs to an app that is gone, and was started again"))
+            (runs > *before).then(|| format!("{task} was started again after its app was removed"))
         };
         self.0.iter().find_map(more)
     }

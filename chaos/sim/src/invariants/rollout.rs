@@ -1,4 +1,4 @@
-//! A change never leaves fewer tasks running than its policy allows: of those wanted all but one batch.
+//! A rollout never takes down more tasks than its policy allows, which is one batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,12 @@ use rialto_protocol::model::{RolloutPolicy, Sequence};
 use crate::World;
 use crate::executor::Phase;
 
-/// How many slots of a service have a container that runs.
+/// Counts the slots of a service that have a running container.
 pub fn running(world: &World, app: &str, service: &str) -> usize {
     running_with(world, app, service, &BTreeMap::new())
 }
 
-/// How many of them have one that was told all of this.
+/// Counts the slots whose running container has all these environment variables.
 pub fn running_with(world: &World, app: &str, service: &str, told: &BTreeMap<String, String>) -> usize {
     let live = world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let of = live.filter(|one| one.spec.task.app.name == app && one.spec.task.service == service);
@@ -21,8 +21,8 @@ pub fn running_with(world: &World, app: &str, service: &str, told: &BTreeMap<Str
     slots.collect::<BTreeSet<String>>().len()
 }
 
-/// How many of so many tasks a change may take away at once. `is_bad`: what is new ends as soon as it runs, and then it
-/// helps nobody that it started first.
+/// Returns how many of `wanted` tasks a rollout may take down at once. With `is_bad`, the new revision exits at once,
+/// so starting it first does not help.
 pub fn at_once(policy: &RolloutPolicy, wanted: usize, is_bad: bool) -> usize {
     let of = |back: bool| {
         let pace = policy.pace(back);
@@ -33,14 +33,14 @@ pub fn at_once(policy: &RolloutPolicy, wanted: usize, is_bad: bool) -> usize {
         }
     };
     match is_bad {
-        // A task that ends as soon as it runs has served for a moment: by the time that anybody hears of its end the next
-        // batch has begun. And what fails may be taken back, at the pace of that.
+        // A task that exits at once has briefly counted as running, so the next batch starts before its exit is known.
+        // A failed rollout may also be rolled back, at the rollback's own pace.
         true => (2 * of(false).max(of(true))).min(wanted),
         false => of(false),
     }
 }
 
-/// Whether too few run.
+/// Returns an error if too few tasks are running.
 pub fn too_few(world: &World, app: &str, service: &str, wanted: usize, at_once: usize) -> Result<(), String> {
     let running = running(world, app, service);
     match running + at_once < wanted {

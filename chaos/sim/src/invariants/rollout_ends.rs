@@ -1,5 +1,5 @@
-//! A change ends: when nothing breaks, a service runs its newest revision, or rests where its policy or a person has put
-//! it: at its canaries, paused, or failed.
+//! Every rollout ends. Without faults, a service runs its newest revision or stops where its policy or an operator put
+//! it: at its canaries, paused or failed.
 
 use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::view::View;
@@ -9,41 +9,45 @@ use super::settles;
 use crate::World;
 use crate::executor::Container;
 
-/// Where the change of a service stands, if it ever was changed; in the words of the API.
+/// Returns the phase of a service's rollout as the API names it, or `None` if it never had one.
 pub fn phase(view: &View<'_>, app: &str, service: &str) -> Option<String> {
     view.rollouts(app)?.into_iter().find(|row| row.service == service).map(|row| row.phase)
 }
 
-/// How many slots of a service may be empty, and whether what runs may be of an older revision, where its change has come
-/// to an end; `None`: it has not.
+/// For a rollout that has ended, returns how many slots may be empty and whether older revisions may still run. Returns
+/// `None` for a rollout in progress.
 pub fn rests(service: &ServiceSpec, phase: Option<&str>) -> Option<(usize, bool)> {
     match phase {
         None | Some("done") => Some((0, false)),
         Some("canary") if service.rollout.canary > 0 => Some((0, true)),
-        // What fails is started again ever more seldom, and what was stopped before a pause stays so.
+        // Failing tasks restart with backoff, and tasks that were stopped before a pause stay stopped.
         Some("paused" | "failed") => Some((at_once(&service.rollout, service.replicas as usize, true), true)),
         Some(_) => None,
     }
 }
 
-/// The services that are wanted and still being changed.
+/// Lists the services whose rollout is still in progress.
 pub fn going(world: &World) -> Vec<String> {
     let Some(view) = settles::reader(world) else { return Vec::new() };
     let mut found = Vec::new();
     for app in view.apps() {
-        // Of what is not wanted at all nothing is changed, and a batch begins anew.
+        // A service with no replicas has no rollout, and a changed batch starts over.
         let kept_up = |(_, service): &(&String, &ServiceSpec)| service.replicas > 0 && !service.is_batch();
         for (name, service) in app.spec.services.iter().filter(kept_up) {
             let phase = phase(&view, &app.app, name);
             if rests(service, phase.as_deref()).is_none() {
-                found.push(format!("{}.{name} is still being changed: {}", app.app, phase.unwrap_or_default()));
+                found.push(format!(
+                    "the rollout of {}.{name} is still in progress: {}",
+                    app.app,
+                    phase.unwrap_or_default()
+                ));
             }
         }
     }
     found
 }
 
-/// What is left of the changes that go on: the services, and the containers that run what theirs was before.
+/// Measures the remaining rollout work: the unfinished rollouts plus the containers of older revisions.
 pub fn left(world: &World) -> usize {
     let apps = settles::reader(world).map(|view| view.apps()).unwrap_or_default();
     let is_older = |one: &&Container| {
@@ -56,7 +60,7 @@ pub fn left(world: &World) -> usize {
     going(world).len() + alive.flat_map(|machine| machine.executor.live.values()).filter(is_older).count()
 }
 
-/// Whether a container runs what is wanted now, as far as it was told.
+/// Whether a container's environment matches the service's current spec.
 pub fn is_newest(container: &Container, service: &ServiceSpec) -> bool {
     service.environment.iter().all(|(key, value)| container.spec.environment.get(key) == Some(value))
 }

@@ -1,5 +1,5 @@
-//! P4: ordinary work settles. When the faults are gone, exactly the wanted tasks run, once each, and
-//! every batch has finished.
+//! P4: the cluster settles. After the faults end, each desired task runs exactly once, no other task runs, and every
+//! batch has finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,23 +14,23 @@ use super::rollout_ends;
 use crate::World;
 use crate::executor::{Container, Phase};
 
-/// The most differences that are told.
+/// The maximum number of differences in a report.
 pub const DIFFERENCES_MAX: usize = 12;
 
-/// What a peer believes that people want.
+/// Returns the desired apps in one peer's view.
 pub fn wanted(view: &View<'_>) -> Vec<App> {
     let mut apps = view.apps();
     for app in &mut apps {
-        // Who looks after an app is an opinion, not a wish.
+        // The steward is each peer's own opinion, and not part of the desired state.
         app.steward = None;
     }
     apps
 }
 
-/// What of the containers is not as it should be: the cheap look, which needs no view but one.
-/// `drained`: a machine that has to be empty.
+/// Lists the differences between the containers and the desired state. This check is cheap, because it needs only one
+/// view. `drained` is a machine that must be empty.
 pub fn unsettled_work(world: &World, drained: Option<usize>) -> Vec<String> {
-    let Some(reader) = honest(world).next() else { return vec!["nobody runs".into()] };
+    let Some(reader) = honest(world).next() else { return vec!["no machine is running".into()] };
     let absent = |at: &usize| world.machines[*at].belongs() && !world.machines[*at].joined;
     if let Some(at) = (0..world.machines.len()).find(absent) {
         return vec![format!("m{at} has not joined")];
@@ -39,12 +39,13 @@ pub fn unsettled_work(world: &World, drained: Option<usize>) -> Vec<String> {
     if let Some(at) = drained
         && !world.machines[at].executor.live.is_empty()
     {
-        found.push(format!("m{at} drains and still has {} containers", world.machines[at].executor.live.len()));
+        found.push(format!("m{at} is draining but still has {} containers", world.machines[at].executor.live.len()));
     }
     found
 }
 
-/// What is not as it should be: empty when everything has settled among the machines that run.
+/// Lists all differences from the desired state, including unfinished batches. It is empty once the cluster has
+/// settled.
 pub fn differences(world: &World, drained: Option<usize>) -> Vec<String> {
     let mut found = unsettled_work(world, drained);
     if found.is_empty() {
@@ -58,29 +59,29 @@ pub fn differences(world: &World, drained: Option<usize>) -> Vec<String> {
     found
 }
 
-/// The machines that run and are held to the promises.
+/// Iterates over the running honest members, to which the invariants apply.
 pub fn honest(world: &World) -> impl Iterator<Item = usize> {
     (0..world.machines.len()).filter(|at| world.machines[*at].serves() && world.machines[*at].belongs())
 }
 
-/// What the first of them believes.
+/// Returns the view of the first honest member.
 pub fn reader(world: &World) -> Option<View<'_>> {
     honest(world).next().and_then(|at| look(world, at))
 }
 
-/// The apps that are wanted, as the first of them believes.
+/// Returns the desired apps in the view of the first honest member.
 pub fn wanted_apps(world: &World) -> Option<BTreeSet<AppId>> {
     let view = reader(world)?;
     Some(wanted(&view).iter().map(app_id).collect())
 }
 
-/// What a machine believes.
+/// Returns a machine's view, if its daemon is running.
 pub fn look(world: &World, at: usize) -> Option<View<'_>> {
     let machine = &world.machines[at];
     machine.brain.as_ref().map(|brain| brain.view(machine.now(world.now_us)))
 }
 
-/// The containers on the machines are exactly those that are wanted.
+/// Compares the containers on all machines with the desired tasks.
 fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<String> {
     let mut found = Vec::new();
     let Some(view) = look(world, reader) else { return found };
@@ -97,7 +98,7 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
         let id = app_id(&app);
         for (name, service) in &app.spec.services {
             if service.schedule.is_some() {
-                // What runs at given times is judged by those.
+                // The cron invariant checks scheduled services.
                 come_and_go.insert((id.clone(), name.clone()));
                 continue;
             }
@@ -112,7 +113,7 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
                 let task = TaskId { app: id.clone(), service: name.clone(), slot: slot.to_string() };
                 let containers = live.get(&task).map_or(&[][..], Vec::as_slice);
                 if containers.is_empty() && service.guard() == Some(Guard::Lease) && !grants {
-                    // Nobody can say that it may run.
+                    // Without a quorum, no lease can be granted.
                 } else if !service.is_batch() {
                     if containers.is_empty() && may_be_missing > 0 {
                         may_be_missing -= 1;
@@ -120,10 +121,10 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
                         found.push(format!("{task} (generation {}) {what}", id.generation));
                     } else if !may_be_older && !containers.iter().all(|(_, one)| rollout_ends::is_newest(one, service))
                     {
-                        found.push(format!("{task} (generation {}) runs what it was before", id.generation));
+                        found.push(format!("{task} (generation {}) runs an old revision", id.generation));
                     }
                 } else if !containers.is_empty() {
-                    found.push(format!("{task} is a batch and still has {}", told(containers)));
+                    found.push(format!("{task} is a batch task and still has the containers {}", told(containers)));
                 }
                 expected.insert(task);
             }
@@ -135,12 +136,12 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
     };
     for (task, containers) in live.iter().filter(|(task, _)| !expected.contains(task) && !comes_and_goes(task)) {
         let generation = task.app.generation;
-        found.push(format!("{task} (generation {generation}) is not wanted and runs on {}", told(containers)));
+        found.push(format!("{task} (generation {generation}) is not desired but runs on {}", told(containers)));
     }
     found
 }
 
-/// Of a service on each machine one runs on each; what is so is taken out of `live`.
+/// Checks that a global service has one task on each machine. Removes its containers from `live`.
 fn everywhere(
     world: &World,
     app: &AppId,
@@ -163,15 +164,15 @@ fn everywhere(
         if let Some(what) = kept_up(&containers) {
             found.push(format!("{app}.{name} on m{at} {what}"));
         } else if !containers.iter().all(|(_, one)| rollout_ends::is_newest(one, service)) {
-            found.push(format!("{app}.{name} on m{at} runs what it was before"));
+            found.push(format!("{app}.{name} on m{at} runs an old revision"));
         }
     }
-    // What lives elsewhere is on machines that are to have none.
-    found.extend(on.values().map(|containers| format!("{app}.{name} is not wanted and runs on {}", told(containers))));
+    // The remaining containers are on machines that must have none.
+    found.extend(on.values().map(|containers| format!("{app}.{name} is not desired but runs on {}", told(containers))));
     found
 }
 
-/// The tasks of batches that have not finished, or are not shown so.
+/// Lists the batch tasks that have not finished or are not shown as finished.
 pub fn batches(world: &World) -> Vec<String> {
     let mut found = Vec::new();
     let Some(view) = reader(world) else { return found };
@@ -181,12 +182,12 @@ pub fn batches(world: &World) -> Vec<String> {
     }
     for (task, service) in batch_tasks(&view) {
         let rows = rows.get(&task.to_string()).map_or(&[][..], Vec::as_slice);
-        found.extend(unfinished(world, &task, &service, rows).map(|what| format!("{task} is a batch and {what}")));
+        found.extend(unfinished(world, &task, &service, rows).map(|what| format!("batch task {task} {what}")));
     }
     found
 }
 
-/// The tasks of all batches that are wanted.
+/// Lists the tasks of all desired batches.
 pub fn batch_tasks(view: &View<'_>) -> Vec<(TaskId, ServiceSpec)> {
     let mut tasks = Vec::new();
     for app in wanted(view) {
@@ -207,8 +208,7 @@ fn app_id(app: &App) -> AppId {
     AppId { namespace: "default".into(), name: app.app.clone(), generation: app.generation }
 }
 
-/// Who looks after the apps, as each machine sees it, and what waits there: for people who look for
-/// the cause.
+/// Describes each machine's view of the stewards and the tasks that are not running, to help debug a violation.
 pub fn stewards(world: &World) -> String {
     let mut opinions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for at in 0..world.machines.len() {
@@ -232,8 +232,8 @@ pub fn stewards(world: &World) -> String {
 fn kept_up(containers: &[(usize, &Container)]) -> Option<String> {
     match containers {
         [(_, one)] if one.phase == Phase::Running => None,
-        [] => Some("does not run".into()),
-        other => Some(format!("should run once and has {}", told(other))),
+        [] => Some("is not running".into()),
+        other => Some(format!("should run once but has the containers {}", told(other))),
     }
 }
 
@@ -242,8 +242,8 @@ fn told(containers: &[(usize, &Container)]) -> String {
     format!("{all:?}")
 }
 
-/// Why a batch's task is not finished: some attempt of it must be shown as ended for good, and some
-/// container must really have ended so.
+/// Describes why a batch task is unfinished. An attempt must be shown as final, and a container must really have exited
+/// that way.
 fn unfinished(world: &World, task: &TaskId, service: &ServiceSpec, rows: &[TaskRow]) -> Option<String> {
     if world.promises.forged.contains(task) {
         return None;
@@ -254,15 +254,15 @@ fn unfinished(world: &World, task: &TaskId, service: &ServiceSpec, rows: &[TaskR
         Some(code) => row.state == "exited" && service.finishes(Some(code)) && ended(code),
         None => row.state == "failed" && service.finishes(None),
     };
-    // What may fail so often and no more has ended when its last try failed. One that was stopped, or gave way to a copy that
-    // another steward had started beside it, did not fail, whatever it ended with.
+    // A task with a retry limit is finished when its last attempt failed. An attempt that was stopped, or yielded to
+    // another steward's duplicate, is not a failure, whatever its exit code.
     let most = service.batch.retries.filter(|_| service.restart == Restart::No);
     let gave_way = |row: &TaskRow| matches!(row.state.as_str(), "stopped" | "superseded" | "preempted");
     let was_ended = |run: &Run| rows.iter().any(|row| gave_way(row) && row.claim == Some(run.claim.hex()));
     let has_failed = |run: &&Run| run.ended.is_some_and(|(_, code)| code.is_some_and(|code| code != 0));
     let failed = runs.iter().filter(has_failed).filter(|run| !was_ended(run)).count();
     let unmade = rows.iter().filter(|row| row.state == "failed" && row.exit_code.is_none()).count();
-    // After one that was stopped there has to be another try.
+    // A stopped attempt must be followed by another one.
     let ended_itself = |row: &TaskRow| matches!(row.state.as_str(), "exited" | "failed");
     let is_over = |row: &TaskRow| match row.state.as_str() {
         "stopped" => rows.iter().any(|later| later.attempt > row.attempt && ended_itself(later)),
@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_try_that_was_stopped_or_gave_way_is_no_failure() {
+    fn a_stopped_or_superseded_attempt_is_not_a_failure() {
         let task = TaskId::default();
         for (retries, tries, is_finished) in [
             (0, [("stopped", 143), ("exited", 3)], true),
@@ -296,7 +296,7 @@ mod tests {
             (1, [("superseded", 143), ("exited", 3)], false),
             (0, [("exited", 3), ("stopped", 143)], false),
             (0, [("stopped", 143), ("running", 3)], false),
-            // A program may end so by itself.
+            // A program may exit with this code by itself.
             (1, [("exited", 143), ("exited", 3)], true),
         ] {
             let batch = Batch { retries: Some(retries), ..Batch::default() };

@@ -1,5 +1,5 @@
-//! P7: everything works on any surviving subset. A probe asks a survivor for one new task, and the
-//! task has to run in time.
+//! P7: any surviving subset of machines keeps working. A probe submits one task to a survivor, and the task must run
+//! before a deadline.
 
 use rialto_protocol::ids::TaskId;
 use rialto_protocol::model::Resources;
@@ -11,7 +11,7 @@ use crate::World;
 use crate::executor::Phase;
 use crate::machine::Machine;
 
-/// One task that was asked for at a survivor.
+/// A task that was submitted to a survivor.
 #[derive(Clone, Debug)]
 pub struct Probe {
     pub app: String,
@@ -35,7 +35,7 @@ impl Probe {
                 .any(|(task, runs)| is_it(task) && runs.iter().any(|run| run.ended.is_some()))
     }
 
-    /// Whether no survivor could hold it: then it has to wait, and nothing is promised.
+    /// Whether the task fits on no survivor. It must then wait, and the deadline does not apply.
     pub fn is_void(&self, world: &World) -> bool {
         let need = Resources::of(DEFAULT_CPU_MILLIS, DEFAULT_MEMORY_BYTES);
         let room = |(at, machine): (usize, &Machine)| {
@@ -45,12 +45,12 @@ impl Probe {
         !world.machines.iter().enumerate().any(room)
     }
 
-    /// Whether the time is up.
+    /// Whether the deadline has passed.
     pub fn is_overdue(&self, world: &World) -> bool {
         world.now_ms() >= self.due_ms
     }
 
-    /// What is wrong, who is held for the steward by whom, and why the task waits.
+    /// Describes the violation, with each machine's view of the steward and of the reason why the task is pending.
     pub fn complaint(&self, world: &World) -> String {
         let waited = self.due_ms - self.asked_ms;
         let opinion = |machine: &Machine| {
@@ -65,13 +65,13 @@ impl Probe {
         let opinions: Vec<String> = world.machines.iter().filter_map(opinion).collect();
         let Self { app, machine, .. } = self;
         format!(
-            "{app} was asked for at m{machine} and does not run {waited} ms later; stewards: {}",
+            "{app} was submitted to m{machine} and is not running {waited} ms later; stewards: {}",
             opinions.join(", ")
         )
     }
 }
 
-/// Whether a machine was asked to give up its work, by its own word.
+/// Whether a machine is draining, in its own view.
 fn is_draining(world: &World, at: usize) -> bool {
     let own = look(world, at).and_then(|view| view.machine(&world.machines[at].id.hex()));
     own.is_some_and(|(_, row)| row.state == "draining")

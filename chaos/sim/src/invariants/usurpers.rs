@@ -1,11 +1,11 @@
-//! P4: no claim ends on the word of a peer that cannot be its app's steward, as its machine believes at that moment.
+//! P4: a machine ends a claim only for a peer that, in its current view, may be the app's steward.
 
 use rialto_protocol::ids::{ClaimId, PeerId};
 use rialto_protocol::view::View;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Now};
 
-/// A claim that a message would end without a right.
+/// A claim that a peer tries to stop without authority.
 #[derive(Clone, Debug)]
 pub struct Usurped {
     claim: ClaimId,
@@ -13,8 +13,8 @@ pub struct Usurped {
 }
 
 impl Usurped {
-    /// What `brain` is about to be told by a hostile peer, if that is to end a claim that goes on and is not for it
-    /// to end.
+    /// Inspects a message from a hostile peer before `brain` handles it. Returns the claim if the message is an
+    /// unauthorized stop of a live claim.
     pub fn by(brain: &Brain, now: Now, from: &PeerId, message: &Message) -> Option<Self> {
         let Message::Stop { claim, app, .. } = message else { return None };
         let usurped = Self { claim: *claim, app: app.name.clone() };
@@ -27,11 +27,11 @@ impl Usurped {
         claims.filter(|one| one.claim == self.claim).map(|one| one.row.state).next()
     }
 
-    /// Judges what came of it.
+    /// Checks that the brain ignored the message.
     pub fn judge(&self, machine: usize, brain: &Brain, now: Now) -> Result<(), String> {
         match self.state(brain.view(now)) {
             Some(state) if state == "stopping" => {
-                Err(format!("m{machine} ends a claim of {} because a peer says so that is not its steward", self.app))
+                Err(format!("m{machine} stopped a claim of {} for a peer that is not its steward", self.app))
             }
             _ => Ok(()),
         }

@@ -1,5 +1,5 @@
-//! A task with a volume runs where the volume is, and nowhere else: not though its machine is dead. Only who could not
-//! know of the volume yet, or knows that it was given up, may begin with an empty one.
+//! A task with a volume runs only on the machine that has the volume, even if that machine is dead. Another machine may
+//! start with an empty volume only if it could not know of the existing one yet, or knows that it was released.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use rialto_protocol::wire;
 
 use crate::disk::Disk;
 
-/// What came while a container was being made may have come too late for it, ms.
+/// A volume record that arrived less than this many ms before a container was created may have come too late for it.
 const KNOWN_MS: u64 = 3_000;
 
-/// When each machine first heard of others' volumes, ms of the world.
+/// The simulated time, in ms, at which each machine first stored each of the other machines' volumes.
 #[derive(Debug, Default)]
 pub struct Volumes {
     heard: BTreeMap<usize, BTreeMap<(PeerId, VolumeId), u64>>,
 }
 
 impl Volumes {
-    /// A machine stores what others wrote.
+    /// Tracks the records of other owners that a machine stores.
     pub fn heard(&mut self, now_ms: u64, machine: usize, ops: &[StoreOp]) {
         for op in ops {
             if let StoreOp::Put(stored) = op
@@ -34,12 +34,12 @@ impl Volumes {
         }
     }
 
-    /// A machine has lost what it knew.
+    /// Records that a machine lost its stored records.
     pub fn forgot(&mut self, machine: usize) {
         self.heard.remove(&machine);
     }
 
-    /// A container has been made by a machine with this disk.
+    /// Checks a new container against the volume records on its machine's disk.
     pub fn made(&self, now_ms: u64, machine: usize, me: PeerId, disk: &Disk, spec: &TaskSpec) -> Result<(), String> {
         if spec.volumes.is_empty() {
             return Ok(());

@@ -1,5 +1,7 @@
-//! Some of the crowd's peers, and what is going to happen to them: a commit is durable after a millisecond, a container runs
-//! after five. A block touches nothing of any other, so that each can have a core; what concerns others it hands to the crowd.
+//! A block: a subset of the cluster's peers with its own event queue. A commit takes 1 ms and a container start 5 ms.
+//!
+//! Blocks share no mutable state, so each can run on its own core. A block passes everything that affects other peers
+//! to the cluster.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,28 +19,28 @@ use super::tally::{Tally, kind};
 use crate::Dice;
 use crate::queue::Queue;
 
-/// Wall clock at the beginning, ms since 1970.
+/// The wall clock at the start, in Unix ms.
 pub const WALL_MS: u64 = 1_750_000_000_000;
-/// The monotonic clock at the beginning, ms.
+/// The monotonic clock at the start, in ms.
 pub const BEGIN_MS: u64 = 1_000;
-/// A message takes at least so long, and up to three times that.
+/// The minimum delay of a message. The maximum is three times as long.
 pub const HOP_US: u64 = 100;
 pub const DIAL_US: u64 = 1_500;
 const COMMIT_US: u64 = 1_000;
 const SIGN_US: u64 = 50;
 const START_US: u64 = 5_000;
 
-/// A time as a brain reads it.
+/// Converts a simulated time in µs to the clocks that a brain reads.
 pub fn now_at(us: u64) -> Now {
     Now { ms: us / 1000, wall: WALL_MS + us / 1000 - BEGIN_MS }
 }
 
-/// What one turn says to one peer arrives together: mostly one message.
+/// The messages that one brain step sends to one peer. They arrive together, and usually there is only one.
 #[derive(Debug)]
 pub struct Letter {
     pub from: u32,
     pub to: u32,
-    /// Whether it goes over a standing link.
+    /// Whether a persistent connection carries the messages.
     pub is_linked: bool,
     sender: PeerId,
     at_us: u64,
@@ -46,11 +48,11 @@ pub struct Letter {
     more: Vec<Message>,
 }
 
-/// What the crowd has to see to.
+/// The output of a block that the cluster must handle.
 #[derive(Debug, Default)]
 pub struct Outgoing {
     pub letters: Vec<Letter>,
-    /// Peers that want other standing links, and with whom.
+    /// The peers whose desired links changed, each with the new set.
     pub wants: Vec<(u32, BTreeSet<u32>)>,
     pub retired: Vec<usize>,
 }
@@ -70,30 +72,30 @@ pub struct Peer {
     pub armed: Option<u64>,
     pub wants: BTreeSet<u32>,
     pub linked: BTreeSet<u32>,
-    /// What runs, by claim.
+    /// The running tasks, by claim.
     pub live: BTreeMap<ClaimId, TaskId>,
 }
 
-/// A record on its way to all.
+/// A record whose dissemination is being timed.
 #[derive(Debug)]
 pub struct Watch {
     pub owner: PeerId,
     pub seq: u64,
-    /// When each came to hold it, µs.
+    /// When each peer received the record, in µs.
     pub held: BTreeMap<u32, u64>,
 }
 
-/// Peers with consecutive numbers.
+/// A range of peers with consecutive indexes.
 #[derive(Debug)]
 pub struct Block {
     pub now_us: u64,
-    /// The number of the first.
+    /// The index of the first peer.
     first: u32,
     pub peers: Vec<Peer>,
-    /// The number of every peer of the crowd.
+    /// The index of every peer in the cluster.
     numbers: Arc<HashMap<PeerId, u32>>,
     queue: Queue<What>,
-    /// What the turn that is performed has said so far.
+    /// The messages that the current brain step has sent so far.
     said: Vec<Letter>,
     pub outgoing: Outgoing,
     dice: Dice,
@@ -105,7 +107,7 @@ pub struct Block {
 }
 
 impl Block {
-    /// One without peers yet.
+    /// Creates an empty block.
     pub fn new(seed: u64, first: u32, numbers: Arc<HashMap<PeerId, u32>>, vitals_every_ms: u64) -> Self {
         Self {
             now_us: BEGIN_MS * 1000,
@@ -127,12 +129,12 @@ impl Block {
         &mut self.peers[(peer - self.first) as usize]
     }
 
-    /// When the next thing happens here, µs.
+    /// The time of the block's next event, in µs.
     pub fn next_us(&self) -> Option<u64> {
         self.queue.next_us()
     }
 
-    /// Lets everything happen through this time.
+    /// Processes all events up to and including this time.
     pub fn run_until(&mut self, until_us: u64) {
         while let Some((at_us, what)) = self.queue.pop(until_us) {
             self.now_us = at_us;
@@ -148,9 +150,9 @@ impl Block {
         }
     }
 
-    /// A letter to one of these peers is on its way.
+    /// Queues the delivery of a packet to a peer of this block.
     pub fn expect(&mut self, letter: Letter) {
-        assert!(letter.at_us > self.now_us, "a block ran further ahead of another than a message takes");
+        assert!(letter.at_us > self.now_us, "a block ran ahead of another by more than the message delay");
         self.queue.push(letter.at_us, What::Deliver(letter));
     }
 
@@ -172,7 +174,7 @@ impl Block {
         if let Some(watch) = self.watch.as_mut().filter(|watch| brain.complete(&watch.owner) >= watch.seq) {
             watch.held.entry(peer).or_insert(self.now_us);
         }
-        // What is no news has the brain take no turn, and so moves no deadline.
+        // A duplicate message causes no brain step, so the deadline is unchanged.
         if is_news || !effects.is_empty() {
             self.perform(peer, effects);
         }
@@ -213,7 +215,7 @@ impl Block {
                     let mut wait_us = SIGN_US;
                     if vitals.counter == 1 && self.vitals_every_ms > 0 {
                         wait_us = self.dice.below(self.vitals_every_ms * 1000);
-                        // The second come a quarter of that time after the start and later.
+                        // The second report follows a quarter of the interval after the start, or later.
                         if wait_us > self.vitals_every_ms * 250 {
                             continue;
                         }
@@ -270,7 +272,7 @@ impl Block {
         if let Some(letter) = self.said.iter_mut().find(|letter| letter.to == to) {
             return letter.more.push(message);
         }
-        // Without a standing link a connection is made first.
+        // Without a link, a connection must be opened first.
         let dial_us = if is_linked { 0 } else { DIAL_US };
         let at_us = self.now_us + dial_us + HOP_US + rendezvous(u64::from(from), u64::from(to)) % (2 * HOP_US);
         self.said.push(Letter { from, to, is_linked, sender, at_us, message, more: Vec::new() });

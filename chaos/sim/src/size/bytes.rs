@@ -1,4 +1,4 @@
-//! How long a message is on the wire. Nothing is encoded to be sent: peers in one process share it.
+//! Computes the wire size of messages. Peers in one process share messages, so they are never encoded for sending.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -7,17 +7,17 @@ use std::sync::Arc;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::wire::{self, Have, Message, SignedVitals};
 
-/// What the mesh puts before each message.
+/// The size of the header that the mesh puts before each message.
 const HEADER: usize = 4;
-/// Lengths that are remembered; then all are forgotten.
+/// The maximum number of cached sizes. The cache is cleared when it is exceeded.
 const KNOWN_MAX: usize = 20_000;
 
-/// Measures messages; what travels unchanged through many hands is measured once.
+/// Measures messages, and caches the size of those that many peers forward unchanged.
 #[derive(Debug, Default)]
 pub struct Scales {
     frames: HashMap<usize, (Arc<Frame>, usize)>,
     vitals: HashMap<usize, (Arc<SignedVitals>, usize)>,
-    /// The last announcement, which goes over several links.
+    /// The last announcement, which is sent over several links.
     have: Option<(Arc<Have>, usize)>,
     scratch: Counter,
 }
@@ -37,7 +37,7 @@ impl Write for Counter {
 }
 
 impl Scales {
-    /// The bytes of a message with its header.
+    /// Returns the size of a message in bytes, including its header.
     pub fn weigh(&mut self, message: &Message) -> usize {
         if self.frames.len() + self.vitals.len() > KNOWN_MAX {
             self.frames.clear();
@@ -62,7 +62,7 @@ impl Scales {
                         length
                     }
                 },
-                // A map of one field, and a list of so many.
+                // The overhead of a map with one field and a list.
                 Message::Vitals(all) => 10 + all.iter().map(|one| self.weigh_vitals(one)).sum::<usize>(),
                 other => self.encoded(other),
             }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_weight_is_the_length_of_what_would_be_sent() {
+    fn the_size_equals_the_encoded_length() {
         let mut scales = Scales::default();
         let vitals = Vitals { started: 1, counter: 2, at: 3, load_millis: 4, ..Vitals::default() };
         let one = Arc::new(SignedVitals::new(PeerId([1; 32]), vitals, Signature([2; 64])));

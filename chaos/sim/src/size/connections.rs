@@ -1,29 +1,29 @@
-//! Which connections are open. Standing links keep theirs; to anybody else the mesh opens one when there is
-//! something to say, and closes it when it has been idle for a while.
+//! Tracks open connections. A link keeps its connection open. To any other peer, the mesh opens a connection on demand
+//! and closes it when it is idle.
 
 use std::collections::{BTreeSet, HashMap};
 
 use rialto_protocol::wire::{CONNECTION_IDLE_MS, STREAM_IDLE_MS};
 
-/// What no standing link keeps is closed so long after the last message either way: first its streams, then itself.
+/// The idle timeout of a connection without a link: first its streams time out, then the connection.
 const IDLE_US: u64 = (STREAM_IDLE_MS + CONNECTION_IDLE_MS) * 1000;
 
-/// Connections that no standing link keeps: between whom, the lower first, and when the last message went, µs.
+/// The time of the last message, in µs, on each connection without a link. The lower peer index comes first.
 #[derive(Debug, Default)]
 pub struct Connections(HashMap<(u32, u32), u64>);
 
 impl Connections {
-    /// A message goes from one to the other.
+    /// Records a message between two peers.
     pub fn touch(&mut self, one: u32, other: u32, now_us: u64) {
         self.0.insert((one.min(other), one.max(other)), now_us);
     }
 
-    /// Closes those that have been idle for long enough.
+    /// Closes the connections whose idle timeout has passed.
     pub fn close_idle(&mut self, now_us: u64) {
         self.0.retain(|_, last_us| *last_us + IDLE_US > now_us);
     }
 
-    /// With how many others each peer is connected; `links` are those with whom each has a standing link.
+    /// Counts each peer's connections. `links` holds the peers to which each has a link.
     pub fn counts(&self, links: &[&BTreeSet<u32>]) -> Vec<usize> {
         let mut counts: Vec<usize> = links.iter().map(|linked| linked.len()).collect();
         for (one, other) in self.0.keys() {
@@ -47,10 +47,10 @@ mod tests {
         let mut connections = Connections::default();
         connections.touch(0, 1, 0);
         connections.touch(0, 2, 0);
-        assert_eq!(connections.counts(&links), [2, 1, 1], "one of them has a standing link, too");
+        assert_eq!(connections.counts(&links), [2, 1, 1], "one of the pairs also has a link");
         connections.touch(2, 0, 5);
         connections.close_idle(IDLE_US);
-        assert_eq!(connections.counts(&links), [2, 1, 1], "the answer came later");
+        assert_eq!(connections.counts(&links), [2, 1, 1], "the response reset the idle timer");
         connections.close_idle(IDLE_US + 5);
         assert_eq!(connections.counts(&links), [1, 1, 0]);
     }

@@ -1,9 +1,10 @@
-//! Peers on a fair local network: each message arrives once and in order, after 100 to 300 µs that are the pair's own.
+//! A large cluster on a reliable local network. Each message arrives once and in order, after a fixed delay per pair of
+//! 100 to 300 µs.
 //!
-//! Nothing that a peer does reaches another sooner than that. So for 100 µs at a time each block of peers goes on by itself, on
-//! whatever core is free, and then what they said is handed over, block by block: the same happens on any number of cores.
-//! (Conservative simulation in windows: Lubachevsky, *Efficient distributed event-driven simulations of multiple-loop networks*,
-//! 1989.)
+//! No peer can affect another in less than 100 µs. Each block of peers therefore runs independently for a window of
+//! that length, on any free core. The messages are then exchanged in block order, so the result does not depend on the
+//! number of cores. This is conservative windowed simulation (Lubachevsky, *Efficient distributed event-driven
+//! simulations of multiple-loop networks*, 1989).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,18 +23,18 @@ use super::tally::Tally;
 use crate::Dice;
 use crate::queue::Queue;
 
-/// The peers of a block: fewer have too little to do in a window to be worth waking a core for.
+/// The number of peers per block. A smaller block has too little work per window to justify waking a core.
 const BLOCK: usize = 1_000;
-/// What brains hold alike is looked for this often.
+/// The interval at which brains deduplicate their identical state.
 const SHARE_US: u64 = 250_000;
-/// One end notices that a connection was closed after this long.
+/// The delay until one end notices that a connection was closed.
 const NOTICE_US: u64 = 500;
-/// A connection over a cut is given up after this long, at least and at most,
+/// The range of the timeout for a connection across a partition.
 const GIVE_UP_US: (u64, u64) = (5_000_000, 10_000_000);
-/// and a dial that fails is tried again after this long: as the mesh does it.
+/// The range of the delay before a failed dial is retried, as in the mesh.
 const DIAL_AGAIN_US: (u64, u64) = (2_500_000, 7_500_000);
 
-/// What happens between peers, and so in no one block.
+/// An event that involves several peers and so belongs to no block.
 #[derive(Debug)]
 enum What {
     Dialed { pair: (u32, u32) },
@@ -41,31 +42,31 @@ enum What {
     Share,
 }
 
-/// All peers, and what is going to happen.
+/// All peers and their pending events.
 #[derive(Debug)]
 pub struct Crowd {
     now_us: u64,
     queue: Queue<What>,
     blocks: Vec<Block>,
-    /// How many peers each has, but for the last.
+    /// The number of peers in each block except the last.
     width: usize,
     dice: Dice,
     connections: Connections,
     pub tally: Tally,
     requests: u64,
-    /// Those that found others to hold more of them than they wrote.
+    /// The peers that retired because others hold more of their records than they wrote.
     pub retired: BTreeSet<usize>,
-    /// While the cluster is split: peers below this do not hear those from it on.
+    /// During a partition, the first peer index of the second side.
     split_at: Option<u32>,
 }
 
 impl Crowd {
-    /// Everybody starts from the same ledger; `each` is called as each has started.
+    /// Starts all peers from the same ledger. Calls `each` after each peer has started.
     pub fn new(seed: u64, standing: &Standing, each: impl FnMut(usize)) -> Self {
         Self::in_blocks(BLOCK, seed, standing, each)
     }
 
-    /// The same, in blocks of so many peers.
+    /// Like [`LargeCluster::new`], with `width` peers per block.
     pub fn in_blocks(width: usize, seed: u64, standing: &Standing, mut each: impl FnMut(usize)) -> Self {
         let mut dice = Dice::new(seed, "crowd");
         let numbers: Arc<HashMap<PeerId, u32>> = Arc::new(standing.peers.iter().copied().zip(0..).collect());
@@ -94,7 +95,7 @@ impl Crowd {
                 minority_hold_ms: Some(60_000),
                 forget_after_ms: FORGET_AFTER_MS,
             };
-            // What all hold alike is read, and held, once.
+            // All peers share one parsed copy of the ledger.
             let (brain, effects) = match crowd.peers().next() {
                 None => Brain::new(config, standing.restored(at), now),
                 Some(Peer { brain, .. }) => brain.beside(config, standing.local(at).to_vec(), now),
@@ -109,7 +110,7 @@ impl Crowd {
         crowd
     }
 
-    /// What a driver tells its brain at the start.
+    /// Sends a brain the events that a driver sends at startup.
     fn begin(&mut self, peer: u32, standing: &Standing) {
         let at = peer as usize;
         self.ask(at, Request::Describe(description(at)));
@@ -122,12 +123,12 @@ impl Crowd {
             };
             self.block(peer).feed(peer, Event::Task { claim: run.claim, report });
         }
-        // Daemons do not start on the same microsecond.
+        // Stagger the starts of the daemons.
         let after_us = self.dice.below(2_000_000);
         self.block(peer).tell(peer, after_us, Event::TasksFound);
     }
 
-    /// The block of a peer, brought up to the present.
+    /// Returns a peer's block, with its clock set to the present.
     fn block(&mut self, peer: u32) -> &mut Block {
         let block = &mut self.blocks[peer as usize / self.width];
         block.now_us = self.now_us;
@@ -146,7 +147,7 @@ impl Crowd {
         self.blocks.iter().flat_map(|block| &block.peers)
     }
 
-    /// The time, ms since the beginning.
+    /// The time since the start, in ms.
     pub fn now_ms(&self) -> u64 {
         self.now_us / 1000 - BEGIN_MS
     }
@@ -163,13 +164,13 @@ impl Crowd {
         &self.peer(peer as u32).brain
     }
 
-    /// Standing links a peer, on average and at most.
+    /// The mean and the maximum number of links per peer.
     pub fn links(&self) -> (f64, usize) {
         let counts = self.peers().map(|peer| peer.linked.len());
         (counts.clone().sum::<usize>() as f64 / self.len() as f64, counts.max().unwrap_or(0))
     }
 
-    /// With how many others a peer is connected, over standing links or without: the median, and the most.
+    /// The median and the maximum number of connections per peer, with or without a link.
     pub fn connections(&self) -> (usize, usize) {
         let links: Vec<&BTreeSet<u32>> = self.peers().map(|peer| &peer.linked).collect();
         let mut counts = self.connections.counts(&links);
@@ -177,22 +178,22 @@ impl Crowd {
         (counts[counts.len() / 2], counts[counts.len() - 1])
     }
 
-    /// Links that bring everything, a peer.
+    /// The mean number of eager push links per peer.
     pub fn eager(&self) -> f64 {
         self.peers().map(|peer| peer.brain.eager_and_lazy().0).sum::<usize>() as f64 / self.len() as f64
     }
 
-    /// A time as a brain reads it.
+    /// The current time, as a brain reads it.
     pub fn now(&self) -> Now {
         now_at(self.now_us)
     }
 
-    /// Lets everything happen for so long.
+    /// Advances the simulation by `ms`.
     pub fn run_for(&mut self, ms: u64) {
         let until_us = self.now_us + ms * 1000;
         match self.blocks.len() {
             1 => self.run_until(until_us),
-            // From among the threads that do the work: one outside would sleep and be woken in each window.
+            // Run on a worker thread. A thread outside the pool would sleep and be woken in every window.
             _ => rayon_core::scope(|_| self.run_until(until_us)),
         }
         self.blocks.iter_mut().for_each(|block| self.tally.add(std::mem::take(&mut block.tally)));
@@ -213,7 +214,7 @@ impl Crowd {
         }
     }
 
-    /// Sees to what the blocks have done that concerns others.
+    /// Handles the output of all blocks: packets, link changes and retirements.
     fn hand_over(&mut self) {
         for at in 0..self.blocks.len() {
             let Outgoing { mut letters, wants, retired } = std::mem::take(&mut self.blocks[at].outgoing);
@@ -229,22 +230,22 @@ impl Crowd {
         }
     }
 
-    /// What all have read alike, each for itself, is held once again.
+    /// Deduplicates the identical state that each brain has parsed separately.
     fn share(&mut self) {
         let mut blocks: Vec<&mut [Peer]> = self.blocks.iter_mut().map(|block| &mut block.peers[..]).collect();
         let Some(first) = blocks.first_mut().and_then(|peers| peers.split_off_first_mut()) else { return };
         side_by_side(&mut blocks, &|peers| peers.iter_mut().for_each(|peer| peer.brain.share(&first.brain)));
     }
 
-    /// Asks a peer for something.
+    /// Sends a request to a peer.
     pub fn ask(&mut self, peer: usize, request: Request) {
         self.requests += 1;
         let id = self.requests;
         self.block(peer as u32).feed(peer as u32, Event::Request { id, request });
     }
 
-    /// Has a peer write a record, and waits until all hold it: how long it took to each, µs, and how
-    /// many did not within `within_ms`.
+    /// Has a peer write a record and waits for all peers to receive it. Returns the latency to each peer in µs, and the
+    /// number of peers that did not receive it within `within_ms`.
     pub fn spread_one(&mut self, peer: usize, within_ms: u64) -> (Vec<u64>, usize) {
         let owner = self.peer(peer as u32).id;
         let seq = self.peer(peer as u32).brain.complete(&owner) + 1;
@@ -278,13 +279,13 @@ impl Crowd {
         self.peer(peer as u32).id
     }
 
-    /// Has `from` send something that its brain has not thought of.
+    /// Sends a message from `from` that its brain did not produce.
     pub fn inject(&mut self, from: usize, to: usize, message: Message) {
         let to = self.id(to);
         self.block(from as u32).perform(from as u32, vec![Effect::Send { to, message }]);
     }
 
-    /// From now on the peers below `at` and the others do not hear each other.
+    /// Partitions the peers below index `at` from the others.
     pub fn split(&mut self, at: usize) {
         self.split_at = Some(at as u32);
         for one in 0..at as u32 {
@@ -296,7 +297,7 @@ impl Crowd {
         }
     }
 
-    /// All hear each other again.
+    /// Heals the partition.
     pub fn heal(&mut self) {
         self.split_at = None;
     }
@@ -305,14 +306,14 @@ impl Crowd {
         self.split_at.is_some_and(|at| (a < at) != (b < at))
     }
 
-    /// Peers that hold another ledger than the first.
+    /// Counts the peers whose ledger differs from the first peer's.
     pub fn differing(&self) -> usize {
         let first = self.peer(0).brain.sums();
         self.peers().filter(|peer| peer.brain.sums() != first).count()
     }
 
-    /// Tasks that are wanted and do not run, and containers that nobody wants or that run twice, by what the
-    /// first peer believes is wanted.
+    /// Counts the desired tasks that are not running, and the containers that are undesired or duplicates. The first
+    /// peer's view defines the desired state.
     pub fn unsettled(&self) -> (usize, usize) {
         let view = self.peer(0).brain.view(self.now());
         let mut wanted = BTreeSet::new();
@@ -375,7 +376,7 @@ impl Crowd {
             let gone = !self.peer(*other).wants.contains(&peer);
             if gone && self.peer_mut(peer).linked.remove(other) {
                 self.peer_mut(*other).linked.remove(&peer);
-                // The connection outlives its link until it is idle.
+                // The connection stays open after its link ends, until it is idle.
                 self.connections.touch(peer, *other, self.now_us);
                 for (one, two) in [(peer, *other), (*other, peer)] {
                     let id = self.peer(two).id;
@@ -386,7 +387,7 @@ impl Crowd {
     }
 }
 
-/// Does the same with each, on every core.
+/// Applies `work` to each element, in parallel.
 fn side_by_side<T: Send>(all: &mut [T], work: &(impl Fn(&mut T) + Sync)) {
     if all.len() < 2 {
         return all.iter_mut().for_each(work);

@@ -1,10 +1,10 @@
-//! Size: the production brain, a thousand times and more in one process.
+//! Scale simulation: a thousand or more production brains in one process.
 //!
-//! [`standing`] makes a ledger that is already there, as if the cluster had lived for long: machines,
-//! apps and the claims of their tasks. [`crowd`] lets peers that all start from it live on a local
-//! network without faults, in blocks that each core takes up by itself, and [`tally`] counts what they
-//! say and what each event costs. There are no disks: what a brain commits is durable after a moment,
-//! and nothing is kept of it.
+//! There are no disks: a commit is acknowledged after a short delay and not stored.
+//!
+//! - [`initial_state`] generates the ledger of a long-running cluster: machines, apps and claims.
+//! - [`large_cluster`] runs peers that start from it on a reliable local network. `block` is its unit of parallelism.
+//! - [`tally`], [`bytes`] and [`connections`] measure traffic, connections and the cost of events.
 
 mod block;
 pub mod bytes;

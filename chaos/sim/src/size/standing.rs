@@ -1,4 +1,4 @@
-//! A ledger that is already there: machines, apps, and a running claim for every task.
+//! Generates the ledger of a long-running cluster: machines, apps and a running claim for every task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use rialto_protocol::wire::encode;
 
 use crate::Dice;
 
-/// Tasks of one app.
+/// The number of tasks per app.
 const APP_TASKS: usize = 100;
-/// Who introduced whom: each peer introduced so many others.
+/// The number of peers that each peer admitted.
 const INTRODUCED: usize = 16;
-/// Machines of one rack.
+/// The number of machines per rack.
 const RACK: usize = 20;
-/// How old the lives of all are, ms.
+/// The age of every peer's incarnation, in ms.
 const AGE_MS: u64 = 3_600_000;
-/// How long after its acceptance each task ran, ms.
+/// The delay between each task's acceptance and its start, in ms.
 const STARTED_MS: u64 = 50;
 
-/// A cluster as its peers' disks remember it.
+/// The state on the disks of a cluster's peers.
 #[derive(Debug)]
 pub struct Standing {
     pub cluster: ClusterId,
@@ -36,31 +36,31 @@ pub struct Standing {
     pub peers: Vec<PeerId>,
     pub records: Vec<Arc<Stored>>,
     pub owners: Vec<(PeerId, u64, u64)>,
-    /// By peer, what its own disk holds beside: the specs of its tasks.
+    /// Each peer's local storage, which holds the specs of its tasks.
     local: Vec<Vec<(String, Vec<u8>)>>,
     running: Vec<Vec<Run>>,
-    /// How often each machine makes vitals, ms. In a cluster that has lived for long they do not come all at once, as the
-    /// first after a start do; 0: here they do.
+    /// The interval of each machine's clock reports, in ms. It spreads out the first reports, as in a long-running
+    /// cluster. With 0, all machines send them at once.
     pub vitals_every_ms: u64,
 }
 
-/// A task that has been running for long.
+/// A long-running task.
 #[derive(Clone, Debug)]
 pub struct Run {
     pub claim: ClaimId,
     pub task: TaskId,
-    /// Wall clock, ms.
+    /// The start time, in wall clock ms.
     pub started_at: u64,
 }
 
-/// What a driver tells of one machine of the crowd.
+/// Returns the description that a driver reports for machine `at`.
 pub fn description(at: usize) -> Description {
     let Machine { name, addresses, labels, capacity, allows, version, executor, .. } = machine(at, AGE_MS);
     Description { name, addresses, labels, capacity, allows, version, executor, network: None }
 }
 
 impl Standing {
-    /// So many machines that run so many tasks, at `wall` (ms since 1970).
+    /// Generates `peers` machines that run `tasks` tasks at the Unix time `wall`, in ms.
     pub fn new(seed: u64, peers: usize, tasks: usize, wall: u64) -> Self {
         let mut dice = Dice::new(seed, "standing");
         let ids: Vec<PeerId> = (0..peers).map(|_| PeerId(dice.bytes())).collect();
@@ -87,7 +87,7 @@ impl Standing {
             let service = service(replicas as u32);
             let spec = AppSpec { services: BTreeMap::from([("web".into(), service.clone())]), single_run: false };
             let edit = Document::new(app.clone()).edit(Hand::new(&ids[author], 0), &Edit::Spec(spec));
-            let bytes = edit.expect("an empty document reads differently");
+            let bytes = edit.expect("the edit changes an empty document");
             let change = ChangeValue { app: app.clone(), bytes, author: "ops".into(), summary: "deploy".into() };
             writes[author].push((Kind::CHANGE, ChangeId(dice.bytes()).hex(), encode(&change)));
             let key = app.ring();
@@ -111,26 +111,26 @@ impl Standing {
         Self { cluster, nonce, peers: ids, records, owners, local, running, vitals_every_ms: 0 }
     }
 
-    /// What the disk of one peer remembers.
+    /// Returns the state that one peer reads at startup.
     pub fn restored(&self, at: usize) -> Restored {
         Restored { records: self.records.clone(), owners: self.owners.clone(), local: self.local[at].clone() }
     }
 
-    /// What the disk of one peer holds for itself alone.
+    /// Returns one peer's local storage.
     pub fn local(&self, at: usize) -> &[(String, Vec<u8>)] {
         &self.local[at]
     }
 
-    /// What one peer runs.
+    /// Returns one peer's running tasks.
     pub fn running(&self, at: usize) -> &[Run] {
         &self.running[at]
     }
 }
 
-/// Records, and each owner with its numbers: complete through, floor.
+/// The records, and each owner with its highest complete sequence number and its floor.
 type Sealed = (Vec<Arc<Stored>>, Vec<(PeerId, u64, u64)>);
 
-/// Every owner's records, numbered and sealed in frames of a few, as they would have been written.
+/// Numbers each owner's records and seals them in small frames, as a peer would.
 fn seal(ids: &[PeerId], writes: Vec<Vec<(Kind, String, Vec<u8>)>>, wall: u64) -> Sealed {
     let (mut records, mut owners) = (Vec::new(), Vec::new());
     for (owner, written) in ids.iter().zip(writes) {
@@ -177,7 +177,7 @@ fn machine(at: usize, wall: u64) -> Machine {
     }
 }
 
-/// A service whose tasks run for ever.
+/// Returns a service whose tasks never exit.
 pub fn service(replicas: u32) -> ServiceSpec {
     ServiceSpec {
         image: "host".into(),

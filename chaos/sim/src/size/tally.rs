@@ -1,5 +1,5 @@
-//! What is counted: messages and bytes by kind, and what each kind of event costs on the process's
-//! clock. The brain knows of none of this.
+//! Counters for messages and bytes by kind, and for the real time that each kind of event takes. The brain is not aware
+//! of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use std::time::Duration;
 use rialto_protocol::Event;
 use rialto_protocol::wire::Message;
 
-/// Messages and their bytes.
+/// A count of messages and their bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     pub messages: u64,
     pub bytes: u64,
 }
 
-/// Events and what they took.
+/// A count of events, with their total and maximum duration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
     pub events: u64,
@@ -22,18 +22,18 @@ pub struct Cost {
     pub most: Duration,
 }
 
-/// Everything that was counted since the last [`Tally::default`].
+/// All counters of one measurement period.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     pub traffic: BTreeMap<&'static str, Traffic>,
-    /// What peers said to others with which they have no standing link, vitals that were asked for aside: at rest that is
-    /// anti-entropy alone.
+    /// The traffic between peers without a link, excluding requested clock reports. In an idle cluster, this is only
+    /// anti-entropy.
     pub apart: Traffic,
     pub costs: BTreeMap<&'static str, Cost>,
-    /// Records of others that came in frames and were news, and those that were not.
+    /// The number of received frames that were new. `duplicates` counts the others.
     pub news: u64,
     pub duplicates: u64,
-    /// The same of vitals.
+    /// The number of received clock reports that were new. `vitals_duplicates` counts the others.
     pub vitals_news: u64,
     pub vitals_duplicates: u64,
     pub reports: BTreeMap<&'static str, u64>,
@@ -52,7 +52,7 @@ impl Cost {
 }
 
 impl Tally {
-    /// Adds what was counted elsewhere.
+    /// Adds another set of counters.
     pub fn add(&mut self, other: Tally) {
         for (word, more) in other.traffic {
             self.traffic.entry(word).and_modify(|traffic| *traffic = traffic.and(&more)).or_insert(more);
@@ -102,7 +102,7 @@ impl Tally {
     }
 }
 
-/// The kind of an event, for people.
+/// Returns the label of an event's kind, for the report.
 pub fn kind(event: &Event, is_news: bool) -> &'static str {
     match event {
         Event::Woke => "woke",

@@ -1,5 +1,5 @@
-//! What some machines of some worlds have beside processors and memory, and the tasks that need it: a GPU or a share of
-//! one, disk, a licence.
+//! Special resources that some machines have in some runs, and tasks that need them: whole or shared GPUs, disk space
+//! and licences.
 
 use rialto_protocol::market::victims::PREEMPTS_BY;
 use rialto_protocol::model::resources::{DISK_BYTES, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS};
@@ -10,26 +10,25 @@ use super::{Workload, service};
 use crate::machine::Machine;
 use crate::{Dice, World};
 
-/// Such a machine has places for so many of these tasks, whatever they need: each takes of one GPU at most, and one
-/// part of anything else. So one more fits wherever fewer are, however their shares lie; and as no more are wanted than
-/// there are places, all of them have to run in the end.
+/// The number of such tasks that fit on an equipped machine. Each task uses at most one GPU and one unit of each other
+/// resource, so fragmentation cannot block one. The workload never exceeds the total, so all tasks must run in the end.
 const PLACES: u64 = 2;
-/// The disk that a task takes, if it takes any.
+/// The disk space of a task that reserves any.
 const PART_BYTES: u64 = 100 << 30;
 const LICENCE: &str = "licence";
-/// What is left to these tasks of a machine that others fill, for those take whole tenths of a core; millicores.
+/// The millicores that remain for these tasks on a full machine. Other tasks reserve multiples of 100.
 const LEFT_MILLIS: u64 = 90;
-/// The most tasks of one app.
+/// The maximum number of tasks per app.
 const REPLICAS_MAX: u64 = 4;
-/// So often somebody wants such tasks instead of anything else.
+/// The probability that a client action deploys such tasks.
 const SHARE: f64 = 0.2;
 
 #[derive(Debug)]
 pub(super) struct Hardware {
-    /// Its own, so that worlds without any stay what they are.
+    /// A separate stream, so that runs without special hardware are unaffected.
     dice: Dice,
     on: bool,
-    /// Places that are there in the end, and that nobody has asked for yet.
+    /// The unrequested task slots on machines that survive the run.
     places: u64,
 }
 
@@ -55,7 +54,8 @@ impl Hardware {
         }
     }
 
-    /// What somebody wants to run there; `None`: nobody does now, or all places are asked for.
+    /// Draws a service for the special hardware. Returns `None` if this action is of another kind or all slots are
+    /// taken.
     fn wanted(&mut self) -> Option<ServiceSpec> {
         let Self { dice, places, .. } = self;
         if *places == 0 || !dice.chance(SHARE) {
@@ -68,7 +68,7 @@ impl Hardware {
             true => ServiceSpec { restart: Restart::No, ..service(replicas as u32, &["sleep", &ms]) },
             false => service(replicas as u32, &["forever"]),
         };
-        // While machines are away some take the places of others.
+        // While machines are down, some tasks preempt others.
         work.priority = if dice.chance(0.5) { PREEMPTS_BY } else { 0 };
         let mut need = Resources::of(SMALL_MILLIS, 1 << 20);
         match dice.below(3) {
@@ -87,12 +87,12 @@ impl Hardware {
 }
 
 impl Workload {
-    /// Gives some machines what others lack, before any of them runs. `spoilt`: those that may be gone in the end.
+    /// Adds special resources to some machines, before any of them starts. `spoilt` lists those that may not survive.
     pub fn equip(&mut self, world: &mut World, spoilt: &[usize]) {
         self.hardware.install(&mut world.machines, spoilt);
     }
 
-    /// Somebody wants what only these machines have; whether that is so.
+    /// May deploy an app that needs special resources. Returns whether it did.
     pub(super) fn want_hardware(&mut self, world: &mut World) -> bool {
         let Some(work) = self.hardware.wanted() else { return false };
         let home = self.home(world);
@@ -108,8 +108,8 @@ mod tests {
     use crate::invariants::settles;
 
     #[test]
-    fn there_is_a_place_for_each_that_is_wanted() {
-        // Of these each has a task that keeps a GPU.
+    fn every_requested_task_fits() {
+        // Each of these seeds has a long-running task with a GPU.
         for seed in [1, 4, 8] {
             let mut world = World::new(seed, 3);
             let mut work = Workload::new(seed, 3, 3, (false, true));

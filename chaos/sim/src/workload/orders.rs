@@ -1,23 +1,23 @@
-//! What people say of a service beside what it runs: who goes first, who starts together, and who may be beside whom.
+//! Random placement options for services: priorities, gangs, spread and anti-affinity.
 //!
-//! Never more than a settled cluster can give: whatever is asked for here has to run in the end.
+//! The options are always satisfiable in a settled cluster, so every task must run in the end.
 
 use rialto_protocol::model::{Placement, ServiceSpec};
 
 use crate::Dice;
 
-/// Ten more may take the room of what runs, less only goes before it in the queue.
+/// A priority that is at least ten higher may preempt. A smaller difference only affects the queue order.
 const PRIORITIES: [i32; 5] = [-5, 3, 9, 20, 50];
 
 #[derive(Debug)]
 pub(super) struct Orders {
-    /// Its own, so that what people want is the same whether they say anything of it or not.
+    /// A separate stream, so that the rest of the workload is the same with or without these options.
     dice: Dice,
-    /// In some worlds nobody says anything.
+    /// Whether this run uses placement options.
     on: bool,
-    /// There is room on every machine for much more than what is wanted.
+    /// Whether every machine has much more capacity than the workload needs.
     roomy: bool,
-    /// The machines that will be there in the end.
+    /// The number of machines that survive the run.
     machines: u32,
 }
 
@@ -26,14 +26,14 @@ impl Orders {
         Self { on: dice.chance(0.5), dice, roomy, machines: machines as u32 }
     }
 
-    /// Of work that is not to be disturbed: nothing takes its room.
+    /// Gives a service the highest priority, so that it is never preempted.
     pub fn protect(&self, service: &mut ServiceSpec) {
         if self.on {
             service.priority = PRIORITIES[PRIORITIES.len() - 1];
         }
     }
 
-    /// How a service that is kept up may be placed; whether it may be scaled as anybody likes.
+    /// Draws placement options for long-running services. Returns whether the app may be scaled freely.
     pub fn of_service(&mut self, services: &mut [(&str, ServiceSpec)]) -> bool {
         if !self.on {
             return true;
@@ -59,14 +59,14 @@ impl Orders {
         true
     }
 
-    /// Whether a batch goes first, and whether its tasks start together.
+    /// Draws a batch's priority and whether it is a gang.
     pub fn of_batch(&mut self, batch: &mut ServiceSpec) {
         if self.on {
             let dice = &mut self.dice;
             rank(dice, batch);
             batch.gang = dice.chance(0.4);
             if batch.gang {
-                // There is never less than that free at once.
+                // At least this much capacity is always free at once.
                 batch.replicas = batch.replicas.min(self.machines);
             }
         }

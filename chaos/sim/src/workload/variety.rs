@@ -1,5 +1,5 @@
-//! What people of some worlds run besides: what runs at given times, what is changed step by step, and one on each
-//! machine. Each seed has a few of these kinds or none, so that all stay as quick as they are.
+//! Additional kinds of app: scheduled jobs, services with rollout policies, and global services. Each seed enables few
+//! or none of them, which keeps runs fast.
 
 use std::collections::BTreeMap;
 
@@ -14,35 +14,35 @@ use crate::invariants::{rollout, settles};
 use crate::oracle::Deed;
 use crate::{Dice, World};
 
-/// How many apps of a kind there are at most: each costs time.
+/// The maximum number of apps of each kind. Each adds run time.
 const APPS_MAX: usize = 3;
-/// So often somebody wants one of these instead of anything else.
+/// The probability that a client action concerns one of these apps.
 const SHARE: f64 = 0.3;
-/// It finds room on every machine: it may take that of anything else.
+/// The priority of a global service. It can preempt any other task, so it fits on every machine.
 const EVERYWHERE_PRIORITY: i32 = 60;
-/// A batch takes no longer than this when nothing breaks, ms.
+/// The maximum duration of a batch without faults, in ms.
 const ARRAY_MS_MAX: u64 = 40_000;
-/// What runs at given times and on each machine is small: it fits wherever there is a task less.
+/// The millicores of scheduled and global tasks. They fit wherever one other task is removed.
 pub(super) const SMALL_MILLIS: u64 = 10;
-/// The variable that tells a task its version: one value, so that of two edits at once one wins whole.
+/// The environment variable with a task's version. It is a single value, so one of two concurrent edits wins entirely.
 const VERSION: &str = "VERSION";
-/// A task of such a version ends at once, and badly.
+/// A task whose version has this suffix fails at once.
 const BAD: &str = "bad";
 
-/// Which of them a world has.
+/// The kinds of app that a run enables.
 #[derive(Debug)]
 pub(super) struct Variety {
-    /// Its own, so that worlds without any stay what they are.
+    /// A separate stream, so that runs without these kinds are unaffected.
     dice: Dice,
     schedules: bool,
     changes: bool,
     everywhere: bool,
-    /// Arrays with bounds of their own, and graphs that fork and join.
+    /// Whether to use arrays with parallelism and retry limits, and dependency graphs that fork and join.
     shapes: bool,
     versions: u64,
 }
 
-/// What an app is, where that decides how it is edited.
+/// The kind of an app, which determines how it is edited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Kind {
     #[default]
@@ -53,8 +53,8 @@ pub(super) enum Kind {
 }
 
 impl Variety {
-    /// None for those who follow a written story. Where clocks are wrong by an hour nobody can say which instants there
-    /// were.
+    /// Draws the enabled kinds. Scenarios use none. Schedules need synchronized clocks, because the scheduled times are
+    /// otherwise ambiguous.
     pub fn draw(mut dice: Dice, on: bool, clocks_agree: bool) -> Self {
         let mut some = |probability: f64| dice.chance(probability) && on;
         let (schedules, changes) = (some(0.3) && clocks_agree, some(0.3));
@@ -67,7 +67,7 @@ impl Variety {
         if is_bad { format!("{}-{BAD}", self.versions) } else { self.versions.to_string() }
     }
 
-    /// How large the pieces of a batch are, and how often it may fail.
+    /// Draws a batch's parallelism and retry limit.
     pub fn of_batch(&mut self, batch: &mut ServiceSpec) {
         if !self.shapes || batch.gang {
             return;
@@ -81,7 +81,7 @@ impl Variety {
         }
     }
 
-    /// Between the first and the last two go side by side, and the first may fail at first.
+    /// May add a parallel branch between the first and last step, and may make the first step fail initially.
     pub fn of_graph(&mut self, services: &mut Vec<(&'static str, ServiceSpec)>) {
         if !self.shapes {
             return;
@@ -97,12 +97,12 @@ impl Variety {
         }
     }
 
-    /// The second of two services starts when the first has.
+    /// May make the second of two services depend on the start of the first.
     pub fn of_services(&mut self, services: &mut [(&str, ServiceSpec)]) {
         if let [(first, web), (_, side)] = services
             && self.shapes
             && web.replicas > 0
-            // Where nobody grants leases it never starts.
+            // A singleton never starts while no leases can be granted.
             && web.singleton == Singleton::No
             && self.dice.chance(0.5)
         {
@@ -112,7 +112,7 @@ impl Variety {
 }
 
 impl Workload {
-    /// Somebody wants one of these things; whether that is so.
+    /// May deploy or update an app of one of these kinds. Returns whether it did.
     pub(super) fn vary(&mut self, world: &mut World) -> bool {
         let variety = &mut self.variety;
         let able = [
@@ -174,7 +174,7 @@ impl Workload {
         if self.spent() + cost > self.budget {
             return;
         }
-        // A change and what takes it back are edits of one app: who knows of both says which was the later.
+        // An update and its rollback edit the same app. Using one machine for both keeps them ordered.
         let Some(home) = self.someone(world) else { return };
         let app = self.name(prefix);
         let takes_back = |pace: &Pace| pace.failure_action == FailureAction::Rollback;
@@ -186,14 +186,14 @@ impl Workload {
         self.apps.entry(app).and_modify(|app| (app.scales, app.kind) = (false, kind));
     }
 
-    /// A new version, or a word about the one that is on its way.
+    /// Deploys a new version, or sends a command for the current rollout.
     fn roll(&mut self, world: &mut World, name: &str) {
         let Some(app) = self.apps.get(name).filter(|app| !app.removed).cloned() else { return };
         let Some(home) = app.home.filter(|home| world.machines[*home].answers()) else { return };
         if self.variety.dice.chance(0.4) {
             let words = [OrderWord::Promote, OrderWord::Promote, OrderWord::Pause, OrderWord::Resume, OrderWord::Back];
             let word = words[self.variety.dice.below(words.len() as u64) as usize];
-            // Who has seen it fail does not say that it is to go on: it never would end.
+            // A failed rollout is never resumed, because it would not end.
             let is_bad = version_of(&app.spec).is_some_and(|version| version.ends_with(BAD));
             let word = if is_bad && word == OrderWord::Resume { OrderWord::Back } else { word };
             if word == OrderWord::Back {
@@ -210,7 +210,7 @@ impl Workload {
         self.wish(world, name, deed, None);
     }
 
-    /// All its tasks run what was asked for last: so there is something that does well to go back to.
+    /// Whether all tasks run the last deployed version, so that a working version exists for a rollback.
     fn is_as_wanted(&self, world: &World, name: &str, app: &App) -> bool {
         let reads = app.home.and_then(|home| settles::look(world, home)).and_then(|view| view.app(name));
         let version = reads.and_then(|app| version_of(&app.spec));
@@ -221,7 +221,7 @@ impl Workload {
         is_done && rollout::running_with(world, name, "web", &BTreeMap::from([(VERSION.into(), version)])) == wanted
     }
 
-    /// An app that is made anew begins with a version that does well.
+    /// Gives a recreated app a working version.
     pub(super) fn made_well(&mut self, name: &str) {
         if self.apps.get(name).is_none_or(|app| app.kind != Kind::Rolling) {
             return;
@@ -232,27 +232,27 @@ impl Workload {
         }
     }
 
-    /// The apps of a kind.
+    /// Lists the apps of one kind.
     fn of_kind(&self, kind: Kind) -> Vec<String> {
         self.apps.iter().filter(|(_, app)| app.kind == kind).map(|(name, _)| name.clone()).collect()
     }
 
-    /// The apps that are changed step by step.
+    /// Lists the apps with a rollout policy.
     pub fn rolling(&self) -> Vec<String> {
         self.of_kind(Kind::Rolling)
     }
 
-    /// Whether anything runs at given times.
+    /// Whether any scheduled app exists.
     pub fn has_schedules(&self) -> bool {
         self.apps.values().any(|app| app.kind == Kind::Scheduled && !app.removed)
     }
 
-    /// The apps that run at given times.
+    /// Lists the scheduled apps.
     pub fn scheduled(&self) -> Vec<String> {
         self.of_kind(Kind::Scheduled)
     }
 
-    /// The same app in a new version, that may be one that fails; and whether it is.
+    /// Returns the spec with a new version, and whether that version fails.
     pub fn changed(&mut self, spec: &AppSpec) -> (AppSpec, bool) {
         let is_bad = can_fail(spec) && self.variety.dice.chance(0.3);
         let mut spec = spec.clone();
@@ -262,7 +262,7 @@ impl Workload {
     }
 }
 
-/// How a service is changed: anything that a file may say.
+/// Draws any rollout policy that an app file can express.
 fn policy(dice: &mut Dice) -> RolloutPolicy {
     let mut pace = || Pace {
         parallelism: dice.below(4) as u32,
@@ -287,7 +287,7 @@ fn policy(dice: &mut Dice) -> RolloutPolicy {
     }
 }
 
-/// Whether a version that fails comes to rest: where it goes on whatever fails it never does.
+/// Whether the rollout of a failing version ends. It does not if the policy continues after failures.
 fn can_fail(spec: &AppSpec) -> bool {
     let of = |web: &ServiceSpec| web.rollout.update.as_ref().map(|pace| pace.failure_action);
     matches!(spec.services.get("web").and_then(of), Some(FailureAction::Pause | FailureAction::Rollback))

@@ -1,20 +1,21 @@
-//! What can go wrong with an award: the word of it is lost or its answer, and who gave or got it dies or starts anew before
-//! that is said again. In the end exactly the wanted tasks run, and no room is kept for those that do not.
+//! Tests award failures: the award or its response is lost, and the steward or the winner dies or restarts before the
+//! retry. In the end exactly the desired tasks run, and no capacity stays reserved for others.
 
 use rialto_protocol::wire::Message;
 use rialto_sim::town::{Town, service};
 
 const MACHINES: usize = 4;
-/// The tasks that are wanted, and those that a machine has room for.
+/// The number of desired tasks. `ROOM` is the number that fit on one machine.
 const WANTED: usize = 8;
 const ROOM: usize = 4;
 
-/// What gets lost.
+/// Selects the message to drop.
 type Word = fn(&Message) -> bool;
 const ASK: Word = |message| matches!(message, Message::Award(_));
 const ANSWER: Word = |message| matches!(message, Message::Verdict(_));
 
-/// An app whose tasks are about to be given out; its steward. What is asked for is known to another machine, too.
+/// Returns a cluster with an app whose tasks are about to be awarded, and its steward. The client uses another machine,
+/// so the request survives the steward.
 fn about_to_award(seed: u64) -> (Town, usize) {
     let mut town = Town::new(seed, MACHINES);
     town.deploy("shop", vec![("web", service(0, 1_000))]);
@@ -25,7 +26,7 @@ fn about_to_award(seed: u64) -> (Town, usize) {
     (town, steward)
 }
 
-/// Each task runs once, and all room beside them can be had.
+/// Asserts that each task runs once and that all remaining capacity is usable.
 fn comes_right(mut town: Town, seed: u64, machines: usize) {
     let is_whole = |town: &Town| town.running("shop") == WANTED && town.all().get("shop") == Some(&WANTED);
     town.wait("the tasks", 60_000, is_whole);
@@ -33,10 +34,10 @@ fn comes_right(mut town: Town, seed: u64, machines: usize) {
     assert!(is_whole(&town), "SEED={seed}: {:?}", town.by_machine("shop"));
     let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let slots: std::collections::BTreeSet<&str> = live.map(|one| one.spec.task.slot.as_str()).collect();
-    assert_eq!(slots.len(), WANTED, "SEED={seed}: one ran twice");
+    assert_eq!(slots.len(), WANTED, "SEED={seed}: a task runs twice");
     let rest = machines * ROOM - WANTED;
     town.deploy("rest", vec![("web", service(rest as u32, 1_000))]);
-    town.wait("the rest of the room", 2_000, |town| town.running("rest") == rest);
+    town.wait("the remaining capacity", 2_000, |town| town.running("rest") == rest);
 }
 
 fn made(town: &Town) -> usize {
@@ -44,7 +45,7 @@ fn made(town: &Town) -> usize {
 }
 
 #[test]
-fn an_award_that_is_lost_is_given_again() {
+fn a_lost_award_is_sent_again() {
     for seed in 1..=5 {
         let (mut town, steward) = about_to_award(seed);
         let (from, _) = town.lose(ASK);
@@ -56,7 +57,7 @@ fn an_award_that_is_lost_is_given_again() {
 }
 
 #[test]
-fn an_award_whose_answer_is_lost_is_not_given_twice() {
+fn a_lost_award_response_causes_no_duplicate() {
     for seed in 1..=5 {
         let (mut town, steward) = about_to_award(seed);
         let (_, to) = town.lose(ANSWER);
@@ -69,7 +70,7 @@ fn an_award_whose_answer_is_lost_is_not_given_twice() {
 }
 
 #[test]
-fn the_next_steward_goes_on_from_an_award_whose_steward_has_died() {
+fn the_next_steward_recovers_an_award_of_a_dead_steward() {
     for seed in 1..=5 {
         for lost in [ASK, ANSWER] {
             let (mut town, steward) = about_to_award(seed);
@@ -81,7 +82,7 @@ fn the_next_steward_goes_on_from_an_award_whose_steward_has_died() {
 }
 
 #[test]
-fn what_was_awarded_to_a_machine_that_has_died_runs_elsewhere() {
+fn a_task_awarded_to_a_dead_machine_runs_elsewhere() {
     for seed in 1..=5 {
         for lost in [ASK, ANSWER] {
             let (mut town, steward) = about_to_award(seed);
@@ -95,7 +96,7 @@ fn what_was_awarded_to_a_machine_that_has_died_runs_elsewhere() {
 }
 
 #[test]
-fn a_machine_that_starts_anew_keeps_what_it_had_accepted_and_knows_no_award_beside() {
+fn a_restarted_machine_keeps_only_the_awards_that_it_accepted() {
     for seed in 1..=5 {
         for (lost, power) in [(ASK, false), (ASK, true), (ANSWER, false), (ANSWER, true)] {
             let (mut town, steward) = about_to_award(seed);

@@ -1,5 +1,5 @@
-//! Changes that go wrong and what people do about them: the way back, more tasks meanwhile, a restart; and what each machine
-//! does once.
+//! Tests failed rollouts and the operator's responses: rollback, scaling during a rollout and restart. Also tests jobs
+//! that run once on each machine.
 
 use std::collections::BTreeMap;
 
@@ -19,20 +19,20 @@ fn web(version: &str, command: &[&str], rollout: &RolloutPolicy) -> Vec<(&'stati
     vec![("web", ServiceSpec { environment, command, rollout, drain_ms: Some(0), ..service(6, 10) })]
 }
 
-/// How many tasks run a version.
+/// Counts the tasks that run a version.
 fn of_version(town: &Town, version: &str) -> usize {
     let live = (0..town.world.machines.len()).flat_map(|at| town.containers(at, APP));
     live.filter(|one| one.spec.environment.get("VERSION").is_some_and(|held| held == version)).count()
 }
 
-/// How the last change stands.
+/// Returns the phase of the last rollout.
 fn phase(town: &Town) -> String {
     let rows = town.view(town.at).rollouts(APP).unwrap_or_default();
     rows.first().map(|row| row.phase.clone()).unwrap_or_default()
 }
 
 #[test]
-fn what_ran_before_comes_back_without_a_word_about_its_canaries() {
+fn a_rollback_needs_no_canary_promotion() {
     for by_file in [true, false] {
         let mut town = Town::new(31, 3);
         let policy = RolloutPolicy { canary: 1, ..RolloutPolicy::default() };
@@ -47,12 +47,12 @@ fn what_ran_before_comes_back_without_a_word_about_its_canaries() {
             let (change, to) = (ChangeId([99; 16]), history.revisions[0].revision.clone());
             town.ask(Request::Rollback { change, author: "test".into(), app: APP.into(), to });
         }
-        town.wait("what ran before", 60_000, |town| of_version(town, "1") == 6 && phase(town) == "done");
+        town.wait("the previous version", 60_000, |town| of_version(town, "1") == 6 && phase(town) == "done");
     }
 }
 
 #[test]
-fn an_app_that_was_removed_comes_back_as_its_next_generation() {
+fn a_removed_app_returns_as_its_next_generation() {
     let mut town = Town::new(41, 3);
     let policy = RolloutPolicy::default();
     town.deploy(APP, web("1", &["forever"], &policy));
@@ -67,7 +67,7 @@ fn an_app_that_was_removed_comes_back_as_its_next_generation() {
     town.wait("nothing", 20_000, |town| town.running(APP) == 0);
     town.ask(back(98));
     town.wait("the first again", 20_000, |town| of_version(town, "1") == 6);
-    // An app that lives may become what an earlier generation was, too.
+    // A live app can also be rolled back to an earlier generation.
     town.deploy(APP, web("2", &["forever"], &policy));
     town.wait("the second", 60_000, |town| of_version(town, "2") == 6);
     town.ask(back(99));
@@ -80,7 +80,7 @@ fn an_app_that_was_removed_comes_back_as_its_next_generation() {
 }
 
 #[test]
-fn what_is_added_while_a_change_rests_is_as_the_others_are() {
+fn tasks_added_during_a_failed_rollout_run_the_old_version() {
     let mut town = Town::new(32, 3);
     let pace = Pace { monitor_ms: 1_000, failure_action: FailureAction::Pause, ..Pace::default() };
     let policy = RolloutPolicy { update: Some(pace), ..RolloutPolicy::default() };
@@ -95,7 +95,7 @@ fn what_is_added_while_a_change_rests_is_as_the_others_are() {
 }
 
 #[test]
-fn no_more_than_its_canaries_are_new_before_somebody_says_so() {
+fn only_canaries_are_updated_before_promotion() {
     for (order, replicas) in [(Sequence::StopFirst, 9), (Sequence::StartFirst, 9), (Sequence::StartFirst, 6)] {
         let mut town = Town::new(36, 3);
         let update = Some(Pace { order, ..Pace::default() });
@@ -109,7 +109,7 @@ fn no_more_than_its_canaries_are_new_before_somebody_says_so() {
         town.wait("a canary", 60_000, has_one);
         town.run(10_000);
         assert!(has_one(&town), "{order:?}");
-        // Nor is it a way around them to stop all and start them again.
+        // Scaling to zero and back does not bypass the canaries.
         town.scale(APP, 0);
         town.wait("nothing", 20_000, |town| town.running(APP) == 0);
         town.scale(APP, replicas);
@@ -120,7 +120,7 @@ fn no_more_than_its_canaries_are_new_before_somebody_says_so() {
 }
 
 #[test]
-fn a_machine_gets_its_task_back_while_the_change_of_what_runs_on_each_rests() {
+fn a_global_task_is_restored_while_its_rollout_waits() {
     let mut town = Town::new(37, 4);
     let policy = RolloutPolicy { canary: 1, ..RolloutPolicy::default() };
     let each = |version: &str| {
@@ -141,7 +141,7 @@ fn a_machine_gets_its_task_back_while_the_change_of_what_runs_on_each_rests() {
 }
 
 #[test]
-fn an_array_is_changed_while_most_of_it_waits_for_its_turn() {
+fn an_array_is_updated_while_most_of_its_tasks_are_queued() {
     let mut town = Town::new(38, 3);
     let array = |version: &str, command: &[&str]| {
         let mut services = web(version, command, &RolloutPolicy::default());
@@ -158,7 +158,7 @@ fn an_array_is_changed_while_most_of_it_waits_for_its_turn() {
 }
 
 #[test]
-fn a_schedule_that_was_stopped_catches_up_with_nothing_when_it_is_deployed_again() {
+fn a_stopped_schedule_does_not_catch_up_when_redeployed() {
     let mut town = Town::new(39, 3);
     let cron = "*/5 * * * * *".to_string();
     let schedule = Some(Schedule { cron, catch_up: CatchUp::All, ..Schedule::default() });
@@ -176,7 +176,7 @@ fn a_schedule_that_was_stopped_catches_up_with_nothing_when_it_is_deployed_again
 }
 
 #[test]
-fn what_comes_back_is_as_many_as_there_are_by_now() {
+fn a_rollback_keeps_the_current_replica_count() {
     let mut town = Town::new(33, 3);
     let policy = RolloutPolicy::default();
     town.deploy(APP, web("1", &["forever"], &policy));
@@ -191,13 +191,13 @@ fn what_comes_back_is_as_many_as_there_are_by_now() {
 }
 
 #[test]
-fn a_service_that_is_restarted_is_what_it_was() {
+fn a_restart_keeps_the_spec() {
     let mut town = Town::new(34, 3);
     town.deploy(APP, web("1", &["forever"], &RolloutPolicy::default()));
     town.wait("the first", 20_000, |town| of_version(town, "1") == 6);
     let (change, author, app) = (ChangeId([99; 16]), "test".into(), APP.into());
     town.ask(Request::Renew { change, author, app, service: Some("web".into()) });
-    town.wait("all anew", 60_000, |town| {
+    town.wait("all tasks to restart", 60_000, |town| {
         let runs: Vec<usize> = town.world.promises.history.all().map(|(_, runs)| runs.len()).collect();
         runs == [2; 6] && of_version(town, "1") == 6
     });
@@ -206,7 +206,7 @@ fn a_service_that_is_restarted_is_what_it_was() {
 }
 
 #[test]
-fn whoever_is_given_a_higher_priority_while_it_runs_keeps_its_room_by_that() {
+fn a_raised_priority_protects_running_tasks() {
     let mut town = Town::new(40, 3);
     let of_priority = |priority, replicas| vec![("web", ServiceSpec { priority, ..service(replicas, 1_000) })];
     town.deploy(APP, of_priority(0, 12));
@@ -220,14 +220,14 @@ fn whoever_is_given_a_higher_priority_while_it_runs_keeps_its_room_by_that() {
     town.wait("the other", 30_000, |town| town.running("other") == 3);
 }
 
-/// Where each task of a job ran, by its name.
+/// Returns the machines on which each slot of a job ran.
 fn ran(town: &Town) -> BTreeMap<String, Vec<usize>> {
     let all = town.world.promises.history.all();
     all.map(|(task, runs)| (task.slot.clone(), runs.iter().map(|run| run.machine).collect())).collect()
 }
 
 #[test]
-fn what_a_machine_has_done_once_is_still_to_do_on_another_of_its_name() {
+fn a_global_job_runs_again_on_another_machine_with_the_same_name() {
     for (renamed, is_gone) in [(1, true), (3, true), (1, false), (3, false)] {
         let mut town = Town::new(35, 4);
         let job = ServiceSpec { mode: Mode::Global, restart: Restart::OnFailure, ..service(1, 10) };

@@ -1,4 +1,4 @@
-//! What is foreseen comes true: the same cluster, asked what would happen and then made to go through it.
+//! Tests `rialto foresee` by comparing a forecast with the real outcome in the same simulated cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use rialto_sim::size::{Crowd, Standing};
 
 const GIB: u64 = 1 << 30;
 
-/// A cluster of machines of so many GiB each, all of which see each other.
+/// Forms a cluster of machines with these amounts of memory, in GiB.
 fn cluster(seed: u64, gib: &[u64]) -> World {
     let mut world = World::new(seed, gib.len());
     for (machine, gib) in world.machines.iter_mut().zip(gib) {
@@ -38,7 +38,7 @@ fn view<T>(world: &World, at: usize, look: impl FnOnce(View<'_>) -> T) -> T {
 fn until(world: &mut World, is_so: impl Fn(&World) -> bool) {
     let end = world.now_ms() + 200_000;
     while !is_so(world) {
-        assert!(world.now_ms() < end, "it never came to that");
+        assert!(world.now_ms() < end, "the condition was not reached in time");
         world.run_until(world.now_ms() + 250);
         assert_eq!(world.promises.violations(), []);
     }
@@ -63,7 +63,7 @@ fn deploy(world: &mut World, name: &str, spec: &AppSpec) {
     world.run_until(end);
 }
 
-/// Where each task runs, by the machine that is asked, and those that wait.
+/// Returns the machine of each running task and the pending tasks, in one peer's view.
 fn placed(world: &World, at: usize) -> (BTreeMap<String, String>, BTreeSet<String>) {
     let rows = view(world, at, |view| view.tasks(&TaskFilter::default()));
     let (running, waiting): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.state == "running");
@@ -73,7 +73,7 @@ fn placed(world: &World, at: usize) -> (BTreeMap<String, String>, BTreeSet<Strin
 
 fn snapshot(world: &World, at: usize) -> Snapshot {
     let taken = view(world, at, |view| view.snapshot());
-    // As the client gets it.
+    // Round-trip the snapshot, as the client does.
     Snapshot::from_bytes(&taken.to_bytes()).unwrap()
 }
 
@@ -86,9 +86,9 @@ fn lose(machine: &str) -> Questions {
 }
 
 #[test]
-fn what_is_foreseen_of_a_loss_comes_true() {
+fn the_forecast_of_a_loss_matches_the_outcome() {
     for seed in 1..=4 {
-        // Full enough that not all of what is lost finds room: each task takes 1 or 2 GiB of 20.
+        // Not all lost tasks fit elsewhere: each takes 1 or 2 GiB of the total of 20.
         let mut world = cluster(seed, &[4, 4, 4, 4, 4]);
         deploy(&mut world, "shop", &app(&[("web", service(10, 1)), ("db", service(3, 2))]));
         let (before, none) = placed(&world, 0);
@@ -108,7 +108,7 @@ fn what_is_foreseen_of_a_loss_comes_true() {
         assert!(!lost.is_empty());
         assert_eq!(moved(&outlook), lost, "SEED={seed}");
         let waits: BTreeSet<String> = outlook.waiting.iter().cloned().collect();
-        // Which of two tasks that do not both fit is placed first is chance; how much waits is not.
+        // Which of two competing tasks is placed first is random, but the number of pending tasks is not.
         assert_eq!(waits.len(), waiting.len(), "SEED={seed}: {waits:?} {waiting:?}");
         assert_eq!(outlook.unmoved, after.iter().filter(|(task, at)| before.get(*task) == Some(at)).count());
         let settled = outlook.settled_ms.unwrap();
@@ -117,7 +117,7 @@ fn what_is_foreseen_of_a_loss_comes_true() {
 }
 
 #[test]
-fn the_same_question_has_the_same_answer() {
+fn a_forecast_is_deterministic() {
     let mut world = cluster(7, &[4, 4, 4]);
     deploy(&mut world, "shop", &app(&[("web", service(6, 1))]));
     let taken = snapshot(&world, 0);
@@ -132,12 +132,12 @@ fn the_same_question_has_the_same_answer() {
     assert_eq!(once.waiting, Vec::<String>::new(), "{once:#?}");
     let pages = once.moves.iter().filter(|one| one.task.starts_with("blog.page.") && one.from.is_none());
     assert_eq!(pages.count(), 4);
-    // What the live cluster has is as it was: a look changes nothing.
+    // The forecast does not change the live cluster.
     assert_eq!(taken, snapshot(&world, 0));
 }
 
 #[test]
-fn what_would_wait_is_told_with_the_reasons_of_explain() {
+fn pending_tasks_are_reported_with_the_reasons_of_explain() {
     let mut world = cluster(3, &[4, 4, 8]);
     deploy(&mut world, "shop", &app(&[("web", service(3, 1))]));
     let big = app(&[("big", service(2, 6))]);
@@ -155,7 +155,7 @@ fn what_would_wait_is_told_with_the_reasons_of_explain() {
     assert_eq!(rows, [("too-small", small, vec!["m0", "m1"]), ("full", full, vec!["m2"])]);
     assert!(outlook.why[0].by_steward);
 
-    // With room for it nothing waits.
+    // With another large machine, no task is pending.
     let questions = Questions {
         deploy: vec![("job".into(), app(&[("big", service(2, 6))]))],
         add: vec![Newcomers { count: 1, like: "m2".into() }],
@@ -165,8 +165,8 @@ fn what_would_wait_is_told_with_the_reasons_of_explain() {
 }
 
 #[test]
-fn of_a_gang_that_would_wait_each_machine_tells_how_many_it_has_room_for() {
-    // Wherever the one task is, there is room for as many.
+fn a_pending_gang_reports_how_many_tasks_fit_on_each_machine() {
+    // The counts do not depend on where the single task runs.
     let mut world = cluster(3, &[5, 5, 9]);
     deploy(&mut world, "shop", &app(&[("web", service(1, 1))]));
     let gang = app(&[("work", ServiceSpec { gang: true, ..service(10, 2) })]);
@@ -181,13 +181,13 @@ fn of_a_gang_that_would_wait_each_machine_tells_how_many_it_has_room_for() {
 }
 
 #[test]
-fn a_minority_is_foreseen_to_hold_back_first() {
+fn the_forecast_includes_the_hold_of_a_minority() {
     let mut world = cluster(5, &[8, 8, 8]);
     deploy(&mut world, "shop", &app(&[("web", service(3, 1))]));
     let questions = Questions { lose: vec!["m1".into(), "m2".into()], seed: 1, ..Default::default() };
     let outlook = foresee(&snapshot(&world, 0), &questions).unwrap();
     assert_eq!(outlook.waiting, Vec::<String>::new());
-    assert!(outlook.settled_ms.unwrap() > 60_000, "the storm gate's hold comes first: {outlook:?}");
+    assert!(outlook.settled_ms.unwrap() > 60_000, "the mass-failure guard holds replacements first: {outlook:?}");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn a_strict_singleton_is_foreseen_to_wait_where_too_few_voters_are_left() {
     let at = placed(&world, 0).0["shop.db.1"].clone();
     let outlook = foresee(&taken, &lose(&at)).unwrap();
     assert!(outlook.waiting.is_empty() && moved(&outlook).contains("shop.db.1"), "two of three vote: {outlook:?}");
-    // Whether it ran there or elsewhere.
+    // The result is the same wherever the singleton ran.
     for left in ["m0", "m1", "m2"] {
         let lose = ["m0", "m1", "m2"].into_iter().filter(|machine| *machine != left).map(String::from).collect();
         let outlook = foresee(&taken, &Questions { lose, seed: 1, ..Default::default() }).unwrap();
@@ -218,7 +218,7 @@ fn a_strict_singleton_is_foreseen_to_wait_where_voters_are_down_already() {
     let outlook = foresee(&snapshot(&world, holder), &lose(&name)).unwrap();
     assert_eq!(outlook.waiting, ["shop.db.1"], "two of five would be left: {outlook:?}");
 
-    // It comes true, and nothing moves by itself after that.
+    // The forecast comes true, and nothing moves afterwards.
     world.crash(holder, true);
     let end = world.now_ms() + 60_000;
     world.run_until(end);
@@ -230,7 +230,7 @@ fn a_strict_singleton_is_foreseen_to_wait_where_voters_are_down_already() {
 }
 
 #[test]
-fn tasks_that_may_not_run_alone_for_long_are_foreseen_to_end_where_one_machine_is_left() {
+fn tasks_with_an_isolation_timeout_are_foreseen_to_stop_on_the_last_machine() {
     let mut world = cluster(41, &[8, 8, 8]);
     let wary = ServiceSpec { stop_when_isolated_ms: Some(120_000), ..service(3, 1) };
     deploy(&mut world, "shop", &app(&[("wary", wary), ("web", service(3, 1))]));
@@ -244,7 +244,7 @@ fn tasks_that_may_not_run_alone_for_long_are_foreseen_to_end_where_one_machine_i
 }
 
 #[test]
-fn what_waits_for_a_machine_to_come_back_is_foreseen_to_be_replaced() {
+fn tasks_with_a_replacement_delay_are_foreseen_to_be_replaced() {
     let mut world = cluster(23, &[8, 8, 8]);
     let patient = ServiceSpec { lost_after_ms: Some(90_000), ..service(6, 1) };
     deploy(&mut world, "shop", &app(&[("web", patient)]));
@@ -254,7 +254,7 @@ fn what_waits_for_a_machine_to_come_back_is_foreseen_to_be_replaced() {
 }
 
 #[test]
-fn runs_that_come_due_meanwhile_are_left_out() {
+fn later_scheduled_runs_are_left_out() {
     for overlap in [Overlap::Allow, Overlap::Replace] {
         let mut world = cluster(31, &[8, 8, 8]);
         let report = ServiceSpec {
@@ -264,20 +264,20 @@ fn runs_that_come_due_meanwhile_are_left_out() {
             ..service(1, 5)
         };
         deploy(&mut world, "shop", &app(&[("report", report.clone()), ("web", service(3, 1))]));
-        // The next one is due before anything that is asked about happens.
+        // The next run is due before any simulated change applies.
         until(&mut world, |world| (22_000..24_000).contains(&(world.wall_ms() % 30_000)));
         let taken = snapshot(&world, 0);
         let outlook = foresee(&taken, &Questions { seed: 1, ..Default::default() }).unwrap();
         assert_eq!((outlook.under_way, outlook.moves, outlook.settled_ms), (vec![], vec![], None), "{overlap:?}");
 
-        // They take no room, nor do those of an app that is asked about.
+        // Scheduled runs use no capacity, including those of a newly deployed app.
         let big = app(&[("big", service(2, 6))]);
         let deploy = vec![("late".into(), app(&[("report", report)])), ("job".into(), big)];
         let outlook = foresee(&taken, &Questions { deploy, seed: 1, ..Default::default() }).unwrap();
         assert_eq!(outlook.waiting, Vec::<String>::new(), "{overlap:?}");
         assert_eq!(moved(&outlook), BTreeSet::from(["job.big.1", "job.big.2"].map(String::from)), "{overlap:?}");
 
-        // The run that was there is lost like any other task.
+        // The run that was active is lost like any other task.
         let (before, _) = placed(&world, 0);
         let (_, machine) = before.iter().find(|(task, _)| task.starts_with("shop.report.")).unwrap();
         let lost: BTreeSet<String> =
@@ -304,7 +304,7 @@ fn a_machine_that_is_down_already_is_left_alone() {
 }
 
 #[test]
-fn wrong_questions_are_refused() {
+fn invalid_changes_are_rejected() {
     let world = cluster(13, &[4, 4, 4]);
     let taken = snapshot(&world, 0);
     let add = |count, like: &str| Questions { add: vec![Newcomers { count, like: like.into() }], ..Default::default() };
@@ -318,7 +318,7 @@ fn wrong_questions_are_refused() {
         (Questions { deploy: vec![("a".into(), many)], ..Default::default() }, ForeseeError::TooManyTasks(50_000)),
     ] {
         match (foresee(&taken, &questions).unwrap_err(), error) {
-            // The order of names is that of identities.
+            // The names are ordered by peer ID.
             (ForeseeError::NoMachine(name, _), ForeseeError::NoMachine(wanted, _)) => assert_eq!(name, wanted),
             (found, wanted) => assert_eq!(found, wanted),
         }
@@ -333,13 +333,13 @@ fn fifty_machines_are_foreseen() {
     deploy(&mut world, "shop", &app(&[("web", service(200, 1))]));
     let began = std::time::Instant::now();
     let outlook = foresee(&snapshot(&world, 9), &lose("m7")).unwrap();
-    println!("50 machines: {:?} for {} ms of virtual time", began.elapsed(), outlook.simulated_ms);
+    println!("50 machines: {:?} for {} ms of simulated time", began.elapsed(), outlook.simulated_ms);
     assert_eq!(outlook.waiting, Vec::<String>::new());
     let there = placed(&world, 0).0.into_values().filter(|machine| machine == "m7").count();
     assert_eq!(outlook.moves.len(), there, "{:?}", outlook.moves);
 }
 
-/// A cluster of so many machines loses three of them: how long it takes to see what comes of it.
+/// Times the forecast for the loss of three machines in a large cluster.
 fn many(machines: usize, tasks: usize) {
     let mut crowd = Crowd::new(1, &Standing::new(1, machines, tasks, WALL_MS), |_| {});
     crowd.run_for(3_000);
@@ -352,7 +352,7 @@ fn many(machines: usize, tasks: usize) {
     let began = std::time::Instant::now();
     let outlook = foresee(&taken, &Questions { lose, seed: 1, ..Default::default() }).unwrap();
     println!(
-        "{machines} machines, {tasks} tasks: {:.1} s for {:.1} s of virtual time",
+        "{machines} machines, {tasks} tasks: {:.1} s for {:.1} s of simulated time",
         began.elapsed().as_secs_f64(),
         outlook.simulated_ms as f64 / 1000.0
     );
@@ -374,7 +374,7 @@ fn a_thousand_machines_are_foreseen() {
 }
 
 #[test]
-fn another_peer_explains_what_the_ledger_says() {
+fn every_peer_can_explain_a_pending_task() {
     let mut world = cluster(19, &[4, 4, 4]);
     deploy(&mut world, "job", &app(&[("big", service(1, 9))]));
     for at in 0..3 {

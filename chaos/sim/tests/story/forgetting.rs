@@ -1,4 +1,4 @@
-//! What was removed is forgotten by everybody in the end, and nobody who was away brings it back.
+//! Tests garbage collection: all peers eventually purge removed apps, and a returning machine does not restore them.
 
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
@@ -11,7 +11,7 @@ use rialto_sim::{Plant, World};
 
 const RUNS: u8 = 40;
 
-/// A cluster that forgets soon.
+/// A cluster with a short retention period.
 struct Town(World);
 
 impl Town {
@@ -67,12 +67,12 @@ impl Town {
     }
 }
 
-/// How many changes of documents are on a machine's disk.
+/// Counts the document changes on a machine's disk.
 fn changes(world: &World, at: usize) -> usize {
     world.machines[at].disk.records.keys().filter(|(_, key)| key.kind == Kind::CHANGE).count()
 }
 
-/// How many containers there ever were.
+/// Counts all containers ever created.
 fn made(world: &World) -> usize {
     world.promises.history.all().map(|(_, runs)| runs.len()).sum()
 }
@@ -82,30 +82,30 @@ fn generation(world: &World, at: usize, app: &str) -> Option<u32> {
 }
 
 #[test]
-fn runs_are_forgotten_whole_and_of_an_app_only_stays_that_it_is_gone() {
+fn runs_are_purged_entirely_and_a_removed_app_leaves_only_its_removal() {
     let mut town = Town::new(1, 4);
     town.deploy(0, 200, "shop", false);
     for number in 0..RUNS {
         town.deploy(usize::from(number) % 3, number, &format!("run-{number}"), true);
     }
-    // Sent again to another, before that one can have heard of it.
+    // Retry on another peer before gossip can have reached it.
     town.deploy(1, 0, "run-0", true);
     town.wait("all have run", 60_000, |world| made(world) == usize::from(RUNS) + 1);
     town.wait("all know", 20_000, convergence::agree);
 
-    // One is away, with everything on its disk.
+    // One machine goes down with all records on its disk.
     town.0.crash(3, true);
     town.remove(1, 201, "shop");
     town.0.run_until(town.0.now_ms() + 120_000);
     let before = made(&town.0);
-    assert!(changes(&town.0, 3) > usize::from(RUNS), "it remembers all of them");
-    assert!(changes(&town.0, 0) < changes(&town.0, 3), "the others have begun to forget");
+    assert!(changes(&town.0, 3) > usize::from(RUNS), "the down machine still has all changes");
+    assert!(changes(&town.0, 0) < changes(&town.0, 3), "the others have begun to purge");
     town.0.start(3);
-    town.wait("all forget what is gone", 240_000, |world| (0..4).all(|at| changes(world, at) == 1));
+    town.wait("all peers purge the removed apps", 240_000, |world| (0..4).all(|at| changes(world, at) == 1));
     town.wait("all agree", 20_000, convergence::agree);
     assert_eq!(made(&town.0), before, "nothing ran again");
 
-    // Nor does a start bring anything back; and the next shop is not taken for the last.
+    // A restart restores nothing either, and a new app of the same name gets a new generation.
     (0..4).for_each(|at| town.0.crash(at, false));
     (0..4).for_each(|at| town.0.start(at));
     town.wait("all see each other", 60_000, |world| {
@@ -116,10 +116,10 @@ fn runs_are_forgotten_whole_and_of_an_app_only_stays_that_it_is_gone() {
     town.wait("there is a new shop", 20_000, |world| (0..4).all(|at| generation(world, at, "shop") == Some(2)));
 }
 
-/// A part of the cluster that hears nobody goes on with what the others have removed, and changes it. When they meet, all
-/// of that goes, too.
+/// A partitioned side keeps running and editing an app that the other side removed. After the heal, those edits are
+/// purged too.
 #[test]
-fn what_was_changed_meanwhile_elsewhere_is_forgotten_with_the_rest() {
+fn concurrent_edits_of_a_removed_app_are_purged_too() {
     let mut town = Town::new(2, 5);
     town.deploy(0, 1, "shop", false);
     town.deploy(1, 2, "job", true);
@@ -146,10 +146,10 @@ fn what_was_changed_meanwhile_elsewhere_is_forgotten_with_the_rest() {
     town.wait("nothing runs", 20_000, |world| runs(world) == 0);
 }
 
-/// A machine whose disk was put back from a copy gives numbers again that it has forgotten, and another that was away
-/// takes them for the first. Whatever it says of its numbers, nobody forgets what it did under the same ones before.
+/// A machine with a rolled-back disk reuses sequence numbers, and a peer that was down accepts them as the originals.
+/// Its purge records must not make any peer drop the earlier records with the same numbers.
 #[test]
-fn a_disk_that_was_put_back_has_nobody_forget_what_it_does_not_know() {
+fn a_rolled_back_disk_cannot_purge_records_that_it_does_not_know() {
     let mut town = Town::new(3, 5);
     town.0.run_until(town.0.now_ms() + 5_000);
     town.0.take_snapshot(0);
@@ -171,7 +171,7 @@ fn a_disk_that_was_put_back_has_nobody_forget_what_it_does_not_know() {
         town.remove(0, 100 + number, &app);
     }
     town.0.run_until(town.0.now_ms() + 60_000);
-    assert_eq!(generation(&town.0, 4, "shop"), None, "they never heard of it");
+    assert_eq!(generation(&town.0, 4, "shop"), None, "that side never received the app");
     town.0.crash(0, true);
     town.0.network.mend_all();
     town.0.run_until(town.0.now_ms() + 60_000);
@@ -179,11 +179,11 @@ fn a_disk_that_was_put_back_has_nobody_forget_what_it_does_not_know() {
     assert_eq!([1, 2, 3, 4].map(knows), [(Some(1), Some(4)); 4]);
 }
 
-/// Whoever does not know the word by which owners forget would bring everything back.
+/// A peer that does not understand purge records would restore everything.
 #[test]
-fn nothing_is_forgotten_while_one_machine_speaks_an_earlier_protocol() {
+fn nothing_is_purged_while_a_machine_runs_an_older_protocol() {
     let mut town = Town::planted(4, 4, Some(Brained::EarlierVersion));
-    // Daemons that start from now on are of the present version: the last machine gets its own later.
+    // Daemons that start from now on run the current version. The last machine is upgraded later.
     town.0.plant = None;
     let upgrade = |town: &mut Town, at: usize| {
         town.0.crash(at, false);
@@ -198,6 +198,6 @@ fn nothing_is_forgotten_while_one_machine_speaks_an_earlier_protocol() {
     town.0.run_until(town.0.now_ms() + 120_000);
     assert_eq!([0, 1, 2, 3].map(|at| (generation(&town.0, at, "shop"), changes(&town.0, at))), [(None, 2); 4]);
     upgrade(&mut town, 3);
-    town.wait("all forget what is gone", 120_000, |world| (0..4).all(|at| changes(world, at) == 1));
+    town.wait("all peers purge the removed apps", 120_000, |world| (0..4).all(|at| changes(world, at) == 1));
     town.wait("all agree", 20_000, convergence::agree);
 }

@@ -1,15 +1,15 @@
-//! One copy of a task follows another: after a split, when it is moved, and when its machine is emptied. The one that serves
-//! goes on until the other does.
+//! Tests the handover from one copy of a task to another, after a partition, a move or a drain. The serving copy runs
+//! until its successor is ready.
 
 use rialto_protocol::event::{Relocation, Request};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::{Health, OnLost, Restart, ServiceSpec, Singleton};
 use rialto_sim::town::{Town, service};
 
-/// So long a task may take until it is ready, ms, and a little more.
+/// Slightly more than the time that a task may take to become ready, in ms.
 const START_DEADLINE_MS: u64 = 125_000;
 
-/// A service whose tasks are found fit after so many milliseconds.
+/// Returns a service whose tasks become healthy after `ready_ms`.
 fn checked(replicas: u32, cpu_millis: u64, ready_ms: u64) -> ServiceSpec {
     let test = Some(HealthTest::Command(vec!["ready".into(), ready_ms.to_string()]));
     let mut service = service(replicas, cpu_millis);
@@ -17,7 +17,7 @@ fn checked(replicas: u32, cpu_millis: u64, ready_ms: u64) -> ServiceSpec {
     service
 }
 
-/// How many tasks are ready, by machine.
+/// Counts the ready tasks on each machine.
 fn ready(town: &Town, app: &str) -> Vec<usize> {
     let of = |at| town.containers(at, app).iter().filter(|one| one.health.serves()).count();
     (0..town.world.machines.len()).map(of).collect()
@@ -27,23 +27,23 @@ fn holder(town: &Town, app: &str) -> usize {
     town.by_machine(app).iter().position(|count| *count > 0).expect("it runs somewhere")
 }
 
-/// Goes on until something is so, while one task at least is ready all the time.
+/// Runs until a condition holds, and asserts that at least one task is ready throughout.
 fn served(town: &mut Town, what: &str, within_ms: u64, is_so: impl Fn(&Town) -> bool) {
     let until = town.world.now_ms() + within_ms;
     while !is_so(town) {
         assert!(town.world.now_ms() < until, "{what}: not within {within_ms} ms: {:?}", town.by_machine("one"));
         town.run(5);
-        assert!(ready(town, "one").iter().sum::<usize>() > 0, "{what}: nobody serves at {} ms", town.world.now_ms());
+        assert!(ready(town, "one").iter().sum::<usize>() > 0, "{what}: no task is ready at {} ms", town.world.now_ms());
     }
 }
 
-/// An app with one task that is ready; and where it runs.
+/// Returns a cluster with one ready task, and the machine on which it runs.
 fn one(seed: u64, machines: usize, spec: ServiceSpec) -> (Town, usize) {
     let mut town = Town::new(seed, machines);
     town.deploy("one", vec![("web", spec)]);
     town.wait("it", 10_000, |town| town.running("one") == 1);
     let at = holder(&town, "one");
-    // What is told of its start is heard before what its check finds.
+    // The start report must arrive before the health check result.
     town.run(5);
     town.world.find(at, "one", Health::Healthy);
     town.run(5_000);
@@ -51,7 +51,7 @@ fn one(seed: u64, machines: usize, spec: ServiceSpec) -> (Town, usize) {
 }
 
 #[test]
-fn an_original_that_is_not_fit_any_more_does_not_replace_a_replacement_that_is() {
+fn an_unhealthy_original_does_not_displace_a_healthy_replacement() {
     for seed in 1..=10 {
         let (mut town, at) = one(seed, 5, checked(1, 100, 500));
         town.cut_off(at);
@@ -73,7 +73,7 @@ fn move_to(town: &mut Town, at: usize, to: usize) {
 }
 
 #[test]
-fn a_task_that_is_moved_goes_on_until_the_other_is_ready() {
+fn a_moved_task_runs_until_its_successor_is_ready() {
     for seed in 1..=5 {
         let (mut town, at) = one(seed, 3, checked(1, 100, 8_000));
         let to = (at + 1) % 3;
@@ -86,21 +86,21 @@ fn a_task_that_is_moved_goes_on_until_the_other_is_ready() {
 }
 
 #[test]
-fn a_task_stays_where_the_one_that_is_to_follow_it_is_never_ready() {
+fn a_task_stays_if_its_successor_never_becomes_ready() {
     for finding in [None, Some(Health::Unhealthy)] {
         let (mut town, at) = one(3, 3, checked(1, 100, 3_600_000));
         let to = (at + 1) % 3;
         move_to(&mut town, at, to);
         served(&mut town, "another", 10_000, |town| town.by_machine("one")[to] == 1);
         finding.into_iter().for_each(|health| town.world.find(to, "one", health));
-        served(&mut town, "it is given up", START_DEADLINE_MS, |town| town.by_machine("one")[to] == 0);
+        served(&mut town, "the move is abandoned", START_DEADLINE_MS, |town| town.by_machine("one")[to] == 0);
         town.run(10_000);
         assert_eq!((town.by_machine("one")[at], town.running("one")), (1, 1), "{finding:?}");
     }
 }
 
 #[test]
-fn a_machine_is_emptied_without_a_moment_in_which_nobody_serves() {
+fn a_drain_causes_no_downtime() {
     for seed in 1..=5 {
         for spec in [service(1, 100), checked(1, 100, 5_000)] {
             let (mut town, at) = one(seed, 3, spec);
@@ -113,9 +113,9 @@ fn a_machine_is_emptied_without_a_moment_in_which_nobody_serves() {
     }
 }
 
-/// The machine of the copy that was to follow is emptied, too, before that one is ready.
+/// The successor's machine is also drained before the successor is ready.
 #[test]
-fn machines_are_emptied_one_after_the_other_without_a_moment_in_which_nobody_serves() {
+fn consecutive_drains_cause_no_downtime() {
     for seed in 1..=5 {
         let (mut town, first) = one(seed, 4, checked(1, 100, 60_000));
         town.at = first;
@@ -133,17 +133,17 @@ fn machines_are_emptied_one_after_the_other_without_a_moment_in_which_nobody_ser
 }
 
 #[test]
-fn a_machine_is_emptied_though_there_is_no_room_elsewhere_or_nothing_gets_ready_there() {
+fn a_drain_finishes_even_if_no_successor_fits_or_becomes_ready() {
     for is_full in [true, false] {
         let (mut town, at) = one(4, 3, checked(1, 2_000, 3_600_000));
         if is_full {
-            // Each of the others has room for less than it needs, and the fillers do not fit beside it.
+            // The task then fits on no other machine, and the fillers do not fit on its own.
             town.deploy("filler", vec![("web", service(2, 3_000))]);
             town.wait("the fillers", 10_000, |town| town.running("filler") == 2);
         }
         town.at = at;
         town.ask(Request::Drain { on: true });
-        // Room may come free.
+        // The drain waits, because capacity may become free.
         let until = town.world.now_ms() + 25_000;
         served(&mut town, "a while", 26_000, |town| town.world.now_ms() >= until);
         let within_ms = if is_full { 20_000 } else { START_DEADLINE_MS };
@@ -157,27 +157,27 @@ fn a_machine_is_emptied_though_there_is_no_room_elsewhere_or_nothing_gets_ready_
 }
 
 #[test]
-fn what_must_not_run_twice_ends_before_it_is_started_elsewhere() {
+fn a_strict_singleton_stops_before_it_starts_elsewhere() {
     for seed in 1..=5 {
         let (mut town, at) = one(seed, 3, ServiceSpec { singleton: Singleton::Strict, ..service(1, 100) });
         town.at = at;
         town.ask(Request::Drain { on: true });
         let elsewhere = |town: &Town| town.running("one") == 1 && town.by_machine("one")[at] == 0;
-        // That two never run at once is watched in every world.
+        // The strict invariant checks that two copies never overlap.
         town.wait("it runs elsewhere", 60_000, elsewhere);
     }
 }
 
 #[test]
-fn a_run_is_not_repeated_because_its_machine_is_emptied() {
+fn a_drain_does_not_repeat_a_run() {
     for retries in [0, 1] {
         let run = ServiceSpec { restart: Restart::No, on_lost: OnLost::Retry(retries), ..service(1, 100) };
         let (mut town, at) = one(6, 3, run);
         town.at = at;
         town.ask(Request::Drain { on: true });
         town.run(40_000);
-        assert_eq!((town.by_machine("one")[at], town.running("one")), (1, 1), "it goes on to its end");
-        // The machine goes down in good order.
+        assert_eq!((town.by_machine("one")[at], town.running("one")), (1, 1), "the run continues");
+        // The machine shuts down gracefully.
         town.ask(Request::ShutDown);
         town.wait("its end", 10_000, |town| town.by_machine("one")[at] == 0);
         town.run(40_000);

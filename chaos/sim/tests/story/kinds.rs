@@ -1,5 +1,5 @@
-//! Kinds of service and how they are changed: arrays, graphs, schedules, one on each machine, rollouts; and the death of
-//! their stewards.
+//! Tests the kinds of service and their updates: arrays, dependency graphs, schedules, global services and rollouts,
+//! including the death of their stewards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use rialto_sim::invariants::{cron, rollout};
 use rialto_sim::network::Weather;
 use rialto_sim::{Plant, World};
 
-/// A cluster that has been founded, and a person at its first machine.
+/// A formed cluster with a client on its first running machine.
 struct Town {
     world: World,
     asked: u64,
@@ -43,7 +43,7 @@ impl Town {
         machine.brain.as_ref().map(|brain| brain.view(machine.now(self.world.now_us)))
     }
 
-    /// A machine that runs, for questions.
+    /// Returns the view of a running machine.
     fn reader(&self) -> View<'_> {
         (0..self.world.machines.len()).find_map(|at| self.view(at)).expect("some machine runs")
     }
@@ -97,7 +97,7 @@ impl Town {
         rollout::running(&self.world, app, service)
     }
 
-    /// How many containers each task of a service has had.
+    /// Counts the containers that each task of a service has had.
     fn runs(&self, app: &str, service: &str) -> BTreeMap<String, usize> {
         let all = self.world.promises.history.all();
         let of = all.filter(|(task, _)| task.app.name == app && task.service == service);
@@ -115,7 +115,7 @@ impl Town {
         self.world.machines.iter().position(|machine| machine.name == name).expect("it is one of them")
     }
 
-    /// How many of a service's containers run a version.
+    /// Counts the containers that run a version.
     fn of_version(&self, version: &str) -> usize {
         let live = self.world.machines.iter().flat_map(|machine| machine.executor.live.values());
         let of = |one: &&rialto_sim::executor::Container| {
@@ -151,7 +151,7 @@ fn after(names: &[&str]) -> Dependencies {
 }
 
 #[test]
-fn an_array_runs_so_many_at_once_and_each_task_once() {
+fn an_array_respects_its_parallelism_and_runs_each_task_once() {
     let mut town = Town::new(1, 3);
     let array = ServiceSpec { batch: Batch { parallelism: 4, ..Batch::default() }, ..batch(30, &["sleep", "400"]) };
     town.deploy("load", vec![("work", array)]);
@@ -170,7 +170,7 @@ fn an_array_runs_so_many_at_once_and_each_task_once() {
 #[test]
 fn a_batch_that_is_deployed_again_runs_again() {
     let mut town = Town::new(16, 3);
-    // The third is as the first was, whose run and outcome are still known.
+    // The third version equals the first, whose run and outcome are still recorded.
     for (before, version) in ["1", "2", "1"].into_iter().enumerate() {
         let environment = [("VERSION".to_string(), version.to_string())].into();
         let work = ServiceSpec { environment, ..batch(1, &["sleep", "200"]) };
@@ -183,7 +183,7 @@ fn a_batch_that_is_deployed_again_runs_again() {
 }
 
 #[test]
-fn what_fails_is_tried_so_often_and_a_deadline_is_a_failure() {
+fn retries_are_limited_and_a_missed_deadline_is_a_failure() {
     let mut town = Town::new(2, 3);
     let retried = ServiceSpec { batch: Batch { retries: Some(2), ..Batch::default() }, ..batch(1, &["fail", "3"]) };
     let late = Batch { retries: Some(1), deadline_ms: Some(700), ..Batch::default() };
@@ -195,7 +195,7 @@ fn what_fails_is_tried_so_often_and_a_deadline_is_a_failure() {
     let codes: BTreeSet<Option<i32>> =
         town.reader().tasks(&TaskFilter::default()).iter().map(|row| row.exit_code).collect();
     assert_eq!(codes, BTreeSet::from([Some(3), Some(124)]));
-    // It has ended for good, whoever is the steward.
+    // The failure is final, even under a new steward.
     let steward = town.steward("load");
     town.world.crash(steward, true);
     town.run(40_000);
@@ -219,7 +219,7 @@ fn a_graph_goes_on_under_the_next_steward() {
 }
 
 #[test]
-fn a_graph_waits_for_what_failed_and_says_so() {
+fn a_graph_waits_for_a_failed_dependency_and_explains_it() {
     let mut town = Town::new(4, 3);
     let load = ServiceSpec { depends_on: after(&["extract"]), ..batch(1, &["true"]) };
     town.deploy("pipeline", vec![("extract", batch(1, &["fail", "3"])), ("load", load)]);
@@ -234,7 +234,7 @@ fn a_graph_waits_for_what_failed_and_says_so() {
     assert!(told.iter().any(|why| why.contains("extract.1 ended with code 3")), "{told:?}");
 }
 
-/// Ten layers of ten services, of ten tasks each; each service waits for two of the layer before it.
+/// Ten layers of ten services with ten tasks each. Each service depends on two of the previous layer.
 #[test]
 fn a_graph_of_a_thousand_tasks_costs_little() {
     let mut town = Town::new(5, 3);
@@ -256,20 +256,20 @@ fn a_graph_of_a_thousand_tasks_costs_little() {
     let took = town.wait("the last layer", 120_000, done);
     town.run(3_000);
     let spent = cpu_ms() - began;
-    println!("1000 tasks in ten layers: {took} ms of virtual time, {spent} ms of processor time for three peers");
+    println!("1000 tasks in ten layers: {took} ms of simulated time, {spent} ms of CPU time for three peers");
     assert!(town.world.promises.history.all().all(|(_, runs)| runs.len() == 1));
-    // Machines that share their cores with others' builds take longer: the figure is what is printed.
+    // The limit is generous, because shared machines are slower. The printed value is the measurement.
     assert!(spent < 3_000, "{spent} ms for 1000 tasks");
 }
 
-/// Processor time of this thread, ms (proc(5)): other tests run beside it.
+/// Returns this thread's CPU time in ms (see proc(5)), which excludes concurrent tests.
 fn cpu_ms() -> u64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     stat.split_whitespace().next().and_then(|ns| ns.parse::<u64>().ok()).unwrap_or(0) / 1_000_000
 }
 
 #[test]
-fn one_runs_on_each_machine_new_ones_included() {
+fn a_global_service_runs_on_each_machine_including_new_ones() {
     let mut town = Town::new(6, 4);
     // The last machine leaves, and joins again later with an empty disk.
     let agent = ServiceSpec { mode: Mode::Global, ..service(1, &["forever"]) };
@@ -309,7 +309,7 @@ fn machines_of_one_name_have_a_task_each_and_keep_it() {
         town.world.machines.iter().map(of).collect()
     };
     town.wait("one on each", 10_000, |town| on(town).iter().all(|slots| slots.len() == 1));
-    // One after the other comes back as another's namesake, whoever has the lower identity.
+    // Each machine in turn restarts with another's name, regardless of which has the lower peer ID.
     for (renamed, to) in [(0, 1), (2, 1)] {
         let name = format!("m{to}");
         let description = Description { name: name.clone(), ..town.world.machines[renamed].description() };
@@ -331,7 +331,7 @@ fn every_5_s(catch_up: CatchUp, overlap: Overlap) -> Schedule {
 }
 
 #[test]
-fn a_schedule_runs_each_instant_once() {
+fn a_schedule_runs_once_at_each_scheduled_time() {
     let mut town = Town::new(7, 3);
     let schedule = every_5_s(CatchUp::All, Overlap::Allow);
     let from = town.wall() + 100;
@@ -370,13 +370,13 @@ fn survives(plant: Option<Brained>) -> Vec<String> {
 }
 
 #[test]
-fn no_instant_is_forgotten_when_stewards_die_and_the_plant_that_forgets_is_seen() {
+fn no_scheduled_time_is_skipped_when_stewards_die_and_the_injected_bug_is_detected() {
     assert_eq!(survives(None), [""; 0]);
     assert!(survives(Some(Brained::ForgetInstants)).iter().any(|fault| fault.contains("was never run")));
 }
 
 #[test]
-fn both_sides_of_a_split_run_their_instants_and_the_log_says_which_ran_twice() {
+fn both_sides_of_a_partition_run_a_schedule_and_duplicates_are_logged() {
     let mut town = Town::new(9, 4);
     let schedule = every_5_s(CatchUp::All, Overlap::Allow);
     let from = town.wall() + 100;
@@ -402,7 +402,7 @@ fn both_sides_of_a_split_run_their_instants_and_the_log_says_which_ran_twice() {
 }
 
 #[test]
-fn runs_that_overlap_are_let_be_passed_over_or_replaced() {
+fn overlapping_runs_are_allowed_skipped_or_replaced() {
     for (overlap, most, least, live) in
         [(Overlap::Allow, 12, 10, 3), (Overlap::Forbid, 5, 3, 1), (Overlap::Replace, 12, 9, 1)]
     {
@@ -442,7 +442,7 @@ fn a_schedule_goes_on_without_the_machine_of_its_last_run() {
 }
 
 #[test]
-fn what_may_not_start_yet_takes_nobodys_place() {
+fn a_revision_with_unmet_dependencies_replaces_no_task() {
     let mut town = Town::new(18, 3);
     let web = |version: &str| ServiceSpec {
         depends_on: after(&["migrate"]),
@@ -459,7 +459,7 @@ fn what_may_not_start_yet_takes_nobodys_place() {
 }
 
 #[test]
-fn what_a_newer_one_waits_for_keeps_nothing_down() {
+fn old_tasks_are_restored_while_a_new_revision_waits_for_its_dependency() {
     let mut town = Town::new(22, 4);
     let web = |version: &str| ServiceSpec {
         depends_on: after(&["migrate"]),
@@ -474,7 +474,7 @@ fn what_a_newer_one_waits_for_keeps_nothing_down() {
     town.run(3_000);
     assert!(town.of_version("1") < 4, "some were there");
     town.wait("the first again", 60_000, |town| town.of_version("1") == 4);
-    // Its machine is emptied, and what was there goes on elsewhere.
+    // A drain also moves the old tasks elsewhere.
     town.world.ask(2, 9_999, Request::Drain { on: true });
     let stays = |town: &Town| town.world.machines[2].executor.live.is_empty() && town.of_version("1") == 4;
     town.wait("the first elsewhere", 120_000, stays);
@@ -482,7 +482,7 @@ fn what_a_newer_one_waits_for_keeps_nothing_down() {
 }
 
 #[test]
-fn a_run_can_be_asked_for_and_is_run_once() {
+fn a_manual_run_runs_once() {
     let mut town = Town::new(11, 3);
     let nightly = Schedule { cron: "@yearly".into(), ..Schedule::default() };
     let report = ServiceSpec { schedule: Some(nightly), ..batch(2, &["sleep", "100"]) };
@@ -497,11 +497,11 @@ fn a_run_can_be_asked_for_and_is_run_once() {
     town.run(20_000);
     let runs = town.runs("shop", "report");
     assert!(runs.len() == 2 && runs.keys().all(|slot| slot.starts_with('r')) && runs.values().all(|count| *count == 1));
-    assert!(town.runs("shop", "web").len() == 1, "what is kept up is not run once more");
+    assert!(town.runs("shop", "web").len() == 1, "a long-running service is not run again");
 }
 
 #[test]
-fn a_run_stays_as_large_as_it_began() {
+fn a_run_keeps_its_initial_size() {
     let mut town = Town::new(19, 3);
     let nightly = Schedule { since: town.wall(), ..every_5_s(CatchUp::All, Overlap::Allow) };
     let report = |replicas: u32| batch(replicas, &["sleep", "200"]);
@@ -530,7 +530,7 @@ fn pace(pace: Pace) -> RolloutPolicy {
     RolloutPolicy { update: Some(Pace { monitor_ms: 1_000, ..pace }), ..RolloutPolicy::default() }
 }
 
-/// Changes six tasks, two at a time; whether ever fewer than four ran, and whether its steward may die.
+/// Updates six tasks, two at a time, and fails if too few ever run. With `dies`, the steward dies during the rollout.
 fn changed(plant: Option<Brained>, order: Sequence, dies: bool) -> Result<(), String> {
     let mut town = Town::planted(12, 5, plant);
     let policy = pace(Pace { parallelism: 2, order, ..Pace::default() });
@@ -559,7 +559,7 @@ fn changed(plant: Option<Brained>, order: Sequence, dies: bool) -> Result<(), St
 }
 
 #[test]
-fn a_change_never_leaves_too_few_and_the_plant_that_does_is_seen() {
+fn a_rollout_keeps_enough_tasks_and_the_injected_bug_is_detected() {
     assert_eq!(changed(None, Sequence::StopFirst, false), Ok(()));
     assert_eq!(changed(None, Sequence::StartFirst, false), Ok(()));
     assert_eq!(changed(None, Sequence::StopFirst, true), Ok(()));
@@ -567,7 +567,7 @@ fn a_change_never_leaves_too_few_and_the_plant_that_does_is_seen() {
 }
 
 #[test]
-fn new_ones_that_are_not_fit_yet_are_no_more_than_may_change_at_once() {
+fn unhealthy_new_tasks_are_limited_by_the_parallelism() {
     for order in [Sequence::StartFirst, Sequence::StopFirst] {
         let mut town = Town::new(15, 5);
         let policy = pace(Pace { parallelism: 2, order, ..Pace::default() });
@@ -583,14 +583,14 @@ fn new_ones_that_are_not_fit_yet_are_no_more_than_may_change_at_once() {
 }
 
 #[test]
-fn canaries_wait_for_a_word_and_a_pause_holds() {
+fn canaries_wait_for_promotion_and_a_pause_holds() {
     let mut town = Town::new(13, 3);
     let policy = RolloutPolicy { canary: 2, ..pace(Pace { parallelism: 3, ..Pace::default() }) };
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
     town.wait("the first", 20_000, |town| town.of_version("1") == 6);
     town.deploy("shop", vec![("web", web("2", policy))]);
     town.wait("canaries", 20_000, |town| town.phase() == "canary");
-    // Longer than a change may go without headway: nobody makes any while a person thinks.
+    // This exceeds the progress deadline, which does not apply while a rollout waits for an operator.
     town.run(700_000);
     assert_eq!((town.of_version("2"), town.of_version("1")), (2, 4));
     town.order(OrderWord::Pause);
@@ -600,24 +600,24 @@ fn canaries_wait_for_a_word_and_a_pause_holds() {
     town.order(OrderWord::Promote);
     town.wait("all", 40_000, |town| town.of_version("2") == 6 && town.phase() == "done");
     town.order(OrderWord::Back);
-    town.wait("what was before", 60_000, |town| town.of_version("1") == 6 && town.phase() == "done");
+    town.wait("the previous version", 60_000, |town| town.of_version("1") == 6 && town.phase() == "done");
 }
 
 #[test]
-fn a_change_is_taken_back_before_its_steward_has_spoken_of_it() {
+fn a_rollout_can_be_rolled_back_before_its_steward_has_recorded_it() {
     let mut town = Town::new(24, 3);
     let policy = pace(Pace::default());
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
     town.wait("the first", 20_000, |town| town.of_version("1") == 6);
     town.run(5_000);
-    // Of the first change nothing but the document tells, of the next the last change does.
+    // The first rollback has only the document to go by. The second also has the previous rollout's record.
     for _ in 0..2 {
         town.deploy("shop", vec![("web", web("2", policy.clone()))]);
         let (app, service) = ("shop".to_string(), Some("web".to_string()));
         town.ask(|change, author| Request::Rollout { change, author, app, service, word: OrderWord::Back });
         let reads =
             |town: &Town| town.reader().app("shop").unwrap().spec.services["web"].environment["VERSION"].clone();
-        town.wait("what was before", 1_000, |town| reads(town) == "1");
+        town.wait("the previous version", 1_000, |town| reads(town) == "1");
         town.wait("all as before", 60_000, |town| town.of_version("1") == 6 && town.of_version("2") == 0);
         town.run(10_000);
         assert_eq!((town.of_version("1"), reads(&town)), (6, "1".to_string()));
@@ -625,7 +625,7 @@ fn a_change_is_taken_back_before_its_steward_has_spoken_of_it() {
 }
 
 #[test]
-fn what_is_lost_while_a_change_rests_comes_back_as_it_was() {
+fn tasks_lost_during_a_waiting_rollout_return_with_their_old_version() {
     let mut town = Town::new(20, 4);
     let policy = RolloutPolicy { canary: 1, ..pace(Pace::default()) };
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
@@ -645,7 +645,7 @@ fn what_is_lost_while_a_change_rests_comes_back_as_it_was() {
     town.run(5_000);
     let (old, new) = (town.of_version("1"), town.of_version("2"));
     assert!(new <= 1 && old >= 5, "{old} old and {new} new");
-    // Nor does the emptying of a machine wait for a person's word.
+    // A drain does not wait for promotion either.
     let full = (0..4).find(|at| *at != steward && *at != dies && has_old(&town, *at) > 0).expect("some are there");
     town.world.ask(full, 1_000, Request::Drain { on: true });
     town.wait("an empty machine", 60_000, |town| has_old(town, full) == 0);
@@ -654,7 +654,7 @@ fn what_is_lost_while_a_change_rests_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_machine_is_emptied_though_a_task_elsewhere_fails_again_and_again() {
+fn a_drain_finishes_although_a_task_elsewhere_keeps_failing() {
     let mut town = Town::new(22, 4);
     let policy = pace(Pace { failure_action: FailureAction::Pause, ..Pace::default() });
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
@@ -672,14 +672,14 @@ fn a_machine_is_emptied_though_a_task_elsewhere_fails_again_and_again() {
 }
 
 #[test]
-fn of_two_stewards_the_one_that_stays_has_the_last_word_of_a_change() {
+fn the_remaining_steward_decides_the_rollout_state_after_a_partition() {
     let mut town = Town::new(23, 4);
     let policy = pace(Pace { delay_ms: 4_000, ..Pace::default() });
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
     town.wait("the first", 20_000, |town| town.of_version("1") == 6);
     town.deploy("shop", vec![("web", web("2", policy))]);
     town.wait("one", 20_000, |town| town.of_version("2") >= 1);
-    // Both sides go on with it, each with a steward, and write how it stands.
+    // Each side continues the rollout with its own steward and records its state.
     for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
         town.world.network.cut(one, other);
         town.world.network.cut(other, one);
@@ -701,7 +701,7 @@ fn of_two_stewards_the_one_that_stays_has_the_last_word_of_a_change() {
         );
     }
     town.world.network.mend_all();
-    town.wait("one word of all", 120_000, |town| {
+    town.wait("all peers agree on the phase", 120_000, |town| {
         (0..4).all(|at| {
             let rows = town.view(at).and_then(|view| view.rollouts("shop")).unwrap_or_default();
             rows.first().is_some_and(|row| row.phase == "done")
@@ -710,9 +710,9 @@ fn of_two_stewards_the_one_that_stays_has_the_last_word_of_a_change() {
 }
 
 #[test]
-fn a_schedule_holds_from_when_most_clocks_say_it_was_deployed() {
+fn a_schedule_starts_at_the_deploy_time_of_the_majority_of_clocks() {
     let mut town = Town::new(24, 5);
-    // Whoever is asked first has a clock that is an hour behind.
+    // The peer that receives the deploy has a clock that is an hour behind.
     let at = 0;
     town.world.machines[at].wall_offset_ms = -3_600_000;
     town.run(20_000);
@@ -724,12 +724,12 @@ fn a_schedule_holds_from_when_most_clocks_say_it_was_deployed() {
 }
 
 #[test]
-fn what_is_deployed_again_has_a_change_of_its_own() {
+fn a_redeployed_revision_gets_a_fresh_rollout() {
     let mut town = Town::new(21, 3);
     let policy = pace(Pace { failure_action: FailureAction::Pause, ..Pace::default() });
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
     town.wait("the first", 20_000, |town| town.of_version("1") == 6);
-    // It fails for a while, as what needs something that is not there yet does.
+    // The revision fails for a while, like a service whose dependency is missing.
     let broken = |town: &mut Town, command: &[&str]| {
         let command = command.iter().map(ToString::to_string).collect();
         let broken = ServiceSpec { command, ..web("2", policy.clone()) };
@@ -740,16 +740,16 @@ fn what_is_deployed_again_has_a_change_of_its_own() {
     town.order(OrderWord::Pause);
     town.wait("a pause", 10_000, |town| town.phase() == "paused");
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("what was before", 60_000, |town| town.of_version("1") == 6 && town.phase() == "done");
+    town.wait("the previous version", 60_000, |town| town.of_version("1") == 6 && town.phase() == "done");
     broken(&mut town, &["fail", "3"]);
-    // Neither the pause nor the failures of the first time are taken for this one's.
+    // The first rollout's pause and failures do not carry over.
     town.wait("a failure of its own", 40_000, |town| town.of_version("1") == 5 && town.phase() == "failed");
     town.run(5_000);
     assert_eq!((town.of_version("1"), town.phase().as_str()), (5, "failed"));
 }
 
 #[test]
-fn what_fails_is_taken_back_or_stands_still() {
+fn a_failed_rollout_is_rolled_back_or_paused() {
     for (failure_action, phase, back) in [(FailureAction::Rollback, "done", 6), (FailureAction::Pause, "failed", 5)] {
         let mut town = Town::new(14, 3);
         let policy = pace(Pace { failure_action, ..Pace::default() });
@@ -774,7 +774,7 @@ fn what_fails_is_taken_back_or_stands_still() {
 }
 
 #[test]
-fn a_change_that_gets_nowhere_has_failed_though_its_file_says_nothing_of_changes() {
+fn a_stalled_rollout_fails_without_an_update_policy() {
     let mut town = Town::new(25, 4);
     let policy = RolloutPolicy { progress_deadline_ms: Some(30_000), ..RolloutPolicy::default() };
     town.deploy("shop", vec![("web", web("1", policy.clone()))]);
@@ -784,9 +784,9 @@ fn a_change_that_gets_nowhere_has_failed_though_its_file_says_nothing_of_changes
     town.run(25_000);
     assert_eq!(town.phase(), "going");
     town.wait("its deadline", 15_000, |town| town.phase() == "failed");
-    // Others have to hear of it before its steward dies.
+    // The other peers must receive the failure before the steward dies.
     town.run(1_000);
-    // Whoever is the steward then does not begin anew, and what is lost comes back as it was.
+    // The next steward does not restart the rollout, and lost tasks return with their old version.
     let left = town.of_version("1");
     let steward = town.steward("shop");
     town.world.crash(steward, true);
@@ -796,7 +796,7 @@ fn a_change_that_gets_nowhere_has_failed_though_its_file_says_nothing_of_changes
 }
 
 #[test]
-fn everybody_has_the_same_log_and_it_outlives_who_wrote_it() {
+fn all_peers_have_the_same_event_log_and_it_outlives_its_writer() {
     let mut town = Town::new(15, 3);
     town.deploy("shop", vec![("web", web("1", RolloutPolicy::default()))]);
     town.run(10_000);
@@ -812,14 +812,14 @@ fn everybody_has_the_same_log_and_it_outlives_who_wrote_it() {
 }
 
 #[test]
-fn what_is_found_out_late_of_an_image_restarts_nothing() {
+fn resolving_an_image_digest_late_restarts_nothing() {
     const NAME: &str = "r.example/web:1";
     let mut town = Town::new(25, 3);
     let web = |replicas| ServiceSpec { image: NAME.into(), ..service(replicas, &["forever"]) };
     let app = |replicas| AppSpec { services: [("web".to_string(), web(replicas))].into(), single_run: false };
     let asked = |town: &Town, anew| town.reader().names_to_ask("shop", &app(3), anew).len();
-    assert_eq!(asked(&town, false), 1, "a registry may know what nobody here does");
-    // It did not answer.
+    assert_eq!(asked(&town, false), 1, "a registry may know a digest that no peer knows");
+    // The registry did not respond.
     town.deploy("shop", vec![("web", web(3))]);
     town.wait("three tasks", 20_000, |town| town.running("shop", "web") == 3);
     town.run(2_000);
@@ -837,7 +837,7 @@ fn what_is_found_out_late_of_an_image_restarts_nothing() {
     town.deploy("shop", vec![("web", web(3))]);
     town.run(10_000);
     assert!(town.runs("shop", "web").values().all(|runs| *runs == 1), "{:?}", town.all());
-    // Somebody brings in another one of that name: what joins the first ones is as they are.
+    // Another image with this name is imported. New replicas still use the digest of the existing ones.
     town.ask(|_, _| image("sha256:02", true));
     town.run(2_000);
     town.deploy("shop", vec![("web", web(5))]);
@@ -845,7 +845,7 @@ fn what_is_found_out_late_of_an_image_restarts_nothing() {
     let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let others = live.filter(|one| one.spec.image_digest.as_deref().is_some_and(|digest| digest != PULLED)).count();
     assert_eq!((others, town.runs("shop", "web").len()), (0, 5));
-    // Asked for anew the name changes an app only where it means something else than what runs.
+    // Resolving the name again changes the app only if the digest differs from the running one.
     let told = |digest: &str| {
         let told = [(NAME.to_string(), digest.to_string())].into();
         town.reader().with_told("shop", app(5), true, &told).services["web"].image_digest.clone()

@@ -1,12 +1,12 @@
-//! Machines that are gone for good. Their claims say for ever that their tasks run, for nobody else writes them; once
-//! others have followed, nothing goes by that.
+//! Tests permanently lost machines. Only a machine writes its own claims, so they show its tasks as running forever.
+//! Once the tasks are replaced, no decision may rely on those claims.
 
 use rialto_protocol::model::{FailureAction, Pace, Placement, RolloutPolicy, ServiceSpec};
 use rialto_sim::town::{Town, service};
 
 const APP: &str = "shop";
 
-/// A machine is lost for good when all know that it runs a task; which one.
+/// Permanently kills a machine after all peers know that it runs a task. Returns its index.
 fn lose_one(town: &mut Town) -> usize {
     town.run(1_000);
     let lost = town.by_machine(APP).iter().position(|count| *count > 0).expect("it runs somewhere");
@@ -15,14 +15,14 @@ fn lose_one(town: &mut Town) -> usize {
     lost
 }
 
-/// The versions that run.
+/// Lists the versions of the running tasks.
 fn versions(town: &Town) -> Vec<String> {
     let live = (0..town.world.machines.len()).flat_map(|at| town.containers(at, APP));
     live.filter_map(|one| one.spec.environment.get("VERSION").cloned()).collect()
 }
 
 #[test]
-fn a_change_that_fails_brings_back_what_ran_last() {
+fn a_failed_rollout_restores_the_revision_that_ran_last() {
     let pace = Pace { failure_action: FailureAction::Rollback, ..Pace::default() };
     let rollout = RolloutPolicy { update: Some(pace), ..RolloutPolicy::default() };
     let db = |version: &str, command: &[&str]| {
@@ -30,7 +30,7 @@ fn a_change_that_fails_brings_back_what_ran_last() {
         let command = command.iter().map(ToString::to_string).collect();
         vec![("db", ServiceSpec { environment, command, rollout: rollout.clone(), ..service(1, 100) })]
     };
-    // Of two revisions either may be found first.
+    // Either of two revisions may sort first.
     for [first, last] in [["1", "2"], ["2", "1"]] {
         let mut town = Town::new(41, 4);
         town.deploy(APP, db(first, &["forever"]));
@@ -39,7 +39,7 @@ fn a_change_that_fails_brings_back_what_ran_last() {
         town.wait("another copy", 60_000, |town| versions(town) == [first]);
         town.deploy(APP, db(last, &["forever"]));
         town.wait("the last", 60_000, |town| versions(town) == [last]);
-        // It was watched for long enough.
+        // Wait for the monitoring period to end.
         town.run(10_000);
         town.deploy(APP, db("3", &["fail", "3"]));
         town.run(40_000);
@@ -51,7 +51,7 @@ fn a_change_that_fails_brings_back_what_ran_last() {
 }
 
 #[test]
-fn a_task_is_replaced_where_none_is_left() {
+fn a_task_is_replaced_in_the_rack_that_lost_it() {
     for seed in 1..=5 {
         let mut town = Town::new(seed, 6);
         // Racks r0, r1 and r2 have two machines each.

@@ -1,4 +1,4 @@
-//! The market's orders: who goes first, who has to leave, who starts together, and who may be beside whom.
+//! Tests placement by the market: priority order, preemption, gangs, spread and anti-affinity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ fn of_priority(priority: i32, service: ServiceSpec) -> ServiceSpec {
 }
 
 #[test]
-fn work_of_a_much_higher_priority_takes_the_room_of_what_runs_and_gives_it_back() {
+fn a_much_higher_priority_preempts_and_the_victims_return() {
     for seed in 1..=5 {
         let mut town = Town::new(seed, 3);
         town.deploy("low", vec![("web", service(12, 1_000))]);
@@ -22,14 +22,18 @@ fn work_of_a_much_higher_priority_takes_the_room_of_what_runs_and_gives_it_back(
         town.deploy("high", vec![("web", of_priority(10, service(3, 2_000)))]);
         let took = town.wait("the high ones", 15_000, |town| town.running("high") == 3);
         town.run(3_000);
-        assert_eq!((town.running("low"), town.running("high")), (6, 3), "no more had to go, seed {seed}, {took} ms");
+        assert_eq!(
+            (town.running("low"), town.running("high")),
+            (6, 3),
+            "no extra task was preempted, seed {seed}, {took} ms"
+        );
         town.scale("high", 0);
         town.wait("the low ones again", 30_000, |town| town.running("low") == 12);
     }
 }
 
 #[test]
-fn who_waits_for_room_that_another_still_leaves_is_not_robbed_of_it() {
+fn capacity_that_is_still_being_freed_goes_to_the_highest_priority() {
     for seed in 1..=10 {
         let mut town = Town::new(seed, 3);
         let slow = |priority| ServiceSpec { stop_grace_ms: Some(10_000), ..of_priority(priority, service(3, 4_000)) };
@@ -44,7 +48,7 @@ fn who_waits_for_room_that_another_still_leaves_is_not_robbed_of_it() {
 }
 
 #[test]
-fn what_may_run_only_once_leaves_its_room_to_nobody() {
+fn a_run_without_retries_is_never_preempted() {
     for retries in [0, 1] {
         let mut town = Town::new(13, 3);
         let run = ServiceSpec { restart: Restart::No, on_lost: OnLost::Retry(retries), ..service(3, 4_000) };
@@ -66,7 +70,11 @@ fn a_little_more_priority_only_orders_the_queue() {
         town.run(2_000);
         town.deploy("later", vec![("web", of_priority(9, service(2, 1_000)))]);
         town.run(12_000);
-        assert_eq!((town.running("first"), town.running("later")), (0, 0), "nobody is ended for nine more");
+        assert_eq!(
+            (town.running("first"), town.running("later")),
+            (0, 0),
+            "a priority difference of nine does not preempt"
+        );
         for (left, later, first) in [(11, 1, 0), (10, 2, 0), (9, 2, 1), (8, 2, 2)] {
             town.scale("filler", left);
             town.wait("the next", 5_000, |town| town.running("later") + town.running("first") == later + first);
@@ -76,7 +84,7 @@ fn a_little_more_priority_only_orders_the_queue() {
 }
 
 #[test]
-fn of_the_same_priority_who_waits_longer_goes_first() {
+fn at_equal_priority_the_oldest_pending_task_goes_first() {
     let mut town = Town::new(3, 3);
     town.deploy("filler", vec![("web", service(12, 1_000))]);
     town.wait("the machines to be full", 10_000, |town| town.running("filler") == 12);
@@ -102,14 +110,14 @@ fn a_gang_starts_whole_or_not_at_all() {
         town.wait("the filler", 10_000, |town| town.running("filler") == 4);
         town.deploy("gang", vec![("work", ServiceSpec { gang: true, ..service(10, 1_000) })]);
         town.run(20_000);
-        assert_eq!(town.all().get("gang"), None, "eight have room, ten are wanted");
+        assert_eq!(town.all().get("gang"), None, "eight tasks fit, ten are needed");
         town.scale("filler", 2);
         town.wait("the gang", 15_000, |town| town.running("gang") == 10);
     }
 }
 
 #[test]
-fn a_gang_of_one_on_each_machine_asks_as_many_machines() {
+fn a_gang_with_one_task_per_machine_solicits_enough_machines() {
     let mut town = Town::new(6, 20);
     let placement = Placement { max_per_machine: 1, ..Placement::default() };
     town.deploy("gang", vec![("work", ServiceSpec { gang: true, placement, ..service(15, 100) })]);
@@ -128,14 +136,14 @@ fn a_gang_that_was_stopped_comes_back_whole_or_not_at_all() {
         town.wait("the filler", 15_000, |town| town.running("filler") == 7);
         town.scale("gang", 8);
         town.run(20_000);
-        assert_eq!(town.all().get("gang"), None, "five have room, eight are wanted");
+        assert_eq!(town.all().get("gang"), None, "five tasks fit, eight are needed");
         town.scale("filler", 4);
         town.wait("the gang again", 30_000, |town| town.running("gang") == 8);
     }
 }
 
 #[test]
-fn of_two_gangs_with_room_for_one_one_runs_and_then_the_other() {
+fn two_gangs_with_capacity_for_one_run_in_sequence() {
     for seed in 1..=10 {
         let mut town = Town::new(seed, 4);
         for app in ["one", "two"] {
@@ -151,7 +159,7 @@ fn of_two_gangs_with_room_for_one_one_runs_and_then_the_other() {
 }
 
 #[test]
-fn a_gang_of_higher_priority_takes_its_room_whole() {
+fn a_gang_of_higher_priority_preempts_for_all_its_tasks() {
     let mut town = Town::new(4, 3);
     town.deploy("low", vec![("web", service(12, 1_000))]);
     town.wait("the low ones", 10_000, |town| town.running("low") == 12);
@@ -162,7 +170,7 @@ fn a_gang_of_higher_priority_takes_its_room_whole() {
 }
 
 #[test]
-fn a_gang_takes_the_room_that_is_free_and_of_others_what_it_lacks() {
+fn a_gang_uses_free_capacity_and_preempts_only_for_the_rest() {
     for seed in 1..=5 {
         let mut town = Town::new(seed, 3);
         town.deploy("low", vec![("web", service(9, 1_000))]);
@@ -170,15 +178,15 @@ fn a_gang_takes_the_room_that_is_free_and_of_others_what_it_lacks() {
         town.deploy("gang", vec![("work", ServiceSpec { gang: true, ..of_priority(50, service(6, 1_000)) })]);
         town.wait("the gang", 20_000, |town| town.running("gang") == 6);
         town.run(3_000);
-        assert_eq!(town.running("low"), 6, "seed {seed}: no more had to go");
+        assert_eq!(town.running("low"), 6, "seed {seed}: no extra task was preempted");
     }
 }
 
 #[test]
-fn who_may_preempt_asks_where_somebody_can_be_preempted() {
+fn a_preempting_task_solicits_machines_with_preemptible_tasks() {
     for seed in 1..=3 {
         let mut town = Town::new(seed, 20);
-        // Ten machines with some room, whose tasks may not be ended for it, and ten without any, whose may.
+        // Ten machines have some free capacity but no preemptible task. Ten are full of preemptible tasks.
         let alone = Placement { max_per_machine: 1, ..Placement::default() };
         let one_each = |cpu_millis| ServiceSpec { placement: alone.clone(), ..service(10, cpu_millis) };
         town.deploy("firm", vec![("web", of_priority(50, one_each(3_000)))]);
@@ -201,7 +209,7 @@ fn a_service_on_many_machines_is_placed_without_pauses() {
 }
 
 #[test]
-fn a_machine_offers_its_room_to_the_service_that_lacks_it_there() {
+fn a_machine_offers_freed_capacity_to_a_pending_global_service() {
     let mut town = Town::new(8, 3);
     town.deploy("filler", vec![("web", service(12, 1_000))]);
     town.wait("the machines to be full", 10_000, |town| town.running("filler") == 12);
@@ -235,7 +243,7 @@ fn a_member_that_is_lost_is_replaced_alone_and_a_new_revision_changes_all() {
 }
 
 #[test]
-fn tasks_are_spread_over_labels_and_no_more_are_on_one_machine_than_may_be() {
+fn tasks_spread_over_labels_and_respect_the_limit_per_machine() {
     let mut town = Town::new(6, 6);
     let spread = Placement { spread: vec!["rack".into()], ..Placement::default() };
     town.deploy("spread", vec![("web", ServiceSpec { placement: spread, ..service(6, 100) })]);
@@ -249,7 +257,7 @@ fn tasks_are_spread_over_labels_and_no_more_are_on_one_machine_than_may_be() {
 }
 
 #[test]
-fn services_that_are_to_be_apart_are_whoever_comes_first() {
+fn anti_affinity_holds_in_either_deploy_order() {
     for order in [["db", "web"], ["web", "db"]] {
         let mut town = Town::new(7, 3);
         let apart = Placement { apart_from: vec!["db".into()], ..Placement::default() };
@@ -260,7 +268,7 @@ fn services_that_are_to_be_apart_are_whoever_comes_first() {
         let count = if order[0] == "db" { 1 } else { 6 };
         town.wait("the first", 10_000, |town| town.running("shop") == count);
         if order[0] == "web" {
-            // Where the others are everywhere, one has to go before the last can come.
+            // If `web` runs on every machine, it must shrink before `db` fits.
             services.get_mut("web").unwrap().replicas = 2;
         }
         town.deploy("shop", services.clone().into_iter().collect());
@@ -275,7 +283,7 @@ fn services_that_are_to_be_apart_are_whoever_comes_first() {
 }
 
 #[test]
-fn the_replacement_stays_where_that_is_wanted() {
+fn on_heal_decides_which_copy_stays() {
     for (on_heal, stays) in [(OnHeal::KeepOriginal, true), (OnHeal::KeepReplacement, false)] {
         let mut town = Town::new(8, 5);
         let one = ServiceSpec { on_heal, ..service(1, 100) };
@@ -293,7 +301,7 @@ fn the_replacement_stays_where_that_is_wanted() {
         town.wait("one of them to go", 60_000, |town| town.running("one") == 1);
         let after = town.by_machine("one");
         assert_eq!(after[at] == 1, stays, "{before:?} {after:?}");
-        // The log says where both were, and which of them stayed.
+        // The event log records both placements and the copy that stayed.
         town.run(3_000);
         let machine = &town.world.machines[at];
         let events = machine.brain.as_ref().unwrap().view(machine.now(town.world.now_us)).events("one");
@@ -309,7 +317,7 @@ fn the_replacement_stays_where_that_is_wanted() {
 }
 
 #[test]
-fn a_task_ends_on_a_machine_that_hears_nobody_where_that_is_wanted() {
+fn an_isolated_machine_stops_tasks_with_an_isolation_timeout() {
     let mut town = Town::new(9, 5);
     let wary = ServiceSpec { stop_when_isolated_ms: Some(20_000), ..service(5, 100) };
     town.deploy("wary", vec![("web", wary)]);
@@ -324,14 +332,14 @@ fn a_task_ends_on_a_machine_that_hears_nobody_where_that_is_wanted() {
     assert!(town.by_machine("wary")[0] >= 1);
     town.wait("it to end", 30_000, |town| town.by_machine("wary")[0] == 0);
     town.run(70_000);
-    assert_eq!(town.by_machine("wary")[0], 0, "nor does it come back while nobody is heard");
+    assert_eq!(town.by_machine("wary")[0], 0, "the task stays stopped while the machine is isolated");
     assert!(town.by_machine("brave")[0] >= 1);
     town.world.network.mend_all();
     town.wait("as it was", 60_000, |town| town.running("wary") == 5 && town.running("brave") == 5);
 }
 
 #[test]
-fn batches_of_all_priorities_are_done_in_the_end_however_often_they_preempt_each_other() {
+fn batches_of_all_priorities_finish_despite_preemption() {
     for seed in 1..=5 {
         let mut town = Town::new(seed, 3);
         town.world.network.weather.loss = 0.05;
@@ -355,9 +363,9 @@ fn batches_of_all_priorities_are_done_in_the_end_however_often_they_preempt_each
     }
 }
 
-/// As where the image is only with machines that this one does not reach.
+/// This happens, for example, if only unreachable machines have the image.
 #[test]
-fn what_a_machine_could_not_start_is_tried_on_another() {
+fn a_task_that_fails_to_start_is_tried_on_another_machine() {
     for able in 0..4 {
         let mut town = Town::new(11, 4);
         for (at, machine) in town.world.machines.iter_mut().enumerate() {
@@ -369,23 +377,23 @@ fn what_a_machine_could_not_start_is_tried_on_another() {
 }
 
 #[test]
-fn a_machine_without_room_on_its_disk_gets_nothing_until_it_has_some() {
+fn a_machine_with_a_full_disk_gets_no_tasks_until_it_has_space() {
     for seed in 1..=5 {
         let mut town = Town::new(seed, 2);
         town.world.machines[1].short = true;
-        // It has measured that, and its steward knows no room elsewhere.
+        // Let the machine detect its full disk.
         town.run(6_000);
         town.deploy("shop", vec![("web", service(6, 1_000))]);
         town.wait("four run on the other", 10_000, |town| town.by_machine("shop") == [4, 0]);
         town.run(5_000);
         assert_eq!(town.by_machine("shop"), [4, 0], "seed {seed}");
         town.world.machines[1].short = false;
-        town.wait("the rest has room", 10_000, |town| town.by_machine("shop") == [4, 2]);
+        town.wait("the remaining tasks are placed", 10_000, |town| town.by_machine("shop") == [4, 2]);
     }
 }
 
 #[test]
-fn where_tasks_have_no_addresses_each_machine_has_a_published_port_once() {
+fn without_task_addresses_a_published_port_allows_one_task_per_machine() {
     let mut town = Town::new(12, 2);
     for at in [1, 0] {
         town.at = at;
@@ -403,7 +411,7 @@ fn where_tasks_have_no_addresses_each_machine_has_a_published_port_once() {
 }
 
 #[test]
-fn who_is_slow_to_answer_delays_nobody_elses_task() {
+fn a_slow_bidder_does_not_delay_placement() {
     for seed in 1..=5 {
         let mut town = Town::new(seed, 4);
         town.deploy("shop", vec![("web", service(0, 100))]);

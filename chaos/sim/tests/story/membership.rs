@@ -1,4 +1,4 @@
-//! Membership with the whole brain around it: what it says of others, and what it holds back.
+//! Tests membership inside the whole brain: the status of other machines, and the mass-failure guard.
 
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
@@ -6,12 +6,12 @@ use rialto_protocol::model::{AppSpec, Placement, Resources, ServiceSpec};
 use rialto_sim::World;
 use rialto_sim::town::{Town, service};
 
-/// Everybody has found everybody by then, ms.
+/// The time by which all peers see each other, in ms.
 const FOUND_MS: u64 = 30_000;
-/// A death has been found out and would be replaced by then, ms.
+/// The time by which a death is detected and replacement would begin, in ms.
 const LOST_MS: u64 = 12_000;
 
-/// A cluster in which all see each other.
+/// Forms a cluster in which all peers see each other.
 fn founded(seed: u64, machines: usize) -> World {
     let mut world = World::new(seed, machines);
     world.start(0);
@@ -33,10 +33,10 @@ fn drain(world: &mut World, machine: usize) {
     world.run_until(world.now_ms() + 1_000);
 }
 
-/// What a stolen key wrote counts for nobody. What others have built upon its changes of apps stays all the same, also for
-/// who starts anew.
+/// All peers ignore the records of a stolen key. App changes that others built on its changes still remain, even after
+/// a restart.
 #[test]
-fn what_others_built_upon_the_changes_of_a_stolen_key_stays() {
+fn changes_built_on_those_of_a_stolen_key_remain() {
     let mut world = founded(7, 4);
     let thief = world.machines[2].id;
     let last = world.machines[0].brain.as_ref().map(|brain| brain.complete(&thief));
@@ -69,7 +69,7 @@ fn what_others_built_upon_the_changes_of_a_stolen_key_stays() {
 }
 
 #[test]
-fn a_machine_that_drains_and_is_there_keeps_the_gate_open() {
+fn a_live_draining_machine_counts_against_a_mass_failure() {
     for seed in 1..=4 {
         for (draining, dead, left) in [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 0, 1), (2, 1, 0)] {
             let mut world = founded(seed, 3);
@@ -83,7 +83,7 @@ fn a_machine_that_drains_and_is_there_keeps_the_gate_open() {
 }
 
 #[test]
-fn machines_that_drained_and_went_are_no_storm() {
+fn drained_machines_that_leave_are_no_mass_failure() {
     for seed in 1..=4 {
         let mut world = founded(seed, 5);
         (1..4).for_each(|machine| drain(&mut world, machine));
@@ -93,7 +93,7 @@ fn machines_that_drained_and_went_are_no_storm() {
             let (seen, held_ms) = view(&world, at, |view| (view.members_seen(), view.status().holding_back_ms));
             assert_eq!((seen, held_ms), (2, None), "seed {seed}");
         }
-        // Three of five that had not said so would have been one.
+        // Without the drain, losing three of five is a mass failure.
         let mut world = founded(seed, 5);
         (1..4).for_each(|machine| world.crash(machine, true));
         world.run_until(world.now_ms() + LOST_MS);
@@ -101,9 +101,10 @@ fn machines_that_drained_and_went_are_no_storm() {
     }
 }
 
-/// Over a fifth of ten or more: perhaps more are about to go. What waits for its machine anyway is not held back.
+/// Losing over a fifth of ten or more machines suggests further losses. Tasks that wait for their machine anyway are
+/// not counted as held back.
 #[test]
-fn what_a_great_loss_holds_back_is_told() {
+fn replacements_held_after_a_mass_failure_are_reported() {
     let mut town = Town::new(1, 12);
     let placement = Placement { max_per_machine: 1, ..Placement::default() };
     let patient = ServiceSpec { lost_after_ms: Some(600_000), placement, ..service(12, 10) };
@@ -130,10 +131,10 @@ fn what_a_great_loss_holds_back_is_told() {
     town.wait("the others", 60_000, |town| town.running("shop") == 24);
 }
 
-/// Everybody says the same of a clock, the machine itself included. Of sixteen machines about half are neighbours of one,
-/// and it knows by their own word what it knows of the others.
+/// All peers report the same offset for a clock, including its own machine. With sixteen machines, a peer measures only
+/// its neighbours, about half, and learns the other offsets from their reports.
 #[test]
-fn a_clock_that_is_off_is_named_with_its_offset() {
+fn a_skewed_clock_is_reported_with_its_offset() {
     for (seed, machines, off_ms, late_ms) in
         [(1, 4, 3_600_000, 5), (2, 4, -45_000, 5), (3, 4, 0, 5), (4, 16, 3_600_000, 50), (5, 16, -5_000, 50)]
     {
@@ -144,9 +145,9 @@ fn a_clock_that_is_off_is_named_with_its_offset() {
             for row in view(&world, at, |view| view.machines()) {
                 let expected = if row.name == "m2" { off_ms } else { 0 };
                 match row.clock_offset_ms {
-                    None => assert!(machines > 4 && expected == 0, "m{at} says nothing of {}", row.name),
+                    None => assert!(machines > 4 && expected == 0, "m{at} reports no offset for {}", row.name),
                     Some(found) => {
-                        assert!((found - expected).abs() <= late_ms, "m{at} says {found} of {}", row.name);
+                        assert!((found - expected).abs() <= late_ms, "m{at} reports {found} for {}", row.name);
                     }
                 }
             }

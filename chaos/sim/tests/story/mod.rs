@@ -1,4 +1,4 @@
-//! Each file tells of one part of the brain.
+//! The test modules, one for each area of the brain's behaviour.
 
 mod awards;
 mod changes;

@@ -1,4 +1,4 @@
-//! Load is evened out on request, and never fewer tasks run than are wanted.
+//! Tests rebalancing: load is evened out on request, and the number of running tasks never drops.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn running(world: &World, at: usize) -> Vec<(String, String)> {
     rows.into_iter().filter(|row| row.state == "running").map(|row| (row.task, row.machine.unwrap())).collect()
 }
 
-/// A step of the world, in which nothing may break, and every task of the app goes on running.
+/// Advances the world, and asserts that no invariant is violated and that all tasks keep running.
 fn pass(world: &mut World, ms: u64, tasks: usize) {
     for _ in 0..ms / 50 {
         world.run_until(world.now_ms() + 50);
@@ -65,15 +65,15 @@ fn deploy_all(world: &mut World, services: BTreeMap<String, ServiceSpec>) {
 }
 
 #[test]
-fn a_newcomer_gets_its_share_while_everything_runs_on() {
+fn a_new_machine_gets_its_share_without_downtime() {
     for seed in 1..=5 {
         let mut world = cluster(seed, 3, 2);
         deploy(&mut world, Restart::Always, 12);
         assert_eq!(running(&world, 0).len(), 12, "SEED={seed}");
-        assert_eq!(view(&world, 0, |view| view.rebalance().0.moves), [], "SEED={seed}: even as it is");
+        assert_eq!(view(&world, 0, |view| view.rebalance().0.moves), [], "SEED={seed}: the load is already even");
         world.join(2, world.now_ms());
         pass(&mut world, 10_000, 12);
-        // Whoever is asked, here one that may not be the steward.
+        // Any peer can plan, not only the steward.
         let (told, orders) = view(&world, 2, |view| view.rebalance());
         assert_eq!((told.moves.len(), told.before.emptiest_permille), (4, 0), "SEED={seed}: {told:?}");
         pass(&mut world, 2_000, 12);
@@ -89,14 +89,14 @@ fn a_newcomer_gets_its_share_while_everything_runs_on() {
 }
 
 #[test]
-fn a_move_that_finds_no_room_leaves_all_as_it_was() {
+fn a_move_that_does_not_fit_changes_nothing() {
     let mut world = cluster(3, 3, 2);
     deploy(&mut world, Restart::Always, 12);
     world.join(2, world.now_ms());
     pass(&mut world, 10_000, 12);
     let (_, orders) = view(&world, 0, |view| view.rebalance());
     let before = running(&world, 0);
-    // It drains before the orders come.
+    // The target starts draining before the moves arrive.
     world.ask(2, 1, Request::Drain { on: true });
     pass(&mut world, 2_000, 12);
     world.ask(0, 2, Request::Relocate(orders));
@@ -105,7 +105,7 @@ fn a_move_that_finds_no_room_leaves_all_as_it_was() {
 }
 
 #[test]
-fn a_steward_that_dies_in_the_middle_leaves_one_of_each() {
+fn a_steward_that_dies_during_moves_leaves_one_copy_of_each_task() {
     for seed in 1..=3 {
         let mut world = cluster(seed, 5, 4);
         deploy(&mut world, Restart::Always, 20);
@@ -128,7 +128,7 @@ fn a_steward_that_dies_in_the_middle_leaves_one_of_each() {
 }
 
 #[test]
-fn the_work_of_batches_is_not_thrown_away() {
+fn batch_tasks_are_not_moved() {
     let mut world = cluster(4, 3, 2);
     deploy(&mut world, Restart::No, 12);
     assert_eq!(running(&world, 0).len(), 12);
@@ -138,7 +138,7 @@ fn the_work_of_batches_is_not_thrown_away() {
 }
 
 #[test]
-fn what_must_not_run_twice_is_not_moved() {
+fn strict_singletons_are_not_moved() {
     let mut world = cluster(6, 3, 2);
     let strict = ServiceSpec { singleton: Singleton::Strict, ..service(Restart::Always, 1) };
     deploy_all(&mut world, (0..12).map(|at| (format!("db{at}"), strict.clone())).collect());

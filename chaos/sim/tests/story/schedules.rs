@@ -1,5 +1,5 @@
-//! Schedules over a long time: real brains that are mostly idle, whose stewards die and whose cluster splits, run every
-//! instant; and the example that works at given times, as its file says.
+//! Tests cron schedules over long periods. Every scheduled time must run although stewards die and the cluster is
+//! partitioned. Also runs the `nightly` example as written.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -17,23 +17,23 @@ use rialto_sim::{Dice, World};
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// All is as it was so long after a machine has come back or a split has healed, ms.
+/// The time to recover after a machine returns or a partition heals, in ms.
 const HEALED_MS: u64 = 2 * MINUTE_MS;
-/// The run of an instant is over after so long, ms.
+/// The maximum duration of a scheduled run, in ms.
 const RUN_MS: u64 = 30_000;
-/// The longest split of a year, ms: longer than it takes until what has run is settled.
+/// The longest partition, in ms. It exceeds the time after which finished runs are settled.
 const SPLIT_MS: u64 = 40 * MINUTE_MS;
 const APP: &str = "nightly";
 
-/// Three machines that do nothing but what is due.
+/// Three machines that run only scheduled work.
 struct Calendar {
     world: World,
     dice: Dice,
-    /// Times in which machines died or did not hear each other, and a moment around them: wall clock, ms.
+    /// The periods with crashes or partitions, plus a margin, in wall clock ms.
     broken: Vec<(u64, u64)>,
-    /// The instants through here were judged: wall clock, ms.
+    /// The wall clock time, in ms, up to which the runs have been checked.
     judged: u64,
-    /// The longest split, ms: the log keeps a hundred events of each machine.
+    /// The longest partition, in ms. It is limited because the log keeps a hundred events per machine.
     apart_ms: u64,
     deaths: u32,
     splits: u32,
@@ -64,8 +64,7 @@ impl Calendar {
         up.brain.as_ref().expect("it runs").view(up.now(self.world.now_us))
     }
 
-    /// One thing breaks, and is mended: the steward's machine loses power, its daemon is killed, or one machine of three is cut
-    /// off.
+    /// Injects one fault and repairs it: the steward loses power, its daemon is killed, or one machine is isolated.
     fn trouble(&mut self) {
         let began = self.world.wall_ms() - cron::AGREE_MS;
         let kind = self.dice.below(3);
@@ -94,7 +93,7 @@ impl Calendar {
         self.run(MINUTE_MS);
     }
 
-    /// Matches the runs since the last time to the instants. Claims and the log still tell of what broke since then.
+    /// Checks the runs since the previous check, while the claims and the event log still cover that period.
     fn judge(&mut self) {
         let until = self.world.wall_ms() - RUN_MS;
         let view = self.view();
@@ -112,11 +111,11 @@ impl Calendar {
         self.broken.clear();
     }
 
-    /// How many instants a service had, how many of them had a run, and how many more than one.
+    /// Counts a service's scheduled times, those with a run, and those with more than one.
     fn tally(&self, service: &str) -> (usize, usize, usize) {
         let app = self.view().app(APP).expect("it is there");
         let schedule = app.spec.services[service].schedule.as_ref().expect("it has one");
-        let instants = Instants::of(schedule).expect("it reads");
+        let instants = Instants::of(schedule).expect("the schedule is valid");
         let due = std::iter::successors(instants.after(schedule.since), |at| instants.after(*at));
         let due = due.take_while(|at| *at <= self.judged).count();
         let is_due = |task: &TaskId| {
@@ -129,7 +128,7 @@ impl Calendar {
     }
 }
 
-/// `examples/nightly`, as people deploy it.
+/// Loads the services of `examples/nightly`.
 fn example() -> BTreeMap<String, ServiceSpec> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/nightly/compose.yaml");
     let file = compose::parse(&std::fs::read_to_string(path).unwrap(), path).unwrap();
@@ -137,8 +136,8 @@ fn example() -> BTreeMap<String, ServiceSpec> {
     file.spec.services
 }
 
-/// So many days of the example at the time that its file names for every night, beside something that runs each minute.
-/// Something breaks after `calm_ms` at most.
+/// Runs the example nightly for `days`, together with a job that runs every minute. A fault occurs at least every
+/// `calm_ms`.
 fn live(days: u64, calm_ms: u64) {
     let began = Instant::now();
     let mut services = example();
@@ -163,18 +162,18 @@ fn live(days: u64, calm_ms: u64) {
         calendar.trouble();
         calendar.judge();
         let (day, happenings) = ((calendar.world.now_ms() - start) / DAY_MS, calendar.world.counts.happenings);
-        println!("day {day} of {days}: {happenings} happenings in {:.0} s", began.elapsed().as_secs_f64());
+        println!("day {day} of {days}: {happenings} events in {:.0} s", began.elapsed().as_secs_f64());
     }
     let all = ["minutely", "report"].map(|service| calendar.tally(service));
     let [(due, ran, twice), (nights, reports, _)] = all;
     let Calendar { deaths, splits, ref world, .. } = calendar;
     println!(
-        "{days} days: {due} instants each minute, {ran} of them run, {twice} more than once; {nights} nights, {reports} \
-         reports; {deaths} deaths of stewards, {splits} splits; {} happenings in {:.1} s",
+        "{days} days: {due} minutely runs due, {ran} run, {twice} more than once; {nights} nights, {reports} \
+             reports; {deaths} steward deaths, {splits} partitions; {} events in {:.1} s",
         world.counts.happenings,
         began.elapsed().as_secs_f64()
     );
-    assert_eq!(ran, due, "every instant, and nothing else");
+    assert_eq!(ran, due, "exactly the scheduled times ran");
     assert!(reports <= nights && reports + (deaths + splits) as usize >= nights);
     assert!(deaths > 0 && splits > 0);
 }
@@ -192,7 +191,7 @@ fn every_instant_of_a_year_is_run() {
 }
 
 #[test]
-fn the_example_runs_as_its_file_says() {
+fn the_nightly_example_runs_as_written() {
     let mut calendar = Calendar::new(2, 3 * MINUTE_MS, example());
     for _ in 0..4 {
         calendar.run(5 * MINUTE_MS);
@@ -200,6 +199,9 @@ fn the_example_runs_as_its_file_says() {
         calendar.judge();
     }
     let (due, ran, _) = calendar.tally("report");
-    println!("{due} instants, {ran} reports; {} deaths of stewards, {} splits", calendar.deaths, calendar.splits);
+    println!(
+        "{due} scheduled times, {ran} reports; {} steward deaths, {} partitions",
+        calendar.deaths, calendar.splits
+    );
     assert!(due > 250 && ran > due / 2);
 }

@@ -1,11 +1,11 @@
-//! Machines are switched off in good order, and on again.
+//! Tests graceful machine shutdown and the following start.
 
 use rialto_protocol::event::Request;
 use rialto_sim::town::{Town, service};
 
 const APP: &str = "shop";
 
-/// Three machines with two tasks each.
+/// Returns three machines with two tasks each.
 fn at_work(seed: u64) -> Town {
     let mut town = Town::new(seed, 3);
     town.deploy(APP, vec![("web", service(6, 100))]);
@@ -20,7 +20,7 @@ fn switch_off(town: &mut Town, machines: &[usize]) {
     machines.iter().for_each(|at| town.world.crash(*at, true));
 }
 
-/// All were switched off, and the first has been back for a quarter of a minute.
+/// Shuts all machines down, starts the first again, and runs for 15 s.
 fn first_is_back(seed: u64) -> Town {
     let mut town = at_work(seed);
     switch_off(&mut town, &[0, 1, 2]);
@@ -32,7 +32,7 @@ fn first_is_back(seed: u64) -> Town {
 }
 
 #[test]
-fn the_first_to_be_back_does_not_get_everything() {
+fn the_first_machine_to_return_does_not_get_all_tasks() {
     for seed in 1..=20 {
         let mut town = first_is_back(seed);
         for (next, expected) in [(2, [2, 0, 2]), (1, [2, 2, 2])] {
@@ -45,7 +45,7 @@ fn the_first_to_be_back_does_not_get_everything() {
 }
 
 #[test]
-fn machines_that_stay_off_are_waited_for_a_minute_and_that_is_told() {
+fn machines_that_stay_off_are_awaited_for_a_minute_with_a_remark() {
     let mut town = first_is_back(1);
     let said = "holding back 4 replacements for 45 s: their machines were switched off with this one, and may be \
                 starting; `rialto machine unfreeze` goes now";
@@ -57,21 +57,21 @@ fn machines_that_stay_off_are_waited_for_a_minute_and_that_is_told() {
 }
 
 #[test]
-fn a_person_ends_the_wait() {
+fn unfreeze_ends_the_wait() {
     let mut town = first_is_back(1);
     town.ask(Request::Unfreeze);
     town.wait("all", 3_000, |town| town.running(APP) == 6);
 }
 
 #[test]
-fn who_stays_on_waits_for_nobody() {
+fn a_machine_that_stayed_on_replaces_tasks_at_once() {
     let mut town = at_work(1);
     switch_off(&mut town, &[1, 2]);
     town.wait("all", 3_000, |town| town.by_machine(APP) == [6, 0, 0]);
 }
 
 #[test]
-fn a_start_ends_no_drain_that_a_person_began() {
+fn a_start_does_not_end_an_operators_drain() {
     let mut town = at_work(1);
     town.world.ask(1, 0, Request::Drain { on: true });
     switch_off(&mut town, &[1, 2]);

@@ -1,4 +1,5 @@
-//! The simulator itself: one seed is one story, the stories end well, and what is planted is found.
+//! Tests the simulator itself: it is deterministic, scenarios and regression seeds pass, and injected bugs are
+//! detected.
 
 use rialto_protocol::ledger::record::{Kind, RecordKey};
 use rialto_protocol::model::Machine;
@@ -7,7 +8,7 @@ use rialto_sim::faults::Plan;
 use rialto_sim::plants::PLANTS;
 use rialto_sim::{Outcome, Scenario, Settings, World, run};
 
-/// A plant is caught within so many seeds, from this one on.
+/// Each injected bug must be detected within this many seeds, starting at the next constant.
 const PLANT_SEEDS_MAX: u64 = 40;
 const PLANT_SEED_FIRST: u64 = 127;
 
@@ -16,7 +17,7 @@ fn settings(seed: u64) -> Settings {
 }
 
 #[test]
-fn one_seed_is_one_story() {
+fn a_seed_is_deterministic() {
     for machines in [3, 10] {
         let once: Outcome = run(&Settings { machines, ..settings(7) });
         let again = run(&Settings { machines, ..settings(7) });
@@ -27,7 +28,7 @@ fn one_seed_is_one_story() {
 }
 
 #[test]
-fn every_scenario_ends_well() {
+fn every_scenario_passes() {
     for name in rialto_sim::scenario::names() {
         for seed in 1..=3 {
             let scenario = Scenario::named(name).unwrap();
@@ -39,7 +40,7 @@ fn every_scenario_ends_well() {
 }
 
 #[test]
-fn clusters_of_one_two_three_and_five_keep_their_promises() {
+fn clusters_of_one_two_three_and_five_hold_their_invariants() {
     for machines in [1, 2, 3, 5] {
         for seed in 1..=5 {
             let outcome = run(&Settings { machines, ..settings(seed) });
@@ -55,7 +56,7 @@ fn some_seeds_have_members_of_an_earlier_version() {
 }
 
 #[test]
-fn a_member_is_of_an_earlier_version_until_it_starts_anew() {
+fn a_member_runs_an_earlier_version_until_it_restarts() {
     let mut world = World::new(1, 3);
     world.earlier.insert(2);
     world.gather();
@@ -69,42 +70,42 @@ fn a_member_is_of_an_earlier_version_until_it_starts_anew() {
     }
 }
 
-/// Each was a failure once: what it found is in its name.
+/// Regression seeds, each with the bug that it exposed.
 #[test]
-fn seeds_that_failed_once_keep_their_promises() {
+fn regression_seeds_pass() {
     for (seed, found) in [
-        (2, "an expelled machine never heard of it, and its containers ran on"),
-        (7, "a disk that was put back wrote its numbers again, and nobody saw it"),
-        (11, "nobody can refute a verdict against the highest life there is"),
-        (13, "records beyond a gap that nobody can fill were never compared"),
-        (96, "a drain waited for ever for a task elsewhere that failed again and again"),
-        (182, "of two stewards the one that was gone had the last word of how a change stood"),
-        (455, "peers told differently which run that may not overlap had been passed over"),
-        (76, "who writes much starved the others in anti-entropy"),
-        (310, "after a clock was put back nobody took the vitals of who started with it"),
-        (469, "a task that had finished was shown as its superseded copy"),
+        (2, "a removed machine never learned of its removal and kept its containers"),
+        (7, "a rolled-back disk reused sequence numbers undetected"),
+        (11, "a suspicion of the highest possible incarnation could not be refuted"),
+        (13, "records after a permanent gap were never compared"),
+        (96, "a drain waited forever for a task elsewhere that kept failing"),
+        (182, "a former steward's rollout state overrode the current steward's"),
+        (455, "peers disagreed on which non-overlapping run was skipped"),
+        (76, "a heavy writer starved the other owners in anti-entropy"),
+        (310, "after a clock moved back, peers ignored the clock reports of a daemon that started then"),
+        (469, "a finished task was shown as its superseded copy"),
     ] {
         let outcome = run(&settings(seed));
         assert_eq!(outcome.violations, [], "SEED={seed}: {found}");
     }
 }
 
-/// The same, of clusters of other sizes.
+/// Regression seeds for other cluster sizes.
 #[test]
-fn clusters_of_other_sizes_that_failed_once_keep_their_promises() {
+fn regression_seeds_of_other_cluster_sizes_pass() {
     for (machines, seed, found) in [
-        (3, 76, "a drained machine kept the task of a slot that a dead namesake had, too"),
-        (3, 728, "words about forgotten changes touched younger ones under the same numbers"),
-        (5, 62, "a disk that was put back had all forget changes of an app that lives"),
-        (5, 154, "clocks drifted apart, and two halves of the machines each took its own time for the right one"),
-        (8, 189, "what was awarded to an expelled machine was waited for as long as if it ran"),
-        (9, 1262, "one copy counted on the room that the victim of another would leave"),
-        (20, 2831, "a life that only some heard of, and no record showed, was believed for ever"),
-        (20, 3630, "what was removed by a clock that was behind was forgotten before its making was answered"),
-        (20, 6559, "runs were said to wait before their steward's clock had them due"),
-        (20, 7390, "nothing was left of a good version when a bad one followed it, and so that was never taken back"),
-        (20, 7569, "who had been lied to bore witness for the liar, and members were forgotten"),
-        (20, 9182, "a try that a hostile member had stopped was held for a failed one"),
+        (3, 76, "a drained machine kept the task of a slot that a dead machine of the same name also had"),
+        (3, 728, "purge records affected newer changes with the same sequence numbers"),
+        (5, 62, "a rolled-back disk made all peers purge changes of a live app"),
+        (5, 154, "clocks drifted apart, and each half of the machines trusted its own time"),
+        (8, 189, "an award to a removed machine was awaited as if its task were running"),
+        (9, 1262, "one copy relied on the capacity that another copy's victim would free"),
+        (20, 2831, "an incarnation that only some peers saw, with no record, was believed forever"),
+        (20, 3630, "a removal with a slow clock was purged before the app's creation was acknowledged"),
+        (20, 6559, "runs were shown as pending before they were due on the steward's clock"),
+        (20, 7390, "a bad version was never rolled back because no task of the good one was left"),
+        (20, 7569, "a deceived peer vouched for the hostile one, and members were dropped"),
+        (20, 9182, "an attempt that a hostile member had stopped counted as failed"),
     ] {
         let outcome = run(&Settings { machines, ..settings(seed) });
         assert_eq!(outcome.violations, [], "{machines} machines, SEED={seed}: {found}");
@@ -112,16 +113,16 @@ fn clusters_of_other_sizes_that_failed_once_keep_their_promises() {
 }
 
 #[test]
-fn what_is_planted_is_found() {
+fn injected_bugs_are_detected_first_half() {
     every_other_is_found(0);
 }
 
 #[test]
-fn what_else_is_planted_is_found() {
+fn injected_bugs_are_detected_second_half() {
     every_other_is_found(1);
 }
 
-/// Each plant is caught by the invariant that is to catch it; the seed that catches it is clean without it.
+/// Asserts for every second injected bug that its invariant detects it, on a seed that passes without the bug.
 fn every_other_is_found(first: usize) {
     let plants = PLANTS.iter().skip(first).step_by(2);
     let wrong: Vec<String> = plants.filter_map(|plant| found(plant).err()).collect();

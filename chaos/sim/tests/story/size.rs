@@ -1,4 +1,4 @@
-//! Laws of spreading, on peers that start from a ledger that is already there.
+//! Tests the scaling properties of gossip, on peers that start from a generated ledger.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn crowd(peers: usize) -> Crowd {
     Crowd::new(1, &Standing::new(1, peers, peers * 5, WALL_MS), |_| {})
 }
 
-/// A record of `owner` alone in its frame.
+/// Builds a frame with a single record of `owner`.
 fn frame(owner: PeerId, seq: u64, bytes: usize) -> Arc<Frame> {
     let key = RecordKey { kind: Kind::EVENT, id: format!("{seq}").into() };
     let record = Record { owner, key, seq, stamp: 0, schema: SCHEMA, value: Some(vec![seq as u8; bytes]) };
@@ -26,7 +26,7 @@ fn frame(owner: PeerId, seq: u64, bytes: usize) -> Arc<Frame> {
     Arc::new(draft.seal(Signature([0; 64])).0)
 }
 
-/// Hashes of records that travel apart, and never come.
+/// Builds a frame with hashes of separately sent records that never arrive.
 fn hashes(owner: PeerId, seq: u64) -> Arc<Frame> {
     let mut hashes = Frame::clone(&frame(owner, seq, 0));
     hashes.entries = vec![Entry::Apart(Hash([7; 32])); FRAME_RECORDS_MAX];
@@ -34,7 +34,7 @@ fn hashes(owner: PeerId, seq: u64) -> Arc<Frame> {
 }
 
 #[test]
-fn news_reach_all_at_once_over_what_becomes_nearly_a_tree() {
+fn records_reach_all_peers_quickly_and_eager_links_approach_a_tree() {
     let mut crowd = crowd(60);
     crowd.run_for(3_000);
     let all = crowd.links().0;
@@ -43,20 +43,20 @@ fn news_reach_all_at_once_over_what_becomes_nearly_a_tree() {
         assert!(late == 0 && took.iter().all(|us| *us < 1_000_000), "record {nth}: {took:?}, {late} never");
         crowd.run_for(20);
     }
-    assert!(crowd.eager() < 4.0 && crowd.eager() < all / 2.0, "{} of {all} links bring everything", crowd.eager());
+    assert!(crowd.eager() < 4.0 && crowd.eager() < all / 2.0, "{} of {all} links are eager", crowd.eager());
     crowd.tally = Tally::default();
     for nth in 0..40 {
         crowd.spread_one(nth, 2_000);
     }
     let (news, again) = (crowd.tally.news, crowd.tally.duplicates);
-    assert!(again < 2 * news, "{again} frames came again, {news} were news");
+    assert!(again < 2 * news, "{again} frames were duplicates, {news} were new");
     assert_eq!(crowd.differing(), 0);
 }
 
-/// What every peer sees for itself none of them writes down: a change would be as many records as there are peers, and
-/// each of them goes to all.
+/// Peers must not record facts that each can derive itself. Otherwise one change would cause a record per peer, each
+/// sent to all peers.
 #[test]
-fn a_change_is_no_more_records_where_there_are_more_peers() {
+fn the_records_per_change_do_not_grow_with_the_cluster() {
     let records = |peers: usize| {
         let mut crowd = crowd(peers);
         crowd.run_for(3_000);
@@ -70,18 +70,18 @@ fn a_change_is_no_more_records_where_there_are_more_peers() {
     assert!((3..12).contains(&few) && many < 12, "{few} records among 10 peers, {many} among 40");
 }
 
-/// Six hundred make vitals every twelve seconds; those who have just started have none that others could hold. All of
-/// them at once are more than is listened to at a time, and reach everybody.
+/// In a cluster of 600, each peer sends a clock report every twelve seconds, but a new peer sends its first at once.
+/// All first reports together exceed the usual limit and must still reach every peer.
 #[test]
-fn the_first_vitals_of_many_do_not_wait_for_their_turn() {
+fn the_first_clock_reports_of_many_peers_are_not_delayed() {
     let mut crowd = crowd(600);
     crowd.run_for(3_500);
-    assert!(crowd.tally.vitals_news >= 600 * 599, "{} new vitals", crowd.tally.vitals_news);
+    assert!(crowd.tally.vitals_news >= 600 * 599, "{} new clock reports", crowd.tally.vitals_news);
 }
 
-/// Two that hold the same say so in a few hashes, and tell each other whose vitals are the newest.
+/// Two peers with equal ledgers exchange only a few hashes and the versions of their newest clock reports.
 #[test]
-fn an_exchange_of_a_thousand_owners_in_which_nothing_differs_is_small() {
+fn anti_entropy_between_equal_ledgers_of_a_thousand_owners_is_small() {
     let mut crowd = Crowd::new(1, &Standing::new(1, 1_000, 1_000, WALL_MS), |_| {});
     crowd.run_for(10_000);
     crowd.tally = Tally::default();
@@ -92,7 +92,7 @@ fn an_exchange_of_a_thousand_owners_in_which_nothing_differs_is_small() {
     assert!(said.bytes / exchanges <= 16 << 10, "{exchanges} exchanges took {said:?}");
 }
 
-/// Ten apps a second with ten tasks each, for so many seconds.
+/// Deploys ten apps of ten tasks per second, for `seconds`.
 fn load(crowd: &mut Crowd, seconds: u8) {
     for nth in 0..seconds * 10 {
         let spec = AppSpec { services: [("web".to_string(), service(10))].into(), single_run: false };
@@ -102,7 +102,7 @@ fn load(crowd: &mut Crowd, seconds: u8) {
     }
 }
 
-/// Among a hundred it is worst: fewer have few others to ask, and of more each is asked seldom.
+/// A hundred peers is the worst case: fewer have few others to solicit, and with more each is solicited rarely.
 #[test]
 fn a_peer_has_about_twenty_connections_under_load() {
     let mut crowd = crowd(100);
@@ -112,7 +112,7 @@ fn a_peer_has_about_twenty_connections_under_load() {
 }
 
 #[test]
-fn the_same_happens_on_any_number_of_cores() {
+fn the_result_is_independent_of_the_number_of_cores() {
     let story = || {
         let mut crowd = Crowd::in_blocks(7, 1, &Standing::new(1, 30, 150, WALL_MS), |_| {});
         crowd.run_for(3_000);
@@ -126,20 +126,20 @@ fn the_same_happens_on_any_number_of_cores() {
 }
 
 #[test]
-fn a_split_grows_together_to_one_ledger_and_to_the_wanted_tasks() {
+fn a_healed_partition_converges_to_one_ledger_and_the_desired_tasks() {
     let mut crowd = crowd(20);
     crowd.run_for(3_000);
     assert_eq!(crowd.unsettled(), (0, 0));
     crowd.split(8);
     crowd.run_for(120_000);
-    assert!(crowd.differing() > 0 && crowd.unsettled().1 > 0, "both sides went on");
+    assert!(crowd.differing() > 0 && crowd.unsettled().1 > 0, "both sides kept working");
     crowd.heal();
     crowd.run_for(30_000);
     assert_eq!((crowd.differing(), crowd.unsettled()), (0, (0, 0)));
 }
 
 #[test]
-fn a_mad_owner_is_bounded_by_everybody_and_the_news_of_others_go_on() {
+fn a_flooding_owner_is_rate_limited_and_other_records_still_spread() {
     for has_records in [true, false] {
         let mut crowd = crowd(12);
         crowd.run_for(3_000);
@@ -154,7 +154,7 @@ fn a_mad_owner_is_bounded_by_everybody_and_the_news_of_others_go_on() {
                 crowd.run_for(100);
             }
         }
-        // All but the mad one itself, where it has stopped.
+        // The record reaches all peers except the flooder, if that has retired.
         let (took, late) = crowd.spread_one(5, 2_000);
         let is_known = late == usize::from(has_records) && took.iter().all(|us| *us < 1_000_000);
         assert!(is_known, "{took:?}, {late} never");
@@ -167,14 +167,18 @@ fn a_mad_owner_is_bounded_by_everybody_and_the_news_of_others_go_on() {
         let told = crowd.brain(1).view(crowd.now()).status().warnings;
         assert!(told.iter().any(|warning| warning.starts_with("m0 writes more than its budget")), "{told:?}");
         assert!(crowd.tally.reports["over_budget"] > 1_000);
-        assert_eq!(crowd.retired.contains(&0), has_records, "who meets its own records that it never wrote stops");
+        assert_eq!(
+            crowd.retired.contains(&0),
+            has_records,
+            "a peer retires when it receives records of its own that it never wrote"
+        );
     }
 }
 
-/// A member gone mad leaves a number out and writes on. Nobody can fill that gap: were all to ask for it as for any other,
-/// each would be answered with everything since, several times a second.
+/// A faulty member skips a sequence number and keeps writing. No peer can fill the gap. If all requested it like any
+/// other gap, each would get all later records several times per second.
 #[test]
-fn a_gap_that_nobody_can_fill_costs_little() {
+fn a_permanent_gap_costs_little() {
     let mut crowd = crowd(12);
     crowd.run_for(3_000);
     let (mad, writes) = (crowd.id(0), 600);
@@ -187,17 +191,17 @@ fn a_gap_that_nobody_can_fill_costs_little() {
     let held = |peer: usize| crowd.brain(peer).complete(&mad);
     assert!((1..12).all(|peer| held(peer) == first - 2), "the gap is still there");
     let (pushed, asked) = (crowd.tally.traffic["frame"].bytes, crowd.tally.traffic["records"].bytes);
-    println!("{pushed} bytes of frames, {asked} of answers");
-    assert!(asked < 3 * pushed, "{asked} bytes of answers for {pushed} of frames");
+    println!("{pushed} bytes of frames, {asked} of responses");
+    assert!(asked < 3 * pushed, "{asked} bytes of responses for {pushed} of frames");
 }
 
 #[test]
-fn a_peer_from_an_old_snapshot_stops_when_it_meets_what_it_wrote_later() {
+fn a_peer_restored_from_a_snapshot_retires_when_it_sees_its_later_records() {
     let mut crowd = crowd(6);
     crowd.run_for(3_000);
     let own = crowd.id(2);
     let next = crowd.brain(3).complete(&own) + 1;
-    // A later life of m2 wrote this, and only m3 has heard of it so far.
+    // A later run of m2 wrote this record, and only m3 has it so far.
     crowd.inject(4, 3, Message::Frame(frame(own, next, 10)));
     crowd.run_for(5_000);
     assert!(crowd.retired.contains(&2) && crowd.retired.len() == 1);

@@ -1,4 +1,5 @@
-//! News that are too large for a frame, which only names them: whoever hears of them asks somebody who has them.
+//! Tests gossip of records that are too large for a frame. The frame only names them, and each receiver fetches them
+//! from a peer that has them.
 
 use rialto_protocol::ledger::record::{FRAME_BYTES_MAX, Kind};
 use rialto_protocol::model::ServiceSpec;
@@ -7,23 +8,23 @@ use rialto_sim::town::{Town, service};
 
 const APP: &str = "shop";
 const MACHINES: usize = 20;
-/// How many machines know of the app.
+/// Counts the machines that know the app.
 fn know(town: &Town) -> usize {
     (0..MACHINES).filter(|at| town.view(*at).app(APP).is_some()).count()
 }
 
 #[test]
-fn a_change_that_no_frame_holds_is_asked_for_and_reaches_everybody() {
+fn a_change_larger_than_a_frame_is_fetched_by_every_peer() {
     for (seed, loss) in [(1, 0.0), (2, 0.0), (3, 0.0), (4, 0.03), (5, 0.03), (6, 0.03)] {
         let mut town = Town::new(seed, MACHINES);
         town.world.network.weather.loss = loss;
-        // Digits that are drawn are deflated to less than half, and no further.
+        // Random digits compress to just under half their size.
         let mut dice = Dice::new(seed, "table");
         let table: String = (0..6_000).map(|_| dice.number().to_string()).collect();
         let environment = [("TABLE".to_string(), table)].into();
-        // It has no tasks: whatever is written of them would have others ask once more for what they lack.
+        // The app has no tasks, because their records would trigger additional fetches.
         town.deploy(APP, vec![("web", ServiceSpec { environment, ..service(0, 100) })]);
-        // Whoever was not heard asks again, up to twice, a second apart.
+        // A lost request is retried up to twice, a second apart.
         let within_ms = if loss > 0.0 { 3_300 } else { 250 };
         town.wait("all know it", within_ms, |town| know(town) == MACHINES);
         let written = town.world.machines[town.at].disk.records.values();

@@ -1,5 +1,5 @@
-//! What never runs twice at once, and what runs once, in worlds that are broken on purpose. That nothing overlaps is
-//! judged with every container that is made; these tests see to it that there is something to judge.
+//! Tests strict singletons and exactly-once runs under faults. The strict invariant checks every new container, and
+//! these tests create the situations in which an overlap could occur.
 
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -23,7 +23,7 @@ impl Town {
         let mut world = World::new(seed, machines);
         world.plant = plant;
         world.network.weather = Weather::FAIR;
-        // The clocks of the first two differ as much as they may.
+        // The first two clocks drift apart at the maximum rate.
         (world.machines[0].drift_ppm, world.machines[1].drift_ppm) = (10_000, -10_000);
         world.gather();
         Self { world, asked: 0 }
@@ -66,7 +66,7 @@ impl Town {
         all.map(|row| format!("{} {} on {:?}: {:?}", row.task, row.state, row.machine, row.reason)).take(40).collect()
     }
 
-    /// Where the task runs.
+    /// Returns the machine on which the task runs.
     fn place(&self) -> Option<usize> {
         let runs = |at: &usize| self.world.machines[*at].executor.live.values().any(|one| one.phase == Phase::Running);
         (0..self.world.machines.len()).find(runs)
@@ -105,25 +105,25 @@ fn a_singleton_follows_its_lease() {
         town.deploy(strict());
         town.wait("its first run", 10_000, |town| town.place().is_some());
         town.run(15_000);
-        assert_eq!(town.runs(), 1, "it was renewed");
+        assert_eq!(town.runs(), 1, "the lease was renewed");
 
-        // A machine is cut off: its task ends there, and then runs elsewhere.
+        // A machine is isolated: its task stops and then runs elsewhere.
         let first = town.place().unwrap();
         town.isolate(first, true);
         town.run(5_000);
-        assert_eq!(town.place(), Some(first), "its lease goes on for a while");
+        assert_eq!(town.place(), Some(first), "the lease is still valid");
         town.wait("a run elsewhere", 30_000, |town| town.place().is_some_and(|at| at != first));
         town.isolate(first, false);
         town.run(20_000);
         assert_eq!(town.runs(), 2, "{:?}", town.told());
 
-        // A daemon stands still: its shim knows when to stop.
+        // A daemon is paused: its shim stops the task at the deadline.
         let second = town.place().unwrap();
         town.world.pause(second, 40_000);
         town.wait("a run elsewhere", 30_000, |town| town.place().is_some_and(|at| at != second));
         town.run(40_000);
 
-        // A daemon is killed, and comes back in time: nothing has happened.
+        // A daemon is killed and restarts in time: the task is unaffected.
         let third = town.place().unwrap();
         let runs = town.runs();
         town.world.crash(third, false);
@@ -132,7 +132,7 @@ fn a_singleton_follows_its_lease() {
         town.run(20_000);
         assert_eq!((town.place(), town.runs()), (Some(third), runs), "{:?}", town.told());
 
-        // It is handed over at once.
+        // A drain hands the task over at once.
         town.ask(third, |_, _| Request::Drain { on: true });
         let waited = town.wait("a run elsewhere", 20_000, |town| town.place().is_some_and(|at| at != third));
         assert!(waited < 3_000, "{waited} ms");
@@ -140,7 +140,7 @@ fn a_singleton_follows_its_lease() {
 }
 
 #[test]
-fn a_steward_that_wakes_reads_all_before_it_judges() {
+fn a_resumed_steward_catches_up_before_it_acts() {
     for seed in 1..=40 {
         let mut town = Town::new(seed, 4, None);
         town.deploy(strict());
@@ -157,7 +157,7 @@ fn a_steward_that_wakes_reads_all_before_it_judges() {
 }
 
 #[test]
-fn without_the_group_none_runs_and_each_says_why() {
+fn without_a_quorum_no_singleton_runs_and_the_reason_is_shown() {
     let mut town = Town::new(3, 5, None);
     town.deploy(strict());
     town.wait("its first run", 10_000, |town| town.place().is_some());
@@ -218,7 +218,7 @@ fn nightly(exactly_once: bool) -> ServiceSpec {
     }
 }
 
-/// How often each run was started, while machines are cut off and killed.
+/// Counts the starts of each run while machines are isolated and killed.
 fn started(seed: u64, exactly_once: bool) -> Vec<usize> {
     let mut town = Town::new(seed, 5, None);
     town.world.minority_hold_ms = Some(5_000);
@@ -241,25 +241,25 @@ fn started(seed: u64, exactly_once: bool) -> Vec<usize> {
 }
 
 #[test]
-fn a_run_that_is_claimed_first_happens_once() {
+fn an_exactly_once_run_starts_once() {
     let mut twice = 0;
     for seed in 1..=6 {
         let runs = started(seed, true);
-        assert!(runs.len() > 15, "seed {seed}: {} instants", runs.len());
+        assert!(runs.len() > 15, "seed {seed}: {} scheduled times", runs.len());
         assert!(runs.iter().all(|count| *count == 1), "seed {seed}: {runs:?}");
         twice += started(seed, false).iter().filter(|count| **count > 1).count();
     }
-    assert!(twice > 0, "nothing in this world makes a run happen twice");
+    assert!(twice > 0, "these faults never cause a duplicate run, so the test proves nothing");
 }
 
 #[test]
-fn planted_bugs_are_caught() {
+fn injected_bugs_are_detected() {
     for plant in [Plant::EndlessLeases, Plant::Brain(Brained::StartUnleased)] {
         let mut town = Town::new(5, 5, Some(plant));
         town.deploy(strict());
         town.world.run_until(town.world.now_ms() + 10_000);
         if let Some(first) = town.place() {
-            // Its brain cannot end it, and knows nothing of others.
+            // The paused brain can neither stop the task nor learn of another copy.
             town.world.pause(first, 60_000);
             town.world.run_until(town.world.now_ms() + 90_000);
         }

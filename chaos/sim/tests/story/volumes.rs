@@ -1,5 +1,5 @@
-//! Volumes: one task makes each, whoever shares it; what was given up is written to by nobody; and people mean one of
-//! several by its machine or its id.
+//! Tests volumes: only one task creates a shared volume, no task writes to a released one, and operators select among
+//! several by machine or ID.
 
 use rialto_protocol::effect::{Refusal, Reply};
 use rialto_protocol::event::Request;
@@ -12,7 +12,7 @@ use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;
 use rialto_sim::network::Weather;
 
-/// A cluster in which all see each other.
+/// A formed cluster.
 struct Town {
     world: World,
     asked: u64,
@@ -53,7 +53,7 @@ impl Town {
         self.asked
     }
 
-    /// Asks, and hears what comes of it.
+    /// Sends a request and waits for its response.
     fn answer(&mut self, at: usize, request: Request) -> Result<Reply, Refusal> {
         let ticket = self.ask(at, request);
         loop {
@@ -74,7 +74,7 @@ impl Town {
         self.ask(at, Request::Deploy { change, author: "test".into(), app: app.into(), spec });
     }
 
-    /// The machine that runs a task of an app.
+    /// Returns the machine that runs a task of an app.
     fn home(&self, app: &str) -> Option<usize> {
         self.world.machines.iter().position(|machine| machine.executor.of_app(app) > 0)
     }
@@ -112,7 +112,7 @@ fn shared() -> Named {
 }
 
 #[test]
-fn apps_that_share_a_new_volume_make_one() {
+fn apps_that_share_a_new_volume_create_only_one() {
     for seed in 1..=4 {
         let mut town = Town::new(seed, 4);
         let apps: Vec<String> = (0..6).map(|number| format!("app{number}")).collect();
@@ -131,7 +131,7 @@ fn apps_that_share_a_new_volume_make_one() {
 }
 
 #[test]
-fn an_app_that_is_made_anew_waits_until_the_old_one_has_left_its_volume() {
+fn a_recreated_app_waits_until_the_old_one_has_left_its_volume() {
     for seed in 1..=6 {
         let mut town = Town::new(seed, 3);
         let slow = || ServiceSpec { stop_grace_ms: Some(8_000), ..keeping(Named::Own("data".into())) };
@@ -144,7 +144,7 @@ fn an_app_that_is_made_anew_waits_until_the_old_one_has_left_its_volume() {
         let is_new = |town: &Town| {
             let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
             let of: Vec<u32> = live.map(|one| one.spec.task.app.generation).collect();
-            assert!(of.len() < 2, "seed {seed}: two write to one volume");
+            assert!(of.len() < 2, "seed {seed}: two tasks write to one volume");
             of == [2]
         };
         town.wait("the new one", is_new);
@@ -152,20 +152,20 @@ fn an_app_that_is_made_anew_waits_until_the_old_one_has_left_its_volume() {
 }
 
 #[test]
-fn a_service_with_another_name_waits_until_the_old_one_has_left_its_volume() {
+fn a_renamed_service_waits_until_the_old_one_has_left_its_volume() {
     for seed in 1..=6 {
         let mut town = Town::new(seed, 3);
         let slow = || ServiceSpec { stop_grace_ms: Some(8_000), ..keeping(Named::Own("data".into())) };
         town.deploy_as(0, "shop", "db", slow());
         town.wait("the task", |town| town.home("shop").is_some());
         town.run(2_000);
-        // Who runs it hears last of the change.
+        // The machine that runs the task receives the change last.
         let home = town.home("shop").unwrap();
         town.deploy_as((home + 1) % 3, "shop", "postgres", slow());
         let is_new = |town: &Town| {
             let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
             let of: Vec<&str> = live.map(|one| one.spec.task.service.as_str()).collect();
-            assert!(of.len() < 2, "seed {seed}: two write to one volume");
+            assert!(of.len() < 2, "seed {seed}: two tasks write to one volume");
             of == ["postgres"]
         };
         town.wait("the new one", is_new);
@@ -173,7 +173,7 @@ fn a_service_with_another_name_waits_until_the_old_one_has_left_its_volume() {
 }
 
 #[test]
-fn who_goes_first_and_has_no_room_is_not_waited_for() {
+fn an_unplaceable_first_user_of_a_volume_does_not_block_the_others() {
     let mut town = Town::new(5, 3);
     let nowhere = Constraint { label: Some("zone".into()), equal: true, values: vec!["moon".into()] };
     town.deploy(0, "aaa", ServiceSpec { constraints: vec![nowhere], ..keeping(shared()) });
@@ -186,7 +186,7 @@ fn who_goes_first_and_has_no_room_is_not_waited_for() {
 }
 
 #[test]
-fn a_task_does_not_go_on_in_what_was_given_up() {
+fn a_task_does_not_keep_using_a_released_volume() {
     const NAME: &str = "shop/data";
     let mut town = Town::new(6, 4);
     let machine = town.world.machines[2].name.clone();
@@ -199,7 +199,7 @@ fn a_task_does_not_go_on_in_what_was_given_up() {
         town.run(5_000);
         let before = town.view(0).volume(NAME, None).unwrap().volume.id;
         town.cut_off(2);
-        town.wait("it to be held for down", |town| town.volumes("down") == 1);
+        town.wait("the machine to be marked down", |town| town.volumes("down") == 1);
         assert_eq!(town.answer(0, Request::VolumeRelease { name: NAME.into() }), Ok(Reply::Done));
         town.world.network.mend_all();
         town.wait("another volume", |town| {
@@ -216,7 +216,7 @@ fn a_task_does_not_go_on_in_what_was_given_up() {
         assert!(rows.iter().any(why), "{rows:?}");
     }
 
-    // On that machine are two that were given up, and the one that counts.
+    // The machine now has two released volumes and the current one.
     let view = town.view(0);
     let meant = view.volume(NAME, None).unwrap();
     let all: Vec<_> = view.volumes().into_iter().map(|row| (row.id, row.state)).collect();
@@ -228,7 +228,7 @@ fn a_task_does_not_go_on_in_what_was_given_up() {
     let removal = |id| Request::VolumeRemove { id, force: false };
     assert!(matches!(town.answer(2, removal(first.volume.id)), Ok(Reply::Volume(gone)) if gone.id == first.volume.id));
     town.run(2_000);
-    // Now one is left that was given up: with its machine it is that one, and never the one in use.
+    // One released volume is left. Selecting by machine finds it, and never the one in use.
     let given_up = town.view(0).volume(NAME, Some(&peer)).unwrap();
     assert!(!given_up.counts && given_up.volume.id != meant.volume.id);
     assert!(matches!(town.answer(2, removal(meant.volume.id)), Err(Refusal::Denied(_))), "it is in use");
@@ -237,9 +237,9 @@ fn a_task_does_not_go_on_in_what_was_given_up() {
     let last = town.view(0).volume(NAME, Some(&peer)).unwrap();
     assert_eq!((last.counts, last.volume.id), (true, meant.volume.id));
 
-    // The app is gone, and its machine comes to nothing: what is left was given up, and is found with a machine or an id.
+    // The machine is lost and its last volume is released. That volume is then found only by machine or ID.
     town.cut_off(2);
-    town.wait("it to be held for down", |town| town.volumes("down") == 1);
+    town.wait("the machine to be marked down", |town| town.volumes("down") == 1);
     town.answer(0, Request::VolumeRelease { name: NAME.into() }).unwrap();
     assert!(matches!(town.view(0).volume(NAME, None), Err(NoVolume::GivenUp { all, .. }) if all.len() == 1));
     assert!(town.view(0).volume(&meant.volume.id.hex(), None).is_ok());
