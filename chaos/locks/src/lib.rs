@@ -15,9 +15,13 @@ mod clients;
 mod disk;
 mod faults;
 pub mod history;
-pub mod linear;
+pub mod linearizability;
 mod lock;
 mod world;
 
 pub use faults::Only;
 pub use world::{Outcome, Settings, run};
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use linearizability as linear;

@@ -12,7 +12,7 @@ use crate::clients::{Client, Heard, KEYS, Want};
 use crate::disk::Disk;
 use crate::faults::{Fault, Only};
 use crate::history::Op;
-use crate::linear::{self, Verdict};
+use crate::linearizability::{self, Verdict};
 use crate::lock::Lock;
 
 /// The length of the fault-free phases at the start and the end, in µs.
@@ -490,7 +490,7 @@ impl World {
         }
         for (key, history) in std::mem::take(&mut self.histories).iter().enumerate() {
             self.outcome.acts += history.len();
-            match linear::check(history) {
+            match linearizability::check(history) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => self.outcome.undecided += 1,
                 Verdict::Violated => self.broken(format!("the history of key {key} is not linearizable")),

@@ -3,7 +3,7 @@
 
 use rialto_locks::plant::Plant;
 use rialto_locks_sim::history::{Act, Op};
-use rialto_locks_sim::linear::{Verdict, check};
+use rialto_locks_sim::linearizability::{Verdict, check};
 use rialto_locks_sim::{Only, Settings, run};
 use rialto_sim::Dice;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};

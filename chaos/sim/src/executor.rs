@@ -8,7 +8,7 @@ use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::health::HealthTest;
 use rialto_protocol::model::{Health, TaskSpec};
 
-use super::dice::Dice;
+use super::rng::Dice;
 
 /// The digest of every image in the simulated registry.
 pub const PULLED: &str = "sha256:01";

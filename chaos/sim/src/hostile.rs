@@ -19,9 +19,9 @@ use rialto_protocol::model::{Claim, ClaimState, Resources, Vitals};
 use rialto_protocol::plant::Plant as Brained;
 use rialto_protocol::wire::{Message, Records, SignedVitals, Stand, StopReason, encode, vitals_to_sign};
 
-use crate::dice::Dice;
+use crate::injected_bug::Plant;
 use crate::machine::Machine;
-use crate::plants::Plant;
+use crate::rng::Dice;
 use crate::world::{Happening, World};
 
 /// The mean interval between attacks, in µs.

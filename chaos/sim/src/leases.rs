@@ -12,7 +12,7 @@ use rialto_protocol::lease::{Act, Answer, Ask, Keeper, Need, Word, kill_at, term
 use rialto_protocol::model::{Guard, TaskSpec};
 
 use crate::executor::Course;
-use crate::plants::Plant;
+use crate::injected_bug::Plant;
 use crate::world::{Happening, World};
 
 /// The timeout of a request to the group, in µs.

@@ -16,40 +16,50 @@
 //! | Output | [`trace`], `trace_format` |
 //! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
 
-mod changes;
-pub mod dice;
-mod disasters;
+mod contention;
 pub mod disk;
+mod disk_faults;
 pub mod executor;
 pub mod faults;
 pub mod foresee;
 mod hostile;
+pub mod injected_bug;
 pub mod invariants;
 mod joining;
 mod leases;
 mod links;
 pub mod machine;
-pub mod many;
-mod narrate;
 pub mod network;
 pub mod oracle;
+pub mod parallel;
 mod perform;
-pub mod plants;
 mod queue;
+pub mod rng;
+mod rollouts;
 pub mod run;
-mod rush;
 pub mod scenario;
 pub mod signing;
 pub mod size;
 mod steps;
-pub mod town;
+pub mod test_cluster;
 pub mod trace;
+mod trace_format;
 pub mod workload;
 pub mod world;
 
-pub use dice::Dice;
-pub use many::{Ran, run_many};
-pub use plants::Plant;
+pub use injected_bug::Plant;
+pub use parallel::{Ran, run_many};
+pub use rng::Dice;
 pub use run::{Outcome, Settings, run};
 pub use scenario::Scenario;
 pub use world::World;
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use injected_bug as plants;
+#[doc(hidden)]
+pub use parallel as many;
+#[doc(hidden)]
+pub use rng as dice;
+#[doc(hidden)]
+pub use test_cluster as town;

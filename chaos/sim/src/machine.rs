@@ -10,11 +10,11 @@ use rialto_protocol::model::Resources;
 use rialto_protocol::model::machine::Executor;
 use rialto_protocol::{Brain, Config, Event, Now};
 
-use crate::dice::Dice;
 use crate::disk::Disk;
 use crate::executor::VirtualExecutor;
 use crate::hostile::Hostile;
 use crate::leases::Keepers;
+use crate::rng::Dice;
 
 /// The address range for tasks. It has few subnets, so that machines sometimes pick the same one.
 const RANGE: &str = "10.208.0.0/14";

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use rialto_sim::plants::PLANTS;
+use rialto_sim::injected_bug::PLANTS;
 use rialto_sim::{Plant, Ran, Scenario, Settings, run_many, scenario};
 
 /// A run consists mostly of small, short-lived allocations.

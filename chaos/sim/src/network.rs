@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rialto_protocol::ids::PeerId;
 use rialto_protocol::wire::Message;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The behaviour of the network, apart from partitions.
 #[derive(Clone, Copy, Debug, PartialEq)]

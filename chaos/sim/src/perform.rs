@@ -11,11 +11,11 @@ use rialto_protocol::{Effect, Event};
 
 use crate::disk::{Then, Transaction};
 use crate::executor::{Course, Todo};
-use crate::invariants::usurpers::Usurped;
+use crate::injected_bug::Plant;
+use crate::invariants::stop_authority::Usurped;
 use crate::invariants::{BUDGET, OWNERS, STEWARDS, STRICT, VOLUMES};
 use crate::machine::Asker;
 use crate::network::Network;
-use crate::plants::Plant;
 use crate::world::{Answer, Happening, World};
 
 impl World {
@@ -23,7 +23,7 @@ impl World {
         for effect in effects {
             self.trace.mix_effect(&effect);
             if self.trace.print {
-                crate::narrate::effect(&self.trace, self.now_us, &self.machines[machine].name, &effect);
+                crate::trace_format::effect(&self.trace, self.now_us, &self.machines[machine].name, &effect);
             }
             match effect {
                 Effect::Send { to, message } => self.send(machine, &to, message),

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::{PeerId, TaskId};
 
-use crate::dice::Dice;
 use crate::faults::{Plan, Step};
+use crate::injected_bug::Plant;
 use crate::invariants::finished::Finished;
 use crate::invariants::history::Run as Made;
 use crate::invariants::resurrection::Gone;
@@ -17,7 +17,7 @@ use crate::invariants::{
     Violation, acknowledged, addresses, convergence, cron, rollout_ends, settles,
 };
 use crate::network::Weather;
-use crate::plants::Plant;
+use crate::rng::Dice;
 use crate::scenario::Scenario;
 use crate::workload::Workload;
 use crate::world::{Counts, World};

@@ -2,9 +2,9 @@
 
 use serde::Deserialize;
 
-use crate::dice::Dice;
 use crate::faults::{Plan, Step};
 use crate::network::Weather;
+use crate::rng::Dice;
 
 /// A fixed fault plan.
 #[derive(Clone, Debug, Deserialize)]

@@ -11,8 +11,8 @@ use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
 use rialto_sim::Dice;
-use rialto_sim::size::crowd::WALL_MS;
-use rialto_sim::size::standing::service;
+use rialto_sim::size::initial_state::service;
+use rialto_sim::size::large_cluster::WALL_MS;
 use rialto_sim::size::tally::Cost;
 use rialto_sim::size::{Crowd, Standing, Tally};
 

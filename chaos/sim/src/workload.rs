@@ -4,9 +4,9 @@
 //! - `placement`: priorities, gangs and placement constraints.
 //! - `hardware`: GPUs and other special resources.
 
+mod app_kinds;
 mod hardware;
-mod orders;
-mod variety;
+mod placement;
 
 use std::collections::BTreeMap;
 
@@ -25,9 +25,9 @@ use rialto_protocol::model::{
 use crate::invariants::{ACKNOWLEDGED, acknowledged};
 use crate::oracle::{Deed, Fate, Oracle, Wish};
 use crate::{Dice, World};
+use app_kinds::{Kind, Variety};
 use hardware::Hardware;
-use orders::Orders;
-use variety::{Kind, Variety};
+use placement::Orders;
 
 /// Tickets from this value on belong to requests that the oracle does not track.
 const ELSE: u64 = 1 << 40;

@@ -12,14 +12,14 @@ use rialto_protocol::plant::Plant as Brained;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
-use crate::dice::Dice;
 use crate::executor::Course;
+use crate::injected_bug::Plant;
 use crate::invariants::{Promises, settles};
 use crate::leases::LockGroup;
 use crate::machine::{Asker, EPOCH_MS, Machine};
 use crate::network::Network;
-use crate::plants::Plant;
 use crate::queue::Queue;
+use crate::rng::Dice;
 use crate::signing::Signer;
 use crate::trace::Trace;
 
@@ -252,7 +252,7 @@ impl World {
         }
         self.trace.mix(machine as u64);
         if self.trace.print {
-            crate::narrate::event(&self.trace, self.now_us, &target.name, &event);
+            crate::trace_format::event(&self.trace, self.now_us, &target.name, &event);
         }
         let effects = brain.handle(now, event);
         self.perform(machine, effects);

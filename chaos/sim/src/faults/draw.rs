@@ -2,8 +2,8 @@
 
 use super::kinds::Kinds;
 use super::{Plan, Step};
-use crate::dice::Dice;
 use crate::network::Weather;
+use crate::rng::Dice;
 
 /// The maximum clock drift in either direction, in parts per million.
 const DRIFT_PPM_MAX: u64 = 10_000;

@@ -1,8 +1,8 @@
 //! The kinds of fault that a seed enables. This is swarm testing (Groce et al., 2012): a run with all faults at once
 //! never shows the effect of one fault that repeats.
 
-use crate::dice::Dice;
 use crate::network::Weather;
+use crate::rng::Dice;
 
 pub(super) struct Kinds {
     pub split: bool,

@@ -10,9 +10,9 @@
 //! The same snapshot, changes and seed always give the same forecast.
 
 mod report;
-mod revive;
+mod restore;
 mod schedules;
-mod story;
+mod simulation;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -92,5 +92,5 @@ pub fn foresee_watched(
     questions: &Questions,
     lived_ms: Arc<AtomicU64>,
 ) -> Result<Outlook, ForeseeError> {
-    story::Story::begin(snapshot, questions, lived_ms)?.tell(questions)
+    simulation::Story::begin(snapshot, questions, lived_ms)?.tell(questions)
 }

@@ -7,7 +7,7 @@ use rialto_protocol::explain::Subject;
 use rialto_protocol::view::{TaskFilter, View};
 use serde::Serialize;
 
-use super::story::look;
+use super::simulation::look;
 use crate::world::World;
 
 /// The predicted effect of the changes.

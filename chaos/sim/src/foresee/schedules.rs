@@ -13,7 +13,7 @@ use rialto_protocol::model::{AppSpec, Schedule};
 use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::wire;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Returns the snapshot with added changes, written by its own peer, that end all schedules.
 pub fn end(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Snapshot {

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::Plant;
     use crate::oracle::{Deed, Fate, Wish};
-    use crate::town::service;
+    use crate::test_cluster::service;
 
     /// Changes an app on two machines, and cuts power to the second right after its response. Returns the lost changes.
     fn lost_with_power(plant: Option<Plant>) -> Vec<String> {

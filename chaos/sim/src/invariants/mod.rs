@@ -25,14 +25,14 @@ pub mod graph;
 pub mod history;
 pub mod owners;
 pub mod priority;
+pub mod release_order;
 pub mod resurrection;
 pub mod rollout;
 pub mod rollout_ends;
-pub mod room;
 pub mod settles;
+pub mod stop_authority;
 pub mod strict;
 pub mod survivors;
-pub mod usurpers;
 pub mod volumes;
 
 use std::collections::BTreeSet;
@@ -184,7 +184,7 @@ impl Promises {
                 return self.broken(BRAIN, at_ms, format!("m{machine} wrote a claim that cannot be decoded: {error}"));
             }
         };
-        let result = room::durable(machine, &record.key.id, claim.as_ref(), executor);
+        let result = release_order::durable(machine, &record.key.id, claim.as_ref(), executor);
         self.judge(ROOM, at_ms, result);
         let result = self.resurrection.durable(machine, owner, &record.key.id, claim.as_ref());
         self.judge(RESURRECTION, at_ms, result);
@@ -240,3 +240,9 @@ impl Promises {
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use release_order as room;
+#[doc(hidden)]
+pub use stop_authority as usurpers;

@@ -9,10 +9,16 @@
 mod block;
 pub mod bytes;
 pub mod connections;
-pub mod crowd;
-pub mod standing;
+pub mod initial_state;
+pub mod large_cluster;
 pub mod tally;
 
-pub use crowd::Crowd;
-pub use standing::Standing;
+pub use initial_state::Standing;
+pub use large_cluster::Crowd;
 pub use tally::Tally;
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use initial_state as standing;
+#[doc(hidden)]
+pub use large_cluster as crowd;

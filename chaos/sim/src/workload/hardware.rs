@@ -5,7 +5,7 @@ use rialto_protocol::market::victims::PREEMPTS_BY;
 use rialto_protocol::model::resources::{DISK_BYTES, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS};
 use rialto_protocol::model::{Resources, Restart, ServiceSpec};
 
-use super::variety::SMALL_MILLIS;
+use super::app_kinds::SMALL_MILLIS;
 use super::{Workload, service};
 use crate::machine::Machine;
 use crate::{Dice, World};

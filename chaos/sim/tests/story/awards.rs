@@ -2,7 +2,7 @@
 //! retry. In the end exactly the desired tasks run, and no capacity stays reserved for others.
 
 use rialto_protocol::wire::Message;
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 const MACHINES: usize = 4;
 /// The number of desired tasks. `ROOM` is the number that fit on one machine.

@@ -10,7 +10,7 @@ use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;
 use rialto_sim::foresee::{ForeseeError, Newcomers, Outlook, Questions, foresee};
-use rialto_sim::size::crowd::WALL_MS;
+use rialto_sim::size::large_cluster::WALL_MS;
 use rialto_sim::size::{Crowd, Standing};
 
 const GIB: u64 = 1 << 30;

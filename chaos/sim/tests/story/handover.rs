@@ -4,7 +4,7 @@
 use rialto_protocol::event::{Relocation, Request};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::{Health, OnLost, Restart, ServiceSpec, Singleton};
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 /// Slightly more than the time that a task may take to become ready, in ms.
 const START_DEADLINE_MS: u64 = 125_000;

@@ -2,7 +2,7 @@
 //! Once the tasks are replaced, no decision may rely on those claims.
 
 use rialto_protocol::model::{FailureAction, Pace, Placement, RolloutPolicy, ServiceSpec};
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 const APP: &str = "shop";
 

@@ -7,7 +7,7 @@ use rialto_protocol::explain::Subject;
 use rialto_protocol::model::{Mode, OnHeal, OnLost, Placement, PortSpec, Restart, ServiceSpec};
 use rialto_protocol::view::TaskFilter;
 use rialto_sim::executor::Phase;
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 fn of_priority(priority: i32, service: ServiceSpec) -> ServiceSpec {
     ServiceSpec { priority, ..service }

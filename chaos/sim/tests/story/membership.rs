@@ -4,7 +4,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, Placement, Resources, ServiceSpec};
 use rialto_sim::World;
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 /// The time by which all peers see each other, in ms.
 const FOUND_MS: u64 = 30_000;

@@ -1,7 +1,7 @@
 //! Tests graceful machine shutdown and the following start.
 
 use rialto_protocol::event::Request;
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 const APP: &str = "shop";
 

@@ -5,7 +5,7 @@ use rialto_protocol::ledger::record::{Kind, RecordKey};
 use rialto_protocol::model::Machine;
 use rialto_protocol::wire::{PROTOCOL, PROTOCOL_MIN, decode};
 use rialto_sim::faults::Plan;
-use rialto_sim::plants::PLANTS;
+use rialto_sim::injected_bug::PLANTS;
 use rialto_sim::{Outcome, Scenario, Settings, World, run};
 
 /// Each injected bug must be detected within this many seeds, starting at the next constant.

@@ -10,8 +10,8 @@ use rialto_protocol::ledger::record::{
 };
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::wire::Message;
-use rialto_sim::size::crowd::WALL_MS;
-use rialto_sim::size::standing::service;
+use rialto_sim::size::initial_state::service;
+use rialto_sim::size::large_cluster::WALL_MS;
 use rialto_sim::size::{Crowd, Standing, Tally};
 
 fn crowd(peers: usize) -> Crowd {

@@ -8,9 +8,9 @@ use rialto_protocol::model::{AppSpec, CatchUp, Resources, Restart, Schedule, Ser
 use rialto_protocol::plant::Plant as Brained;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::executor::Phase;
+use rialto_sim::injected_bug::Plant;
 use rialto_sim::invariants::{STRICT, settles};
 use rialto_sim::network::Weather;
-use rialto_sim::plants::Plant;
 use rialto_sim::{Dice, World};
 
 struct Town {

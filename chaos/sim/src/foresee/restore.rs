@@ -12,9 +12,9 @@ use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::wire;
 
 use super::{ForeseeError, MACHINES_MAX, Newcomers, schedules};
-use crate::dice::Dice;
 use crate::executor::Container;
 use crate::machine::Machine;
+use crate::rng::Dice;
 use crate::world::World;
 
 /// The local storage key of the membership state.

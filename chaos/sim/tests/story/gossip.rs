@@ -4,7 +4,7 @@
 use rialto_protocol::ledger::record::{FRAME_BYTES_MAX, Kind};
 use rialto_protocol::model::ServiceSpec;
 use rialto_sim::Dice;
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 const APP: &str = "shop";
 const MACHINES: usize = 20;

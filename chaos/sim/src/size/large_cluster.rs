@@ -18,7 +18,7 @@ use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Now};
 pub use super::block::WALL_MS;
 use super::block::{BEGIN_MS, Block, DIAL_US, HOP_US, Outgoing, Peer, Watch, now_at};
 use super::connections::Connections;
-use super::standing::{Standing, description};
+use super::initial_state::{Standing, description};
 use super::tally::Tally;
 use crate::Dice;
 use crate::queue::Queue;

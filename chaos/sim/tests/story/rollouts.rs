@@ -8,7 +8,7 @@ use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{
     Batch, CatchUp, FailureAction, Mode, OrderWord, Pace, Restart, RolloutPolicy, Schedule, Sequence, ServiceSpec,
 };
-use rialto_sim::town::{Town, service};
+use rialto_sim::test_cluster::{Town, service};
 
 const APP: &str = "shop";
 

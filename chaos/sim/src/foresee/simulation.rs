@@ -13,11 +13,11 @@ use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::view::View;
 
 use super::report::{Outlook, Placement, differences, outlook};
-use super::revive::{places, revive};
+use super::restore::{places, revive};
 use super::{ForeseeError, Questions, TASKS_MAX, schedules};
-use crate::dice::Dice;
 use crate::executor::Phase;
 use crate::machine::Machine;
+use crate::rng::Dice;
 use crate::world::World;
 
 /// The interval between checks for container changes, in ms.
