@@ -1,12 +1,12 @@
 //! Simulated clients. Half read and write integer registers. The others queue for the lock, hold it for a while, and
 //! then release it or let their lease expire.
 
-use rialto_locks::kv::{Answer, By, Compare, Delete, LeaseState, Op, Order, Put, Range, Relation, Span, Target, Txn};
-use rialto_locks::wire::Ask;
-use rialto_locks::{Applied, Refusal};
-use rialto_sim::Dice;
+use rialto_locks::kv::{By, Compare, Delete, LeaseState, Op, OpResult, Order, Put, Range, Relation, Span, Target, Txn};
+use rialto_locks::wire::Request;
+use rialto_locks::{Applied, RequestError};
+use rialto_sim::SimRng;
 
-use crate::history::{self, Act};
+use crate::history::{self, Action};
 use crate::lock::Lock;
 
 /// The number of register keys.
@@ -20,15 +20,15 @@ const FIRST_LEASE: i64 = 1_000;
 
 /// A request from a client to its replica.
 #[derive(Clone, Debug)]
-pub enum Want {
-    Ask(Ask),
+pub enum ClientRequest {
+    Ask(Request),
     Read(Range),
 }
 
 /// A client, which has at most one request in flight.
 pub struct Client {
     at: usize,
-    dice: Dice,
+    rng: SimRng,
     /// The rate of the client's clock, in millionths of real time.
     rate: u64,
     doing: Doing,
@@ -42,7 +42,7 @@ pub struct Client {
 #[derive(Clone, Copy, Debug)]
 enum Doing {
     Nothing,
-    Act { key: usize, act: Act },
+    Act { key: usize, act: Action },
     Grant,
     Enqueue,
     Look,
@@ -65,7 +65,7 @@ struct Queue {
 
 /// The result of handling a response.
 #[derive(Default)]
-pub struct Heard {
+pub struct Handled {
     /// A finished operation on a register, with the register's index.
     pub op: Option<(usize, history::Op)>,
     pub broken: Option<String>,
@@ -81,9 +81,9 @@ fn register(key: usize) -> Vec<u8> {
 
 impl Client {
     pub fn new(at: usize, seed: u64) -> Self {
-        let mut dice = Dice::new(seed, &format!("client {at}"));
-        let rate = 990_000 + dice.below(20_001);
-        Self { at, dice, rate, doing: Doing::Nothing, home: None, asked: 0, queue: Queue::default() }
+        let mut rng = SimRng::new(seed, &format!("client {at}"));
+        let rate = 990_000 + rng.below(20_001);
+        Self { at, rng, rate, doing: Doing::Nothing, home: None, asked: 0, queue: Queue::default() }
     }
 
     /// Whether this client queues for the lock.
@@ -94,7 +94,7 @@ impl Client {
     /// Draws the delay until the next request, in µs.
     pub fn pause(&mut self) -> u64 {
         let mean = if self.queues() { 60_000 } else { 120_000 };
-        1_000 + self.dice.exponential(mean)
+        1_000 + self.rng.exponential(mean)
     }
 
     pub fn has_asked(&self) -> bool {
@@ -103,34 +103,34 @@ impl Client {
 
     /// Picks a replica. A client keeps the same one for a while, like a client that uses its local peer.
     pub fn choose(&mut self, nodes: usize) -> usize {
-        if self.home.is_none() || self.dice.chance(0.05) {
-            self.home = Some(self.dice.below(nodes as u64) as usize);
+        if self.home.is_none() || self.rng.chance(0.05) {
+            self.home = Some(self.rng.below(nodes as u64) as usize);
         }
         self.home.unwrap_or_default()
     }
 
     /// Returns the client's next request.
-    pub fn next(&mut self, now: u64, unique: u64, lock: &mut Lock) -> Option<Want> {
+    pub fn next(&mut self, now: u64, unique: u64, lock: &mut Lock) -> Option<ClientRequest> {
         self.asked = now;
         if self.queues() { self.next_of_queue(now, lock) } else { Some(self.next_act(unique)) }
     }
 
-    fn next_act(&mut self, unique: u64) -> Want {
-        let key = self.dice.below(KEYS as u64) as usize;
-        let (act, want) = match self.dice.below(3) {
-            0 => (Act::Write(unique), Want::Ask(Ask::Write(write(key, unique)))),
-            1 => (Act::Read(0), Want::Read(Range::of(Span::one(register(key))))),
+    fn next_act(&mut self, unique: u64) -> ClientRequest {
+        let key = self.rng.below(KEYS as u64) as usize;
+        let (act, want) = match self.rng.below(3) {
+            0 => (Action::Write(unique), ClientRequest::Ask(Request::Write(write(key, unique)))),
+            1 => (Action::Read(0), ClientRequest::Read(Range::of(Span::one(register(key))))),
             _ => {
                 // Written values increase, so the register probably holds a recent one.
-                let old = unique.saturating_sub(1 + self.dice.below(4));
-                (Act::Swap(old, unique, false), Want::Ask(Ask::Write(swap(key, old, unique))))
+                let old = unique.saturating_sub(1 + self.rng.below(4));
+                (Action::Swap(old, unique, false), ClientRequest::Ask(Request::Write(swap(key, old, unique))))
             }
         };
         self.doing = Doing::Act { key, act };
         want
     }
 
-    fn next_of_queue(&mut self, now: u64, lock: &mut Lock) -> Option<Want> {
+    fn next_of_queue(&mut self, now: u64, lock: &mut Lock) -> Option<ClientRequest> {
         if self.queue.lease != 0 && self.queue.until <= now {
             // The lease has expired on the client's clock, so the client has lost its position.
             lock.release(self.at);
@@ -141,22 +141,22 @@ impl Client {
         let (doing, want) = if lease == 0 {
             self.queue.leases += 1;
             let id = FIRST_LEASE + self.at as i64 * 1_000_000 + self.queue.leases;
-            (Doing::Grant, Want::Ask(Ask::Write(Op::Grant { id, ttl_seconds: TTL_SECONDS })))
-        } else if now >= renew_from && !self.dice.chance(0.15) {
-            (Doing::Renew, Want::Ask(Ask::Renew(lease)))
+            (Doing::Grant, ClientRequest::Ask(Request::Write(Op::Grant { id, ttl_seconds: TTL_SECONDS })))
+        } else if now >= renew_from && !self.rng.chance(0.15) {
+            (Doing::Renew, ClientRequest::Ask(Request::Renew(lease)))
         } else if token == 0 {
-            (Doing::Enqueue, Want::Ask(Ask::Write(self.enqueue(lease))))
+            (Doing::Enqueue, ClientRequest::Ask(Request::Write(self.enqueue(lease))))
         } else if !holds {
             let range =
                 Range { limit: 1, by: By::Created, order: Order::Ascending, ..Range::of(Span::prefix("lock/")) };
-            (Doing::Look, Want::Read(range))
-        } else if self.dice.chance(0.02) {
+            (Doing::Look, ClientRequest::Read(range))
+        } else if self.rng.chance(0.02) {
             // The client stops relying on the lock now, whatever the outcome of the request.
             lock.release(self.at);
             self.queue.holds = false;
             self.queue.until = now;
             let delete = Delete { span: Span::one(self.place(lease)), want_previous: false };
-            (Doing::Release, Want::Ask(Ask::Write(Op::Delete(delete))))
+            (Doing::Release, ClientRequest::Ask(Request::Write(Op::Delete(delete))))
         } else {
             return None;
         };
@@ -183,69 +183,71 @@ impl Client {
     }
 
     /// Abandons the current request, whose outcome stays unknown.
-    pub fn give_up(&mut self) -> Heard {
+    pub fn give_up(&mut self) -> Handled {
         self.home = None;
-        let mut heard = Heard::default();
+        let mut handled = Handled::default();
         if let Doing::Act { key, act } = self.doing
-            && !matches!(act, Act::Read(_))
+            && !matches!(act, Action::Read(_))
         {
-            heard.op = Some((key, history::Op { begun: self.asked, ended: None, act }));
+            handled.op = Some((key, history::Op { begun: self.asked, ended: None, act }));
         }
         self.doing = Doing::Nothing;
-        heard
+        handled
     }
 
     /// Handles a response.
-    pub fn hear(&mut self, now: u64, answer: Result<Applied, Refusal>, lock: &mut Lock) -> Heard {
+    pub fn handle_response(&mut self, now: u64, answer: Result<Applied, RequestError>, lock: &mut Lock) -> Handled {
         let answer = match answer {
             Ok(applied) => applied.answer,
-            Err(Refusal::Unknown) => return self.give_up(),
-            Err(Refusal::LeaseNotFound) if self.queues() => {
+            Err(RequestError::Unknown) => return self.give_up(),
+            Err(RequestError::LeaseNotFound) if self.queues() => {
                 lock.release(self.at);
                 self.queue = Queue { leases: self.queue.leases, ..Queue::default() };
                 self.doing = Doing::Nothing;
-                return Heard::default();
+                return Handled::default();
             }
             // The request had no effect.
             Err(_) => {
                 self.doing = Doing::Nothing;
-                return Heard::default();
+                return Handled::default();
             }
         };
         match std::mem::replace(&mut self.doing, Doing::Nothing) {
-            Doing::Act { key, act } => self.hear_act(now, key, act, answer),
-            doing => Heard { op: None, broken: self.hear_queue(now, doing, answer, lock).err() },
+            Doing::Act { key, act } => self.handle_register(now, key, act, answer),
+            doing => Handled { op: None, broken: self.handle_queue(now, doing, answer, lock).err() },
         }
     }
 
-    fn hear_act(&self, now: u64, key: usize, act: Act, answer: Answer) -> Heard {
+    fn handle_register(&self, now: u64, key: usize, act: Action, answer: OpResult) -> Handled {
         let act = match (act, answer) {
-            (Act::Read(_), Answer::Range(found)) => Act::Read(found.keys.first().map_or(0, |key| number(&key.value))),
-            (Act::Swap(old, new, _), Answer::Txn { succeeded, .. }) => Act::Swap(old, new, succeeded),
+            (Action::Read(_), OpResult::Range(found)) => {
+                Action::Read(found.keys.first().map_or(0, |key| number(&key.value)))
+            }
+            (Action::Swap(old, new, _), OpResult::Txn { succeeded, .. }) => Action::Swap(old, new, succeeded),
             (act, _) => act,
         };
-        Heard { op: Some((key, history::Op { begun: self.asked, ended: Some(now), act })), broken: None }
+        Handled { op: Some((key, history::Op { begun: self.asked, ended: Some(now), act })), broken: None }
     }
 
-    fn hear_queue(&mut self, now: u64, doing: Doing, answer: Answer, lock: &mut Lock) -> Result<(), String> {
+    fn handle_queue(&mut self, now: u64, doing: Doing, answer: OpResult, lock: &mut Lock) -> Result<(), String> {
         match (doing, answer) {
-            (Doing::Grant, Answer::Granted { id, .. }) => {
+            (Doing::Grant, OpResult::Granted { id, .. }) => {
                 self.queue.lease = id;
                 self.queue.until = self.end();
             }
             // A renewal that arrives after the lease expired does not revive it.
-            (Doing::Renew, Answer::Lease(LeaseState { .. })) if self.queue.until > now => {
+            (Doing::Renew, OpResult::Lease(LeaseState { .. })) if self.queue.until > now => {
                 self.queue.until = self.queue.until.max(self.end());
                 if self.queue.holds {
                     lock.renew(self.at, self.queue.until);
                 }
             }
-            (Doing::Enqueue, Answer::Txn { answers, .. }) => {
-                if let Some(Answer::Range(found)) = answers.last() {
+            (Doing::Enqueue, OpResult::Txn { answers, .. }) => {
+                if let Some(OpResult::Range(found)) = answers.last() {
                     self.queue.token = found.keys.first().map_or(0, |key| key.create_revision);
                 }
             }
-            (Doing::Look, Answer::Range(found)) => {
+            (Doing::Look, OpResult::Range(found)) => {
                 let first = found.keys.first().map_or(0, |key| key.create_revision);
                 if first == self.queue.token && self.queue.until > now {
                     self.queue.holds = true;

@@ -1,6 +1,6 @@
 //! The faults that the simulator injects, and their random selection.
 
-use rialto_sim::Dice;
+use rialto_sim::SimRng;
 
 /// A fault. All but `Depart` are temporary.
 #[derive(Clone, Debug)]
@@ -27,40 +27,40 @@ pub enum Fault {
 
 /// A single kind of fault to inject, for bugs that only this kind exposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Only {
+pub enum FaultKind {
     Stray,
     Blackout,
 }
 
 impl Fault {
-    pub fn draw(dice: &mut Dice, nodes: usize, leader: Option<usize>, only: Option<Only>) -> Self {
+    pub fn draw(rng: &mut SimRng, nodes: usize, leader: Option<usize>, only: Option<FaultKind>) -> Self {
         // Faults on the leader find the most bugs.
-        let any = dice.below(nodes as u64) as usize;
-        let node = if dice.chance(0.5) { leader.unwrap_or(any) } else { any };
-        let for_ms = dice.between(100, 8_000);
+        let any = rng.below(nodes as u64) as usize;
+        let node = if rng.chance(0.5) { leader.unwrap_or(any) } else { any };
+        let for_ms = rng.between(100, 8_000);
         let lot = match only {
-            None => dice.below(100),
-            Some(Only::Stray) => 40,
-            Some(Only::Blackout) => 45,
+            None => rng.below(100),
+            Some(FaultKind::Stray) => 40,
+            Some(FaultKind::Blackout) => 45,
         };
         match lot {
             0..20 => Fault::Crash { node, for_ms },
             20..40 => Fault::Pause { node, for_ms },
             40..45 => {
                 let node = leader.unwrap_or(node);
-                Fault::Stray { node, for_ms: dice.between(800, 2_800), cut_ms: dice.between(1_000, 8_000) }
+                Fault::Stray { node, for_ms: rng.between(800, 2_800), cut_ms: rng.between(1_000, 8_000) }
             }
             45..50 => {
-                let side = (0..nodes).map(|at| at == node || dice.chance(0.8)).collect();
-                Fault::Blackout { side, after_ms: dice.between(20, 1_000), for_ms: dice.between(100, 3_000) }
+                let side = (0..nodes).map(|at| at == node || rng.chance(0.8)).collect();
+                Fault::Blackout { side, after_ms: rng.between(20, 1_000), for_ms: rng.between(100, 3_000) }
             }
             50..75 => {
-                let mut side: Vec<bool> = (0..nodes).map(|_| dice.chance(0.4)).collect();
+                let mut side: Vec<bool> = (0..nodes).map(|_| rng.chance(0.4)).collect();
                 side[node] = true;
                 Fault::Part { side, for_ms }
             }
-            75..85 => Fault::OneWay { from: node, to: dice.below(nodes as u64) as usize, for_ms },
-            85..92 => Fault::Lose { percent: dice.between(5, 40), for_ms },
+            75..85 => Fault::OneWay { from: node, to: rng.below(nodes as u64) as usize, for_ms },
+            85..92 => Fault::Lose { percent: rng.between(5, 40), for_ms },
             92..98 => Fault::SlowDisk { node, for_ms },
             _ => Fault::Depart { node },
         }

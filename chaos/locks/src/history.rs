@@ -2,7 +2,7 @@
 
 /// An operation on an integer register. The value 0 stands for a missing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum Action {
     Write(u64),
     Read(u64),
     /// A compare-and-swap: the expected value, the new value, and whether it succeeded.
@@ -14,24 +14,24 @@ pub enum Act {
 pub struct Op {
     pub begun: u64,
     pub ended: Option<u64>,
-    pub act: Act,
+    pub act: Action,
 }
 
-impl Act {
+impl Action {
     /// The value that the operation read or compared with.
     pub fn sees(self) -> Option<u64> {
         match self {
-            Act::Read(seen) => Some(seen),
-            Act::Swap(old, ..) => Some(old),
-            Act::Write(_) => None,
+            Action::Read(seen) => Some(seen),
+            Action::Swap(old, ..) => Some(old),
+            Action::Write(_) => None,
         }
     }
 
     /// The value that the operation may have written.
     pub fn leaves(self) -> Option<u64> {
         match self {
-            Act::Write(new) | Act::Swap(_, new, _) => Some(new),
-            Act::Read(_) => None,
+            Action::Write(new) | Action::Swap(_, new, _) => Some(new),
+            Action::Read(_) => None,
         }
     }
 
@@ -39,13 +39,17 @@ impl Act {
     /// is `false` if no result was received.
     pub fn on(self, value: u64, known: bool) -> Option<u64> {
         match self {
-            Act::Write(new) => Some(new),
-            Act::Read(seen) => (seen == value).then_some(value),
-            Act::Swap(old, new, _) if !known => Some(if old == value { new } else { value }),
-            Act::Swap(old, new, done) => {
+            Action::Write(new) => Some(new),
+            Action::Read(seen) => (seen == value).then_some(value),
+            Action::Swap(old, new, _) if !known => Some(if old == value { new } else { value }),
+            Action::Swap(old, new, done) => {
                 let does = old == value;
                 (does == done).then_some(if does { new } else { value })
             }
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Action as Act;

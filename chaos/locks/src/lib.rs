@@ -19,9 +19,11 @@ pub mod linearizability;
 mod lock;
 mod world;
 
-pub use faults::Only;
+pub use faults::FaultKind;
 pub use world::{Outcome, Settings, run};
 
 // Names of release 0.1.0.
+#[doc(hidden)]
+pub use faults::FaultKind as Only;
 #[doc(hidden)]
 pub use linearizability as linear;

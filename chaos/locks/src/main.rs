@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use clap::Parser;
-use rialto_locks::plant::Plant;
-use rialto_locks_sim::{Only, Outcome, Settings, run};
+use rialto_locks::injected_bug::InjectedBug;
+use rialto_locks_sim::{FaultKind, Outcome, Settings, run};
 
 #[derive(Parser)]
 #[command(about = "Simulate Rialto's lock group under injected faults and check its invariants", version)]
@@ -28,10 +28,10 @@ struct Args {
     seconds: u64,
     /// Inject a bug that the checks must detect: stale-read, double-grant, blind-renewal or hasty-promise.
     #[arg(long, value_parser = plant)]
-    plant: Option<Plant>,
+    plant: Option<InjectedBug>,
     /// Inject only this kind of fault.
     #[arg(long)]
-    only: Option<Only>,
+    only: Option<FaultKind>,
     /// Print a line for each seed.
     #[arg(long)]
     verbose: bool,
@@ -48,8 +48,8 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
     }
 }
 
-fn plant(name: &str) -> Result<Plant, String> {
-    Plant::ALL
+fn plant(name: &str) -> Result<InjectedBug, String> {
+    InjectedBug::ALL
         .into_iter()
         .find(|plant| plant.name() == name)
         .ok_or_else(|| format!("unknown injected bug {name}; see --help for the names"))

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use rialto_locks::consensus::TICK_MS;
-use rialto_locks::plant::Plant;
-use rialto_locks::voters::{Candidate, Standing};
+use rialto_locks::injected_bug::InjectedBug;
+use rialto_locks::voters::{Candidate, PeerStatus};
 use rialto_locks::{Config, Input, Output, Replica, Store};
-use rialto_sim::Dice;
+use rialto_sim::SimRng;
 
-use crate::clients::{Client, Heard, KEYS, Want};
+use crate::clients::{Client, ClientRequest, Handled, KEYS};
 use crate::disk::Disk;
-use crate::faults::{Fault, Only};
+use crate::faults::{Fault, FaultKind};
 use crate::history::Op;
 use crate::linearizability::{self, Verdict};
 use crate::lock::Lock;
@@ -18,11 +18,11 @@ use crate::lock::Lock;
 /// The length of the fault-free phases at the start and the end, in µs.
 const CALM: u64 = 6_000_000;
 /// The interval of membership updates, in µs.
-const NEWS_EVERY: u64 = 500_000;
+const GOSSIP_EVERY: u64 = 500_000;
 /// The timeout of a client request, in µs.
-const PATIENCE: u64 = 6_000_000;
+const REQUEST_TIMEOUT: u64 = 6_000_000;
 /// Reported uptimes and downtimes are multiplied by this, so that voters are replaced within a short run.
-const NEWS_HASTE: u64 = 8;
+const UPTIME_FACTOR: u64 = 8;
 /// The only epoch: this simulator never forces a new group.
 const EPOCH: u64 = 1;
 
@@ -33,9 +33,9 @@ pub struct Settings {
     pub clients: usize,
     /// The duration of the fault phase, in seconds.
     pub seconds: u64,
-    pub plant: Option<Plant>,
+    pub plant: Option<InjectedBug>,
     /// If set, the only kind of fault to inject.
-    pub only: Option<Only>,
+    pub only: Option<FaultKind>,
 }
 
 /// The result of one seed.
@@ -72,11 +72,11 @@ enum Event {
     Deliver { to: usize, from: u64, bytes: Vec<u8> },
     Synced { node: usize, start: u64 },
     Ask { client: usize },
-    GiveUp { client: usize, question: u64 },
+    GiveUp { client: usize, request: u64 },
     Strike,
     Blackout { side: Vec<bool>, back: u64 },
     Start { node: usize },
-    News,
+    Gossip,
 }
 
 pub struct World {
@@ -87,13 +87,13 @@ pub struct World {
     machines: Vec<Machine>,
     clients: Vec<Client>,
     /// The client and the machine of each request in flight.
-    questions: BTreeMap<u64, (usize, usize)>,
-    last_question: u64,
+    requests: BTreeMap<u64, (usize, usize)>,
+    last_request: u64,
     /// The cut links, each with the time at which it is restored.
     cuts: BTreeMap<(usize, usize), u64>,
     lossy: (u64, u64),
-    wires: Dice,
-    fate: Dice,
+    network_rng: SimRng,
+    fault_rng: SimRng,
     histories: Vec<Vec<Op>>,
     lock: Lock,
     /// For each applied index, the first machine that reached it and its encoded store.
@@ -111,18 +111,18 @@ pub fn run(settings: Settings) -> Outcome {
             break;
         }
         world.now = at;
-        world.happen(event, end);
+        world.dispatch(event, end);
     }
     world.finish()
 }
 
 impl World {
     fn new(settings: Settings) -> Self {
-        let mut fate = Dice::new(settings.seed, "faults");
+        let mut fault_rng = SimRng::new(settings.seed, "faults");
         let machine = |_| Machine {
             replica: None,
             disk: Disk::default(),
-            rate: 990_000 + fate.below(20_001),
+            rate: 990_000 + fault_rng.below(20_001),
             starts: 0,
             paused_until: 0,
             slow_until: 0,
@@ -138,12 +138,12 @@ impl World {
             last_event: 0,
             machines,
             clients: (0..settings.clients).map(|at| Client::new(at, settings.seed)).collect(),
-            questions: BTreeMap::new(),
-            last_question: 0,
+            requests: BTreeMap::new(),
+            last_request: 0,
             cuts: BTreeMap::new(),
             lossy: (0, 0),
-            wires: Dice::new(settings.seed, "wires"),
-            fate,
+            network_rng: SimRng::new(settings.seed, "wires"),
+            fault_rng,
             histories: vec![Vec::new(); KEYS],
             lock: Lock::default(),
             states: BTreeMap::new(),
@@ -158,7 +158,7 @@ impl World {
             world.at(1_000_000 + client as u64 * 10_000, Event::Ask { client });
         }
         world.at(CALM, Event::Strike);
-        world.at(0, Event::News);
+        world.at(0, Event::Gossip);
         world
     }
 
@@ -167,7 +167,7 @@ impl World {
         self.events.insert((time, self.last_event), event);
     }
 
-    fn happen(&mut self, event: Event, end: u64) {
+    fn dispatch(&mut self, event: Event, end: u64) {
         match event {
             Event::Tick { node, start } => {
                 if !self.is_alive(node, start) {
@@ -200,10 +200,10 @@ impl World {
                 self.input(node, Input::Persisted { epoch: EPOCH, number });
             }
             Event::Ask { client } => self.ask(client, end),
-            Event::GiveUp { client, question } => {
-                if self.questions.remove(&question).is_some() {
-                    let heard = self.clients[client].give_up();
-                    self.heard(client, heard);
+            Event::GiveUp { client, request } => {
+                if self.requests.remove(&request).is_some() {
+                    let handled = self.clients[client].give_up();
+                    self.handled(client, handled);
                 }
             }
             Event::Strike => self.strike(end),
@@ -214,7 +214,7 @@ impl World {
                 }
             }
             Event::Start { node } => self.start(node),
-            Event::News => self.news(),
+            Event::Gossip => self.gossip(),
         }
     }
 
@@ -256,7 +256,7 @@ impl World {
         for output in replica.flush(now_ms) {
             self.output(node, output);
         }
-        self.look_at(node);
+        self.check_replica(node);
     }
 
     fn output(&mut self, node: usize, output: Output) {
@@ -271,12 +271,12 @@ impl World {
                 self.broken(format!("machine {node} replaced its log although no new group was forced"))
             }
             Output::Answer { ticket, answer } => {
-                if let Some((client, _)) = self.questions.remove(&ticket) {
+                if let Some((client, _)) = self.requests.remove(&ticket) {
                     let now = self.now;
                     let served = answer.is_ok();
-                    let heard = self.clients[client].hear(now, answer, &mut self.lock);
+                    let handled = self.clients[client].handle_response(now, answer, &mut self.lock);
                     self.served_at_end[client] |= served;
-                    self.heard(client, heard);
+                    self.handled(client, handled);
                 }
             }
         }
@@ -284,16 +284,17 @@ impl World {
 
     fn begin_to_write(&mut self, node: usize) {
         let is_slow = self.machines[node].slow_until > self.now;
-        let takes = if is_slow { self.wires.between(5_000, 300_000) } else { self.wires.between(50, 3_000) };
+        let takes =
+            if is_slow { self.network_rng.between(5_000, 300_000) } else { self.network_rng.between(50, 3_000) };
         let start = self.machines[node].starts;
         self.at(self.now + takes, Event::Synced { node, start });
     }
 
-    fn heard(&mut self, client: usize, heard: Heard) {
-        if let Some((key, op)) = heard.op {
+    fn handled(&mut self, client: usize, handled: Handled) {
+        if let Some((key, op)) = handled.op {
             self.histories[key].push(op);
         }
-        if let Some(broken) = heard.broken {
+        if let Some(broken) = handled.broken {
             self.broken(broken);
         }
         let pause = self.clients[client].pause();
@@ -304,8 +305,8 @@ impl World {
         let to = to as usize - 1;
         let (percent, until) = self.lossy;
         let is_cut = self.cuts.get(&(from, to)).is_some_and(|until| *until > self.now);
-        let is_lost = until > self.now && self.wires.below(100) < percent;
-        let takes = self.wires.between(100, 2_000) + if self.wires.chance(0.02) { 20_000 } else { 0 };
+        let is_lost = until > self.now && self.network_rng.below(100) < percent;
+        let takes = self.network_rng.between(100, 2_000) + if self.network_rng.chance(0.02) { 20_000 } else { 0 };
         if to < self.machines.len() && !is_cut && !is_lost {
             self.at(self.now + takes, Event::Deliver { to, from: from as u64 + 1, bytes });
         }
@@ -318,29 +319,29 @@ impl World {
         if self.now + CALM / 2 < end {
             self.served_at_end[client] = false;
         }
-        self.last_question += 1;
-        let (now, question) = (self.now, self.last_question);
-        let wanted = self.clients[client].next(now, question, &mut self.lock);
+        self.last_request += 1;
+        let (now, request) = (self.now, self.last_request);
+        let wanted = self.clients[client].next(now, request, &mut self.lock);
         let nodes = self.machines.len();
         let node = self.clients[client].choose(nodes);
         let Some(want) = wanted else {
             let pause = self.clients[client].pause();
             return self.at(now + pause, Event::Ask { client });
         };
-        self.questions.insert(question, (client, node));
-        self.at(now + PATIENCE, Event::GiveUp { client, question });
-        let ticket = question;
+        self.requests.insert(request, (client, node));
+        self.at(now + REQUEST_TIMEOUT, Event::GiveUp { client, request });
+        let ticket = request;
         let machine = &self.machines[node];
         // A non-voter forwards clients to a voter, so the client retries elsewhere.
         let votes = machine.replica.as_ref().is_some_and(|replica| replica.group().voters.contains(&(node as u64 + 1)));
         if !votes || machine.paused_until > now {
-            self.questions.remove(&question);
+            self.requests.remove(&request);
             self.clients[client].not_put(!votes);
-            return self.heard(client, Heard::default());
+            return self.handled(client, Handled::default());
         }
         match want {
-            Want::Ask(ask) => self.input(node, Input::Ask { ticket, ask }),
-            Want::Read(range) => self.input(node, Input::Read { ticket, range }),
+            ClientRequest::Ask(ask) => self.input(node, Input::Ask { ticket, ask }),
+            ClientRequest::Read(range) => self.input(node, Input::Read { ticket, range }),
         }
     }
 
@@ -355,7 +356,7 @@ impl World {
         };
         let leaders = self.machines.iter().enumerate().filter_map(|(at, machine)| Some((term(machine)?, at)));
         let leader = leaders.max().map(|(_, at)| at);
-        let fault = Fault::draw(&mut self.fate, self.machines.len(), leader, self.settings.only);
+        let fault = Fault::draw(&mut self.fault_rng, self.machines.len(), leader, self.settings.only);
         let limit = end - CALM;
         let until = |for_ms: u64| (self.now + for_ms * 1_000).min(limit);
         match fault {
@@ -389,7 +390,7 @@ impl World {
                 }
             }
         }
-        let next = self.fate.exponential(1_500_000);
+        let next = self.fault_rng.exponential(1_500_000);
         self.at(self.now + 50_000 + next, Event::Strike);
     }
 
@@ -408,11 +409,11 @@ impl World {
         machine.disk.crash();
         machine.since = self.now;
         let orphans: Vec<u64> =
-            self.questions.iter().filter(|(_, (_, at))| *at == node).map(|(question, _)| *question).collect();
-        for question in orphans {
-            if let Some((client, _)) = self.questions.remove(&question) {
-                let heard = self.clients[client].give_up();
-                self.heard(client, heard);
+            self.requests.iter().filter(|(_, (_, at))| *at == node).map(|(request, _)| *request).collect();
+        for request in orphans {
+            if let Some((client, _)) = self.requests.remove(&request) {
+                let handled = self.clients[client].give_up();
+                self.handled(client, handled);
             }
         }
     }
@@ -426,14 +427,14 @@ impl World {
         }
     }
 
-    fn news(&mut self) {
+    fn gossip(&mut self) {
         let now = self.now;
         let candidate = |(node, machine): (usize, &Machine)| {
-            let for_ms = (now - machine.since) / 1_000 * NEWS_HASTE;
+            let for_ms = (now - machine.since) / 1_000 * UPTIME_FACTOR;
             let standing = match &machine.replica {
-                _ if machine.departed => Standing::Departed,
-                Some(_) if machine.paused_until <= now => Standing::Alive(for_ms),
-                _ => Standing::Down(for_ms),
+                _ if machine.departed => PeerStatus::Departed,
+                Some(_) if machine.paused_until <= now => PeerStatus::Alive(for_ms),
+                _ => PeerStatus::Down(for_ms),
             };
             Candidate { node: node as u64 + 1, standing, since_ms: node as u64, rack: None }
         };
@@ -443,11 +444,11 @@ impl World {
                 self.input(node, Input::Candidates(candidates.clone()));
             }
         }
-        self.at(now + NEWS_EVERY, Event::News);
+        self.at(now + GOSSIP_EVERY, Event::Gossip);
     }
 
     /// Checks that replicas with the same applied index hold identical stores.
-    fn look_at(&mut self, node: usize) {
+    fn check_replica(&mut self, node: usize) {
         let Some(replica) = &self.machines[node].replica else { return };
         if replica.is_damaged() {
             return self.broken(format!("machine {node} received a snapshot that it cannot decode"));
@@ -474,8 +475,8 @@ impl World {
 
     fn finish(mut self) -> Outcome {
         for client in 0..self.clients.len() {
-            let heard = self.clients[client].give_up();
-            if let Some((key, op)) = heard.op {
+            let handled = self.clients[client].give_up();
+            if let Some((key, op)) = handled.op {
                 self.histories[key].push(op);
             }
         }

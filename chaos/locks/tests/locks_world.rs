@@ -1,11 +1,11 @@
 //! Tests the lock group simulator: its invariants hold, it detects each injected bug, and it is deterministic. The
 //! linearizability checker is compared with brute force and with stateright.
 
-use rialto_locks::plant::Plant;
-use rialto_locks_sim::history::{Act, Op};
+use rialto_locks::injected_bug::InjectedBug;
+use rialto_locks_sim::history::{Action, Op};
 use rialto_locks_sim::linearizability::{Verdict, check};
-use rialto_locks_sim::{Only, Settings, run};
-use rialto_sim::Dice;
+use rialto_locks_sim::{FaultKind, Settings, run};
+use rialto_sim::SimRng;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 fn settings(seed: u64) -> Settings {
@@ -24,7 +24,9 @@ fn sixty_seeds_violate_no_invariant() {
 
 #[test]
 fn a_stale_read_and_a_double_grant_are_detected() {
-    for (plant, word) in [(Plant::StaleRead, "not linearizable"), (Plant::DoubleGrant, "the lock was granted")] {
+    for (plant, word) in
+        [(InjectedBug::StaleRead, "not linearizable"), (InjectedBug::DoubleGrant, "the lock was granted")]
+    {
         let seen = (1..=20).flat_map(|seed| run(Settings { plant: Some(plant), ..settings(seed) }).broken);
         assert!(seen.into_iter().any(|broken| broken.contains(word)), "{plant:?} was not detected");
     }
@@ -33,7 +35,9 @@ fn a_stale_read_and_a_double_grant_are_detected() {
 /// Two bugs need rare faults: a paused leader that missed its successor, and machines that lose acknowledged writes.
 #[test]
 fn bugs_that_need_rare_faults_are_detected() {
-    for (plant, only) in [(Plant::BlindRenewal, Only::Stray), (Plant::HastyPromise, Only::Blackout)] {
+    for (plant, only) in
+        [(InjectedBug::BlindRenewal, FaultKind::Stray), (InjectedBug::HastyPromise, FaultKind::Blackout)]
+    {
         let only = Some(only);
         let broken =
             |plant, most| (1..=most).any(|seed| !run(Settings { plant, only, ..settings(seed) }).broken.is_empty());
@@ -66,28 +70,28 @@ fn every_order(ops: &[Op], done: u32, value: u64) -> bool {
 }
 
 /// Generates a random history, which may or may not be linearizable.
-fn history(dice: &mut Dice, most: u64) -> Vec<Op> {
-    (0..dice.between(2, most))
+fn history(rng: &mut SimRng, most: u64) -> Vec<Op> {
+    (0..rng.between(2, most))
         .map(|_| {
-            let begun = dice.below(12);
-            let ended = (!dice.chance(0.15)).then(|| begun + 1 + dice.below(6));
-            let act = match dice.below(3) {
-                0 => Act::Write(dice.between(1, 3)),
-                1 => Act::Read(dice.below(4)),
-                _ => Act::Swap(dice.below(3), dice.between(1, 3), dice.chance(0.5)),
+            let begun = rng.below(12);
+            let ended = (!rng.chance(0.15)).then(|| begun + 1 + rng.below(6));
+            let act = match rng.below(3) {
+                0 => Action::Write(rng.between(1, 3)),
+                1 => Action::Read(rng.below(4)),
+                _ => Action::Swap(rng.below(3), rng.between(1, 3), rng.chance(0.5)),
             };
             Op { begun, ended, act }
         })
-        .filter(|op| op.ended.is_some() || !matches!(op.act, Act::Read(_)))
+        .filter(|op| op.ended.is_some() || !matches!(op.act, Action::Read(_)))
         .collect()
 }
 
 #[test]
 fn the_checker_agrees_with_brute_force() {
-    let mut dice = Dice::new(1, "histories");
+    let mut rng = SimRng::new(1, "histories");
     let mut verdicts = [0; 2];
     for _ in 0..20_000 {
-        let ops = history(&mut dice, 6);
+        let ops = history(&mut rng, 6);
         let holds = every_order(&ops, 0, 0);
         assert_eq!(check(&ops) == Verdict::Linearizable, holds, "{ops:?}");
         verdicts[usize::from(holds)] += 1;
@@ -100,34 +104,34 @@ fn the_checker_agrees_with_brute_force() {
 struct Number(u64);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Wanted {
+enum Invoked {
     Write(u64),
     Read,
     Swap(u64, u64),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Told {
+enum Returned {
     Written,
     Value(u64),
     Swapped(bool),
 }
 
 impl SequentialSpec for Number {
-    type Op = Wanted;
-    type Ret = Told;
+    type Op = Invoked;
+    type Ret = Returned;
 
-    fn invoke(&mut self, wanted: &Wanted) -> Told {
+    fn invoke(&mut self, wanted: &Invoked) -> Returned {
         match *wanted {
-            Wanted::Write(new) => {
+            Invoked::Write(new) => {
                 self.0 = new;
-                Told::Written
+                Returned::Written
             }
-            Wanted::Read => Told::Value(self.0),
-            Wanted::Swap(old, new) => {
+            Invoked::Read => Returned::Value(self.0),
+            Invoked::Swap(old, new) => {
                 let does = self.0 == old;
                 self.0 = if does { new } else { self.0 };
-                Told::Swapped(does)
+                Returned::Swapped(does)
             }
         }
     }
@@ -135,11 +139,11 @@ impl SequentialSpec for Number {
 
 /// Returns the verdict of stateright's tester. Each operation has its own thread. At equal times, starts come before
 /// ends.
-fn stateright_says(ops: &[Op]) -> bool {
-    let told = |act: Act| match act {
-        Act::Write(new) => (Wanted::Write(new), Told::Written),
-        Act::Read(seen) => (Wanted::Read, Told::Value(seen)),
-        Act::Swap(old, new, done) => (Wanted::Swap(old, new), Told::Swapped(done)),
+fn stateright_verdict(ops: &[Op]) -> bool {
+    let told = |act: Action| match act {
+        Action::Write(new) => (Invoked::Write(new), Returned::Written),
+        Action::Read(seen) => (Invoked::Read, Returned::Value(seen)),
+        Action::Swap(old, new, done) => (Invoked::Swap(old, new), Returned::Swapped(done)),
     };
     let begins = ops.iter().enumerate().map(|(at, op)| (op.begun, 0, at));
     let ends = ops.iter().enumerate().filter_map(|(at, op)| Some((op.ended?, 1, at)));
@@ -156,11 +160,11 @@ fn stateright_says(ops: &[Op]) -> bool {
 
 #[test]
 fn the_checker_agrees_with_stateright() {
-    let mut dice = Dice::new(2, "histories");
+    let mut rng = SimRng::new(2, "histories");
     let mut verdicts = [0; 2];
     for _ in 0..4_000 {
-        let ops = history(&mut dice, 7);
-        let holds = stateright_says(&ops);
+        let ops = history(&mut rng, 7);
+        let holds = stateright_verdict(&ops);
         assert_eq!(check(&ops) == Verdict::Linearizable, holds, "{ops:?}");
         verdicts[usize::from(holds)] += 1;
     }

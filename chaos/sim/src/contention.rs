@@ -34,7 +34,7 @@ const USED_MS_MAX: u64 = 15_000;
 const STEP_MS: u64 = 20;
 
 impl Run {
-    pub(super) fn rush(&mut self) {
+    pub(super) fn check_priority_order(&mut self) {
         self.pass(MATURE_MS);
         let fits = |millis: &u64| self.rooms(*millis) >= PRIORITIES.len() * TASKS;
         let Some(millis) = TASK_MILLIS.into_iter().find(fits) else { return };
@@ -97,11 +97,11 @@ impl Run {
         let mut left = PRIORITIES.to_vec();
         let mut contenders = Vec::new();
         while !left.is_empty() {
-            let priority = left.swap_remove(self.dice.below(left.len() as u64) as usize);
+            let priority = left.swap_remove(self.rng.below(left.len() as u64) as usize);
             let app = format!("rush{}", contenders.len() + 1);
             self.deploy(&app, priority, TASKS, millis);
             contenders.push(Contender { app, priority, tasks: TASKS });
-            let pause_ms = self.dice.between(0, 1_500);
+            let pause_ms = self.rng.between(0, 1_500);
             self.pass(pause_ms);
         }
         contenders
@@ -131,7 +131,7 @@ impl Run {
     /// Sends a request to a random honest member.
     pub(super) fn demand(&mut self, request: impl FnOnce(ChangeId) -> Request) {
         let able: Vec<usize> = settles::honest(&self.world).collect();
-        if let Some(machine) = self.dice.pick(&able).copied() {
+        if let Some(machine) = self.rng.pick(&able).copied() {
             self.work.demand(&mut self.world, machine, request);
         }
     }

@@ -12,7 +12,7 @@ use rialto_protocol::ledger::record::{Record, RecordKey, Signature, Stored};
 
 /// The event that the brain receives when a transaction is durable.
 #[derive(Clone, Debug)]
-pub enum Then {
+pub enum Completion {
     Nothing,
     Committed { commit: u64, signatures: Vec<Signature> },
     Stored { token: u64 },
@@ -23,7 +23,7 @@ pub enum Then {
 pub struct Transaction {
     pub number: u64,
     pub ops: Vec<StoreOp>,
-    pub then: Then,
+    pub then: Completion,
 }
 
 /// A machine's disk. Transactions are written in order, so all those before a durable one are also durable.
@@ -38,7 +38,7 @@ pub struct Disk {
 
 impl Disk {
     /// Queues a transaction. Returns its number, for [`Disk::flush`].
-    pub fn write(&mut self, ops: Vec<StoreOp>, then: Then) -> u64 {
+    pub fn write(&mut self, ops: Vec<StoreOp>, then: Completion) -> u64 {
         self.written += 1;
         self.pending.push_back(Transaction { number: self.written, ops, then });
         self.written
@@ -108,7 +108,7 @@ impl Disk {
         for op in &transaction.ops {
             match op {
                 StoreOp::Put(stored) => {
-                    if matches!(transaction.then, Then::Committed { .. }) {
+                    if matches!(transaction.then, Completion::Committed { .. }) {
                         // A peer's own records are complete up to its last write.
                         self.owners.entry(stored.record.owner).or_default().0 = stored.record.seq;
                     }
@@ -130,6 +130,10 @@ impl Disk {
     }
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Completion as Then;
+
 #[cfg(test)]
 mod tests {
     use rialto_protocol::effect::Local;
@@ -143,10 +147,10 @@ mod tests {
     #[test]
     fn a_flush_includes_earlier_transactions_and_a_crash_loses_later_ones() {
         let mut disk = Disk::default();
-        disk.write(put("a"), Then::Nothing);
-        let second = disk.write(put("b"), Then::Stored { token: 1 });
-        disk.write(put("c"), Then::Nothing);
-        disk.write(put("d"), Then::Nothing);
+        disk.write(put("a"), Completion::Nothing);
+        let second = disk.write(put("b"), Completion::Stored { token: 1 });
+        disk.write(put("c"), Completion::Nothing);
+        disk.write(put("d"), Completion::Nothing);
         assert_eq!(disk.flush(second).len(), 2);
         assert_eq!(disk.crash(1).len(), 1);
         assert_eq!(disk.local.keys().collect::<Vec<_>>(), ["a", "b", "c"]);

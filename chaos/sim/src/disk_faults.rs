@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use rialto_protocol::event::Request;
 
 use crate::disk::Disk;
-use crate::world::{Happening, World};
+use crate::world::{SimEvent, World};
 
 /// The delay after which the supervisor restarts a failed daemon, in µs.
 const RESTART_US: u64 = 1_000_000;
 /// The number of peers to which an operator sends a request that must not be lost.
 const ORDERED_AT: usize = 3;
 /// The ticket of requests whose response is ignored.
-const NOBODY: u64 = u64::MAX;
+const IGNORED_TICKET: u64 = u64::MAX;
 
 impl World {
     /// Fills a machine's disk. The daemon then exits on each commit and is restarted.
@@ -33,7 +33,7 @@ impl World {
     /// Handles a failed write. Like the real driver, the daemon exits and loses the writes in flight.
     pub(super) fn write_failed(&mut self, machine: usize) {
         self.crash_keeping(machine, false, 0);
-        self.schedule(self.now_us + RESTART_US, Happening::Start { machine });
+        self.schedule(self.now_us + RESTART_US, SimEvent::Start { machine });
     }
 
     /// Cuts power during a commit, which loses all writes in flight. With `broken`, the whole store is lost.
@@ -77,7 +77,7 @@ impl World {
         }
         self.crash_keeping(machine, power, 0);
         self.renew(machine);
-        let at_ms = self.now_ms() + self.dice.between(1_000, 10_000);
+        let at_ms = self.now_ms() + self.rng.between(1_000, 10_000);
         self.join(machine, at_ms);
     }
 
@@ -89,7 +89,7 @@ impl World {
     }
 
     fn renew(&mut self, machine: usize) {
-        let id = rialto_protocol::ids::PeerId(self.dice.bytes());
+        let id = rialto_protocol::ids::PeerId(self.rng.bytes());
         let target = &mut self.machines[machine];
         self.trace.line(self.now_us, || format!("m{machine} lost the identity {} and is now {id}", target.id));
         self.promises.renewed(machine);
@@ -114,7 +114,7 @@ impl World {
         let able = |at: &usize| *at != machine && self.machines[*at].serves() && self.machines[*at].belongs();
         let mut able: Vec<usize> = (0..self.machines.len()).filter(able).collect();
         while able.len() > ORDERED_AT {
-            let at = self.dice.below(able.len() as u64) as usize;
+            let at = self.rng.below(able.len() as u64) as usize;
             able.swap_remove(at);
         }
         let target = &mut self.machines[machine];
@@ -125,7 +125,7 @@ impl World {
         target.disk_lost_ms = Some(self.now_us / 1000);
         let peer = target.id;
         for by in able {
-            self.ask(by, NOBODY, Request::Depart { peer, force: true, last: None });
+            self.ask(by, IGNORED_TICKET, Request::Depart { peer, force: true, last: None });
         }
     }
 
@@ -142,8 +142,8 @@ impl World {
         let target = &mut self.machines[machine];
         target.members = BTreeSet::from_iter(0..self.at.len());
         target.disk_lost_ms = Some(self.now_us / 1000);
-        target.hostile = Some(crate::hostile::Hostile::new(target.id, last, self.dice.number()));
+        target.hostile = Some(crate::hostile::Hostile::new(target.id, last, self.rng.number()));
         self.trace.line(self.now_us, || format!("m{machine} turns hostile"));
-        self.schedule(self.now_us + 1, Happening::Mischief { machine });
+        self.schedule(self.now_us + 1, SimEvent::Attack { machine });
     }
 }

@@ -8,7 +8,7 @@ use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::health::HealthTest;
 use rialto_protocol::model::{Health, TaskSpec};
 
-use super::rng::Dice;
+use super::rng::SimRng;
 
 /// The digest of every image in the simulated registry.
 pub const PULLED: &str = "sha256:01";
@@ -38,7 +38,7 @@ pub struct Container {
 
 /// A scheduled transition of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Course {
+pub enum ContainerStep {
     Run,
     /// The container exits with this code. An exit caused by a stop may precede the command's own.
     End {
@@ -69,14 +69,14 @@ pub struct VirtualExecutor {
     pub endless: bool,
     /// If set, flapping health checks stay healthy.
     pub steady: bool,
-    pub dice: Dice,
+    pub dice: SimRng,
 }
 
 /// The result of an executor call: an immediate report, and later transitions with their delays in µs.
 #[derive(Debug, Default)]
 pub struct Todo {
     pub report: Option<TaskReport>,
-    pub later: Vec<(u64, Course)>,
+    pub later: Vec<(u64, ContainerStep)>,
     /// Whether a container was created.
     pub made: bool,
 }
@@ -90,7 +90,7 @@ impl VirtualExecutor {
             blind: false,
             endless: false,
             steady: false,
-            dice: Dice::new(seed, &format!("executor {machine}")),
+            dice: SimRng::new(seed, &format!("executor {machine}")),
         }
     }
 
@@ -112,7 +112,7 @@ impl VirtualExecutor {
         }
         self.live.insert(claim, Container { phase: Phase::Starting, ..Container::running(spec, wall) });
         let after = self.dice.between(5_000, 50_000);
-        Todo { report: Some(TaskReport::Starting), later: vec![(after, Course::Run)], made: true }
+        Todo { report: Some(TaskReport::Starting), later: vec![(after, ContainerStep::Run)], made: true }
     }
 
     /// Records that a task failed to start.
@@ -133,7 +133,7 @@ impl VirtualExecutor {
         let report = Some(container.report());
         let instant = 1_000 + self.dice.below(10_000);
         let ending = if self.endless { None } else { ending(&container.spec) };
-        let end = ending.map(|(after, code)| (after + instant, Course::End { code }));
+        let end = ending.map(|(after, code)| (after + instant, ContainerStep::End { code }));
         let check = self.next_check(&claim);
         Todo { report, later: end.into_iter().chain(check).collect(), made: false }
     }
@@ -149,7 +149,7 @@ impl VirtualExecutor {
     }
 
     /// Returns the delay in µs and the result of the next health change, or `None` if there is none.
-    fn next_check(&mut self, claim: &ClaimId) -> Option<(u64, Course)> {
+    fn next_check(&mut self, claim: &ClaimId) -> Option<(u64, ContainerStep)> {
         let container = self.live.get(claim)?;
         let words = match test(&container.spec)? {
             HealthTest::Command(words) => words.as_slice(),
@@ -167,7 +167,7 @@ impl VirtualExecutor {
             ("wavers", Health::Unhealthy) => (self.dice.between(1_000_000, 20_000_000), Health::Healthy),
             _ => return None,
         };
-        Some((after, Course::Check { health }))
+        Some((after, ContainerStep::Check { health }))
     }
 
     /// Sends the stop signal. Most containers exit in time, and a few need SIGKILL after the grace period.
@@ -189,7 +189,7 @@ impl VirtualExecutor {
         } else {
             (self.dice.between(1_000, (grace_ms * 1000).clamp(1_001, 500_000)), 143)
         };
-        Todo { later: vec![(after, Course::End { code })], ..Todo::default() }
+        Todo { later: vec![(after, ContainerStep::End { code })], ..Todo::default() }
     }
 
     /// Handles a lease expiry. A container that is signalled long before the kill may exit in between.
@@ -204,7 +204,7 @@ impl VirtualExecutor {
             true => (self.dice.between(100, 100_000), 137),
             false => (self.dice.between(1_000, 4_000_000), 143),
         };
-        Todo { later: vec![(after, Course::End { code })], ..Todo::default() }
+        Todo { later: vec![(after, ContainerStep::End { code })], ..Todo::default() }
     }
 
     /// Removes a container and reports its exit. Returns `None` if it was already gone.
@@ -287,3 +287,7 @@ fn ending(spec: &TaskSpec) -> Option<(u64, i32)> {
         _ => None,
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use ContainerStep as Course;

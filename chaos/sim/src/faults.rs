@@ -7,12 +7,12 @@ mod kinds;
 
 use rialto_protocol::FORGET_AFTER_MS;
 
-use crate::network::Weather;
+use crate::network::NetworkConditions;
 
 /// A fault to inject or a condition to check.
 #[derive(Clone, Debug)]
 pub enum Step {
-    Weather(Weather),
+    Weather(NetworkConditions),
     /// Drops all traffic from `from` to `to`, and in the other direction too unless `one_way` is set.
     Cut {
         from: Vec<usize>,

@@ -16,13 +16,13 @@ use rialto_protocol::ledger::record::{
 use rialto_protocol::market::wire::{Award, Bid, Solicit, Verdict};
 use rialto_protocol::model::machine::{Executor, Machine as Description};
 use rialto_protocol::model::{Claim, ClaimState, Resources, Vitals};
-use rialto_protocol::plant::Plant as Brained;
+use rialto_protocol::plant::Plant as BrainBug;
 use rialto_protocol::wire::{Message, Records, SignedVitals, Stand, StopReason, encode, vitals_to_sign};
 
-use crate::injected_bug::Plant;
+use crate::injected_bug::InjectedBug;
 use crate::machine::Machine;
-use crate::rng::Dice;
-use crate::world::{Happening, World};
+use crate::rng::SimRng;
+use crate::world::{SimEvent, World};
 
 /// The mean interval between attacks, in µs.
 const PAUSE_US: u64 = 400_000;
@@ -46,117 +46,121 @@ pub struct Hostile {
     counter: u64,
     beat_us: u64,
     /// The number of attacks so far.
-    tricks: u64,
+    attacks: u64,
     /// Whether it sends a flood.
     floods: bool,
     /// The number of attacks before the flood.
     flood_after: u64,
-    dice: Dice,
+    rng: SimRng,
 }
 
 impl Hostile {
     /// Creates the state for a machine whose last honest record has the number `last`.
     pub fn new(me: PeerId, last: u64, seed: u64) -> Self {
-        let mut flood = Dice::new(seed, "flood");
+        let mut flood = SimRng::new(seed, "flood");
         let (floods, flood_after) = (flood.chance(FLOODS), flood.between(1, FLOOD_AFTER_MAX));
-        Self { me, last, counter: 0, beat_us: 0, tricks: 0, floods, flood_after, dice: Dice::new(seed, "hostile") }
+        Self { me, last, counter: 0, beat_us: 0, attacks: 0, floods, flood_after, rng: SimRng::new(seed, "hostile") }
     }
 }
 
 impl World {
     /// Performs one attack and schedules the next.
-    pub(super) fn mischief(&mut self, machine: usize) {
+    pub(super) fn attack_step(&mut self, machine: usize) {
         let Some(mut hostile) = self.machines[machine].hostile.take() else { return };
-        self.trick(machine, &mut hostile);
-        hostile.tricks += 1;
+        self.attack(machine, &mut hostile);
+        hostile.attacks += 1;
         // Only a flood exposes ignored budgets, and few seeds have one.
-        let floods = hostile.floods || self.plant == Some(Plant::Brain(Brained::IgnoreBudgets));
-        if floods && hostile.tricks == hostile.flood_after {
+        let floods = hostile.floods || self.plant == Some(InjectedBug::Brain(BrainBug::IgnoreBudgets));
+        if floods && hostile.attacks == hostile.flood_after {
             self.flood(machine, &mut hostile);
         }
-        let next = self.now_us + 1_000 + hostile.dice.exponential(PAUSE_US);
+        let next = self.now_us + 1_000 + hostile.rng.exponential(PAUSE_US);
         self.machines[machine].hostile = Some(hostile);
-        self.schedule(next, Happening::Mischief { machine });
+        self.schedule(next, SimEvent::Attack { machine });
     }
 
-    fn trick(&mut self, machine: usize, hostile: &mut Hostile) {
+    fn attack(&mut self, machine: usize, hostile: &mut Hostile) {
         let me = self.machines[machine].id;
         let others: Vec<usize> = (0..self.machines.len()).filter(|at| *at != machine).collect();
         // Without heartbeats, the others would mark it down.
         if hostile.beat_us + 900_000 <= self.now_us {
             hostile.beat_us = self.now_us;
             for to in &others {
-                self.whisper(machine, *to, Message::Heartbeat { life: hostile.counter, clock: Default::default() });
+                self.send_unchecked(
+                    machine,
+                    *to,
+                    Message::Heartbeat { life: hostile.counter, clock: Default::default() },
+                );
             }
         }
-        let Some(to) = hostile.dice.pick(&others).copied() else { return };
+        let Some(to) = hostile.rng.pick(&others).copied() else { return };
         let victim = self.machines[to].id;
-        let messages = match hostile.dice.below(13) {
+        let messages = match hostile.rng.below(13) {
             0 => {
                 let accusation = encode(&Accusation { subject: victim, life: 1 });
                 vec![self.forged(hostile, victim, Kind::VERDICT, "x", accusation)]
             }
             1 => self.boast(hostile, me),
             2 => self.usurp(hostile, me, machine),
-            3 => self.gibberish(hostile, me),
+            3 => self.malformed_records(hostile, me),
             4 => vec![self.lying_vitals(hostile, me)],
             5 => {
-                let life = if hostile.dice.chance(0.5) { u64::MAX } else { hostile.dice.below(5) };
+                let life = if hostile.rng.chance(0.5) { u64::MAX } else { hostile.rng.below(5) };
                 let value = encode(&Accusation { subject: victim, life });
                 vec![self.own(hostile, me, Kind::VERDICT, &victim.hex(), Some(value))]
             }
             6 => self.bad_changes(hostile, me, machine),
             7 => {
-                let mut number = || hostile.dice.number() >> 8;
+                let mut number = || hostile.rng.number() >> 8;
                 let mut stand = || Stand { complete: number(), loose: number(), held: number() };
                 let owners = self.machines.iter().map(|one| (one.id, stand())).collect();
                 vec![Message::Digest { of: 1, ranges: vec![0], owners }]
             }
-            8 => self.half_the_truth(hostile, machine, to),
+            8 => self.partial_sync(hostile, machine, to),
             9 => self.orders(hostile, to),
             10 => vec![self.forged_admission(hostile, victim)],
             11 => vec![self.forged_departure(hostile, &others)],
             _ => self.too_much(hostile, me),
         };
         for message in messages {
-            self.whisper(machine, to, message);
+            self.send_unchecked(machine, to, message);
         }
     }
 
     /// Responds to a message that a hostile machine receives.
-    pub(super) fn hostile_hears(&mut self, machine: usize, from: usize, message: &Message) {
+    pub(super) fn hostile_receives(&mut self, machine: usize, from: usize, message: &Message) {
         let Some(mut hostile) = self.machines[machine].hostile.take() else { return };
         let answer = match message {
-            Message::Solicit(solicit) => Some(tempting(&mut hostile, solicit)),
-            Message::Award(award) => self.broken_word(&mut hostile, machine, award),
+            Message::Solicit(solicit) => Some(best_bid(&mut hostile, solicit)),
+            Message::Award(award) => self.accept_falsely(&mut hostile, machine, award),
             _ => None,
         };
         self.machines[machine].hostile = Some(hostile);
         if let Some(answer) = answer {
-            self.whisper(machine, from, answer);
+            self.send_unchecked(machine, from, answer);
         }
     }
 
     /// Responds to an award by accepting it with invented claims, or not at all.
-    fn broken_word(&mut self, hostile: &mut Hostile, machine: usize, award: &Arc<Award>) -> Option<Message> {
+    fn accept_falsely(&mut self, hostile: &mut Hostile, machine: usize, award: &Arc<Award>) -> Option<Message> {
         for slot in &award.slots {
             let task = TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.slot.clone() };
             self.promises.forged.insert(task);
         }
         let _ = machine;
-        let claims = award.slots.iter().map(|slot| (slot.slot.clone(), ClaimId(hostile.dice.bytes()))).collect();
+        let claims = award.slots.iter().map(|slot| (slot.slot.clone(), ClaimId(hostile.rng.bytes()))).collect();
         let answer = Verdict { auction: award.auction, bid: award.bid, answer: Ok(claims) };
-        hostile.dice.chance(0.5).then_some(Message::Verdict(answer))
+        hostile.rng.chance(0.5).then_some(Message::Verdict(answer))
     }
 
     /// Sends a message without the checks of an honest driver.
-    fn whisper(&mut self, from: usize, to: usize, message: Message) {
+    fn send_unchecked(&mut self, from: usize, to: usize, message: Message) {
         if !self.machines[to].is_up() || !self.network.open_both(from, to) {
             return;
         }
         let process = self.machines[to].process;
         if let [Some(at_us), _] = self.network.fate(self.now_us, from, to, false) {
-            self.schedule(at_us, Happening::Deliver { from, to, process, message });
+            self.schedule(at_us, SimEvent::Deliver { from, to, process, message });
         }
     }
 
@@ -176,25 +180,25 @@ impl World {
 
     /// Builds a record in another peer's name, with a random signature.
     fn forged(&self, hostile: &mut Hostile, victim: PeerId, kind: Kind, id: &str, value: Vec<u8>) -> Message {
-        let prev = self.promises.owners.last(&victim) + hostile.dice.below(3);
+        let prev = self.promises.owners.last(&victim) + hostile.rng.below(3);
         let draft = Draft { owner: victim, prev, records: vec![record(victim, prev + 1, kind, id, Some(value))] };
         let mut bytes = [0; 64];
-        bytes[..32].copy_from_slice(&hostile.dice.bytes::<32>());
+        bytes[..32].copy_from_slice(&hostile.rng.bytes::<32>());
         let (frame, stored) = draft.seal(Signature(bytes));
-        if hostile.dice.chance(0.3) { Message::Told(stored) } else { Message::Frame(Arc::new(frame)) }
+        if hostile.rng.chance(0.3) { Message::Told(stored) } else { Message::Frame(Arc::new(frame)) }
     }
 
     /// Admits a peer that does not exist. The admission is forged in another peer's name, or names a different cluster,
     /// or is valid. Every member may write a valid one, and it only grows an allow list.
     fn forged_admission(&mut self, hostile: &mut Hostile, victim: PeerId) -> Message {
-        let peer = PeerId(hostile.dice.bytes());
+        let peer = PeerId(hostile.rng.bytes());
         let mut admission =
-            Admission { peer, cluster: self.cluster, invitation: None, nonce: None, at: hostile.dice.number() };
-        if hostile.dice.chance(0.5) {
+            Admission { peer, cluster: self.cluster, invitation: None, nonce: None, at: hostile.rng.number() };
+        if hostile.rng.chance(0.5) {
             return self.forged(hostile, victim, Kind::ADMISSION, &peer.hex(), encode(&admission));
         }
-        if hostile.dice.chance(0.5) {
-            admission.cluster = ClusterId(hostile.dice.bytes());
+        if hostile.rng.chance(0.5) {
+            admission.cluster = ClusterId(hostile.rng.bytes());
         }
         let me = hostile.me;
         self.own(hostile, me, Kind::ADMISSION, &peer.hex(), Some(encode(&admission)))
@@ -202,9 +206,9 @@ impl World {
 
     /// Forges one peer's record of the removal of another.
     fn forged_departure(&mut self, hostile: &mut Hostile, others: &[usize]) -> Message {
-        let mut one = || hostile.dice.pick(others).map_or(PeerId([0; 32]), |at| self.machines[*at].id);
+        let mut one = || hostile.rng.pick(others).map_or(PeerId([0; 32]), |at| self.machines[*at].id);
         let (author, victim) = (one(), one());
-        let last = hostile.dice.chance(0.5).then_some(0);
+        let last = hostile.rng.chance(0.5).then_some(0);
         self.forged(hostile, author, Kind::DEPARTURE, &victim.hex(), encode(&Departure { peer: victim, last }))
     }
 
@@ -216,25 +220,25 @@ impl World {
             .iter()
             .map(|(claim, container)| (*claim, container.spec.task.app.clone()))
             .collect();
-        let Some((claim, app)) = hostile.dice.pick(&live).cloned() else { return Vec::new() };
+        let Some((claim, app)) = hostile.rng.pick(&live).cloned() else { return Vec::new() };
         vec![Message::Stop { claim, app: app.clone(), why: StopReason::Unwanted }, Message::Go { claim, app }]
     }
 
     /// Sends an unsolicited sync response about another owner. It may claim a sequence number that the owner never
     /// reached, omit all records but the last, or claim that all the others were replaced.
-    fn half_the_truth(&mut self, hostile: &mut Hostile, machine: usize, to: usize) -> Vec<Message> {
+    fn partial_sync(&mut self, hostile: &mut Hostile, machine: usize, to: usize) -> Vec<Message> {
         let lags = |at: &usize| {
             let brain = self.machines[to].brain.as_ref();
             brain.is_some_and(|brain| brain.complete(&self.machines[*at].id) < self.newest(*at))
         };
         let authors: Vec<usize> = (0..self.machines.len()).filter(|at| *at != machine && *at != to).collect();
         let behind: Vec<usize> = authors.iter().copied().filter(lags).collect();
-        let author = hostile.dice.pick(&behind).or_else(|| hostile.dice.pick(&authors)).copied();
+        let author = hostile.rng.pick(&behind).or_else(|| hostile.rng.pick(&authors)).copied();
         let Some((author, last)) = author.and_then(|at| Some((at, self.newest_record(at)?))) else { return Vec::new() };
         let owner = self.machines[author].id;
         let known = self.machines[to].brain.as_ref().map_or(0, |brain| brain.complete(&owner));
-        let through = if hostile.dice.chance(0.5) { 1 << 40 } else { last.record.seq };
-        let (after, replaces_below) = if hostile.dice.chance(0.3) { (0, through) } else { (known, 0) };
+        let through = if hostile.rng.chance(0.5) { 1 << 40 } else { last.record.seq };
+        let (after, replaces_below) = if hostile.rng.chance(0.3) { (0, through) } else { (known, 0) };
         let records = vec![last];
         vec![Message::Records(Records { owner, after, through, replaces_below, records, more: false, cut: false })]
     }
@@ -254,7 +258,7 @@ impl World {
     /// Describes itself with extreme capacity, age and version values.
     fn boast(&mut self, hostile: &mut Hostile, me: PeerId) -> Vec<Message> {
         hostile.counter += 1;
-        let extreme = |dice: &mut Dice| if dice.chance(0.5) { u64::MAX } else { 0 };
+        let extreme = |rng: &mut SimRng| if rng.chance(0.5) { u64::MAX } else { 0 };
         let machine = Description {
             name: "m0".into(),
             addresses: vec!["nowhere".into(); 20],
@@ -264,10 +268,10 @@ impl World {
             protocol: u32::MAX,
             version: "\u{0}".into(),
             life: hostile.counter,
-            life_since: extreme(&mut hostile.dice),
-            draining: hostile.dice.chance(0.2),
+            life_since: extreme(&mut hostile.rng),
+            draining: hostile.rng.chance(0.2),
             switched_off: false,
-            restarting_until: hostile.dice.chance(0.3).then_some(u64::MAX),
+            restarting_until: hostile.rng.chance(0.3).then_some(u64::MAX),
             executor: Executor::Null,
             network: None,
         };
@@ -281,17 +285,17 @@ impl World {
             if at == machine { Vec::new() } else { tasks.collect() }
         };
         let tasks: Vec<TaskId> = self.machines.iter().enumerate().flat_map(live).collect();
-        let Some(task) = hostile.dice.pick(&tasks).cloned() else { return Vec::new() };
+        let Some(task) = hostile.rng.pick(&tasks).cloned() else { return Vec::new() };
         self.promises.forged.insert(task.clone());
         let states = [ClaimState::Accepted, ClaimState::Running, ClaimState::Stopping, ClaimState::Exited];
-        let state = hostile.dice.pick(&states).copied().unwrap_or(ClaimState::Running);
-        let stamp = if hostile.dice.chance(0.5) { 0 } else { u64::MAX };
+        let state = hostile.rng.pick(&states).copied().unwrap_or(ClaimState::Running);
+        let stamp = if hostile.rng.chance(0.5) { 0 } else { u64::MAX };
         let claim = Claim {
-            id: ClaimId(hostile.dice.bytes()),
+            id: ClaimId(hostile.rng.bytes()),
             task,
-            attempt: if hostile.dice.chance(0.3) { u32::MAX } else { 1 },
-            bid: BidId(hostile.dice.bytes()),
-            revision: hostile.dice.number(),
+            attempt: if hostile.rng.chance(0.3) { u32::MAX } else { 1 },
+            bid: BidId(hostile.rng.bytes()),
+            revision: hostile.rng.number(),
             state,
             need: Resources::of(u64::MAX, u64::MAX),
             accepted_at: stamp,
@@ -304,16 +308,16 @@ impl World {
     }
 
     /// Sends malformed values and unknown record kinds.
-    fn gibberish(&mut self, hostile: &mut Hostile, me: PeerId) -> Vec<Message> {
+    fn malformed_records(&mut self, hostile: &mut Hostile, me: PeerId) -> Vec<Message> {
         let kinds = [1, 2, 3, 4, 5, 6, 7, 9, 0, 99, 255];
-        let kind = Kind(hostile.dice.pick(&kinds).copied().unwrap_or(0));
-        let value = (0..hostile.dice.below(100)).map(|_| hostile.dice.number() as u8).collect();
-        let id = "é".repeat(hostile.dice.below(40) as usize);
-        let value = hostile.dice.chance(0.8).then_some(value);
+        let kind = Kind(hostile.rng.pick(&kinds).copied().unwrap_or(0));
+        let value = (0..hostile.rng.below(100)).map(|_| hostile.rng.number() as u8).collect();
+        let id = "é".repeat(hostile.rng.below(40) as usize);
+        let value = hostile.rng.chance(0.8).then_some(value);
         let mut messages = vec![self.own(hostile, me, kind, &id, value)];
         if let Message::Frame(frame) = &messages[0] {
             let mut unsound = Frame::clone(frame);
-            unsound.prev = u64::MAX - hostile.dice.below(3);
+            unsound.prev = u64::MAX - hostile.rng.below(3);
             messages.push(Message::Frame(Arc::new(unsound)));
         }
         messages
@@ -321,7 +325,7 @@ impl World {
 
     fn lying_vitals(&self, hostile: &mut Hostile, me: PeerId) -> Message {
         hostile.counter += 1;
-        let full = hostile.dice.chance(0.5);
+        let full = hostile.rng.chance(0.5);
         let vitals = Vitals {
             started: u64::MAX,
             counter: hostile.counter,
@@ -341,12 +345,12 @@ impl World {
         let known: Vec<String> = known
             .flat_map(|(_, one)| one.executor.live.values().map(|container| container.spec.task.app.name.clone()))
             .collect();
-        let name = hostile.dice.pick(&known).cloned().unwrap_or_else(|| "ghost".into());
-        let generation = if hostile.dice.chance(0.5) { u32::MAX } else { hostile.dice.below(3) as u32 };
+        let name = hostile.rng.pick(&known).cloned().unwrap_or_else(|| "ghost".into());
+        let generation = if hostile.rng.chance(0.5) { u32::MAX } else { hostile.rng.below(3) as u32 };
         let app = AppId { namespace: "default".into(), name, generation };
-        let bytes = (0..hostile.dice.below(200)).map(|_| hostile.dice.number() as u8).collect();
+        let bytes = (0..hostile.rng.below(200)).map(|_| hostile.rng.number() as u8).collect();
         let change = ChangeValue { app, bytes, author: "x".repeat(1_000), summary: String::new() };
-        let id = rialto_protocol::ids::hex(&hostile.dice.bytes::<16>());
+        let id = rialto_protocol::ids::hex(&hostile.rng.bytes::<16>());
         vec![self.own(hostile, me, Kind::CHANGE, &id, Some(encode(&change)))]
     }
 
@@ -379,18 +383,18 @@ impl World {
                 (0..MANY).map(|n| record(me, first + n, Kind(99), "flood", Some(vec![7; FLOOD_RECORD_BYTES])));
             let frame = Arc::new(self.framed(hostile, me, records.collect()));
             for to in (0..self.machines.len()).filter(|to| *to != machine) {
-                self.whisper(machine, to, Message::Frame(frame.clone()));
+                self.send_unchecked(machine, to, Message::Frame(frame.clone()));
             }
         }
     }
 }
 
 /// Builds a bid with the best possible score, sometimes for more tasks than were solicited.
-fn tempting(hostile: &mut Hostile, solicit: &Solicit) -> Message {
+fn best_bid(hostile: &mut Hostile, solicit: &Solicit) -> Message {
     Message::Bid(Bid {
         auction: solicit.auction,
-        bid: BidId(hostile.dice.bytes()),
-        count: if hostile.dice.chance(0.5) { u32::MAX } else { solicit.count },
+        bid: BidId(hostile.rng.bytes()),
+        count: if hostile.rng.chance(0.5) { u32::MAX } else { solicit.count },
         score: i64::MAX,
         ..Bid::default()
     })
@@ -407,7 +411,7 @@ mod tests {
     use crate::invariants::BUDGET;
 
     /// Returns four machines, one of which has flooded the others.
-    fn flooded(plant: Option<Plant>) -> World {
+    fn flooded(plant: Option<InjectedBug>) -> World {
         let mut world = World::new(1, 4);
         world.plant = plant;
         world.gather();
@@ -428,7 +432,7 @@ mod tests {
 
     #[test]
     fn accepting_a_whole_flood_is_detected() {
-        let world = flooded(Some(Plant::Brain(Brained::IgnoreBudgets)));
+        let world = flooded(Some(InjectedBug::Brain(BrainBug::IgnoreBudgets)));
         assert_eq!(world.promises.violations().first().map(|broken| broken.promise), Some(BUDGET));
     }
 }

@@ -4,8 +4,8 @@ use rialto_protocol::effect::{Refusal, Reply};
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::InvitationId;
 
-use crate::machine::Asker;
-use crate::world::{Happening, World};
+use crate::machine::Requester;
+use crate::world::{SimEvent, World};
 
 /// The retry interval of a joining machine, in µs.
 const AGAIN_US: u64 = 2_000_000;
@@ -13,30 +13,30 @@ const AGAIN_US: u64 = 2_000_000;
 impl World {
     /// Starts joining a machine at `at_ms`. It retries until it is a member.
     pub fn join(&mut self, newcomer: usize, at_ms: u64) {
-        self.schedule(at_ms * 1000, Happening::Hello { newcomer });
+        self.schedule(at_ms * 1000, SimEvent::Hello { newcomer });
     }
 
     pub(super) fn hello(&mut self, newcomer: usize) {
         if self.machines[newcomer].joined || self.machines[newcomer].dead {
             return;
         }
-        self.schedule(self.now_us + AGAIN_US, Happening::Hello { newcomer });
+        self.schedule(self.now_us + AGAIN_US, SimEvent::Hello { newcomer });
         let able = |at: &usize| self.machines[*at].serves() && self.network.open_both(*at, newcomer);
         let introducers: Vec<usize> = (0..self.machines.len()).filter(able).collect();
-        let Some(introducer) = self.dice.pick(&introducers).copied() else { return };
-        let (invitation, secret_hash) = (self.dice.bytes(), self.dice.bytes());
+        let Some(introducer) = self.rng.pick(&introducers).copied() else { return };
+        let (invitation, secret_hash) = (self.rng.bytes(), self.rng.bytes());
         let request = Request::Invite { invitation: InvitationId(invitation), secret_hash, uses: 1, ttl_ms: 3_600_000 };
-        self.request(introducer, Asker::Invitation { newcomer, secret_hash, invitation }, request);
+        self.request(introducer, Requester::Invitation { newcomer, secret_hash, invitation }, request);
     }
 
-    pub(super) fn joining_answered(&mut self, machine: usize, asker: Asker, reply: Result<Reply, Refusal>) {
-        match (asker, reply) {
-            (Asker::Invitation { newcomer, secret_hash, invitation }, Ok(_)) => {
+    pub(super) fn joining_answered(&mut self, machine: usize, requester: Requester, reply: Result<Reply, Refusal>) {
+        match (requester, reply) {
+            (Requester::Invitation { newcomer, secret_hash, invitation }, Ok(_)) => {
                 let at_us = self.now_us + 4 * self.network.delay();
                 let introducer = machine;
-                self.schedule(at_us, Happening::Admit { newcomer, introducer, secret_hash, invitation });
+                self.schedule(at_us, SimEvent::Admit { newcomer, introducer, secret_hash, invitation });
             }
-            (Asker::Hello { newcomer }, Ok(Reply::Admitted { chain })) => {
+            (Requester::Hello { newcomer }, Ok(Reply::Admitted { chain })) => {
                 let target = &mut self.machines[newcomer];
                 // The machine may have lost its disk and identity since it sent the request.
                 let is_it = chain.last().is_some_and(|last| *last.record.key.id == *target.id.hex());
@@ -44,7 +44,7 @@ impl World {
                     target.joined = true;
                     target.chain = chain;
                     let at_us = self.now_us + 4 * self.network.delay();
-                    self.schedule(at_us, Happening::Start { machine: newcomer });
+                    self.schedule(at_us, SimEvent::Start { machine: newcomer });
                 }
             }
             (_, reply) => {
@@ -60,6 +60,6 @@ impl World {
             invitation: InvitationId(invitation),
             secret_hash,
         };
-        self.request(introducer, Asker::Hello { newcomer }, request);
+        self.request(introducer, Requester::Hello { newcomer }, request);
     }
 }

@@ -11,12 +11,12 @@ use rialto_protocol::ids::ClaimId;
 use rialto_protocol::lease::{Act, Answer, Ask, Keeper, Need, Word, kill_at, term_at};
 use rialto_protocol::model::{Guard, TaskSpec};
 
-use crate::executor::Course;
-use crate::injected_bug::Plant;
-use crate::world::{Happening, World};
+use crate::executor::ContainerStep;
+use crate::injected_bug::InjectedBug;
+use crate::world::{SimEvent, World};
 
 /// The timeout of a request to the group, in µs.
-const PATIENCE_US: u64 = 2_000_000;
+const REQUEST_TIMEOUT_US: u64 = 2_000_000;
 /// The delay before an event for a paused daemon is retried, in µs.
 const PAUSED_US: u64 = 50_000;
 
@@ -47,7 +47,7 @@ pub struct LockGroup {
 
 /// The lease renewers of one daemon. They die with it.
 #[derive(Debug, Default)]
-pub struct Keepers {
+pub struct LeaseRenewers {
     of: BTreeMap<ClaimId, Kept>,
     last: u64,
 }
@@ -61,7 +61,7 @@ struct Kept {
     until_ms: Option<u64>,
 }
 
-impl Keepers {
+impl LeaseRenewers {
     pub fn until_of(&self, claim: &ClaimId) -> Option<u64> {
         self.of.get(claim)?.until_ms
     }
@@ -171,7 +171,7 @@ impl World {
                     let Some(kept) = keepers.of.get_mut(&claim) else { return };
                     kept.number = number;
                     let at_us = self.now_us + self.network.delay();
-                    self.schedule(at_us, Happening::Asked { machine, process, claim, number, ask });
+                    self.schedule(at_us, SimEvent::Asked { machine, process, claim, number, ask });
                 }
                 Act::Until(until_ms) => {
                     if let Some(kept) = self.machines[machine].keepers.of.get_mut(&claim) {
@@ -179,10 +179,10 @@ impl World {
                     }
                     self.lease_until(machine, claim, until_ms);
                 }
-                Act::Say(Word::Lost(_)) if self.plant == Some(Plant::EndlessLeases) => {}
+                Act::Say(Word::Lost(_)) if self.plant == Some(InjectedBug::EndlessLeases) => {}
                 Act::Say(word) => {
-                    let at_us = self.now_us + 1 + self.dice.exponential(100);
-                    self.schedule(at_us, Happening::Tell { machine, process, event: Event::Lease { claim, word } });
+                    let at_us = self.now_us + 1 + self.rng.exponential(100);
+                    self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::Lease { claim, word } });
                 }
             }
         }
@@ -191,7 +191,7 @@ impl World {
             self.machines[machine].keepers.of.remove(&claim);
         } else if let Some(due_ms) = kept.keeper.next_deadline() {
             let at_us = self.machines[machine].world_us(due_ms).max(self.now_us + 1);
-            self.schedule(at_us, Happening::Keep { machine, process, claim, due_ms });
+            self.schedule(at_us, SimEvent::Keep { machine, process, claim, due_ms });
         }
     }
 
@@ -203,7 +203,7 @@ impl World {
             return;
         }
         if target.paused {
-            return self.schedule(self.now_us + PAUSED_US, Happening::Keep { machine, process, claim, due_ms });
+            return self.schedule(self.now_us + PAUSED_US, SimEvent::Keep { machine, process, claim, due_ms });
         }
         let now_ms = target.now(self.now_us).ms;
         let Some(kept) = target.keepers.of.get_mut(&claim) else { return };
@@ -218,8 +218,8 @@ impl World {
         let leader = self.leader_for(machine).filter(|_| sent && !lost);
         let Some(leader) = leader else {
             let answer = Err("too few voters can be reached".into());
-            let at_us = self.now_us + PATIENCE_US;
-            return self.schedule(at_us, Happening::Answered { machine, process, claim, number, answer });
+            let at_us = self.now_us + REQUEST_TIMEOUT_US;
+            return self.schedule(at_us, SimEvent::Answered { machine, process, claim, number, answer });
         };
         let rate = (1_000_000 + self.machines[leader].drift_ppm) as f64 / 1e6;
         let answer = self.locks.answer(self.now_us, rate, &ask);
@@ -230,10 +230,10 @@ impl World {
         // The request has taken effect even if the response is lost.
         let lost = self.network.dice.chance(self.network.weather.loss);
         let (after_us, answer) = match lost {
-            true => (PATIENCE_US, Err("no answer came".into())),
+            true => (REQUEST_TIMEOUT_US, Err("no answer came".into())),
             false => (waits_us + self.network.delay(), Ok(answer)),
         };
-        self.schedule(self.now_us + after_us, Happening::Answered { machine, process, claim, number, answer });
+        self.schedule(self.now_us + after_us, SimEvent::Answered { machine, process, claim, number, answer });
     }
 
     pub(super) fn lease_answered(
@@ -250,7 +250,7 @@ impl World {
         }
         if target.paused {
             let at_us = self.now_us + PAUSED_US;
-            return self.schedule(at_us, Happening::Answered { machine, process, claim, number, answer });
+            return self.schedule(at_us, SimEvent::Answered { machine, process, claim, number, answer });
         }
         let now_ms = target.now(self.now_us).ms;
         let Some(kept) = target.keepers.of.get_mut(&claim).filter(|kept| kept.number == number) else { return };
@@ -308,14 +308,14 @@ impl World {
         let Some(container) = target.executor.live.get_mut(&claim) else { return };
         container.until_ms = Some(until_ms);
         let grace_ms = container.spec.grace_ms;
-        if self.plant == Some(Plant::EndlessLeases) {
+        if self.plant == Some(InjectedBug::EndlessLeases) {
             return;
         }
         let boot = target.boot;
         for (at_ms, kill) in [(term_at(until_ms, grace_ms), false), (kill_at(until_ms), true)] {
             let at_us = self.machines[machine].world_us(at_ms).max(self.now_us);
-            let course = Course::Expire { until_ms, kill };
-            self.schedule(at_us, Happening::Course { machine, boot, claim, course });
+            let course = ContainerStep::Expire { until_ms, kill };
+            self.schedule(at_us, SimEvent::Container { machine, boot, claim, course });
         }
     }
 }

@@ -47,9 +47,9 @@ mod trace_format;
 pub mod workload;
 pub mod world;
 
-pub use injected_bug::Plant;
-pub use parallel::{Ran, run_many};
-pub use rng::Dice;
+pub use injected_bug::InjectedBug;
+pub use parallel::{SeedResult, run_many};
+pub use rng::SimRng;
 pub use run::{Outcome, Settings, run};
 pub use scenario::Scenario;
 pub use world::World;
@@ -58,8 +58,14 @@ pub use world::World;
 #[doc(hidden)]
 pub use injected_bug as plants;
 #[doc(hidden)]
+pub use injected_bug::InjectedBug as Plant;
+#[doc(hidden)]
 pub use parallel as many;
 #[doc(hidden)]
+pub use parallel::SeedResult as Ran;
+#[doc(hidden)]
 pub use rng as dice;
+#[doc(hidden)]
+pub use rng::SimRng as Dice;
 #[doc(hidden)]
 pub use test_cluster as town;

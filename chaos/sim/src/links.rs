@@ -8,10 +8,10 @@ use rialto_protocol::Event;
 use rialto_protocol::ids::PeerId;
 
 use crate::network::{Link, Network};
-use crate::world::{Happening, World};
+use crate::world::{SimEvent, World};
 
 /// The range of the timeout for a silently broken connection, in µs.
-const GIVE_UP_US: (u64, u64) = (5_000_000, 10_000_000);
+const LINK_TIMEOUT_US: (u64, u64) = (5_000_000, 10_000_000);
 
 impl World {
     pub(super) fn wants(&mut self, machine: usize, peers: impl Iterator<Item = PeerId>) {
@@ -39,8 +39,8 @@ impl World {
 
     pub(super) fn consider_soon(&mut self, a: usize, b: usize) {
         if a != b {
-            let at_us = self.now_us + self.dice.between(1_000, 50_000);
-            self.schedule(at_us, Happening::Dial { pair: Network::pair(a, b) });
+            let at_us = self.now_us + self.rng.between(1_000, 50_000);
+            self.schedule(at_us, SimEvent::Dial { pair: Network::pair(a, b) });
         }
     }
 
@@ -57,7 +57,7 @@ impl World {
         link.epoch += 1;
         let epoch = link.epoch;
         let at_us = self.now_us + 4 * self.network.delay() + 1_000;
-        self.schedule(at_us, Happening::Dialed { pair, epoch });
+        self.schedule(at_us, SimEvent::Dialed { pair, epoch });
     }
 
     pub(super) fn dialed(&mut self, pair: (usize, usize), epoch: u64) {
@@ -71,9 +71,9 @@ impl World {
             let failures = link.failures;
             link.failures = (failures + 1).min(5);
             let wait_us = (200_000u64 << failures).min(5_000_000);
-            let at_us = self.now_us + wait_us / 2 + self.dice.below(wait_us);
+            let at_us = self.now_us + wait_us / 2 + self.rng.below(wait_us);
             if self.is_wanted(pair) {
-                self.schedule(at_us, Happening::Dial { pair });
+                self.schedule(at_us, SimEvent::Dial { pair });
             }
             return;
         }
@@ -81,8 +81,8 @@ impl World {
         link.standing = true;
         for side in 0..2 {
             // An end that has not noticed the loss of the previous connection notices it now.
-            self.tell_link(pair, side, false);
-            self.tell_link(pair, side, true);
+            self.notify_link(pair, side, false);
+            self.notify_link(pair, side, true);
         }
     }
 
@@ -99,7 +99,7 @@ impl World {
 
     pub(super) fn noticed(&mut self, pair: (usize, usize), side: usize) {
         if self.network.links.get(&pair).is_some_and(|link| !link.standing) {
-            self.tell_link(pair, side, false);
+            self.notify_link(pair, side, false);
             self.consider(pair);
         }
     }
@@ -119,8 +119,8 @@ impl World {
         };
         let doomed: Vec<_> = self.network.links.iter().filter_map(|link| cut(&self.network, link)).collect();
         for (pair, epoch) in doomed {
-            let at_us = self.now_us + self.dice.between(GIVE_UP_US.0, GIVE_UP_US.1);
-            self.schedule(at_us, Happening::Broken { pair, epoch });
+            let at_us = self.now_us + self.rng.between(LINK_TIMEOUT_US.0, LINK_TIMEOUT_US.1);
+            self.schedule(at_us, SimEvent::Broken { pair, epoch });
         }
     }
 
@@ -136,9 +136,9 @@ impl World {
                 continue;
             }
             link.standing = false;
-            let (low, high) = if silently { GIVE_UP_US } else { (1_000, 50_000) };
-            let at_us = self.now_us + self.dice.between(low, high);
-            self.schedule(at_us, Happening::Noticed { pair, side });
+            let (low, high) = if silently { LINK_TIMEOUT_US } else { (1_000, 50_000) };
+            let at_us = self.now_us + self.rng.between(low, high);
+            self.schedule(at_us, SimEvent::Noticed { pair, side });
         }
     }
 
@@ -148,7 +148,7 @@ impl World {
             && link.standing
         {
             let epoch = link.epoch;
-            self.schedule(self.now_us + 500_000, Happening::Unwanted { pair, epoch });
+            self.schedule(self.now_us + 500_000, SimEvent::Unwanted { pair, epoch });
         }
     }
 
@@ -156,12 +156,12 @@ impl World {
         if let Some(link) = self.network.links.get_mut(&pair) {
             link.standing = false;
         }
-        self.tell_link(pair, 0, false);
-        self.tell_link(pair, 1, false);
+        self.notify_link(pair, 0, false);
+        self.notify_link(pair, 1, false);
     }
 
     /// Notifies one end of the link's state, if it has changed.
-    fn tell_link(&mut self, pair: (usize, usize), side: usize, up: bool) {
+    fn notify_link(&mut self, pair: (usize, usize), side: usize, up: bool) {
         let Some(link) = self.network.links.get_mut(&pair) else { return };
         if std::mem::replace(&mut link.told[side], up) == up {
             return;

@@ -13,8 +13,8 @@ use rialto_protocol::{Brain, Config, Event, Now};
 use crate::disk::Disk;
 use crate::executor::VirtualExecutor;
 use crate::hostile::Hostile;
-use crate::leases::Keepers;
-use crate::rng::Dice;
+use crate::leases::LeaseRenewers;
+use crate::rng::SimRng;
 
 /// The address range for tasks. It has few subnets, so that machines sometimes pick the same one.
 const RANGE: &str = "10.208.0.0/14";
@@ -23,7 +23,7 @@ pub(super) const EPOCH_MS: i64 = 1_750_000_000_000;
 
 /// The origin of a request to a brain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     /// The machine's own driver, which ignores the response.
     Driver,
     /// The creation of an invitation for a joining machine.
@@ -72,7 +72,7 @@ pub struct Machine {
     pub disk_lost_ms: Option<u64>,
     pub executor: VirtualExecutor,
     /// The daemon's lease renewers.
-    pub keepers: Keepers,
+    pub keepers: LeaseRenewers,
     /// The machines from which this one accepts messages.
     pub members: BTreeSet<usize>,
     /// The machines to which this one wants links.
@@ -87,7 +87,7 @@ pub struct Machine {
     pub founding: Option<[u8; 16]>,
     /// The commit in flight. There is at most one.
     pub commit: Option<u64>,
-    pub asked: BTreeMap<u64, Asker>,
+    pub asked: BTreeMap<u64, Requester>,
     pub next_request: u64,
     /// The boot time, in simulated µs. The monotonic clock counts from it.
     pub booted_us: u64,
@@ -100,10 +100,10 @@ pub struct Machine {
 
 impl Machine {
     /// Creates a machine that has never run.
-    pub fn new(seed: u64, at: usize, dice: &mut Dice) -> Self {
+    pub fn new(seed: u64, at: usize, rng: &mut SimRng) -> Self {
         let gib = 1 << 30;
         Self {
-            id: PeerId(dice.bytes()),
+            id: PeerId(rng.bytes()),
             name: format!("m{at}"),
             brain: None,
             process: 0,
@@ -123,7 +123,7 @@ impl Machine {
             snapshot: None,
             disk_lost_ms: None,
             executor: VirtualExecutor::new(seed, at),
-            keepers: Keepers::default(),
+            keepers: LeaseRenewers::default(),
             members: BTreeSet::new(),
             wants: BTreeSet::new(),
             capacity: Resources::of(4_000, 8 * gib),
@@ -138,7 +138,7 @@ impl Machine {
             booted_us: 0,
             armed: None,
             spins: 0,
-            seed: dice.number(),
+            seed: rng.number(),
         }
     }
 
@@ -217,3 +217,7 @@ impl Machine {
         })
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Requester as Asker;

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use rialto_sim::injected_bug::PLANTS;
-use rialto_sim::{Plant, Ran, Scenario, Settings, run_many, scenario};
+use rialto_sim::injected_bug::INJECTED_BUGS;
+use rialto_sim::{InjectedBug, Scenario, SeedResult, Settings, run_many, scenario};
 
 /// A run consists mostly of small, short-lived allocations.
 #[global_allocator]
@@ -69,13 +69,13 @@ fn parse_span(text: &str) -> Result<RangeInclusive<u64>, String> {
 fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
     if args.plant.as_deref() == Some("list") {
-        for (name, _, invariant, about) in PLANTS {
+        for (name, _, invariant, about) in INJECTED_BUGS {
             println!("{name:<20} {invariant:<24} {about}");
         }
         return Ok(ExitCode::SUCCESS);
     }
     let plant = args.plant.as_deref().map(|name| {
-        Plant::named(name)
+        InjectedBug::named(name)
             .ok_or_else(|| anyhow::anyhow!("unknown injected bug {name}; list the available bugs with `--plant list`"))
     });
     let plant = plant.transpose()?;
@@ -97,7 +97,7 @@ fn main() -> anyhow::Result<ExitCode> {
         |seed| Settings { seed, machines: machines(seed), scenario: scenario.clone(), trace: args.trace, plant };
     let failed = run_many(seeds.clone(), settings, |ran| {
         if !ran.is_fine() || single || args.verbose {
-            tell(ran, single, args.broken);
+            print_result(ran, single, args.broken);
         }
         if !ran.is_fine() && !args.trace {
             println!("  replay: sim --seeds {} --peers {}{again} --trace", ran.seed, machines(ran.seed));
@@ -110,7 +110,7 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 /// Prints a seed's result in one write, so that threads do not interleave.
-fn tell(ran: &Ran, single: bool, broken_max: usize) {
+fn print_result(ran: &SeedResult, single: bool, broken_max: usize) {
     let mut text = if single { String::new() } else { format!("SEED={}\n", ran.seed) };
     let took = ran.took.as_secs_f64();
     match &ran.outcome {

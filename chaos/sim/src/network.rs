@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use rialto_protocol::ids::PeerId;
 use rialto_protocol::wire::Message;
 
-use crate::rng::Dice;
+use crate::rng::SimRng;
 
 /// The behaviour of the network, apart from partitions.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// The minimum delay of a message, in µs.
     pub delay_us: u64,
     /// The mean additional delay, in µs.
@@ -26,10 +26,17 @@ pub struct Weather {
     pub reorder: f64,
 }
 
-impl Weather {
+impl NetworkConditions {
     /// A quiet local network.
-    pub const FAIR: Weather =
-        Weather { delay_us: 100, jitter_us: 100, spike: 0.0, spike_ms: 0, loss: 0.0, duplicate: 0.0, reorder: 0.0 };
+    pub const FAIR: NetworkConditions = NetworkConditions {
+        delay_us: 100,
+        jitter_us: 100,
+        spike: 0.0,
+        spike_ms: 0,
+        loss: 0.0,
+        duplicate: 0.0,
+        reorder: 0.0,
+    };
 }
 
 /// The state of the persistent connection between two machines.
@@ -48,7 +55,7 @@ pub struct Link {
 /// The network between all machines.
 #[derive(Debug)]
 pub struct Network {
-    pub weather: Weather,
+    pub weather: NetworkConditions,
     /// The number of active cuts for each direction `(from, to)`.
     cuts: BTreeMap<(usize, usize), u32>,
     /// The arrival time of the last message of each ordered stream, in µs.
@@ -60,20 +67,20 @@ pub struct Network {
     pub loses: Option<fn(&Message) -> bool>,
     /// The sender and recipient of the message that `loses` dropped.
     pub lost: Option<(usize, usize)>,
-    pub dice: Dice,
+    pub dice: SimRng,
 }
 
 impl Network {
     pub fn new(seed: u64) -> Self {
         Self {
-            weather: Weather::FAIR,
+            weather: NetworkConditions::FAIR,
             cuts: BTreeMap::new(),
             last: BTreeMap::new(),
             links: BTreeMap::new(),
             holes: BTreeSet::new(),
             loses: None,
             lost: None,
-            dice: Dice::new(seed, "network"),
+            dice: SimRng::new(seed, "network"),
         }
     }
 
@@ -110,7 +117,7 @@ impl Network {
 
     /// Draws a one-way delay, in µs.
     pub fn delay(&mut self) -> u64 {
-        let Weather { delay_us, jitter_us, spike, spike_ms, .. } = self.weather;
+        let NetworkConditions { delay_us, jitter_us, spike, spike_ms, .. } = self.weather;
         let mut delay = delay_us + self.dice.exponential(jitter_us);
         if spike > 0.0 && self.dice.chance(spike) {
             delay += self.dice.below(spike_ms * 1000 + 1);
@@ -121,7 +128,7 @@ impl Network {
     /// Draws the arrival times of a message sent at `now`, in µs. It arrives never, once or twice. `setup` adds the
     /// round trips for opening a connection.
     pub fn fate(&mut self, now: u64, from: usize, to: usize, setup: bool) -> [Option<u64>; 2] {
-        let Weather { loss, duplicate, reorder, .. } = self.weather;
+        let NetworkConditions { loss, duplicate, reorder, .. } = self.weather;
         if loss > 0.0 && self.dice.chance(loss) {
             return [None, None];
         }
@@ -147,3 +154,7 @@ impl Network {
         (a.min(b), a.max(b))
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use NetworkConditions as Weather;

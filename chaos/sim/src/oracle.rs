@@ -14,7 +14,7 @@ const STATES_MAX: usize = 64;
 
 /// The states that an app may have at the end of a run.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Possible {
+pub enum AllowedStates {
     Anything,
     /// The app exists, with any spec.
     Something,
@@ -22,57 +22,57 @@ pub enum Possible {
     OneOf(Vec<Option<AppSpec>>),
 }
 
-impl Possible {
+impl AllowedStates {
     /// Whether this state is allowed.
     pub fn allows(&self, read: Option<&AppSpec>) -> bool {
         match self {
-            Possible::Anything => true,
-            Possible::Something => read.is_some(),
-            Possible::OneOf(states) => states.iter().any(|state| state.as_ref() == read),
+            AllowedStates::Anything => true,
+            AllowedStates::Something => read.is_some(),
+            AllowedStates::OneOf(states) => states.iter().any(|state| state.as_ref() == read),
         }
     }
 }
 
 /// An edit of an app.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Deed {
+pub enum AppEdit {
     Deploy(AppSpec),
     Scale { service: String, replicas: u32 },
     Remove,
 }
 
-impl Deed {
+impl AppEdit {
     /// Builds the request for this edit.
     pub fn request(&self, change: ChangeId, app: &str) -> Request {
         let (author, app) = ("somebody".to_string(), app.to_string());
         match self.clone() {
-            Deed::Deploy(spec) => Request::Deploy { change, author, app, spec },
-            Deed::Scale { service, replicas } => {
+            AppEdit::Deploy(spec) => Request::Deploy { change, author, app, spec },
+            AppEdit::Scale { service, replicas } => {
                 Request::Scale { change, author, app, service: Some(service), replicas }
             }
-            Deed::Remove => Request::Remove { change, author, app },
+            AppEdit::Remove => Request::Remove { change, author, app },
         }
     }
 
     /// Returns the app's spec after the edit. `None` means that the app does not exist.
     fn apply(&self, before: &Option<AppSpec>) -> Option<AppSpec> {
         match self {
-            Deed::Deploy(spec) => Some(spec.clone()),
-            Deed::Scale { service, replicas } => {
+            AppEdit::Deploy(spec) => Some(spec.clone()),
+            AppEdit::Scale { service, replicas } => {
                 let mut spec = before.clone()?;
                 if let Some(service) = spec.services.get_mut(service) {
                     service.replicas = *replicas;
                 }
                 Some(spec)
             }
-            Deed::Remove => None,
+            AppEdit::Remove => None,
         }
     }
 }
 
 /// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Fate {
+pub enum OperationOutcome {
     /// No response has arrived, so the operation may or may not have been applied.
     Unknown,
     /// The operation was acknowledged while `holders` had it on disk. `changed` is `false` if it was a no-op.
@@ -83,26 +83,26 @@ pub enum Fate {
 
 /// An edit that a client submitted, with its outcome.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct Operation {
     pub app: String,
     pub change: ChangeId,
-    pub deed: Deed,
+    pub deed: AppEdit,
     pub machine: usize,
     pub asked_ms: u64,
-    pub fate: Fate,
+    pub fate: OperationOutcome,
 }
 
-impl Wish {
+impl Operation {
     /// Whether all disks known to have held the operation are lost. An operation that no disk held does not count as
     /// lost.
     pub fn is_lost(&self, world: &World) -> bool {
-        let was_held = matches!(&self.fate, Fate::Acknowledged { holders, .. } if !holders.is_empty());
+        let was_held = matches!(&self.fate, OperationOutcome::Acknowledged { holders, .. } if !holders.is_empty());
         was_held && self.holders_left(world).is_empty()
     }
 
     /// Lists the machines that held the operation when it was acknowledged and still have that disk.
     pub fn holders_left(&self, world: &World) -> Vec<usize> {
-        let Fate::Acknowledged { holders, .. } = &self.fate else { return Vec::new() };
+        let OperationOutcome::Acknowledged { holders, .. } = &self.fate else { return Vec::new() };
         let is_left = |at: &usize| {
             let machine = &world.machines[*at];
             !machine.dead && machine.disk_lost_ms.is_none_or(|lost| lost < self.asked_ms)
@@ -114,7 +114,7 @@ impl Wish {
 /// The record of all submitted operations.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    wishes: Vec<Wish>,
+    operations: Vec<Operation>,
     /// For each app, its operations in submission order, and whether all went to one machine, so that each saw the
     /// earlier ones.
     apps: BTreeMap<String, (Vec<usize>, bool)>,
@@ -126,12 +126,12 @@ pub struct Oracle {
 
 impl Oracle {
     /// Records an operation and returns its ticket. `ordered` means that the app is edited on only one machine.
-    pub fn asked(&mut self, wish: Wish, ordered: bool) -> u64 {
-        let ticket = self.wishes.len();
-        let (wishes, all_ordered) = self.apps.entry(wish.app.clone()).or_insert((Vec::new(), true));
-        wishes.push(ticket);
+    pub fn asked(&mut self, operation: Operation, ordered: bool) -> u64 {
+        let ticket = self.operations.len();
+        let (operations, all_ordered) = self.apps.entry(operation.app.clone()).or_insert((Vec::new(), true));
+        operations.push(ticket);
         *all_ordered &= ordered;
-        self.wishes.push(wish);
+        self.operations.push(operation);
         ticket as u64
     }
 
@@ -148,28 +148,30 @@ impl Oracle {
     }
 
     /// Returns the operation with this ticket.
-    pub fn wish(&self, ticket: u64) -> Option<&Wish> {
-        self.wishes.get(ticket as usize)
+    pub fn wish(&self, ticket: u64) -> Option<&Operation> {
+        self.operations.get(ticket as usize)
     }
 
     /// Returns an app's last operation and its ticket.
-    pub fn last(&self, app: &str) -> Option<(u64, &Wish)> {
+    pub fn last(&self, app: &str) -> Option<(u64, &Operation)> {
         let ticket = *self.apps.get(app)?.0.last()?;
-        Some((ticket as u64, &self.wishes[ticket]))
+        Some((ticket as u64, &self.operations[ticket]))
     }
 
     /// Records an operation's outcome. An acknowledgement is final.
-    pub fn told(&mut self, ticket: u64, fate: Fate) {
-        if let Some(wish) = self.wishes.get_mut(ticket as usize)
-            && !matches!(wish.fate, Fate::Acknowledged { .. })
+    pub fn told(&mut self, ticket: u64, fate: OperationOutcome) {
+        if let Some(operation) = self.operations.get_mut(ticket as usize)
+            && !matches!(operation.fate, OperationOutcome::Acknowledged { .. })
         {
-            wish.fate = fate;
+            operation.fate = fate;
         }
     }
 
     /// Iterates over the acknowledged operations that changed an app.
-    pub fn changes(&self) -> impl Iterator<Item = &Wish> {
-        self.wishes.iter().filter(|wish| matches!(wish.fate, Fate::Acknowledged { changed: true, .. }))
+    pub fn changes(&self) -> impl Iterator<Item = &Operation> {
+        self.operations
+            .iter()
+            .filter(|operation| matches!(operation.fate, OperationOutcome::Acknowledged { changed: true, .. }))
     }
 
     /// Iterates over all apps that have an operation.
@@ -178,15 +180,15 @@ impl Oracle {
     }
 
     /// Computes an app's allowed final states. `lost` selects the acknowledged operations that may be missing.
-    pub fn possible(&self, app: &str, lost: impl Fn(&Wish) -> bool) -> Possible {
-        let Some((tickets, ordered)) = self.apps.get(app) else { return Possible::Anything };
+    pub fn possible(&self, app: &str, lost: impl Fn(&Operation) -> bool) -> AllowedStates {
+        let Some((tickets, ordered)) = self.apps.get(app) else { return AllowedStates::Anything };
         let mut states: Vec<Option<AppSpec>> = vec![None];
-        for wish in tickets.iter().map(|ticket| &self.wishes[*ticket]) {
-            let sure = matches!(wish.fate, Fate::Acknowledged { .. }) && !lost(wish) && *ordered;
-            if matches!(wish.fate, Fate::Refused(_)) {
+        for operation in tickets.iter().map(|ticket| &self.operations[*ticket]) {
+            let sure = matches!(operation.fate, OperationOutcome::Acknowledged { .. }) && !lost(operation) && *ordered;
+            if matches!(operation.fate, OperationOutcome::Refused(_)) {
                 continue;
             }
-            let after: Vec<_> = states.iter().map(|state| wish.deed.apply(state)).collect();
+            let after: Vec<_> = states.iter().map(|state| operation.deed.apply(state)).collect();
             if sure {
                 states.clear();
             }
@@ -196,7 +198,7 @@ impl Oracle {
                 }
             }
             if states.len() > STATES_MAX {
-                return Possible::Anything;
+                return AllowedStates::Anything;
             }
         }
         if !ordered {
@@ -204,9 +206,9 @@ impl Oracle {
             return self.merged(tickets, states, lost);
         }
         if self.come_back.contains(app) && states.iter().any(Option::is_some) {
-            let wishes = tickets.iter().map(|ticket| &self.wishes[*ticket]);
-            for wish in wishes.filter(|wish| !matches!(wish.fate, Fate::Refused(_))) {
-                if let Deed::Deploy(spec) = &wish.deed {
+            let operations = tickets.iter().map(|ticket| &self.operations[*ticket]);
+            for operation in operations.filter(|operation| !matches!(operation.fate, OperationOutcome::Refused(_))) {
+                if let AppEdit::Deploy(spec) = &operation.deed {
                     states.push(Some(spec.clone()));
                 }
             }
@@ -214,51 +216,79 @@ impl Oracle {
         if self.ends.contains(app) {
             states.push(None);
         }
-        Possible::OneOf(states)
+        AllowedStates::OneOf(states)
     }
 
     /// Computes the allowed states of an app that was edited on several machines. The only guarantee is that the app
     /// exists if a deploy was acknowledged and no removal was submitted.
-    fn merged(&self, tickets: &[usize], states: Vec<Option<AppSpec>>, lost: impl Fn(&Wish) -> bool) -> Possible {
-        let wishes = || tickets.iter().map(|ticket| &self.wishes[*ticket]);
-        let deployed = wishes().any(|wish| {
-            matches!((&wish.deed, &wish.fate), (Deed::Deploy(_), Fate::Acknowledged { .. })) && !lost(wish)
+    fn merged(
+        &self,
+        tickets: &[usize],
+        states: Vec<Option<AppSpec>>,
+        lost: impl Fn(&Operation) -> bool,
+    ) -> AllowedStates {
+        let operations = || tickets.iter().map(|ticket| &self.operations[*ticket]);
+        let deployed = operations().any(|operation| {
+            matches!((&operation.deed, &operation.fate), (AppEdit::Deploy(_), OperationOutcome::Acknowledged { .. }))
+                && !lost(operation)
         });
-        let removed = wishes().any(|wish| wish.deed == Deed::Remove && !matches!(wish.fate, Fate::Refused(_)));
-        let merges = wishes().filter(|wish| !matches!(wish.fate, Fate::Refused(_))).count() > 1;
+        let removed = operations().any(|operation| {
+            operation.deed == AppEdit::Remove && !matches!(operation.fate, OperationOutcome::Refused(_))
+        });
+        let merges =
+            operations().filter(|operation| !matches!(operation.fate, OperationOutcome::Refused(_))).count() > 1;
         match (deployed && !removed, merges) {
-            (true, true) => Possible::Something,
-            (false, true) => Possible::Anything,
-            (true, false) => Possible::OneOf(states.into_iter().filter(Option::is_some).collect()),
-            (false, false) => Possible::OneOf(states),
+            (true, true) => AllowedStates::Something,
+            (false, true) => AllowedStates::Anything,
+            (true, false) => AllowedStates::OneOf(states.into_iter().filter(Option::is_some).collect()),
+            (false, false) => AllowedStates::OneOf(states),
         }
     }
 
     /// Formats an app's operations for a violation message.
     pub fn story(&self, app: &str) -> String {
         let mut text = String::new();
-        for wish in self.apps.get(app).into_iter().flat_map(|(tickets, _)| tickets).map(|at| &self.wishes[*at]) {
-            let deed = match &wish.deed {
-                Deed::Deploy(spec) => {
+        for operation in self.apps.get(app).into_iter().flat_map(|(tickets, _)| tickets).map(|at| &self.operations[*at])
+        {
+            let deed = match &operation.deed {
+                AppEdit::Deploy(spec) => {
                     let of = |(name, service): (&String, &rialto_protocol::model::ServiceSpec)| {
                         format!("{name}×{}", service.replicas)
                     };
                     format!("deploy {}", spec.services.iter().map(of).collect::<Vec<_>>().join(" "))
                 }
-                Deed::Scale { service, replicas } => format!("scale {service} to {replicas}"),
-                Deed::Remove => "remove".into(),
+                AppEdit::Scale { service, replicas } => format!("scale {service} to {replicas}"),
+                AppEdit::Remove => "remove".into(),
             };
-            let _ = write!(text, "\n    {} ms, at m{}: {deed}: {:?}", wish.asked_ms, wish.machine, wish.fate);
+            let _ = write!(
+                text,
+                "\n    {} ms, at m{}: {deed}: {:?}",
+                operation.asked_ms, operation.machine, operation.fate
+            );
         }
         text
     }
 
     /// Returns the total number of operations and the number of acknowledged ones.
     pub fn count(&self) -> (usize, usize) {
-        let acknowledged = self.wishes.iter().filter(|wish| matches!(wish.fate, Fate::Acknowledged { .. })).count();
-        (self.wishes.len(), acknowledged)
+        let acknowledged = self
+            .operations
+            .iter()
+            .filter(|operation| matches!(operation.fate, OperationOutcome::Acknowledged { .. }))
+            .count();
+        (self.operations.len(), acknowledged)
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use AllowedStates as Possible;
+#[doc(hidden)]
+pub use AppEdit as Deed;
+#[doc(hidden)]
+pub use Operation as Wish;
+#[doc(hidden)]
+pub use OperationOutcome as Fate;
 
 #[cfg(test)]
 mod tests {
@@ -271,23 +301,23 @@ mod tests {
         AppSpec { services: BTreeMap::from([("web".into(), service)]), single_run: false }
     }
 
-    fn wish(oracle: &mut Oracle, deed: Deed, fate: Fate) {
+    fn operation(oracle: &mut Oracle, deed: AppEdit, fate: OperationOutcome) {
         let (app, change) = ("shop".to_string(), ChangeId([0; 16]));
-        oracle.asked(Wish { app, change, deed, machine: 0, asked_ms: 0, fate }, true);
+        oracle.asked(Operation { app, change, deed, machine: 0, asked_ms: 0, fate }, true);
     }
 
     #[test]
     fn an_unanswered_operation_is_optional_and_an_acknowledged_one_is_required() {
-        let yes = || Fate::Acknowledged { copies: 3, holders: vec![0, 1, 2], changed: true };
+        let yes = || OperationOutcome::Acknowledged { copies: 3, holders: vec![0, 1, 2], changed: true };
         let mut oracle = Oracle::default();
-        wish(&mut oracle, Deed::Deploy(spec(1)), yes());
-        wish(&mut oracle, Deed::Scale { service: "web".into(), replicas: 2 }, Fate::Unknown);
-        wish(&mut oracle, Deed::Remove, Fate::Refused("no".into()));
+        operation(&mut oracle, AppEdit::Deploy(spec(1)), yes());
+        operation(&mut oracle, AppEdit::Scale { service: "web".into(), replicas: 2 }, OperationOutcome::Unknown);
+        operation(&mut oracle, AppEdit::Remove, OperationOutcome::Refused("no".into()));
         let possible = |oracle: &Oracle| oracle.possible("shop", |_| false);
-        assert_eq!(possible(&oracle), Possible::OneOf(vec![Some(spec(1)), Some(spec(2))]));
-        wish(&mut oracle, Deed::Scale { service: "web".into(), replicas: 5 }, yes());
-        assert_eq!(possible(&oracle), Possible::OneOf(vec![Some(spec(5))]));
-        wish(&mut oracle, Deed::Remove, yes());
-        assert_eq!(possible(&oracle), Possible::OneOf(vec![None]));
+        assert_eq!(possible(&oracle), AllowedStates::OneOf(vec![Some(spec(1)), Some(spec(2))]));
+        operation(&mut oracle, AppEdit::Scale { service: "web".into(), replicas: 5 }, yes());
+        assert_eq!(possible(&oracle), AllowedStates::OneOf(vec![Some(spec(5))]));
+        operation(&mut oracle, AppEdit::Remove, yes());
+        assert_eq!(possible(&oracle), AllowedStates::OneOf(vec![None]));
     }
 }

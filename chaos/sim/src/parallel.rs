@@ -14,7 +14,7 @@ thread_local! {
 
 /// The result of one seed.
 #[derive(Debug)]
-pub struct Ran {
+pub struct SeedResult {
     pub seed: u64,
     /// The outcome, or the panic message if the run panicked.
     pub outcome: Result<Outcome, String>,
@@ -22,7 +22,7 @@ pub struct Ran {
     pub took: Duration,
 }
 
-impl Ran {
+impl SeedResult {
     /// Whether the run ended without a violation or a panic.
     pub fn is_fine(&self) -> bool {
         self.outcome.as_ref().is_ok_and(|outcome| outcome.violations.is_empty())
@@ -33,7 +33,7 @@ impl Ran {
 pub fn run_many(
     seeds: RangeInclusive<u64>,
     settings: impl Fn(u64) -> Settings + Sync,
-    tell: impl Fn(&Ran) + Sync,
+    report: impl Fn(&SeedResult) + Sync,
 ) -> u64 {
     panic::set_hook(Box::new(|info| LAST_PANIC.set(info.to_string())));
     let next = AtomicU64::new(0);
@@ -52,9 +52,9 @@ pub fn run_many(
                     let began = Instant::now();
                     let outcome = panic::catch_unwind(AssertUnwindSafe(|| run(&settings)));
                     let outcome = outcome.map_err(|_| LAST_PANIC.take());
-                    let ran = Ran { seed: settings.seed, outcome, took: began.elapsed() };
-                    failed.fetch_add(u64::from(!ran.is_fine()), Ordering::Relaxed);
-                    tell(&ran);
+                    let result = SeedResult { seed: settings.seed, outcome, took: began.elapsed() };
+                    failed.fetch_add(u64::from(!result.is_fine()), Ordering::Relaxed);
+                    report(&result);
                 }
             });
         }
@@ -62,3 +62,7 @@ pub fn run_many(
     drop(panic::take_hook());
     failed.into_inner()
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use SeedResult as Ran;

@@ -9,14 +9,14 @@ use rialto_protocol::model::Health;
 use rialto_protocol::wire::{self, Message};
 use rialto_protocol::{Effect, Event};
 
-use crate::disk::{Then, Transaction};
-use crate::executor::{Course, Todo};
-use crate::injected_bug::Plant;
-use crate::invariants::stop_authority::Usurped;
+use crate::disk::{Completion, Transaction};
+use crate::executor::{ContainerStep, Todo};
+use crate::injected_bug::InjectedBug;
+use crate::invariants::stop_authority::UnauthorizedStop;
 use crate::invariants::{BUDGET, OWNERS, STEWARDS, STRICT, VOLUMES};
-use crate::machine::Asker;
+use crate::machine::Requester;
 use crate::network::Network;
-use crate::world::{Answer, Happening, World};
+use crate::world::{Response, SimEvent, World};
 
 impl World {
     pub(super) fn perform(&mut self, machine: usize, effects: Vec<Effect>) {
@@ -32,13 +32,13 @@ impl World {
                 Effect::SignVitals { vitals } => {
                     let owner = self.machines[machine].id;
                     let signature = self.signer.sign(&owner, &wire::vitals_to_sign(&owner, &vitals));
-                    self.tell_soon(machine, 50, Event::VitalsSigned { counter: vitals.counter, signature });
+                    self.feed_soon(machine, 50, Event::VitalsSigned { counter: vitals.counter, signature });
                 }
                 Effect::Links { peers } => self.wants(machine, peers.iter().map(|(peer, _)| *peer)),
                 Effect::Members { peers } => self.members(machine, peers.iter().map(|(peer, _)| *peer)),
                 Effect::Start { claim, spec } => self.start_container(machine, claim, spec),
                 Effect::Stop { claim, grace_ms } => {
-                    if self.plant != Some(Plant::IgnoreStops) {
+                    if self.plant != Some(InjectedBug::IgnoreStops) {
                         let todo = self.machines[machine].executor.stop(claim, grace_ms);
                         self.container_todo(machine, claim, todo);
                     }
@@ -47,12 +47,12 @@ impl World {
                 Effect::Release { claim } => self.release(machine, claim),
                 Effect::Forget { claim } => self.machines[machine].executor.forget(claim),
                 Effect::Reply { request, reply } => match self.machines[machine].asked.remove(&request) {
-                    Some(Asker::Outside { ticket, change }) => {
+                    Some(Requester::Outside { ticket, change }) => {
                         let holders = change.map(|change| self.holders(change)).unwrap_or_default();
-                        self.answers.push_back(Answer { ticket, machine, reply, holders });
+                        self.answers.push_back(Response { ticket, machine, reply, holders });
                     }
-                    Some(Asker::Driver) => {}
-                    Some(asker) => self.joining_answered(machine, asker, reply),
+                    Some(Requester::Driver) => {}
+                    Some(requester) => self.joining_answered(machine, requester, reply),
                     None => {
                         let text = format!(
                             "m{machine} responded to request {request}, which is unknown or already has a response"
@@ -76,7 +76,7 @@ impl World {
                         self.promises.broken(OWNERS, self.now_us / 1000, text);
                     }
                     let process = self.machines[machine].process;
-                    self.schedule(self.now_us, Happening::Retired { machine, process });
+                    self.schedule(self.now_us, SimEvent::Retired { machine, process });
                 }
             }
         }
@@ -95,10 +95,10 @@ impl World {
         self.changes.get(&change.hex()).map_or(&[], Vec::as_slice)
     }
 
-    fn tell_soon(&mut self, machine: usize, mean_us: u64, event: Event) {
+    fn feed_soon(&mut self, machine: usize, mean_us: u64, event: Event) {
         let process = self.machines[machine].process;
-        let at_us = self.now_us + 1 + self.dice.exponential(mean_us);
-        self.schedule(at_us, Happening::Tell { machine, process, event });
+        let at_us = self.now_us + 1 + self.rng.exponential(mean_us);
+        self.schedule(at_us, SimEvent::Feed { machine, process, event });
     }
 
     fn send(&mut self, from: usize, to: &PeerId, message: Message) {
@@ -106,7 +106,7 @@ impl World {
         let Some(to) = self.current(to) else { return };
         self.promises.sent(self.now_us / 1000, from, &message);
         if self.machines[to].hostile.is_some() && self.network.open_both(from, to) {
-            return self.hostile_hears(to, from, &message);
+            return self.hostile_receives(to, from, &message);
         }
         if let Message::Frame(frame) = &message
             && self.network.holes.contains(&frame.owner)
@@ -130,10 +130,10 @@ impl World {
         let process = self.machines[to].process;
         let [first, second] = self.network.fate(self.now_us, from, to, !standing);
         if let Some(again) = second {
-            self.schedule(again, Happening::Deliver { from, to, process, message: message.clone() });
+            self.schedule(again, SimEvent::Deliver { from, to, process, message: message.clone() });
         }
         if let Some(arrival) = first {
-            self.schedule(arrival, Happening::Deliver { from, to, process, message });
+            self.schedule(arrival, SimEvent::Deliver { from, to, process, message });
         }
     }
 
@@ -149,10 +149,10 @@ impl World {
         let target = &self.machines[to];
         let now = target.now(self.now_us);
         let listening = target.brain.as_ref().filter(|_| hostile && !target.paused);
-        let usurped = listening.and_then(|brain| Usurped::by(brain, now, &from, &message));
+        let unauthorized = listening.and_then(|brain| UnauthorizedStop::by(brain, now, &from, &message));
         self.feed(to, Event::Received { from, message, verified: false });
-        if let (Some(usurped), Some(brain)) = (usurped, &self.machines[to].brain) {
-            self.promises.judge(STEWARDS, self.now_us / 1000, usurped.judge(to, brain, now));
+        if let (Some(unauthorized), Some(brain)) = (unauthorized, &self.machines[to].brain) {
+            self.promises.judge(STEWARDS, self.now_us / 1000, unauthorized.judge(to, brain, now));
         }
     }
 
@@ -176,16 +176,16 @@ impl World {
             ops.extend(stored.into_iter().map(StoreOp::Put));
         }
         ops.extend(local.into_iter().map(StoreOp::Local));
-        if self.plant == Some(Plant::ForgetCommits) && commit.is_multiple_of(16) {
+        if self.plant == Some(InjectedBug::ForgetCommits) && commit.is_multiple_of(16) {
             ops.clear();
         }
         let target = &mut self.machines[machine];
-        let number = target.disk.write(ops, Then::Committed { commit, signatures });
+        let number = target.disk.write(ops, Completion::Committed { commit, signatures });
         self.flush_after(machine, number, 100, 5_000);
     }
 
     fn store(&mut self, machine: usize, ops: Vec<StoreOp>, token: Option<u64>) {
-        let then = token.map_or(Then::Nothing, |token| Then::Stored { token });
+        let then = token.map_or(Completion::Nothing, |token| Completion::Stored { token });
         let (low, high) = if token.is_some() { (100, 5_000) } else { (1_000, 1_000_000) };
         let now_ms = self.now_us / 1000;
         self.promises.volumes.heard(now_ms, machine, &ops);
@@ -197,8 +197,8 @@ impl World {
 
     fn flush_after(&mut self, machine: usize, number: u64, low_us: u64, high_us: u64) {
         let process = self.machines[machine].process;
-        let at_us = self.now_us + self.dice.between(low_us, high_us);
-        self.schedule(at_us, Happening::Durable { machine, process, number });
+        let at_us = self.now_us + self.rng.between(low_us, high_us);
+        self.schedule(at_us, SimEvent::Durable { machine, process, number });
     }
 
     pub(super) fn durable(&mut self, machine: usize, process: u64, number: u64) {
@@ -212,12 +212,12 @@ impl World {
         self.arrived(machine, &done);
         for transaction in done {
             match transaction.then {
-                Then::Nothing => {}
-                Then::Committed { commit, signatures } => {
+                Completion::Nothing => {}
+                Completion::Committed { commit, signatures } => {
                     self.machines[machine].commit = None;
                     self.feed(machine, Event::Committed { commit, signatures });
                 }
-                Then::Stored { token } => self.feed(machine, Event::Stored { token }),
+                Completion::Stored { token } => self.feed(machine, Event::Stored { token }),
             }
         }
     }
@@ -227,7 +227,7 @@ impl World {
         let now_ms = self.now_us / 1000;
         let owner = self.machines[machine].id;
         for transaction in transactions {
-            let own = matches!(transaction.then, Then::Committed { .. });
+            let own = matches!(transaction.then, Completion::Committed { .. });
             for op in &transaction.ops {
                 if let StoreOp::Put(stored) = op
                     && own
@@ -271,11 +271,11 @@ impl World {
 
     fn container_todo(&mut self, machine: usize, claim: ClaimId, todo: Todo) {
         if let Some(report) = todo.report {
-            self.tell_soon(machine, 300, Event::Task { claim, report });
+            self.feed_soon(machine, 300, Event::Task { claim, report });
         }
         for (after_us, course) in todo.later {
             let boot = self.machines[machine].boot;
-            self.schedule(self.now_us + after_us, Happening::Course { machine, boot, claim, course });
+            self.schedule(self.now_us + after_us, SimEvent::Container { machine, boot, claim, course });
         }
     }
 
@@ -284,33 +284,35 @@ impl World {
         let live = self.machines[machine].executor.live.iter();
         let of_app = live.filter(|(_, container)| container.spec.task.app.name == app);
         let (boot, claims) = (self.machines[machine].boot, of_app.map(|(claim, _)| *claim).collect::<Vec<_>>());
-        claims.into_iter().for_each(|claim| self.container_moves(machine, boot, claim, Course::Check { health }));
+        claims
+            .into_iter()
+            .for_each(|claim| self.container_moves(machine, boot, claim, ContainerStep::Check { health }));
     }
 
-    pub(super) fn container_moves(&mut self, machine: usize, boot: u64, claim: ClaimId, course: Course) {
+    pub(super) fn container_moves(&mut self, machine: usize, boot: u64, claim: ClaimId, course: ContainerStep) {
         let wall = self.machines[machine].wall(self.now_us);
         let target = &mut self.machines[machine];
         if target.boot != boot {
             return;
         }
         match course {
-            Course::Run => {
+            ContainerStep::Run => {
                 let todo = target.executor.run(claim, wall);
                 self.container_todo(machine, claim, todo);
             }
-            Course::Check { health } => {
+            ContainerStep::Check { health } => {
                 let todo = target.executor.check(claim, health);
                 self.container_todo(machine, claim, todo);
             }
-            Course::Expire { until_ms, kill } => {
+            ContainerStep::Expire { until_ms, kill } => {
                 let todo = target.executor.expire(claim, until_ms, kill);
                 self.container_todo(machine, claim, todo);
             }
-            Course::End { code } => {
+            ContainerStep::End { code } => {
                 if let Some(report) = target.executor.end(claim, code, wall) {
                     self.promises.history.ended(claim, self.now_us / 1000, code);
                     self.promises.strict.gone(&claim);
-                    self.tell_soon(machine, 300, Event::Task { claim, report });
+                    self.feed_soon(machine, 300, Event::Task { claim, report });
                 }
             }
         }

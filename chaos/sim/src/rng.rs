@@ -5,9 +5,9 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// A stream of random numbers. Each concern has its own stream, so an extra draw in one does not shift the others.
 #[derive(Clone, Debug)]
-pub struct Dice(ChaCha8Rng);
+pub struct SimRng(ChaCha8Rng);
 
-impl Dice {
+impl SimRng {
     /// Creates the stream for `purpose` under `seed`.
     pub fn new(seed: u64, purpose: &str) -> Self {
         let mut hash = blake3::Hasher::new_derive_key("rialto simulator dice 1");
@@ -70,13 +70,17 @@ impl Dice {
     }
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use SimRng as Dice;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_seed_and_a_purpose_determine_the_stream() {
-        let draw = |seed, purpose| Dice::new(seed, purpose).number();
+        let draw = |seed, purpose| SimRng::new(seed, purpose).number();
         assert_eq!(draw(1, "network"), draw(1, "network"));
         assert_ne!(draw(1, "network"), draw(2, "network"));
         assert_ne!(draw(1, "network"), draw(1, "faults"));
@@ -84,13 +88,13 @@ mod tests {
 
     #[test]
     fn bounds_hold() {
-        let mut dice = Dice::new(7, "bounds");
+        let mut rng = SimRng::new(7, "bounds");
         for _ in 0..1000 {
-            assert!(dice.below(3) < 3);
-            assert!((5..=9).contains(&dice.between(5, 9)));
+            assert!(rng.below(3) < 3);
+            assert!((5..=9).contains(&rng.between(5, 9)));
         }
-        assert_eq!(dice.below(0), 0);
-        let mut sample = dice.sample(10, 10);
+        assert_eq!(rng.below(0), 0);
+        let mut sample = rng.sample(10, 10);
         sample.sort_unstable();
         assert_eq!(sample, (0..10).collect::<Vec<_>>());
     }

@@ -7,17 +7,17 @@ use rialto_protocol::event::Request;
 use rialto_protocol::ids::{PeerId, TaskId};
 
 use crate::faults::{Plan, Step};
-use crate::injected_bug::Plant;
+use crate::injected_bug::InjectedBug;
 use crate::invariants::finished::Finished;
 use crate::invariants::history::Run as Made;
 use crate::invariants::resurrection::Gone;
 use crate::invariants::survivors::Probe;
 use crate::invariants::{
-    ACKNOWLEDGED, ADDRESSES, CONVERGENCE, FINISHED, INSTANTS, OWNERS, RESURRECTION, ROLLOUT_ENDS, SETTLES, SURVIVORS,
-    Violation, acknowledged, addresses, convergence, cron, rollout_ends, settles,
+    ACKNOWLEDGED, ADDRESSES, CONVERGENCE, FINISHED, OWNERS, RESURRECTION, ROLLOUT_ENDS, SCHEDULED_RUNS, SETTLES,
+    SURVIVORS, Violation, acknowledged, addresses, convergence, cron, rollout_ends, settles,
 };
-use crate::network::Weather;
-use crate::rng::Dice;
+use crate::network::NetworkConditions;
+use crate::rng::SimRng;
 use crate::scenario::Scenario;
 use crate::workload::Workload;
 use crate::world::{Counts, World};
@@ -34,7 +34,7 @@ const SETTLED_MS: u64 = 5_000;
 /// The deadline for a new task in a cluster without faults, in ms.
 const PROBE_MS: u64 = 5_000;
 /// The interval between checks of the containers, in ms.
-const LOOK_MS: u64 = 500;
+const POLL_MS: u64 = 500;
 /// The minimum interval between comparisons of all views and disks, in ms.
 const THOROUGH_MS: u64 = 2_000;
 /// The time that the cluster may take to recover from a restart, in ms.
@@ -54,7 +54,7 @@ pub struct Settings {
     pub machines: usize,
     pub scenario: Option<Scenario>,
     pub trace: bool,
-    pub plant: Option<Plant>,
+    pub plant: Option<InjectedBug>,
 }
 
 /// The result of a run.
@@ -80,7 +80,7 @@ pub(super) struct Run {
     pub(super) world: World,
     pub(super) work: Workload,
     plan: Plan,
-    pub(super) dice: Dice,
+    pub(super) rng: SimRng,
     probes: Vec<Probe>,
     /// The apps of all probes.
     probed: BTreeSet<String>,
@@ -94,7 +94,7 @@ pub(super) struct Run {
     /// Whether machines with lost admissions have already been rejoined.
     reminded: bool,
     /// When the faults ended, in ms.
-    mended_ms: u64,
+    faults_ended_ms: u64,
     /// The periods in which faults may have had an effect, in wall clock ms.
     broken: Vec<(u64, u64)>,
     known: Option<(Finished, Gone)>,
@@ -122,7 +122,7 @@ pub fn run(settings: &Settings) -> Outcome {
     }
     for (machine, offset) in world.machines.iter_mut().zip(&plan.clocks_ms) {
         machine.wall_offset_ms = *offset;
-        machine.executor.blind = *plant == Some(Plant::BlindExecutors);
+        machine.executor.blind = *plant == Some(InjectedBug::BlindExecutors);
     }
     // The workload must fit on the machines that survive the worst fault.
     let killed = |step: &Step| if let Step::Crash { machines, .. } = step { machines.len() } else { 0 };
@@ -137,7 +137,7 @@ pub fn run(settings: &Settings) -> Outcome {
     let varies = (scenario.is_none(), clocks_agree);
     let mut work = Workload::new(*seed, *machines, (*machines - gone).max(1), varies);
     work.equip(&mut world, &plan.spoilt);
-    let dice = Dice::new(*seed, "run");
+    let rng = SimRng::new(*seed, "run");
     let (probes, demands) = (Vec::new(), Vec::new());
     let founders = *machines;
     let mut run = Run {
@@ -145,7 +145,7 @@ pub fn run(settings: &Settings) -> Outcome {
         world,
         work,
         plan,
-        dice,
+        rng,
         probes,
         probed: BTreeSet::new(),
         demands,
@@ -154,23 +154,23 @@ pub fn run(settings: &Settings) -> Outcome {
         settled_ms: None,
         rushed: 0,
         reminded: false,
-        mended_ms: 0,
+        faults_ended_ms: 0,
         broken: Vec::new(),
         known: None,
     };
     if run.found() {
-        run.break_things();
+        run.run_faults();
         if run.world.promises.is_kept() {
             run.mend();
             run.settle();
-            run.shake();
+            run.check_restarts();
         }
         if run.world.promises.is_kept() {
-            run.judge_instants();
+            run.check_schedules();
             run.change_all();
         }
         if run.world.promises.is_kept() {
-            run.rush();
+            run.check_priority_order();
         }
     }
     Outcome {
@@ -189,12 +189,12 @@ impl Run {
     fn found(&mut self) -> bool {
         self.world.start(0);
         for newcomer in 1..self.founders {
-            let at_ms = self.world.now_ms() + self.dice.between(200, 3_000);
+            let at_ms = self.world.now_ms() + self.rng.between(200, 3_000);
             self.world.join(newcomer, at_ms);
         }
         let until = self.world.now_ms() + FOUNDING_MS_MAX;
         while self.world.promises.is_kept() && self.world.now_ms() < until {
-            self.world.run_until(self.world.now_ms() + LOOK_MS);
+            self.world.run_until(self.world.now_ms() + POLL_MS);
             let all = self.founders;
             let sees_all = |at: usize| {
                 let machine = &self.world.machines[at];
@@ -212,14 +212,14 @@ impl Run {
     }
 
     /// Runs the fault plan and the workload.
-    fn break_things(&mut self) {
+    fn run_faults(&mut self) {
         let founded = self.world.now_ms();
         let mut steps = std::mem::take(&mut self.plan.steps).into_iter().peekable();
         for machine in &mut self.world.machines {
             machine.executor.failing = self.plan.failing;
         }
         let mut next_work = founded + self.work.pause_ms();
-        let mut next_look = founded + LOOK_MS;
+        let mut next_look = founded + POLL_MS;
         let end = founded + self.plan.faults_ms;
         while self.world.promises.is_kept() && self.world.now_ms() < end {
             let next_step = steps.peek().map_or(u64::MAX, |(at, _)| founded + at);
@@ -238,14 +238,14 @@ impl Run {
             }
             if next_look <= next {
                 self.look();
-                next_look = next + LOOK_MS;
+                next_look = next + POLL_MS;
             }
         }
     }
 
     pub(super) fn probe(&mut self, within_ms: u64) {
         let up: Vec<usize> = settles::honest(&self.world).collect();
-        let Some(machine) = self.dice.pick(&up).copied() else { return };
+        let Some(machine) = self.rng.pick(&up).copied() else { return };
         let app = self.work.probe(&mut self.world, machine);
         self.probed.insert(app.clone());
         let asked_ms = self.world.now_ms();
@@ -320,7 +320,7 @@ impl Run {
 
     /// Restores the network, disks and executors, and resumes all paused daemons.
     pub(super) fn calm(&mut self) {
-        self.world.network.weather = Weather::FAIR;
+        self.world.network.weather = NetworkConditions::FAIR;
         self.world.network.mend_all();
         self.world.resume_all();
         for machine in &mut self.world.machines {
@@ -336,7 +336,7 @@ impl Run {
         let world = &mut self.world;
         world.trace.line(world.now_us, || "** all faults have ended".into());
         (0..world.machines.len()).for_each(|machine| world.start(machine));
-        self.mended_ms = self.world.now_ms();
+        self.faults_ended_ms = self.world.now_ms();
         // Repeat the removals, in case one was lost with the machine that received it.
         let expelled = |at: &usize| !self.world.machines[*at].dead && !self.world.machines[*at].belongs();
         let expelled: Vec<usize> = (0..self.world.machines.len()).filter(expelled).collect();
@@ -350,7 +350,7 @@ impl Run {
         if self.wait_settled(drained) {
             self.settled_ms = Some(self.world.now_ms() - began - SETTLED_MS);
             self.broken.push((0, self.world.wall_ms() + cron::AGREE_MS));
-            self.judge_acknowledged();
+            self.check_acknowledged();
             for text in convergence::forged(&self.world) {
                 self.world.promises.broken(OWNERS, self.world.now_ms(), text);
             }
@@ -363,16 +363,16 @@ impl Run {
         let (mut thorough, mut changing) = (0, usize::MAX);
         let ordered = drained.map(|machine| (machine, self.world.machines[machine].id));
         while self.world.promises.is_kept() {
-            self.world.run_until(self.world.now_ms() + LOOK_MS);
+            self.world.run_until(self.world.now_ms() + POLL_MS);
             // A drain request is lost with the identity that received it.
             let stands = |(machine, id): &(usize, PeerId)| self.world.machines[*machine].id == *id;
             let drained = ordered.filter(stands).map(|(machine, _)| machine);
             self.work.hear(&mut self.world);
-            self.judge_known();
-            if self.world.now_ms() >= self.mended_ms + KNOWN_MS {
+            self.check_no_comeback();
+            if self.world.now_ms() >= self.faults_ended_ms + KNOWN_MS {
                 self.work.release_volumes(&mut self.world);
             }
-            self.join_forgotten_anew();
+            self.rejoin_unknown_machines();
             let now = self.world.now_ms();
             let over = since.is_some_and(|since| now - since >= SETTLED_MS);
             if !settles::unsettled_work(&self.world, drained).is_empty() {
@@ -390,7 +390,7 @@ impl Run {
                 let may_come = self.work.has_schedules() && work;
                 let waits = may_come && since.is_some_and(|since| now < since + SETTLED_MS + BETWEEN_MS_MAX);
                 since = if settled { Some(now) } else { since.filter(|_| waits) };
-                thorough = now + if may_come { LOOK_MS } else { THOROUGH_MS };
+                thorough = now + if may_come { POLL_MS } else { THOROUGH_MS };
             }
             if since.is_none() && now >= until {
                 let left = rollout_ends::left(&self.world);
@@ -417,9 +417,12 @@ impl Run {
     ///
     /// An admission may have been only on the introducer's disk and lost with it. Or the joining machine's disk was
     /// full, and it knows only an introducer that is gone.
-    fn join_forgotten_anew(&mut self) {
+    fn rejoin_unknown_machines(&mut self) {
         let now = self.world.now_ms();
-        if self.mended_ms == 0 || now < self.mended_ms + KNOWN_MS || std::mem::replace(&mut self.reminded, true) {
+        if self.faults_ended_ms == 0
+            || now < self.faults_ended_ms + KNOWN_MS
+            || std::mem::replace(&mut self.reminded, true)
+        {
             return;
         }
         let honest: Vec<usize> =
@@ -435,9 +438,9 @@ impl Run {
     }
 
     /// Checks that finished tasks and removed apps do not come back once all peers can know of them.
-    fn judge_known(&mut self) {
+    fn check_no_comeback(&mut self) {
         let now = self.world.now_ms();
-        if self.known.is_none() && now >= self.mended_ms + 2 * KNOWN_MS {
+        if self.known.is_none() && now >= self.faults_ended_ms + 2 * KNOWN_MS {
             let finished = Finished::look(&self.world, now - KNOWN_MS);
             self.known = finished.zip(Gone::look(&self.world));
         }
@@ -451,7 +454,7 @@ impl Run {
     }
 
     /// Checks that every scheduled time had its run. Then removes the scheduled apps to free their capacity.
-    fn judge_instants(&mut self) {
+    fn check_schedules(&mut self) {
         let now = self.world.now_ms();
         let until = self.world.wall_ms().saturating_sub(RUN_MS);
         let mut found = Vec::new();
@@ -466,13 +469,13 @@ impl Run {
             }
         }
         found.truncate(settles::DIFFERENCES_MAX);
-        found.into_iter().for_each(|text| self.world.promises.broken(INSTANTS, now, text));
+        found.into_iter().for_each(|text| self.world.promises.broken(SCHEDULED_RUNS, now, text));
         for app in self.work.scheduled() {
             self.demand(|change| Request::Remove { change, author: "somebody".into(), app });
         }
     }
 
-    fn judge_acknowledged(&mut self) {
+    fn check_acknowledged(&mut self) {
         for text in acknowledged::lost(&self.world, &self.work.oracle) {
             self.world.promises.broken(ACKNOWLEDGED, self.world.now_ms(), text);
         }
@@ -489,13 +492,13 @@ impl Run {
 
     /// Checks that the settled cluster runs a new task at once. Then restarts a daemon and a machine, and checks that
     /// finished work does not run again.
-    fn shake(&mut self) {
+    fn check_restarts(&mut self) {
         if !self.world.promises.is_kept() {
             return;
         }
         self.probe(PROBE_MS);
         while !self.probes.is_empty() && self.world.promises.is_kept() {
-            self.world.run_until(self.world.now_ms() + LOOK_MS);
+            self.world.run_until(self.world.now_ms() + POLL_MS);
             self.work.hear(&mut self.world);
             self.look();
         }
@@ -508,18 +511,18 @@ impl Run {
         }
         let able: Vec<usize> = settles::honest(&self.world).collect();
         for power in [false, true] {
-            if let Some(machine) = self.dice.pick(&able).copied() {
+            if let Some(machine) = self.rng.pick(&able).copied() {
                 let began = self.world.wall_ms().saturating_sub(cron::AGREE_MS);
                 self.world.crash(machine, power);
                 self.broken.push((began, self.world.wall_ms() + RESTARTED_MS));
-                self.world.run_until(self.world.now_ms() + self.dice.between(500, 5_000));
+                self.world.run_until(self.world.now_ms() + self.rng.between(500, 5_000));
                 self.world.start(machine);
             }
         }
         let drained = self.work.settle_drains(&mut self.world);
         self.wait_settled(drained);
         if self.world.promises.is_kept() {
-            self.judge_acknowledged();
+            self.check_acknowledged();
         }
     }
 }

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 
 use crate::faults::{Plan, Step};
-use crate::network::Weather;
-use crate::rng::Dice;
+use crate::network::NetworkConditions;
+use crate::rng::SimRng;
 
 /// A fixed fault plan.
 #[derive(Clone, Debug, Deserialize)]
@@ -19,22 +19,22 @@ pub struct Scenario {
     /// The length of the scenario, in seconds after the cluster formed.
     pub faults_s: u64,
     #[serde(default)]
-    pub step: Vec<Line>,
+    pub step: Vec<ScenarioStep>,
 }
 
 /// One step of a scenario.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Line {
+pub struct ScenarioStep {
     /// The time of the step, in seconds after the cluster formed.
     pub at_s: f64,
     #[serde(flatten)]
-    pub what: What,
+    pub what: StepKind,
 }
 
 /// The action of a step.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum What {
+pub enum StepKind {
     /// Cuts power to `count` random machines, or to one rack, at once.
     Kill {
         count: Option<usize>,
@@ -114,55 +114,63 @@ impl Scenario {
 
     /// Builds the fault plan for a seed and a number of machines.
     pub fn plan(&self, seed: u64, machines: usize) -> Plan {
-        let mut dice = Dice::new(seed, "scenario");
+        let mut rng = SimRng::new(seed, "scenario");
         let mut plan = Plan::calm(machines, self.faults_s * 1000, self.work_s * 1000);
         for line in &self.step {
-            line.what.add(ms(line.at_s), machines, &mut dice, &mut plan);
+            line.what.add(ms(line.at_s), machines, &mut rng, &mut plan);
         }
         plan.steps.sort_by_key(|(at, _)| *at);
         plan
     }
 }
 
-impl What {
-    fn add(&self, at: u64, machines: usize, dice: &mut Dice, plan: &mut Plan) {
+impl StepKind {
+    fn add(&self, at: u64, machines: usize, rng: &mut SimRng, plan: &mut Plan) {
         let mut step = |at: u64, step: Step| plan.steps.push((at, step));
         match self {
-            What::Kill { count, rack } => {
+            StepKind::Kill { count, rack } => {
                 let killed = match rack {
                     Some(rack) => (0..machines).filter(|at| at % 3 == *rack).collect(),
-                    None => dice.sample(machines, count.unwrap_or(1)),
+                    None => rng.sample(machines, count.unwrap_or(1)),
                 };
                 step(at, Step::Crash { machines: killed, power: true });
             }
-            What::Die { count } => {
-                for machine in dice.sample(machines, *count) {
+            StepKind::Die { count } => {
+                for machine in rng.sample(machines, *count) {
                     step(at, Step::Die { machine });
                     plan.doomed.push(machine);
                 }
             }
-            What::StartAll {} => step(at, Step::Start { machines: (0..machines).collect() }),
-            What::Roll { gap_s, back_s } => {
+            StepKind::StartAll {} => step(at, Step::Start { machines: (0..machines).collect() }),
+            StepKind::Roll { gap_s, back_s } => {
                 for machine in 0..machines {
                     plan.restart(at + machine as u64 * ms(*gap_s), machine, ms(*back_s));
                 }
             }
-            What::Split { first, for_s, one_way } => {
-                let mut from = dice.sample(machines, machines);
+            StepKind::Split { first, for_s, one_way } => {
+                let mut from = rng.sample(machines, machines);
                 let to = from.split_off((*first).min(machines));
                 let one_way = *one_way;
                 step(at, Step::Cut { from: from.clone(), to: to.clone(), one_way });
                 step(at + ms(*for_s), Step::Mend { from, to, one_way });
             }
-            What::Weather { loss, delay_ms } => {
+            StepKind::Weather { loss, delay_ms } => {
                 let delay_us = (delay_ms * 1000.0) as u64;
-                step(at, Step::Weather(Weather { delay_us, jitter_us: delay_us, loss: *loss, ..Weather::FAIR }));
+                step(
+                    at,
+                    Step::Weather(NetworkConditions {
+                        delay_us,
+                        jitter_us: delay_us,
+                        loss: *loss,
+                        ..NetworkConditions::FAIR
+                    }),
+                );
             }
-            What::Probe { within_s } => step(at, Step::Probe { within_ms: ms(*within_s) }),
-            What::Demand { within_s } => step(at, Step::Demand { within_ms: ms(*within_s) }),
-            What::Quiet { for_s } => step(at, Step::Quiet { until_ms: at + ms(*for_s) }),
-            What::Once {} => step(at, Step::Once),
-            What::Steady { for_s } => step(at, Step::Steady { until_ms: at + ms(*for_s) }),
+            StepKind::Probe { within_s } => step(at, Step::Probe { within_ms: ms(*within_s) }),
+            StepKind::Demand { within_s } => step(at, Step::Demand { within_ms: ms(*within_s) }),
+            StepKind::Quiet { for_s } => step(at, Step::Quiet { until_ms: at + ms(*for_s) }),
+            StepKind::Once {} => step(at, Step::Once),
+            StepKind::Steady { for_s } => step(at, Step::Steady { until_ms: at + ms(*for_s) }),
         }
     }
 }
@@ -170,6 +178,12 @@ impl What {
 fn ms(seconds: f64) -> u64 {
     (seconds * 1000.0) as u64
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use ScenarioStep as Line;
+#[doc(hidden)]
+pub use StepKind as What;
 
 #[cfg(test)]
 mod tests {

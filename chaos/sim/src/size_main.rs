@@ -10,11 +10,11 @@ use clap::builder::RangedU64ValueParser;
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
-use rialto_sim::Dice;
+use rialto_sim::SimRng;
 use rialto_sim::size::initial_state::service;
 use rialto_sim::size::large_cluster::WALL_MS;
 use rialto_sim::size::tally::Cost;
-use rialto_sim::size::{Crowd, Standing, Tally};
+use rialto_sim::size::{InitialState, LargeCluster, Tally};
 
 /// One core frees the allocations of another millions of times per second.
 #[global_allocator]
@@ -56,69 +56,75 @@ fn main() {
     let args = Args::parse();
     println!("{} peers, {} tasks, seed {}", args.peers, args.tasks, args.seed);
     let began = Instant::now();
-    let mut standing = Standing::new(args.seed, args.peers, args.tasks, WALL_MS);
-    standing.vitals_every_ms = 40 * args.peers as u64;
-    let bytes: usize = standing.records.iter().map(|one| one.record.size()).sum();
-    println!("ledger: {} records, {} bytes", standing.records.len(), bytes);
-    let mut crowd = Crowd::new(args.seed, &standing, |at| {
+    let mut initial = InitialState::new(args.seed, args.peers, args.tasks, WALL_MS);
+    initial.vitals_every_ms = 40 * args.peers as u64;
+    let bytes: usize = initial.records.iter().map(|one| one.record.size()).sum();
+    println!("ledger: {} records, {} bytes", initial.records.len(), bytes);
+    let mut cluster = LargeCluster::new(args.seed, &initial, |at| {
         if (at + 1).is_multiple_of(1_000) {
             eprintln!("{} peers have started, {:.0} s", at + 1, began.elapsed().as_secs_f64());
         }
     });
-    drop(standing);
+    drop(initial);
     println!("started in {:.1} s, {} MiB resident", began.elapsed().as_secs_f64(), resident_mib());
     if let Some(seconds) = args.split {
-        return split(&mut crowd, &args, seconds);
+        return split(&mut cluster, &args, seconds);
     }
-    phase(&mut crowd, &args, "settling", args.settle, |_, _| {});
-    phase(&mut crowd, &args, "idle", args.idle, |_, _| {});
-    let mut dice = Dice::new(args.seed, "load");
+    phase(&mut cluster, &args, "settling", args.settle, |_, _| {});
+    phase(&mut cluster, &args, "idle", args.idle, |_, _| {});
+    let mut rng = SimRng::new(args.seed, "load");
     let mut apps = 0;
     let rate = args.rate;
-    phase(&mut crowd, &args, "load", args.load, |crowd, _| {
+    phase(&mut cluster, &args, "load", args.load, |cluster, _| {
         // Ten apps per second, each submitted to a random peer.
         apps += 1;
         let mut web = service((rate / 10).max(1) as u32);
         web.environment.insert("RUN".into(), apps.to_string());
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
-        let peer = dice.below(crowd.len() as u64) as usize;
-        let (change, app) = (ChangeId(dice.bytes()), format!("load{apps}"));
-        crowd.ask(peer, Request::Deploy { change, author: "ops".into(), app, spec });
+        let peer = rng.below(cluster.len() as u64) as usize;
+        let (change, app) = (ChangeId(rng.bytes()), format!("load{apps}"));
+        cluster.ask(peer, Request::Deploy { change, author: "ops".into(), app, spec });
     });
     if args.load > 0 {
-        crowd.run_for(5_000);
-        println!("placed: {} of {}", running(&crowd, &args), args.tasks as u64 + apps * (rate / 10).max(1));
+        cluster.run_for(5_000);
+        println!("placed: {} of {}", running(&cluster, &args), args.tasks as u64 + apps * (rate / 10).max(1));
     }
-    spread(&mut crowd, &args, &mut dice);
+    spread(&mut cluster, &args, &mut rng);
     println!("{} MiB resident, {:.0} s in total", resident_mib(), began.elapsed().as_secs_f64());
 }
 
 /// Counts the running claims in one peer's view.
-fn running(crowd: &Crowd, args: &Args) -> usize {
-    let view = crowd.brain(args.peers / 2).view(crowd.now());
+fn running(cluster: &LargeCluster, args: &Args) -> usize {
+    let view = cluster.brain(args.peers / 2).view(cluster.now());
     view.tasks(&Default::default()).iter().filter(|row| row.state == "running").count()
 }
 
 /// Runs a phase of `seconds`, calls `each` ten times per second, and prints the counters.
-fn phase(crowd: &mut Crowd, args: &Args, name: &str, seconds: u64, mut each: impl FnMut(&mut Crowd, u64)) {
+fn phase(
+    cluster: &mut LargeCluster,
+    args: &Args,
+    name: &str,
+    seconds: u64,
+    mut each: impl FnMut(&mut LargeCluster, u64),
+) {
     if seconds == 0 {
         return;
     }
-    crowd.tally = Tally::default();
-    let (began, worked) = (Instant::now(), processor_seconds());
+    cluster.tally = Tally::default();
+    let (began, worked) = (Instant::now(), cpu_seconds());
     for step in 0..seconds * 10 {
-        each(crowd, step);
-        crowd.run_for(100);
+        each(cluster, step);
+        cluster.run_for(100);
     }
-    let tally = std::mem::take(&mut crowd.tally);
-    tell(crowd, &tally, name, seconds, (began.elapsed(), processor_seconds() - worked), args);
+    let tally = std::mem::take(&mut cluster.tally);
+    print_result(cluster, &tally, name, seconds, (began.elapsed(), cpu_seconds() - worked), args);
 }
 
-fn tell(crowd: &Crowd, tally: &Tally, name: &str, seconds: u64, took: (Duration, f64), args: &Args) {
+fn print_result(cluster: &LargeCluster, tally: &Tally, name: &str, seconds: u64, took: (Duration, f64), args: &Args) {
     let each = (args.peers as u64 * seconds) as f64;
     let (total, cost) = (tally.total(), tally.cost());
-    let (links, links_most) = crowd.links();
-    let (connections, connections_most) = crowd.connections();
+    let (links, links_most) = cluster.links();
+    let (connections, connections_most) = cluster.connections();
     println!(
         "{name}: {seconds} s in {:.1} s real, {:.1} s CPU; per peer: {:.1} messages/s, {:.0} bytes/s ({:.0} \
              kb/s), {links:.1} links (max {links_most}, eager {:.2}), median {connections} connections (max \
@@ -129,7 +135,7 @@ fn tell(crowd: &Crowd, tally: &Tally, name: &str, seconds: u64, took: (Duration,
         total.messages as f64 / each,
         total.bytes as f64 / each,
         total.bytes as f64 / each * 8.0 / 1000.0,
-        crowd.eager(),
+        cluster.eager(),
         cost.events as f64 / each,
         micros(&cost),
         cost.most.as_secs_f64() * 1e3,
@@ -141,7 +147,7 @@ fn tell(crowd: &Crowd, tally: &Tally, name: &str, seconds: u64, took: (Duration,
         tally.reports,
     );
     if args.kinds {
-        tell_traffic(tally, each, "/s");
+        print_traffic(tally, each, "/s");
         for (word, cost) in &tally.costs {
             let most = cost.most.as_secs_f64() * 1e3;
             println!(
@@ -153,7 +159,7 @@ fn tell(crowd: &Crowd, tally: &Tally, name: &str, seconds: u64, took: (Duration,
     }
 }
 
-fn tell_traffic(tally: &Tally, each: f64, per: &str) {
+fn print_traffic(tally: &Tally, each: f64, per: &str) {
     for (word, traffic) in &tally.traffic {
         let (messages, bytes) = (traffic.messages as f64 / each, traffic.bytes as f64 / each);
         println!("    {word:<14} {messages:>9.2} messages{per} {bytes:>10.0} bytes{per}");
@@ -165,12 +171,12 @@ fn micros(cost: &Cost) -> f64 {
 }
 
 /// Measures how long single records take to reach all peers.
-fn spread(crowd: &mut Crowd, args: &Args, dice: &mut Dice) {
+fn spread(cluster: &mut LargeCluster, args: &Args, rng: &mut SimRng) {
     let (mut took, mut last, mut late) = (Vec::new(), Vec::new(), 0);
     for _ in 0..args.records {
-        let pause = 100 + dice.below(400);
-        crowd.run_for(pause);
-        let (each, lacking) = crowd.spread_one(dice.below(args.peers as u64) as usize, 30_000);
+        let pause = 100 + rng.below(400);
+        cluster.run_for(pause);
+        let (each, lacking) = cluster.spread_one(rng.below(args.peers as u64) as usize, 30_000);
         last.extend(each.iter().max());
         took.extend(each);
         late += lacking;
@@ -192,45 +198,45 @@ fn spread(crowd: &mut Crowd, args: &Args, dice: &mut Dice) {
 
 /// Partitions the cluster in half, edits apps on both sides and heals it. Prints when the ledgers have converged and
 /// when exactly the desired tasks run.
-fn split(crowd: &mut Crowd, args: &Args, seconds: u64) {
-    const LOOK_MS: u64 = 100;
+fn split(cluster: &mut LargeCluster, args: &Args, seconds: u64) {
+    const POLL_MS: u64 = 100;
     const HEALED_MS_MAX: u64 = 120_000;
-    crowd.run_for(args.settle * 1000);
-    crowd.split(args.peers / 2);
-    let mut dice = Dice::new(args.seed, "split");
+    cluster.run_for(args.settle * 1000);
+    cluster.split(args.peers / 2);
+    let mut rng = SimRng::new(args.seed, "split");
     for step in 0..seconds {
-        crowd.run_for(1_000);
+        cluster.run_for(1_000);
         if step % 20 == 10 {
-            let peer = dice.below(args.peers as u64) as usize;
-            let replicas = 50 + dice.below(60) as u32;
-            let app = format!("app{}", dice.below((args.tasks / 100).max(1) as u64));
-            let change = ChangeId(dice.bytes());
-            crowd.ask(peer, Request::Scale { change, author: "ops".into(), app, service: None, replicas });
+            let peer = rng.below(args.peers as u64) as usize;
+            let replicas = 50 + rng.below(60) as u32;
+            let app = format!("app{}", rng.below((args.tasks / 100).max(1) as u64));
+            let change = ChangeId(rng.bytes());
+            cluster.ask(peer, Request::Scale { change, author: "ops".into(), app, service: None, replicas });
         }
     }
-    let (missing, extra) = crowd.unsettled();
+    let (missing, extra) = cluster.unsettled();
     println!(
         "split for {seconds} s: {} of {} ledgers differ from the first; {missing} tasks missing, {extra} extra",
-        crowd.differing(),
+        cluster.differing(),
         args.peers
     );
-    crowd.tally = Tally::default();
-    crowd.heal();
-    let healed = crowd.now_ms();
+    cluster.tally = Tally::default();
+    cluster.heal();
+    let healed = cluster.now_ms();
     let (mut one_digest, mut settled) = (None, None);
-    while crowd.now_ms() < healed + HEALED_MS_MAX && (one_digest.is_none() || settled.is_none()) {
-        crowd.run_for(LOOK_MS);
-        let after = crowd.now_ms() - healed;
-        let (differing, unsettled) = (crowd.differing(), crowd.unsettled());
+    while cluster.now_ms() < healed + HEALED_MS_MAX && (one_digest.is_none() || settled.is_none()) {
+        cluster.run_for(POLL_MS);
+        let after = cluster.now_ms() - healed;
+        let (differing, unsettled) = (cluster.differing(), cluster.unsettled());
         one_digest = if differing == 0 { one_digest.or(Some(after)) } else { None };
         settled = if unsettled == (0, 0) { settled.or(Some(after)) } else { None };
         if args.kinds {
             println!("    {after} ms: {differing} differ, {} missing, {} extra", unsettled.0, unsettled.1);
         }
     }
-    let bytes = crowd.tally.total().bytes / args.peers as u64;
+    let bytes = cluster.tally.total().bytes / args.peers as u64;
     if args.kinds {
-        tell_traffic(&crowd.tally, args.peers as f64, " per peer");
+        print_traffic(&cluster.tally, args.peers as f64, " per peer");
     }
     let told = |ms: Option<u64>| ms.map_or("never".to_string(), |ms| format!("after {:.1} s", ms as f64 / 1e3));
     println!(
@@ -241,7 +247,7 @@ fn split(crowd: &mut Crowd, args: &Args, seconds: u64) {
 }
 
 /// The CPU time of this process, in seconds. Linux reports it in hundredths.
-fn processor_seconds() -> f64 {
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let behind_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let ticks = behind_name.split_whitespace().skip(11).take(2).filter_map(|one| one.parse::<u64>().ok());

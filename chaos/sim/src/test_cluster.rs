@@ -13,25 +13,25 @@ use rialto_protocol::wire::Message;
 use crate::World;
 use crate::executor::{Container, Phase};
 use crate::invariants::settles;
-use crate::network::Weather;
+use crate::network::NetworkConditions;
 
 /// A simulated cluster, and the machine to which the client sends requests.
 #[derive(Debug)]
-pub struct Town {
+pub struct TestCluster {
     pub world: World,
     pub at: usize,
     asked: u8,
 }
 
-impl Town {
+impl TestCluster {
     pub fn new(seed: u64, machines: usize) -> Self {
         let mut world = World::new(seed, machines);
-        world.network.weather = Weather::FAIR;
+        world.network.weather = NetworkConditions::FAIR;
         world.gather();
-        let mut town = Self { world, at: 0, asked: 0 };
+        let mut cluster = Self { world, at: 0, asked: 0 };
         // Wait until every peer has scanned its executor and bids.
-        town.run(5_000);
-        town
+        cluster.run(5_000);
+        cluster
     }
 
     fn change(&mut self) -> ChangeId {
@@ -65,7 +65,7 @@ impl Town {
     }
 
     /// Runs until a condition holds. Returns the elapsed time in ms.
-    pub fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&Town) -> bool) -> u64 {
+    pub fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&TestCluster) -> bool) -> u64 {
         let began = self.world.now_ms();
         while !is_so(self) {
             assert!(self.world.now_ms() < began + within_ms, "{what}: not within {within_ms} ms: {:?}", self.all());
@@ -142,3 +142,7 @@ pub fn service(replicas: u32, cpu_millis: u64) -> ServiceSpec {
         ..ServiceSpec::default()
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use TestCluster as Town;

@@ -23,11 +23,11 @@ use rialto_protocol::model::{
 };
 
 use crate::invariants::{ACKNOWLEDGED, acknowledged};
-use crate::oracle::{Deed, Fate, Oracle, Wish};
-use crate::{Dice, World};
-use app_kinds::{Kind, Variety};
+use crate::oracle::{AppEdit, Operation, OperationOutcome, Oracle};
+use crate::{SimRng, World};
+use app_kinds::{AppKinds, Kind};
 use hardware::Hardware;
-use placement::Orders;
+use placement::PlacementOptions;
 
 /// Tickets from this value on belong to requests that the oracle does not track.
 const ELSE: u64 = 1 << 40;
@@ -54,13 +54,13 @@ struct App {
 /// The generator of client requests.
 #[derive(Debug)]
 pub struct Workload {
-    dice: Dice,
+    rng: SimRng,
     pub oracle: Oracle,
     apps: BTreeMap<String, App>,
     /// The total millicores that services may request.
     budget: u64,
-    orders: Orders,
-    variety: Variety,
+    placement_options: PlacementOptions,
+    app_kinds: AppKinds,
     hardware: Hardware,
     machines: usize,
     /// The machines that ever got a drain request, each with whether the last request turned draining on.
@@ -70,36 +70,36 @@ pub struct Workload {
     next_port: u16,
     released_ms: u64,
     /// A separate stream for volumes, or `None` in runs without them.
-    volumes: Option<Dice>,
+    volumes: Option<SimRng>,
     /// A separate stream for strict singletons.
-    strict: Dice,
+    strict: SimRng,
     /// A separate stream for health checks, or `None` in runs without them.
-    checks: Option<Dice>,
+    checks: Option<SimRng>,
 }
 
 impl Workload {
     /// Creates a workload that fits on `survivors` of the `machines`. `varies` enables the additional kinds of app, and
     /// `clocks_agree` allows schedules.
     pub fn new(seed: u64, machines: usize, survivors: usize, (varies, clocks_agree): (bool, bool)) -> Self {
-        let mut dice = Dice::new(seed, "workload");
-        let drains = survivors > 2 && survivors == machines && dice.chance(0.4);
+        let mut rng = SimRng::new(seed, "workload");
+        let drains = survivors > 2 && survivors == machines && rng.chance(0.4);
         let usable = if drains { survivors - 1 } else { survivors };
         // Some clusters are nearly full. The free capacity of each machine still fits any single task.
-        let share = if dice.chance(0.3) { 85 } else { 45 };
-        let mut volumes = Dice::new(seed, "volumes");
-        let mut checks = Dice::new(seed, "checks");
+        let share = if rng.chance(0.3) { 85 } else { 45 };
+        let mut volumes = SimRng::new(seed, "volumes");
+        let mut checks = SimRng::new(seed, "checks");
         let checked = checks.chance(0.4) && varies;
         // Volumes need spare capacity, so that a pinned task fits on any surviving machine.
         let keeps = share < 50 && !drains && volumes.chance(0.4);
         // Tasks without GPUs gather on machines without GPUs. Constrained tasks then fit only with much free capacity,
         // and pinned tasks may not fit at all. A machine that stays drained also removes its GPU slots.
         let equips = varies && share < 50 && !drains && !keeps;
-        let orders = Orders::draw(Dice::new(seed, "orders"), usable, share < 50);
+        let placement_options = PlacementOptions::draw(SimRng::new(seed, "orders"), usable, share < 50);
         Self {
-            dice,
-            orders,
-            variety: Variety::draw(Dice::new(seed, "variety"), varies, clocks_agree),
-            hardware: Hardware::draw(Dice::new(seed, "hardware"), equips),
+            rng,
+            placement_options,
+            app_kinds: AppKinds::draw(SimRng::new(seed, "variety"), varies, clocks_agree),
+            hardware: Hardware::draw(SimRng::new(seed, "hardware"), equips),
             oracle: Oracle::default(),
             apps: BTreeMap::new(),
             budget: usable as u64 * 4_000 * share / 100,
@@ -110,14 +110,14 @@ impl Workload {
             next_port: 8_000,
             released_ms: 0,
             volumes: Some(volumes).filter(|_| keeps),
-            strict: Dice::new(seed, "strict"),
+            strict: SimRng::new(seed, "strict"),
             checks: Some(checks).filter(|_| checked),
         }
     }
 
     /// Draws the delay until the next client action, in ms.
     pub fn pause_ms(&mut self) -> u64 {
-        self.dice.exponential(1_500).max(20)
+        self.rng.exponential(1_500).max(20)
     }
 
     /// Performs one random client action.
@@ -126,8 +126,8 @@ impl Workload {
             return;
         }
         let known: Vec<String> = self.apps.keys().cloned().collect();
-        let some = self.dice.pick(&known).cloned();
-        match (self.dice.below(100), some) {
+        let some = self.rng.pick(&known).cloned();
+        match (self.rng.below(100), some) {
             (0..25, _) => self.deploy_services(world),
             (25..40, _) => self.deploy_batch(world),
             (40..45, _) => self.deploy_graph(world),
@@ -145,31 +145,31 @@ impl Workload {
     /// Processes the responses that have arrived.
     pub fn hear(&mut self, world: &mut World) {
         while let Some(answer) = world.answers.pop_front() {
-            let Some(wish) = self.oracle.wish(answer.ticket) else { continue };
+            let Some(operation) = self.oracle.wish(answer.ticket) else { continue };
             let fate = match answer.reply {
                 // The edit was a no-op, so there is no change to store. This machine already had the state.
                 Ok(Reply::Changed { copies, changed: false, .. }) => {
-                    Fate::Acknowledged { copies, holders: vec![answer.machine], changed: false }
+                    OperationOutcome::Acknowledged { copies, holders: vec![answer.machine], changed: false }
                 }
                 Ok(Reply::Changed { copies, .. }) => {
                     let holders = answer.holders;
                     // A disk that was since lost or rolled back may have held the change.
-                    let lost = |ms: u64| ms >= wish.asked_ms;
+                    let lost = |ms: u64| ms >= operation.asked_ms;
                     let intact = !world.machines.iter().any(|machine| machine.disk_lost_ms.is_some_and(lost));
                     if (holders.len() as u32) < copies && intact {
                         let text = format!(
                             "m{} reported {copies} copies of a change of {}, but it is only on the disks of \
                                  {holders:?}",
-                            answer.machine, wish.app
+                            answer.machine, operation.app
                         );
                         world.promises.broken(ACKNOWLEDGED, world.now_ms(), text);
                     }
-                    Fate::Acknowledged { copies, holders, changed: true }
+                    OperationOutcome::Acknowledged { copies, holders, changed: true }
                 }
-                Ok(other) => Fate::Refused(format!("{other:?}")),
+                Ok(other) => OperationOutcome::Refused(format!("{other:?}")),
                 // This error leaves open whether an earlier attempt was applied.
-                Err(Refusal::Busy) => Fate::Unknown,
-                Err(refusal) => Fate::Refused(refusal.to_string()),
+                Err(Refusal::Busy) => OperationOutcome::Unknown,
+                Err(refusal) => OperationOutcome::Refused(refusal.to_string()),
             };
             world.trace.mix(answer.ticket);
             let now_us = world.now_us;
@@ -185,7 +185,7 @@ impl Workload {
     pub fn settle_drains(&mut self, world: &mut World) -> Option<usize> {
         // Keep only the machines that can respond.
         self.drained.retain(|machine, _| world.machines[*machine].serves());
-        let stays = self.drained.keys().next().copied().filter(|_| self.dice.chance(0.5));
+        let stays = self.drained.keys().next().copied().filter(|_| self.rng.chance(0.5));
         for machine in self.drained.keys().copied().collect::<Vec<_>>() {
             self.order(world, machine, stays == Some(machine));
         }
@@ -206,7 +206,7 @@ impl Workload {
     pub fn probe(&mut self, world: &mut World, machine: usize) -> String {
         let mut service = service(1, &["true"]);
         service.restart = Restart::No;
-        self.orders.protect(&mut service);
+        self.placement_options.protect(&mut service);
         let name = self.name("probe");
         self.create(world, name.clone(), vec![("probe", service)], Some(machine), 0);
         name
@@ -215,7 +215,7 @@ impl Workload {
     /// Sends a machine a request that the oracle does not track.
     pub fn demand(&mut self, world: &mut World, machine: usize, request: impl FnOnce(ChangeId) -> Request) {
         self.tickets += 1;
-        let change = ChangeId(self.dice.bytes());
+        let change = ChangeId(self.rng.bytes());
         world.ask(machine, self.tickets, request(change));
     }
 
@@ -224,33 +224,33 @@ impl Workload {
     }
 
     fn deploy_services(&mut self, world: &mut World) {
-        let replicas = self.dice.between(1, 20) as u32;
-        let command: &[&str] = if self.dice.chance(0.1) { &["until", "2", "forever"] } else { &["forever"] };
+        let replicas = self.rng.between(1, 20) as u32;
+        let command: &[&str] = if self.rng.chance(0.1) { &["until", "2", "forever"] } else { &["forever"] };
         let mut web = service(replicas, command);
-        if self.dice.chance(0.25) {
+        if self.rng.chance(0.25) {
             // Each replica needs the fixed host port, and so a machine of its own.
             web.replicas = replicas.min((self.machines as u32 / 2).max(1));
             self.next_port += 1;
             let host = Some(self.next_port);
             web.ports =
                 vec![PortSpec { container: 80, host, mode: PortMode::Host, protocol: "tcp".into(), name: None }];
-        } else if self.dice.chance(0.5) {
+        } else if self.rng.chance(0.5) {
             web.ports = vec![PortSpec { container: 81, host: None, protocol: "tcp".into(), ..PortSpec::default() }];
         }
         let mut services = vec![("web", web)];
-        if self.dice.chance(0.3) {
-            services.push(("side", service(self.dice.between(1, 3) as u32, &["forever"])));
+        if self.rng.chance(0.3) {
+            services.push(("side", service(self.rng.between(1, 3) as u32, &["forever"])));
         }
-        let large = self.dice.between(1, 4) * 100;
-        if self.dice.chance(0.3) {
+        let large = self.rng.between(1, 4) * 100;
+        if self.rng.chance(0.3) {
             services.iter_mut().for_each(|(_, service)| service.reservations = Resources::of(large, 64 << 20));
         }
-        let mut scales = self.orders.of_service(&mut services) && !self.keep(&mut services);
+        let mut scales = self.placement_options.of_service(&mut services) && !self.keep(&mut services);
         if self.strict.chance(0.4) {
             let (_, web) = &mut services[0];
             (web.replicas, web.singleton, scales) = (1, Singleton::Strict, false);
         }
-        self.variety.of_services(&mut services);
+        self.app_kinds.of_services(&mut services);
         self.check(&mut services);
         let cost = services.iter().map(|(_, service)| cost(service)).sum();
         if self.spent() + cost > self.budget {
@@ -264,9 +264,9 @@ impl Workload {
 
     /// May add a volume to the first service, which pins it to a machine. Returns whether it did.
     fn keep(&mut self, services: &mut [(&str, ServiceSpec)]) -> bool {
-        let Some(dice) = &mut self.volumes else { return false };
+        let Some(rng) = &mut self.volumes else { return false };
         let Some((_, web)) = services.first_mut() else { return false };
-        if !dice.chance(0.5) || web.placement != Placement::default() || web.ports.iter().any(|p| p.host.is_some()) {
+        if !rng.chance(0.5) || web.placement != Placement::default() || web.ports.iter().any(|p| p.host.is_some()) {
             return false;
         }
         web.replicas = web.replicas.min(2);
@@ -278,13 +278,13 @@ impl Workload {
 
     /// May add health checks that pass after a delay, flap, or never pass.
     fn check(&mut self, services: &mut [(&str, ServiceSpec)]) {
-        let Some(dice) = &mut self.checks else { return };
+        let Some(rng) = &mut self.checks else { return };
         if services.iter().any(|(_, service)| !service.depends_on.is_empty()) {
             // A rollout that is abandoned halfway would block the dependent services forever.
             return;
         }
         for (_, service) in services.iter_mut().filter(|(_, service)| service.singleton == Singleton::No) {
-            let how = match dice.below(10) {
+            let how = match rng.below(10) {
                 0..5 => "ready",
                 5..7 => "wavers",
                 7 => "unfit",
@@ -292,7 +292,7 @@ impl Workload {
             };
             // A sequential rollout of all replicas must fit within the settling timeout.
             let longest_ms = 60_000 / u64::from(service.replicas.max(4));
-            let words = [how.to_string(), dice.between(100, longest_ms).to_string()].to_vec();
+            let words = [how.to_string(), rng.between(100, longest_ms).to_string()].to_vec();
             let test = Some(HealthTest::Command(words));
             service.container.health = Some(HealthCheck { test, ..HealthCheck::default() });
             // The rollout of a service that is never healthy makes no progress, so it gets a short deadline.
@@ -317,17 +317,17 @@ impl Workload {
     }
 
     fn deploy_batch(&mut self, world: &mut World) {
-        let replicas = self.dice.between(1, 20) as u32;
-        let ms = self.dice.between(10, 20_000).to_string();
-        let mut batch = match self.dice.below(4) {
+        let replicas = self.rng.between(1, 20) as u32;
+        let ms = self.rng.between(10, 20_000).to_string();
+        let mut batch = match self.rng.below(4) {
             0 => service(replicas, &["true"]),
             1 => service(replicas, &["fail", "3"]),
             2 => service(replicas.min(5), &["until", "3", "true"]),
             _ => service(replicas, &["sleep", &ms]),
         };
         batch.restart = if batch.command[0] == "until" { Restart::OnFailure } else { Restart::No };
-        self.orders.of_batch(&mut batch);
-        self.variety.of_batch(&mut batch);
+        self.placement_options.of_batch(&mut batch);
+        self.app_kinds.of_batch(&mut batch);
         let home = self.home(world);
         let name = self.name("batch");
         if batch.gang {
@@ -338,8 +338,8 @@ impl Workload {
 
     /// Deploys a dependency graph: one task, then several in parallel, then one.
     fn deploy_graph(&mut self, world: &mut World) {
-        let ms = self.dice.between(10, 3_000).to_string();
-        let middle = self.dice.between(1, 8) as u32;
+        let ms = self.rng.between(10, 3_000).to_string();
+        let middle = self.rng.between(1, 8) as u32;
         let done = |name: &str| Dependencies::from([(name.to_string(), Condition::ServiceCompletedSuccessfully)]);
         let step = |replicas, depends_on| ServiceSpec {
             restart: Restart::OnFailure,
@@ -352,7 +352,7 @@ impl Workload {
             ("transform", step(middle, done("extract"))),
             ("load", step(1, done("transform"))),
         ];
-        self.variety.of_graph(&mut services);
+        self.app_kinds.of_graph(&mut services);
         let home = self.home(world);
         let name = self.name("graph");
         let named = services.iter().map(|(name, service)| (name.to_string(), service.clone())).collect();
@@ -361,13 +361,13 @@ impl Workload {
     }
 
     fn single_run(&mut self, world: &mut World) {
-        let ms = self.dice.between(1, 5_000).to_string();
+        let ms = self.rng.between(1, 5_000).to_string();
         let mut run = service(1, &["sleep", &ms]);
         run.restart = Restart::No;
-        if self.dice.chance(0.7) {
-            run.on_lost = OnLost::Retry(self.dice.below(2) as u32);
+        if self.rng.chance(0.7) {
+            run.on_lost = OnLost::Retry(self.rng.below(2) as u32);
         }
-        self.orders.protect(&mut run);
+        self.placement_options.protect(&mut run);
         let Some(machine) = self.someone(world) else { return };
         let name = self.name("run");
         let spec = AppSpec { services: BTreeMap::from([("run".to_string(), run)]), single_run: true };
@@ -378,7 +378,7 @@ impl Workload {
         if world.forget_after_ms < FORGET_AFTER_MS {
             self.oracle.may_end(&name);
         }
-        self.wish(world, &name, Deed::Deploy(spec), Some(machine));
+        self.submit(world, &name, AppEdit::Deploy(spec), Some(machine));
     }
 
     fn create(
@@ -393,12 +393,12 @@ impl Workload {
         let spec = AppSpec { services, single_run: false };
         let kind = Kind::Usual;
         self.apps.insert(name.clone(), App { home, spec: spec.clone(), removed: false, scales: true, cost, kind });
-        self.wish(world, &name, Deed::Deploy(spec), None);
+        self.submit(world, &name, AppEdit::Deploy(spec), None);
     }
 
     fn scale(&mut self, world: &mut World, name: &str) {
         let Some(app) = self.apps.get(name).filter(|app| !app.removed && app.scales && app.cost > 0) else { return };
-        let replicas = self.dice.below(21) as u32;
+        let replicas = self.rng.below(21) as u32;
         let mut spec = app.spec.clone();
         let Some(web) = spec.services.get_mut("web") else { return };
         if web.ports.iter().any(|port| port.host.is_some()) {
@@ -412,26 +412,26 @@ impl Workload {
         let app = self.apps.get_mut(name).expect("the app was found above");
         app.spec = spec;
         app.cost = cost;
-        self.wish(world, name, Deed::Scale { service: "web".into(), replicas }, None);
+        self.submit(world, name, AppEdit::Scale { service: "web".into(), replicas }, None);
     }
 
     /// Redeploys an app with a change that restarts its tasks.
     fn revise(&mut self, world: &mut World, name: &str) {
-        let number = self.dice.number().to_string();
+        let number = self.rng.number().to_string();
         let is_revised =
             |app: &&mut App| !app.removed && app.cost > 0 && matches!(app.kind, Kind::Usual | Kind::Everywhere);
         let Some(app) = self.apps.get_mut(name).filter(is_revised) else { return };
         for service in app.spec.services.values_mut() {
             service.environment.insert("REVISION".into(), number.clone());
         }
-        let deed = Deed::Deploy(app.spec.clone());
-        self.wish(world, name, deed, None);
+        let deed = AppEdit::Deploy(app.spec.clone());
+        self.submit(world, name, deed, None);
     }
 
     fn remove(&mut self, world: &mut World, name: &str) {
         let Some(app) = self.apps.get_mut(name).filter(|app| !app.removed && !app.spec.single_run) else { return };
         app.removed = true;
-        self.wish(world, name, Deed::Remove, None);
+        self.submit(world, name, AppEdit::Remove, None);
     }
 
     fn make_again(&mut self, world: &mut World, name: &str) {
@@ -441,17 +441,17 @@ impl Workload {
         self.made_well(name);
         let Some(app) = self.apps.get_mut(name) else { return };
         app.removed = false;
-        let deed = Deed::Deploy(app.spec.clone());
-        self.wish(world, name, deed, None);
+        let deed = AppEdit::Deploy(app.spec.clone());
+        self.submit(world, name, deed, None);
     }
 
     /// Retries a request that got no response. Sending the same change twice must be harmless.
     fn repeat(&mut self, world: &mut World, name: &str) {
-        let Some((ticket, wish)) = self.oracle.last(name) else { return };
-        if wish.fate != Fate::Unknown {
+        let Some((ticket, operation)) = self.oracle.last(name) else { return };
+        if operation.fate != OperationOutcome::Unknown {
             return;
         }
-        let request = wish.deed.request(wish.change, name);
+        let request = operation.deed.request(operation.change, name);
         let machine = self.apps.get(name).and_then(|app| app.home).or_else(|| self.someone(world));
         if let Some(machine) = machine {
             world.ask(machine, ticket, request);
@@ -476,36 +476,36 @@ impl Workload {
         world.ask(machine, self.tickets, Request::Drain { on });
     }
 
-    fn wish(&mut self, world: &mut World, name: &str, deed: Deed, at: Option<usize>) {
+    fn submit(&mut self, world: &mut World, name: &str, deed: AppEdit, at: Option<usize>) {
         let home = self.apps.get(name).and_then(|app| app.home);
         let Some(machine) = at.or(home).or_else(|| self.someone(world)) else { return };
-        let change = ChangeId(self.dice.bytes());
+        let change = ChangeId(self.rng.bytes());
         let request = deed.request(change, name);
-        let (app, asked_ms, fate) = (name.to_string(), world.now_ms(), Fate::Unknown);
+        let (app, asked_ms, fate) = (name.to_string(), world.now_ms(), OperationOutcome::Unknown);
         if !world.machines[machine].answers() {
             // The daemon is not responding, so the request is never sent.
             return;
         }
         let ordered = home.is_some() && !self.is_new_to(world, machine, name);
-        let ticket = self.oracle.asked(Wish { app, change, deed, machine, asked_ms, fate }, ordered);
+        let ticket = self.oracle.asked(Operation { app, change, deed, machine, asked_ms, fate }, ordered);
         world.ask(machine, ticket, request);
     }
 
     /// Whether a machine lost its disk after an app's last edit and has not received that edit again.
     fn is_new_to(&self, world: &World, machine: usize, name: &str) -> bool {
         let Some((_, last)) = self.oracle.last(name) else { return false };
-        let is_anew = world.machines[machine].disk_lost_ms.is_some_and(|lost| lost >= last.asked_ms);
+        let disk_was_lost = world.machines[machine].disk_lost_ms.is_some_and(|lost| lost >= last.asked_ms);
         let reads = || acknowledged::read(world, machine).and_then(|mut read| read.remove(name));
-        is_anew && !self.oracle.possible(name, |wish| wish.is_lost(world)).allows(reads().as_ref())
+        disk_was_lost && !self.oracle.possible(name, |operation| operation.is_lost(world)).allows(reads().as_ref())
     }
 
     fn home(&mut self, world: &World) -> Option<usize> {
-        if self.dice.chance(0.6) { self.someone(world) } else { None }
+        if self.rng.chance(0.6) { self.someone(world) } else { None }
     }
 
     fn someone(&mut self, world: &World) -> Option<usize> {
         let up: Vec<usize> = (0..world.machines.len()).filter(|at| world.machines[*at].serves()).collect();
-        self.dice.pick(&up).copied()
+        self.rng.pick(&up).copied()
     }
 
     fn spent(&self) -> u64 {

@@ -8,18 +8,18 @@ use rialto_protocol::event::Request;
 use rialto_protocol::ids::{ClaimId, ClusterId, PeerId};
 use rialto_protocol::lease::{Answer as LeaseAnswer, Ask};
 use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::plant::Plant as Brained;
+use rialto_protocol::plant::Plant as BrainBug;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
-use crate::executor::Course;
-use crate::injected_bug::Plant;
-use crate::invariants::{Promises, settles};
+use crate::executor::ContainerStep;
+use crate::injected_bug::InjectedBug;
+use crate::invariants::{Invariants, settles};
 use crate::leases::LockGroup;
-use crate::machine::{Asker, EPOCH_MS, Machine};
+use crate::machine::{EPOCH_MS, Machine, Requester};
 use crate::network::Network;
 use crate::queue::Queue;
-use crate::rng::Dice;
+use crate::rng::SimRng;
 use crate::signing::Signer;
 use crate::trace::Trace;
 
@@ -28,7 +28,7 @@ const SPINS_MAX: u32 = 1_000;
 
 /// A scheduled event of the simulation.
 #[derive(Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     /// A lease renewer's timer fires.
     Keep { machine: usize, process: u64, claim: ClaimId, due_ms: u64 },
     /// A lease renewer's request reaches the lock group.
@@ -42,9 +42,9 @@ pub(super) enum Happening {
     /// The disk has written all transactions up to this number.
     Durable { machine: usize, process: u64, number: u64 },
     /// A brain receives an event.
-    Tell { machine: usize, process: u64, event: Event },
+    Feed { machine: usize, process: u64, event: Event },
     /// A container changes state.
-    Course { machine: usize, boot: u64, claim: ClaimId, course: Course },
+    Container { machine: usize, boot: u64, claim: ClaimId, course: ContainerStep },
     /// The daemon samples its machine's load.
     Measure { machine: usize, process: u64 },
     /// A paused daemon resumes.
@@ -52,7 +52,7 @@ pub(super) enum Happening {
     /// A daemon exits because its identity is retired.
     Retired { machine: usize, process: u64 },
     /// A hostile machine attacks.
-    Mischief { machine: usize },
+    Attack { machine: usize },
     /// A machine tries to join.
     Hello { newcomer: usize },
     /// A joining machine's `hello` reaches the introducer.
@@ -73,7 +73,7 @@ pub(super) enum Happening {
 
 /// A brain's response to an external client.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub ticket: u64,
     pub machine: usize,
     pub reply: Result<Reply, Refusal>,
@@ -95,12 +95,12 @@ pub struct Counts {
 #[derive(Debug)]
 pub struct World {
     pub now_us: u64,
-    queue: Queue<Happening>,
+    queue: Queue<SimEvent>,
     pub machines: Vec<Machine>,
     pub(super) at: BTreeMap<PeerId, usize>,
     pub network: Network,
     pub(super) signer: Signer,
-    pub(super) dice: Dice,
+    pub(super) rng: SimRng,
     pub trace: Trace,
     pub cluster: ClusterId,
     pub minority_hold_ms: Option<u64>,
@@ -108,45 +108,45 @@ pub struct World {
     pub forget_after_ms: u64,
     /// The machines that run an older version until their daemon restarts.
     pub earlier: BTreeSet<usize>,
-    pub promises: Promises,
+    pub promises: Invariants,
     /// The model of the lock group.
     pub locks: LockGroup,
-    pub answers: VecDeque<Answer>,
+    pub answers: VecDeque<Response>,
     /// The durable records of each change, by change ID. Several peers may have received and written the same change.
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
     pub counts: Counts,
-    pub plant: Option<Plant>,
+    pub plant: Option<InjectedBug>,
 }
 
 impl World {
     /// Creates a world of `n` machines that have never run. Machine 0 will create the cluster.
     pub fn new(seed: u64, n: usize) -> Self {
-        let mut dice = Dice::new(seed, "world");
-        let mut machines: Vec<Machine> = (0..n).map(|at| Machine::new(seed, at, &mut dice)).collect();
-        let nonce = dice.bytes();
+        let mut rng = SimRng::new(seed, "world");
+        let mut machines: Vec<Machine> = (0..n).map(|at| Machine::new(seed, at, &mut rng)).collect();
+        let nonce = rng.bytes();
         machines[0].founding = Some(nonce);
         machines[0].joined = true;
         let cluster = ClusterId::of_founder(&machines[0].id, &nonce);
-        Self::with(dice, seed, machines, cluster)
+        Self::with(rng, seed, machines, cluster)
     }
 
     /// Creates a world of these machines, which are members of `cluster` or will join it.
     pub fn of(seed: u64, machines: Vec<Machine>, cluster: ClusterId) -> Self {
-        Self::with(Dice::new(seed, "world"), seed, machines, cluster)
+        Self::with(SimRng::new(seed, "world"), seed, machines, cluster)
     }
 
-    fn with(mut dice: Dice, seed: u64, machines: Vec<Machine>, cluster: ClusterId) -> Self {
+    fn with(mut rng: SimRng, seed: u64, machines: Vec<Machine>, cluster: ClusterId) -> Self {
         let at = machines.iter().enumerate().map(|(at, machine)| (machine.id, at)).collect();
         Self {
             now_us: 1_000_000,
             queue: Queue::default(),
-            promises: Promises::new(machines.len()),
+            promises: Invariants::new(machines.len()),
             locks: LockGroup::default(),
             machines,
             at,
             network: Network::new(seed),
-            signer: Signer::new(dice.bytes()),
-            dice,
+            signer: Signer::new(rng.bytes()),
+            rng,
             trace: Trace::default(),
             cluster,
             minority_hold_ms: Some(60_000),
@@ -193,47 +193,47 @@ impl World {
             self.now_us = at_us;
             self.counts.happenings += 1;
             self.trace.mix(at_us);
-            self.happen(what);
+            self.dispatch(what);
         }
         self.now_us = self.now_us.max(until_us);
     }
 
-    pub(super) fn schedule(&mut self, at_us: u64, what: Happening) {
+    pub(super) fn schedule(&mut self, at_us: u64, what: SimEvent) {
         self.queue.push(at_us.max(self.now_us), what);
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn dispatch(&mut self, what: SimEvent) {
         match what {
-            Happening::Keep { machine, process, claim, due_ms } => self.keep(machine, process, claim, due_ms),
-            Happening::Asked { machine, process, claim, number, ask } => {
+            SimEvent::Keep { machine, process, claim, due_ms } => self.keep(machine, process, claim, due_ms),
+            SimEvent::Asked { machine, process, claim, number, ask } => {
                 self.asked(machine, process, claim, number, ask);
             }
-            Happening::Answered { machine, process, claim, number, answer } => {
+            SimEvent::Answered { machine, process, claim, number, answer } => {
                 self.lease_answered(machine, process, claim, number, answer);
             }
-            Happening::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
-            Happening::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
-            Happening::Durable { machine, process, number } => self.durable(machine, process, number),
-            Happening::Tell { machine, process, event } => {
+            SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
+            SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
+            SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),
+            SimEvent::Feed { machine, process, event } => {
                 if self.machines[machine].process == process {
                     self.feed(machine, event);
                 }
             }
-            Happening::Course { machine, boot, claim, course } => self.container_moves(machine, boot, claim, course),
-            Happening::Measure { machine, process } => self.measure(machine, process),
-            Happening::Resume { machine, process } => self.resume(machine, process),
-            Happening::Retired { machine, process } => self.retire(machine, process),
-            Happening::Mischief { machine } => self.mischief(machine),
-            Happening::Hello { newcomer } => self.hello(newcomer),
-            Happening::Admit { newcomer, introducer, secret_hash, invitation } => {
+            SimEvent::Container { machine, boot, claim, course } => self.container_moves(machine, boot, claim, course),
+            SimEvent::Measure { machine, process } => self.measure(machine, process),
+            SimEvent::Resume { machine, process } => self.resume(machine, process),
+            SimEvent::Retired { machine, process } => self.retire(machine, process),
+            SimEvent::Attack { machine } => self.attack_step(machine),
+            SimEvent::Hello { newcomer } => self.hello(newcomer),
+            SimEvent::Admit { newcomer, introducer, secret_hash, invitation } => {
                 self.admit(newcomer, introducer, secret_hash, invitation);
             }
-            Happening::Start { machine } => self.start(machine),
-            Happening::Dial { pair } => self.consider(pair),
-            Happening::Dialed { pair, epoch } => self.dialed(pair, epoch),
-            Happening::Broken { pair, epoch } => self.broken(pair, epoch),
-            Happening::Noticed { pair, side } => self.noticed(pair, side),
-            Happening::Unwanted { pair, epoch } => self.unwanted(pair, epoch),
+            SimEvent::Start { machine } => self.start(machine),
+            SimEvent::Dial { pair } => self.consider(pair),
+            SimEvent::Dialed { pair, epoch } => self.dialed(pair, epoch),
+            SimEvent::Broken { pair, epoch } => self.broken(pair, epoch),
+            SimEvent::Noticed { pair, side } => self.noticed(pair, side),
+            SimEvent::Unwanted { pair, epoch } => self.unwanted(pair, epoch),
         }
     }
 
@@ -267,17 +267,17 @@ impl World {
             }
             _ => None,
         };
-        self.request(machine, Asker::Outside { ticket, change }, request);
+        self.request(machine, Requester::Outside { ticket, change }, request);
     }
 
-    pub(super) fn request(&mut self, machine: usize, asker: Asker, request: Request) {
+    pub(super) fn request(&mut self, machine: usize, requester: Requester, request: Request) {
         let target = &mut self.machines[machine];
         if !target.is_up() {
             return;
         }
         target.next_request += 1;
         let id = target.next_request;
-        target.asked.insert(id, asker);
+        target.asked.insert(id, requester);
         self.feed(machine, Event::Request { id, request });
     }
 
@@ -313,9 +313,9 @@ impl World {
         if target.is_up() || target.dead || !target.joined || target.hostile.is_some() {
             return;
         }
-        if target.full && self.dice.chance(0.5) {
+        if target.full && self.rng.chance(0.5) {
             // Opening the store needs a write.
-            return self.schedule(self.now_us + 1_000_000, Happening::Start { machine });
+            return self.schedule(self.now_us + 1_000_000, SimEvent::Start { machine });
         }
         let target = &mut self.machines[machine];
         target.process += 1;
@@ -330,32 +330,32 @@ impl World {
             None => Brain::new(config, restored, now),
         };
         let target = &mut self.machines[machine];
-        if let Some(Plant::Brain(plant)) = self.plant {
+        if let Some(InjectedBug::Brain(plant)) = self.plant {
             brain.plant(plant);
         }
         if self.earlier.remove(&machine) {
             self.trace.line(self.now_us, || format!("m{machine} runs an older version until it restarts"));
-            brain.plant(Brained::EarlierVersion);
+            brain.plant(BrainBug::EarlierVersion);
         } else if target.later {
-            brain.plant(Brained::LaterVersion);
+            brain.plant(BrainBug::LaterVersion);
         }
         target.brain = Some(brain);
         let process = target.process;
         self.trace.line(self.now_us, || format!("m{machine} starts daemon run {process}"));
         self.perform(machine, effects);
         let mut description = self.machines[machine].description();
-        if self.plant == Some(Plant::BoastRoom) {
+        if self.plant == Some(InjectedBug::BoastRoom) {
             description.capacity.add(&self.machines[machine].capacity.clone());
         }
-        self.request(machine, Asker::Driver, Request::Describe(description));
+        self.request(machine, Requester::Driver, Request::Describe(description));
         let mut at_us = self.now_us;
         for (claim, report) in self.machines[machine].executor.found() {
-            at_us += self.dice.between(100, 3_000);
-            self.schedule(at_us, Happening::Tell { machine, process, event: Event::Task { claim, report } });
+            at_us += self.rng.between(100, 3_000);
+            self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::Task { claim, report } });
         }
-        at_us += self.dice.between(100, 3_000);
-        self.schedule(at_us, Happening::Tell { machine, process, event: Event::TasksFound });
-        self.schedule(at_us + 1_000, Happening::Measure { machine, process });
+        at_us += self.rng.between(100, 3_000);
+        self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::TasksFound });
+        self.schedule(at_us + 1_000, SimEvent::Measure { machine, process });
         self.arm(machine);
         for other in 0..self.machines.len() {
             if self.is_wanted(Network::pair(machine, other)) {
@@ -375,7 +375,7 @@ impl World {
     /// Kills a daemon, or with `power` its whole machine.
     pub fn crash(&mut self, machine: usize, power: bool) {
         let pending = self.machines[machine].disk.pending() as u64;
-        let kept = self.dice.below(pending + 1) as usize;
+        let kept = self.rng.below(pending + 1) as usize;
         self.crash_keeping(machine, power, kept);
     }
 
@@ -416,7 +416,7 @@ impl World {
         target.paused = true;
         let process = target.process;
         self.trace.line(self.now_us, || format!("m{machine} pauses for {ms} ms"));
-        self.schedule(self.now_us + ms * 1000, Happening::Resume { machine, process });
+        self.schedule(self.now_us + ms * 1000, SimEvent::Resume { machine, process });
     }
 
     /// Resumes all paused daemons.
@@ -434,7 +434,7 @@ impl World {
         target.paused = false;
         self.trace.line(self.now_us, || format!("m{machine} resumes"));
         // A real daemon may also handle either its timer or its socket first.
-        if self.dice.chance(0.5) {
+        if self.rng.chance(0.5) {
             self.feed(machine, Event::Woke);
         }
         let waiting = std::mem::take(&mut self.machines[machine].waiting);
@@ -442,8 +442,8 @@ impl World {
         let (tasks, said): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|one| matches!(one, Event::Task { .. }));
         let mut at_us = self.now_us;
         for event in tasks {
-            at_us += self.dice.between(0, 10_000);
-            self.schedule(at_us, Happening::Tell { machine, process, event });
+            at_us += self.rng.between(0, 10_000);
+            self.schedule(at_us, SimEvent::Feed { machine, process, event });
         }
         for event in said {
             self.feed(machine, event);
@@ -485,7 +485,7 @@ impl World {
         target.armed = Some(due);
         let process = target.process;
         let at_us = target.world_us(due);
-        self.schedule(at_us, Happening::Wake { machine, process, due_ms: due });
+        self.schedule(at_us, SimEvent::Wake { machine, process, due_ms: due });
     }
 
     fn measure(&mut self, machine: usize, process: u64) {
@@ -496,7 +496,11 @@ impl World {
         let images = self.machines[machine].images.clone();
         let disk_full = self.machines[machine].short;
         self.feed(machine, Event::Measured { load_millis, images, disk_full });
-        let next = self.now_us + self.dice.between(4_500_000, 5_500_000);
-        self.schedule(next, Happening::Measure { machine, process });
+        let next = self.now_us + self.rng.between(4_500_000, 5_500_000);
+        self.schedule(next, SimEvent::Measure { machine, process });
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Response as Answer;

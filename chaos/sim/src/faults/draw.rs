@@ -2,8 +2,8 @@
 
 use super::kinds::Kinds;
 use super::{Plan, Step};
-use crate::network::Weather;
-use crate::rng::Dice;
+use crate::network::NetworkConditions;
+use crate::rng::SimRng;
 
 /// The maximum clock drift in either direction, in parts per million.
 const DRIFT_PPM_MAX: u64 = 10_000;
@@ -27,15 +27,15 @@ enum Strike {
 impl Plan {
     /// Draws the plan of a seed.
     pub fn draw(seed: u64, machines: usize) -> Self {
-        let mut dice = Dice::new(seed, "faults");
-        let faults_ms = dice.between(50_000, 100_000);
+        let mut rng = SimRng::new(seed, "faults");
+        let faults_ms = rng.between(50_000, 100_000);
         let mut plan = Self::calm(machines, faults_ms, faults_ms);
-        let kinds = Kinds::draw(&mut dice);
+        let kinds = Kinds::draw(&mut rng);
         if kinds.clocks {
-            plan.clocks_ms = (0..machines).map(|_| either_way(&mut dice, CLOCK_MS_MAX)).collect();
+            plan.clocks_ms = (0..machines).map(|_| either_way(&mut rng, CLOCK_MS_MAX)).collect();
         }
         if kinds.drift {
-            plan.drifts_ppm = (0..machines).map(|_| either_way(&mut dice, DRIFT_PPM_MAX)).collect();
+            plan.drifts_ppm = (0..machines).map(|_| either_way(&mut rng, DRIFT_PPM_MAX)).collect();
         }
         if kinds.short_hold {
             plan.minority_hold_ms = 20_000;
@@ -43,32 +43,32 @@ impl Plan {
         if kinds.failing {
             plan.failing = 0.05;
         }
-        let weather = kinds.weather(&mut dice);
+        let weather = kinds.weather(&mut rng);
         plan.steps.push((0, Step::Weather(weather)));
         let able = kinds.strikes();
-        let pace = dice.between(3_000, 20_000);
-        let mut at = dice.between(2_000, 15_000);
+        let pace = rng.between(3_000, 20_000);
+        let mut at = rng.between(2_000, 15_000);
         while at < faults_ms {
-            if let Some(strike) = dice.pick(&able).copied() {
-                plan.strike(strike, at, machines, weather, &kinds, &mut dice);
+            if let Some(strike) = rng.pick(&able).copied() {
+                plan.strike(strike, at, machines, weather, &kinds, &mut rng);
             }
-            at += dice.exponential(pace).max(200);
+            at += rng.exponential(pace).max(200);
         }
-        plan.ends(&kinds, machines, &mut dice);
+        plan.ends(&kinds, machines, &mut rng);
         if kinds.late {
-            plan.late = dice.between(1, 3) as usize;
+            plan.late = rng.between(1, 3) as usize;
             for machine in machines..machines + plan.late {
-                plan.steps.push((dice.between(0, faults_ms), Step::Join { machine }));
-                plan.clocks_ms.push(dice.between(0, 60_000) as i64);
+                plan.steps.push((rng.between(0, faults_ms), Step::Join { machine }));
+                plan.clocks_ms.push(rng.between(0, 60_000) as i64);
             }
         }
         if kinds.later {
-            let some = dice.between(1, machines as u64) as usize;
-            plan.later = dice.sample(machines, some);
+            let some = rng.between(1, machines as u64) as usize;
+            plan.later = rng.sample(machines, some);
         }
         plan.forgets(seed, machines);
         if kinds.solitude && machines > 1 && !kinds.hostile {
-            plan.leave_few(machines, &mut dice);
+            plan.leave_few(machines, &mut rng);
         }
         plan.steps.sort_by_key(|(at, _)| *at);
         plan
@@ -77,12 +77,12 @@ impl Plan {
     /// In some runs, removed apps are garbage-collected early. In some of those, a few machines run an older version
     /// without garbage collection, and the others must wait for them.
     fn forgets(&mut self, seed: u64, machines: usize) {
-        let mut forgetting = Dice::new(seed, "forgetting");
+        let mut forgetting = SimRng::new(seed, "forgetting");
         if !forgetting.chance(0.4) {
             return;
         }
         self.forget_after_ms = forgetting.between(2_000, 40_000);
-        let mut earlier = Dice::new(seed, "earlier members");
+        let mut earlier = SimRng::new(seed, "earlier members");
         if earlier.chance(0.2) {
             let some = earlier.between(1, (machines as u64 / 3).max(1)) as usize;
             self.earlier = earlier.sample(machines, some);
@@ -91,45 +91,45 @@ impl Plan {
 
     /// Schedules permanent faults: death, removal, disk loss or rollback, and hostile takeover. They hit at most two in
     /// five machines, each in only one way.
-    fn ends(&mut self, kinds: &Kinds, machines: usize, dice: &mut Dice) {
+    fn ends(&mut self, kinds: &Kinds, machines: usize, rng: &mut SimRng) {
         if machines < 2 {
             return;
         }
         let most = (machines * 2 / 5).max(1);
-        let mut able = dice.sample(machines, most);
-        let mut some = |on: bool, most: u64, dice: &mut Dice| {
-            let count = if on { dice.between(1, most.max(1)) as usize } else { 0 };
+        let mut able = rng.sample(machines, most);
+        let mut some = |on: bool, most: u64, rng: &mut SimRng| {
+            let count = if on { rng.between(1, most.max(1)) as usize } else { 0 };
             able.split_off(able.len().saturating_sub(count))
         };
-        for machine in some(kinds.hostile && machines > 3, 1, dice) {
-            self.steps.push((dice.between(1_000, self.faults_ms), Step::Turn { machine }));
+        for machine in some(kinds.hostile && machines > 3, 1, rng) {
+            self.steps.push((rng.between(1_000, self.faults_ms), Step::Turn { machine }));
             self.spoilt.push(machine);
         }
-        for machine in some(kinds.put_back, 2, dice) {
-            let copied = dice.between(1_000, self.faults_ms * 2 / 3);
-            let back = dice.between(copied, self.faults_ms);
+        for machine in some(kinds.put_back, 2, rng) {
+            let copied = rng.between(1_000, self.faults_ms * 2 / 3);
+            let back = rng.between(copied, self.faults_ms);
             self.steps.push((copied, Step::Snapshot { machine }));
             self.steps.push((back, Step::PutBack { machine }));
-            self.steps.push((back + dice.between(500, 20_000), Step::Start { machines: vec![machine] }));
+            self.steps.push((back + rng.between(500, 20_000), Step::Start { machines: vec![machine] }));
         }
-        for machine in some(kinds.lost_disks, 2, dice) {
-            let at = dice.between(5_000, self.faults_ms);
-            let step = match dice.below(3) {
+        for machine in some(kinds.lost_disks, 2, rng) {
+            let at = rng.between(5_000, self.faults_ms);
+            let step = match rng.below(3) {
                 0 => Step::Tear { machine, broken: true },
                 how => Step::LoseDisk { machine, power: how == 1 },
             };
             self.steps.push((at, step));
         }
-        for machine in some(kinds.departures, 2, dice) {
-            self.steps.push((dice.between(5_000, self.faults_ms), Step::Depart { machine }));
+        for machine in some(kinds.departures, 2, rng) {
+            self.steps.push((rng.between(5_000, self.faults_ms), Step::Depart { machine }));
             self.spoilt.push(machine);
         }
         if kinds.deaths {
-            let at = dice.between(5_000, self.faults_ms);
-            let at_once = dice.chance(0.5);
-            self.doomed = some(true, most as u64, dice);
+            let at = rng.between(5_000, self.faults_ms);
+            let at_once = rng.chance(0.5);
+            self.doomed = some(true, most as u64, rng);
             for doomed in self.doomed.clone() {
-                let at = if at_once { at } else { dice.between(5_000, self.faults_ms) };
+                let at = if at_once { at } else { rng.between(5_000, self.faults_ms) };
                 self.steps.push((at, Step::Die { machine: doomed }));
             }
         }
@@ -137,7 +137,7 @@ impl Plan {
     }
 
     /// After the other faults, cuts power to most machines and checks that the survivors keep working.
-    fn leave_few(&mut self, machines: usize, dice: &mut Dice) {
+    fn leave_few(&mut self, machines: usize, rng: &mut SimRng) {
         let calm_ms = self.faults_ms;
         let all = (0..machines).collect();
         self.steps.retain(|(at, step)| *at < calm_ms || !matches!(step, Step::Weather(_)));
@@ -145,9 +145,9 @@ impl Plan {
         self.steps.push((calm_ms, Step::Start { machines: all }));
         // Leave time for failure detectors that saw a bad network to return to normal timeouts.
         let lost_ms = calm_ms + 70_000;
-        let mut able: Vec<usize> = dice.sample(machines, machines);
+        let mut able: Vec<usize> = rng.sample(machines, machines);
         able.retain(|at| !self.spoilt.contains(at));
-        let left = dice.between(1, (able.len() as u64 / 2).max(1)) as usize;
+        let left = rng.between(1, (able.len() as u64 / 2).max(1)) as usize;
         let lost = able.split_off(left);
         // Each survivor detects about four failures per five-second round. A new steward then waits four seconds.
         let rounds = lost.len().div_ceil(4 * left).max(3) as u64;
@@ -157,46 +157,54 @@ impl Plan {
         self.faults_ms = lost_ms + within_ms + 2_000;
     }
 
-    fn strike(&mut self, strike: Strike, at: u64, machines: usize, weather: Weather, kinds: &Kinds, dice: &mut Dice) {
-        let machine = dice.below(machines as u64) as usize;
+    fn strike(
+        &mut self,
+        strike: Strike,
+        at: u64,
+        machines: usize,
+        weather: NetworkConditions,
+        kinds: &Kinds,
+        rng: &mut SimRng,
+    ) {
+        let machine = rng.below(machines as u64) as usize;
         match strike {
             Strike::Split { one_way, bridged } => {
-                let some = dice.between(1, (machines as u64 / 2).max(1)) as usize;
-                let mut all = dice.sample(machines, machines);
+                let some = rng.between(1, (machines as u64 / 2).max(1)) as usize;
+                let mut all = rng.sample(machines, machines);
                 let to = all.split_off(some);
                 if bridged && all.len() > 1 {
                     // One machine stays connected to both sides.
                     all.pop();
                 }
-                let until = at + dice.between(1_000, 45_000);
+                let until = at + rng.between(1_000, 45_000);
                 self.steps.push((at, Step::Cut { from: all.clone(), to: to.clone(), one_way }));
                 self.steps.push((until, Step::Mend { from: all, to, one_way }));
             }
             Strike::Crash { power } => {
-                let count = if dice.chance(0.2) { dice.between(1, machines as u64) as usize } else { 1 };
-                let crashed = dice.sample(machines, count);
+                let count = if rng.chance(0.2) { rng.between(1, machines as u64) as usize } else { 1 };
+                let crashed = rng.sample(machines, count);
                 self.steps.push((at, Step::Crash { machines: crashed.clone(), power }));
-                let back = at + dice.between(100, 40_000);
+                let back = at + rng.between(100, 40_000);
                 self.steps.push((back, Step::Start { machines: crashed }));
             }
             Strike::Torn => {
                 self.steps.push((at, Step::Tear { machine, broken: false }));
-                self.steps.push((at + dice.between(100, 20_000), Step::Start { machines: vec![machine] }));
+                self.steps.push((at + rng.between(100, 20_000), Step::Start { machines: vec![machine] }));
             }
             Strike::Full => {
                 self.steps.push((at, Step::Fill { machine }));
-                self.steps.push((at + dice.between(1_000, 30_000), Step::MakeRoom { machine }));
+                self.steps.push((at + rng.between(1_000, 30_000), Step::MakeRoom { machine }));
             }
-            Strike::Pause => self.steps.push((at, Step::Pause { machine, ms: dice.between(1_000, 60_000) })),
-            Strike::Restart => self.restart(at, machine, dice.between(500, 10_000)),
-            Strike::Jump => self.steps.push((at, Step::Jump { machine, ms: either_way(dice, CLOCK_MS_MAX) })),
+            Strike::Pause => self.steps.push((at, Step::Pause { machine, ms: rng.between(1_000, 60_000) })),
+            Strike::Restart => self.restart(at, machine, rng.between(500, 10_000)),
+            Strike::Jump => self.steps.push((at, Step::Jump { machine, ms: either_way(rng, CLOCK_MS_MAX) })),
             Strike::Hole => {
                 self.steps.push((at, Step::Hole { owner: machine, on: true }));
-                self.steps.push((at + dice.between(5_000, 40_000), Step::Hole { owner: machine, on: false }));
+                self.steps.push((at + rng.between(5_000, 40_000), Step::Hole { owner: machine, on: false }));
             }
             Strike::Gust => {
-                self.steps.push((at, Step::Weather(kinds.gust(dice))));
-                self.steps.push((at + dice.between(1_000, 15_000), Step::Weather(weather)));
+                self.steps.push((at, Step::Weather(kinds.gust(rng))));
+                self.steps.push((at + rng.between(1_000, 15_000), Step::Weather(weather)));
             }
         }
     }
@@ -224,6 +232,6 @@ impl Kinds {
     }
 }
 
-fn either_way(dice: &mut Dice, most: u64) -> i64 {
-    dice.between(0, 2 * most) as i64 - most as i64
+fn either_way(rng: &mut SimRng, most: u64) -> i64 {
+    rng.between(0, 2 * most) as i64 - most as i64
 }

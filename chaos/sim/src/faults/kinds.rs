@@ -1,8 +1,8 @@
 //! The kinds of fault that a seed enables. This is swarm testing (Groce et al., 2012): a run with all faults at once
 //! never shows the effect of one fault that repeats.
 
-use crate::network::Weather;
-use crate::rng::Dice;
+use crate::network::NetworkConditions;
+use crate::rng::SimRng;
 
 pub(super) struct Kinds {
     pub split: bool,
@@ -36,8 +36,8 @@ pub(super) struct Kinds {
 }
 
 impl Kinds {
-    pub fn draw(dice: &mut Dice) -> Self {
-        let mut on = |probability: f64| dice.chance(probability);
+    pub fn draw(rng: &mut SimRng) -> Self {
+        let mut on = |probability: f64| rng.chance(probability);
         Self {
             split: on(0.4),
             one_way: on(0.25),
@@ -71,37 +71,37 @@ impl Kinds {
     }
 
     /// Draws the baseline network conditions of a run. Loss is at most 20%, and usually much lower.
-    pub fn weather(&self, dice: &mut Dice) -> Weather {
-        let mut weather = Weather::FAIR;
+    pub fn weather(&self, rng: &mut SimRng) -> NetworkConditions {
+        let mut weather = NetworkConditions::FAIR;
         if self.loss {
-            let unit = dice.unit();
+            let unit = rng.unit();
             weather.loss = 0.002 + 0.198 * unit * unit * unit;
         }
         if self.duplicate {
-            weather.duplicate = 0.05 * dice.unit();
+            weather.duplicate = 0.05 * rng.unit();
         }
         if self.reorder {
-            weather.reorder = 0.3 * dice.unit();
+            weather.reorder = 0.3 * rng.unit();
         }
         if self.slow {
-            weather.delay_us = dice.between(100, 20_000);
-            weather.jitter_us = dice.between(100, 20_000);
-            weather.spike = 0.01 * dice.unit();
-            weather.spike_ms = dice.between(50, 3_000);
+            weather.delay_us = rng.between(100, 20_000);
+            weather.jitter_us = rng.between(100, 20_000);
+            weather.spike = 0.01 * rng.unit();
+            weather.spike_ms = rng.between(50, 3_000);
         }
         weather
     }
 
     /// Draws the conditions of a short burst of delay, loss, duplication and reordering.
-    pub fn gust(&self, dice: &mut Dice) -> Weather {
-        Weather {
-            delay_us: dice.between(100, 50_000),
-            jitter_us: dice.between(100, 50_000),
-            spike: 0.1 * dice.unit(),
-            spike_ms: dice.between(100, 5_000),
-            loss: 0.2 * dice.unit(),
-            duplicate: 0.2 * dice.unit(),
-            reorder: 0.5 * dice.unit(),
+    pub fn gust(&self, rng: &mut SimRng) -> NetworkConditions {
+        NetworkConditions {
+            delay_us: rng.between(100, 50_000),
+            jitter_us: rng.between(100, 50_000),
+            spike: 0.1 * rng.unit(),
+            spike_ms: rng.between(100, 5_000),
+            loss: 0.2 * rng.unit(),
+            duplicate: 0.2 * rng.unit(),
+            reorder: 0.5 * rng.unit(),
         }
     }
 }

@@ -20,7 +20,7 @@ use std::sync::atomic::AtomicU64;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::snapshot::Snapshot;
 
-pub use report::{Move, Outlook};
+pub use report::{Forecast, Move};
 
 /// The maximum number of machines. Each runs its own brain, which takes time.
 pub const MACHINES_MAX: usize = 1_000;
@@ -29,8 +29,8 @@ pub const TASKS_MAX: usize = 20_000;
 
 /// The changes to simulate. They apply in this order: machines join, apps are deployed, machines are lost.
 #[derive(Clone, Debug, Default)]
-pub struct Questions {
-    pub add: Vec<Newcomers>,
+pub struct WhatIf {
+    pub add: Vec<NewMachines>,
     /// The apps to deploy, with their names.
     pub deploy: Vec<(String, AppSpec)>,
     /// The machines that lose power at the same time, each by name or by a prefix of its peer ID.
@@ -40,7 +40,7 @@ pub struct Questions {
 
 /// A group of identical machines that join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Newcomers {
+pub struct NewMachines {
     pub count: usize,
     /// The name of the machine whose capacity, labels and version they copy.
     pub like: String,
@@ -78,8 +78,8 @@ pub enum ForeseeError {
 ///
 /// Fails if a named machine is unknown or down, an app is rejected, the cluster is too large, or the simulation times
 /// out or violates an invariant.
-pub fn foresee(snapshot: &Snapshot, questions: &Questions) -> Result<Outlook, ForeseeError> {
-    foresee_watched(snapshot, questions, Arc::default())
+pub fn foresee(snapshot: &Snapshot, what_if: &WhatIf) -> Result<Forecast, ForeseeError> {
+    foresee_watched(snapshot, what_if, Arc::default())
 }
 
 /// Like [`foresee`], and publishes the elapsed simulated time in `lived_ms` for a progress display.
@@ -89,8 +89,16 @@ pub fn foresee(snapshot: &Snapshot, questions: &Questions) -> Result<Outlook, Fo
 /// See [`foresee`].
 pub fn foresee_watched(
     snapshot: &Snapshot,
-    questions: &Questions,
+    what_if: &WhatIf,
     lived_ms: Arc<AtomicU64>,
-) -> Result<Outlook, ForeseeError> {
-    simulation::Story::begin(snapshot, questions, lived_ms)?.tell(questions)
+) -> Result<Forecast, ForeseeError> {
+    simulation::Simulation::begin(snapshot, what_if, lived_ms)?.forecast_changes(what_if)
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use NewMachines as Newcomers;
+#[doc(hidden)]
+pub use WhatIf as Questions;
+#[doc(hidden)]
+pub use report::Forecast as Outlook;

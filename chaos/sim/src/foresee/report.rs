@@ -7,12 +7,12 @@ use rialto_protocol::explain::Subject;
 use rialto_protocol::view::{TaskFilter, View};
 use serde::Serialize;
 
-use super::simulation::look;
+use super::simulation::read_view;
 use crate::world::World;
 
 /// The predicted effect of the changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Outlook {
+pub struct Forecast {
     pub seed: u64,
     /// The time of the ledger snapshot, in RFC 3339 format.
     pub as_of: String,
@@ -100,31 +100,31 @@ fn in_order(task: &str) -> (String, u64) {
 }
 
 /// Builds the forecast from a simulation that has settled.
-pub fn outlook(world: &World, before: &Placement, after: Placement, under_way: Vec<Move>) -> Outlook {
+pub fn forecast(world: &World, before: &Placement, after: Placement, under_way: Vec<Move>) -> Forecast {
     let moves = differences(before, &after);
     let unmoved = after.at.iter().filter(|(task, machine)| before.at.get(*task) == Some(machine)).count();
     let waited_before = after.waiting.iter().filter(|task| before.waiting.contains(task)).cloned().collect();
     let mut apps: Vec<&str> = after.waiting.iter().filter_map(|task| task.split('.').next()).collect();
     apps.dedup();
-    Outlook {
+    Forecast {
         machines: before.machines,
         under_way,
         moves,
         unmoved,
         waited_before,
         why: apps.into_iter().filter_map(|app| explanation(world, app)).collect(),
-        remarks: look(world, |view| view.remarks()).unwrap_or_default(),
+        remarks: read_view(world, |view| view.remarks()).unwrap_or_default(),
         waiting: after.waiting,
-        ..Outlook::default()
+        ..Forecast::default()
     }
 }
 
 /// Returns the steward's explanation for an app's pending tasks.
 fn explanation(world: &World, app: &str) -> Option<Explanation> {
-    let steward = look(world, |view| view.steward(app)).flatten()?;
+    let steward = read_view(world, |view| view.steward(app)).flatten()?;
     let machine = &world.machines[world.machine_of(&steward)?];
     let view = machine.brain.as_ref()?.view(machine.now(world.now_us));
-    let mut told = view.explain(&Subject::of(app)).ok()?;
-    told.services.retain(|service| service.waiting > 0);
-    Some(told)
+    let mut result = view.explain(&Subject::of(app)).ok()?;
+    result.services.retain(|service| service.waiting > 0);
+    Some(result)
 }

@@ -11,10 +11,10 @@ use rialto_protocol::model::{Claim, ClaimState, Guard, Machine as Described, Ser
 use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::wire;
 
-use super::{ForeseeError, MACHINES_MAX, Newcomers, schedules};
+use super::{ForeseeError, MACHINES_MAX, NewMachines, schedules};
 use crate::executor::Container;
 use crate::machine::Machine;
-use crate::rng::Dice;
+use crate::rng::SimRng;
 use crate::world::World;
 
 /// The local storage key of the membership state.
@@ -23,10 +23,10 @@ const MEMBERSHIP: &str = "membership";
 const TASK: &str = "task";
 
 /// Builds a world with all machines of the ledger, and the new machines, which have not joined yet.
-pub fn revive(snapshot: &Snapshot, newcomers: &[Newcomers], seed: u64) -> Result<World, ForeseeError> {
+pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u64) -> Result<World, ForeseeError> {
     let described = descriptions(snapshot);
     let live: BTreeSet<PeerId> = snapshot.live.iter().copied().filter(|peer| described.contains_key(peer)).collect();
-    let count = live.len() + newcomers.iter().map(|some| some.count).sum::<usize>();
+    let count = live.len() + new_machines.iter().map(|some| some.count).sum::<usize>();
     if live.is_empty() {
         return Err(ForeseeError::Nobody);
     }
@@ -35,23 +35,23 @@ pub fn revive(snapshot: &Snapshot, newcomers: &[Newcomers], seed: u64) -> Result
     }
     let mut documents = documents(snapshot);
     let snapshot = &schedules::end(snapshot, &mut documents);
-    let mut dice = Dice::new(seed, "foresee");
+    let mut rng = SimRng::new(seed, "foresee");
     let owners: BTreeSet<PeerId> =
         described.keys().chain(snapshot.records.iter().map(|stored| &stored.record.owner)).copied().collect();
     let mut machines = Vec::new();
     for peer in &owners {
-        let mut machine = Machine::new(seed, machines.len(), &mut dice);
+        let mut machine = Machine::new(seed, machines.len(), &mut rng);
         (machine.id, machine.joined, machine.dead) = (*peer, true, !live.contains(peer));
         if let Some(own) = described.get(peer) {
             describe(&mut machine, own.clone());
         }
         machines.push(machine);
     }
-    for some in newcomers {
+    for some in new_machines {
         let like = named(&described, &live, &some.like)?;
         let mut numbers = 1..;
         for _ in 0..some.count {
-            let mut machine = Machine::new(seed, machines.len(), &mut dice);
+            let mut machine = Machine::new(seed, machines.len(), &mut rng);
             let mut own = described[&like].clone();
             let free = |name: &String| machines.iter().all(|machine: &Machine| machine.name != *name);
             let mut names = numbers.by_ref().map(|number| format!("{}-like-{number}", described[&like].name));
@@ -63,7 +63,7 @@ pub fn revive(snapshot: &Snapshot, newcomers: &[Newcomers], seed: u64) -> Result
     }
     let mut world = World::of(seed, machines, snapshot.cluster);
     world.minority_hold_ms = snapshot.minority_hold_ms;
-    let records: Vec<Arc<Stored>> = snapshot.records.iter().map(|stored| Arc::new(vouched(&world, stored))).collect();
+    let records: Vec<Arc<Stored>> = snapshot.records.iter().map(|stored| Arc::new(resigned(&world, stored))).collect();
     let mut own: BTreeMap<PeerId, Vec<&Arc<Stored>>> = BTreeMap::new();
     records.iter().for_each(|stored| own.entry(stored.record.owner).or_default().push(stored));
     for at in 0..owners.len() {
@@ -162,12 +162,12 @@ fn fill(
 }
 
 /// Signs a record again with the simulator's signer.
-fn vouched(world: &World, stored: &Stored) -> Stored {
-    let mut vouched = stored.clone();
-    let owner = vouched.record.owner;
-    vouched.proof = Proof { prev: vouched.record.seq.saturating_sub(1), path: Vec::new(), ..vouched.proof };
-    vouched.proof.signature = world.signer.sign(&owner, &vouched.signed());
-    vouched
+fn resigned(world: &World, stored: &Stored) -> Stored {
+    let mut resigned = stored.clone();
+    let owner = resigned.record.owner;
+    resigned.proof = Proof { prev: resigned.record.seq.saturating_sub(1), path: Vec::new(), ..resigned.proof };
+    resigned.proof.signature = world.signer.sign(&owner, &resigned.signed());
+    resigned
 }
 
 fn describe(machine: &mut Machine, own: Described) {

@@ -13,17 +13,17 @@ use rialto_protocol::model::{AppSpec, Schedule};
 use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::wire;
 
-use crate::rng::Dice;
+use crate::rng::SimRng;
 
 /// Returns the snapshot with added changes, written by its own peer, that end all schedules.
 pub fn end(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Snapshot {
     let changes = endings(snapshot, documents);
     let mut snapshot = snapshot.clone();
     let (owner, stamp) = (snapshot.peer, snapshot.as_of);
-    let mut dice = Dice::new(stamp, "schedules");
+    let mut rng = SimRng::new(stamp, "schedules");
     if let Some((_, complete, _)) = snapshot.owners.iter_mut().find(|(peer, ..)| *peer == owner) {
         for change in changes {
-            let key = RecordKey { kind: Kind::CHANGE, id: ChangeId(dice.bytes()).hex().into() };
+            let key = RecordKey { kind: Kind::CHANGE, id: ChangeId(rng.bytes()).hex().into() };
             let proof = Proof { prev: *complete, path: Vec::new(), signature: Signature([0; 64]) };
             *complete += 1;
             let value = Some(wire::encode(&change));

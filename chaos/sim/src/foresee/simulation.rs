@@ -12,16 +12,16 @@ use rialto_protocol::model::{AppSpec, Guard, ServiceSpec};
 use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::view::View;
 
-use super::report::{Outlook, Placement, differences, outlook};
-use super::restore::{places, revive};
-use super::{ForeseeError, Questions, TASKS_MAX, schedules};
+use super::report::{Forecast, Placement, differences, forecast};
+use super::restore::{places, restore_world};
+use super::{ForeseeError, TASKS_MAX, WhatIf, schedules};
 use crate::executor::Phase;
 use crate::machine::Machine;
-use crate::rng::Dice;
+use crate::rng::SimRng;
 use crate::world::World;
 
 /// The interval between checks for container changes, in ms.
-const LOOK_MS: u64 = 250;
+const POLL_MS: u64 = 250;
 /// The timeout for starting brains to discover each other and the running tasks, in ms.
 const GATHERING_MS_MAX: u64 = 60_000;
 /// The cluster has settled when no container has changed for this long, in ms. It exceeds the stewards' sweep interval
@@ -39,53 +39,53 @@ type Containers = BTreeMap<(usize, ClaimId), Phase>;
 
 /// A restored cluster that is ready for the changes.
 #[derive(Debug)]
-pub struct Story {
+pub struct Simulation {
     world: World,
-    dice: Dice,
+    rng: SimRng,
     lose: Vec<usize>,
-    newcomers: Vec<usize>,
+    new_machines: Vec<usize>,
     as_of: u64,
     /// The placement at the time of the snapshot.
     initial: Placement,
     /// The simulated time, in ms, until which the loss may have delayed effects.
-    patient_until_ms: u64,
+    delayed_until_ms: u64,
     /// Whether tasks were still changing when the wait timed out.
     restless: bool,
     /// The elapsed simulated time, for a progress display.
     lived_ms: Arc<AtomicU64>,
 }
 
-impl Story {
+impl Simulation {
     /// Restores the snapshot and waits until all machines see each other and the cluster has settled.
-    pub fn begin(snapshot: &Snapshot, questions: &Questions, lived_ms: Arc<AtomicU64>) -> Result<Self, ForeseeError> {
-        let mut world = revive(snapshot, &questions.add, questions.seed)?;
-        let lose = places(&world, snapshot, &questions.lose)?;
+    pub fn begin(snapshot: &Snapshot, what_if: &WhatIf, lived_ms: Arc<AtomicU64>) -> Result<Self, ForeseeError> {
+        let mut world = restore_world(snapshot, &what_if.add, what_if.seed)?;
+        let lose = places(&world, snapshot, &what_if.lose)?;
         let members: Vec<usize> =
             (0..world.machines.len()).filter(|at| world.machines[*at].joined && !world.machines[*at].dead).collect();
-        if lose.len() == members.len() && questions.add.is_empty() {
-            return Err(ForeseeError::NobodyLeft(questions.lose.join(", ")));
+        if lose.len() == members.len() && what_if.add.is_empty() {
+            return Err(ForeseeError::NobodyLeft(what_if.lose.join(", ")));
         }
-        let added: usize = questions.add.iter().map(|some| some.count).sum();
-        let newcomers = (world.machines.len() - added..world.machines.len()).collect();
+        let added: usize = what_if.add.iter().map(|some| some.count).sum();
+        let new_machines = (world.machines.len() - added..world.machines.len()).collect();
         // All machines start from the same ledger, so they share one parsed copy.
         let first = members.first().copied();
         members.iter().for_each(|at| world.start_like(*at, first.filter(|first| first != at)));
         miss_voters(&mut world, members.len());
-        let initial = look(&world, Placement::of).unwrap_or_default();
-        let deployed = questions.deploy.iter().flat_map(|(_, spec)| spec.services.values());
+        let initial = read_view(&world, Placement::of).unwrap_or_default();
+        let deployed = what_if.deploy.iter().flat_map(|(_, spec)| spec.services.values());
         let tasks = initial.wanted + deployed.map(|service| service.replicas as usize).sum::<usize>();
         if tasks > TASKS_MAX {
             return Err(ForeseeError::TooManyTasks(tasks));
         }
-        let dice = Dice::new(questions.seed, "questions");
+        let rng = SimRng::new(what_if.seed, "questions");
         let mut story = Self {
             world,
-            dice,
+            rng,
             lose,
-            newcomers,
+            new_machines,
             as_of: snapshot.as_of,
             initial,
-            patient_until_ms: 0,
+            delayed_until_ms: 0,
             restless: false,
             lived_ms,
         };
@@ -95,24 +95,24 @@ impl Story {
     }
 
     /// Applies all changes and returns the forecast.
-    pub fn tell(mut self, questions: &Questions) -> Result<Outlook, ForeseeError> {
+    pub fn forecast_changes(mut self, what_if: &WhatIf) -> Result<Forecast, ForeseeError> {
         let before = self.placement();
         let under_way = differences(&self.initial, &before);
         let began_ms = self.world.now_ms();
         let mut last_ms = None;
-        for newcomer in self.newcomers.clone() {
+        for newcomer in self.new_machines.clone() {
             self.world.join(newcomer, self.world.now_ms());
         }
-        if !self.newcomers.is_empty() {
-            let all = self.up().len() + self.newcomers.len();
+        if !self.new_machines.is_empty() {
+            let all = self.up().len() + self.new_machines.len();
             self.gather(all)?;
         }
-        if !questions.deploy.is_empty() {
-            self.deploy(questions)?;
+        if !what_if.deploy.is_empty() {
+            self.deploy(what_if)?;
             last_ms = self.rest(REST_MS)?;
         }
         let lost_ms = self.world.now_ms();
-        self.patient_until_ms = lost_ms.saturating_add(self.patience_ms());
+        self.delayed_until_ms = lost_ms.saturating_add(self.delayed_effects_ms());
         // Lost machines stay members, so the lock group misses their votes.
         for at in self.lose.clone() {
             self.world.crash(at, true);
@@ -122,7 +122,7 @@ impl Story {
         }
         if !self.lose.is_empty() {
             last_ms = self.rest(REST_MS)?.or(last_ms);
-        } else if questions.deploy.is_empty() {
+        } else if what_if.deploy.is_empty() {
             last_ms = self.rest(REST_MS)?;
         }
         // The time to recover from a loss excludes the deploy before it.
@@ -134,33 +134,33 @@ impl Story {
             names.sort();
             names
         };
-        let mut told = outlook(&self.world, &before, self.placement(), under_way);
+        let mut result = forecast(&self.world, &before, self.placement(), under_way);
         if self.restless {
             let minutes = (RESTLESS_MS_MAX + HOLD_MS_MAX) / 60_000;
-            told.remarks.push(format!(
+            result.remarks.push(format!(
                 "the cluster does not settle: tasks are still starting and stopping after {minutes} minutes"
             ));
         }
-        Ok(Outlook {
-            seed: questions.seed,
+        Ok(Forecast {
+            seed: what_if.seed,
             as_of: rialto_protocol::rfc3339::rfc3339(self.as_of),
             lost: names(&self.lose),
-            added: names(&self.newcomers),
-            deployed: questions.deploy.iter().map(|(app, _)| app.clone()).collect(),
+            added: names(&self.new_machines),
+            deployed: what_if.deploy.iter().map(|(app, _)| app.clone()).collect(),
             settled_ms: settled_ms.filter(|_| !self.restless),
             simulated_ms: self.world.now_ms() - 1_000,
-            ..told
+            ..result
         })
     }
 
     fn placement(&self) -> Placement {
-        look(&self.world, Placement::of).unwrap_or_default()
+        read_view(&self.world, Placement::of).unwrap_or_default()
     }
 
     /// Returns the longest delay of an effect of the loss, in ms. Lost tasks wait for their machine to return, and a
     /// machine that is left alone stops tasks with an isolation timeout.
-    fn patience_ms(&self) -> u64 {
-        let apps = look(&self.world, |view| view.apps()).unwrap_or_default();
+    fn delayed_effects_ms(&self) -> u64 {
+        let apps = read_view(&self.world, |view| view.apps()).unwrap_or_default();
         let specs: BTreeMap<&str, &AppSpec> = apps.iter().map(|app| (app.app.as_str(), &app.spec)).collect();
         let live = self.lose.iter().flat_map(|at| self.world.machines[*at].executor.live.values());
         let services = live.filter_map(|container| {
@@ -176,7 +176,7 @@ impl Story {
     /// Expires all leases after the lock group has lost its quorum. Tasks restored from the snapshot have no lease
     /// renewer that would report this.
     fn end_leases(&mut self) {
-        let apps = look(&self.world, |view| view.apps()).unwrap_or_default();
+        let apps = read_view(&self.world, |view| view.apps()).unwrap_or_default();
         let has_lease = |task: &TaskId| {
             let app = apps.iter().find(|app| app.app == task.app.name);
             let service = app.and_then(|app| app.spec.services.get(&task.service));
@@ -199,7 +199,7 @@ impl Story {
     fn gather(&mut self, count: usize) -> Result<(), ForeseeError> {
         let until = self.world.now_ms() + GATHERING_MS_MAX;
         loop {
-            self.pass(LOOK_MS)?;
+            self.pass(POLL_MS)?;
             let up = self.up();
             let sees_all = |at: &usize| {
                 let machine = &self.world.machines[*at];
@@ -215,16 +215,16 @@ impl Story {
         }
     }
 
-    fn deploy(&mut self, questions: &Questions) -> Result<(), ForeseeError> {
-        for (ticket, (app, spec)) in questions.deploy.iter().enumerate() {
+    fn deploy(&mut self, what_if: &WhatIf) -> Result<(), ForeseeError> {
+        for (ticket, (app, spec)) in what_if.deploy.iter().enumerate() {
             let Some(at) = self.up().first().copied() else { return Err(ForeseeError::Nobody) };
-            let change = ChangeId(self.dice.bytes());
+            let change = ChangeId(self.rng.bytes());
             let (author, app, spec) = ("foresee".to_string(), app.clone(), schedules::ended(spec, self.as_of));
             let request = Request::Deploy { change, author, app: app.clone(), spec };
             self.world.ask(at, ticket as u64, request);
             let until = self.world.now_ms() + GATHERING_MS_MAX;
             loop {
-                self.pass(LOOK_MS)?;
+                self.pass(POLL_MS)?;
                 match self.world.answers.pop_front().map(|answer| answer.reply) {
                     Some(Ok(_)) => break,
                     Some(Err(refusal)) => return Err(ForeseeError::Refused(app, refusal.to_string())),
@@ -244,7 +244,7 @@ impl Story {
         let mut seen = self.containers();
         let (mut last, mut stirred) = (None, began);
         loop {
-            self.pass(LOOK_MS)?;
+            self.pass(POLL_MS)?;
             let now = self.world.now_ms();
             let containers = self.containers();
             if containers != seen {
@@ -252,7 +252,7 @@ impl Story {
             }
             let passed = now - began;
             let holds = || self.up().iter().any(|at| is_held(&self.world, *at));
-            if passed < HOLD_MS_MAX && (now < self.patient_until_ms || holds()) {
+            if passed < HOLD_MS_MAX && (now < self.delayed_until_ms || holds()) {
                 // Delayed moves are still to come.
                 stirred = now;
             } else if now - stirred >= quiet_ms {
@@ -304,7 +304,7 @@ fn is_held(world: &World, at: usize) -> bool {
 }
 
 /// Reads the view of the first running machine.
-pub fn look<T>(world: &World, read: impl FnOnce(View<'_>) -> T) -> Option<T> {
+pub fn read_view<T>(world: &World, read: impl FnOnce(View<'_>) -> T) -> Option<T> {
     let machine = world.machines.iter().find(|machine| machine.is_up())?;
     Some(read(machine.brain.as_ref()?.view(machine.now(world.now_us))))
 }

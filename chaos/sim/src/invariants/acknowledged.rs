@@ -19,15 +19,15 @@ use crate::oracle::Oracle;
 pub fn lost(world: &World, oracle: &Oracle) -> Vec<String> {
     let Some(wanted) = settles::wanted_apps(world) else { return Vec::new() };
     let mut found = Vec::new();
-    for wish in oracle.changes().filter(|wish| !wish.is_lost(world)) {
-        let written = world.written(wish.change);
+    for operation in oracle.changes().filter(|operation| !operation.is_lost(world)) {
+        let written = world.written(operation.change);
         // A change by a hostile or rolled-back machine need not spread, but the machines that held it must keep it.
         let spreads = written.iter().all(|one| convergence::is_honest(world, &one.record.owner));
-        let due: Vec<usize> = if spreads { settles::honest(world).collect() } else { wish.holders_left(world) };
+        let due: Vec<usize> = if spreads { settles::honest(world).collect() } else { operation.holders_left(world) };
         let keeps = |at: &usize| written.iter().any(|one| is_kept(one, &world.machines[*at].disk, &wanted));
         let without: Vec<usize> = due.into_iter().filter(|at| !keeps(at)).collect();
         if !without.is_empty() {
-            let (change, app, told) = (wish.change, &wish.app, oracle.story(&wish.app));
+            let (change, app, told) = (operation.change, &operation.app, oracle.story(&operation.app));
             found.push(format!("change {change} of {app} is missing from the disks of {without:?}\n  history: {told}"));
         }
     }
@@ -48,7 +48,7 @@ pub fn missing(world: &World, oracle: &Oracle, reader: usize) -> Vec<String> {
     let Some(read) = read(world, reader) else { return Vec::new() };
     let mut found = Vec::new();
     for app in oracle.apps() {
-        let possible = oracle.possible(app, |wish| wish.is_lost(world));
+        let possible = oracle.possible(app, |operation| operation.is_lost(world));
         let actual = read.get(app);
         if !possible.allows(actual) {
             let told = oracle.story(app);
@@ -86,15 +86,15 @@ mod tests {
     use rialto_protocol::ids::{ChangeId, PeerId};
     use rialto_protocol::ledger::forgotten::Forgotten;
     use rialto_protocol::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature};
-    use rialto_protocol::plant::Plant as Brained;
+    use rialto_protocol::plant::Plant as BrainBug;
 
     use super::*;
-    use crate::Plant;
-    use crate::oracle::{Deed, Fate, Wish};
+    use crate::InjectedBug;
+    use crate::oracle::{AppEdit, Operation, OperationOutcome};
     use crate::test_cluster::service;
 
     /// Changes an app on two machines, and cuts power to the second right after its response. Returns the lost changes.
-    fn lost_with_power(plant: Option<Plant>) -> Vec<String> {
+    fn lost_with_power(plant: Option<InjectedBug>) -> Vec<String> {
         let mut world = World::new(1, 3);
         world.plant = plant;
         world.gather();
@@ -102,7 +102,7 @@ mod tests {
         for (machine, replicas) in [(0, 1), (1, 2)] {
             world.run_until(world.now_ms() + 2_000);
             let services = BTreeMap::from([("web".to_string(), service(replicas, 100))]);
-            let deed = Deed::Deploy(AppSpec { services, single_run: false });
+            let deed = AppEdit::Deploy(AppSpec { services, single_run: false });
             let (app, change, asked_ms) = ("shop".to_string(), ChangeId([replicas as u8; 16]), world.now_ms());
             world.ask(machine, 0, deed.request(change, &app));
             while world.answers.is_empty() && world.now_ms() < asked_ms + 5_000 {
@@ -110,8 +110,8 @@ mod tests {
             }
             let answer = world.answers.pop_front().unwrap();
             let Ok(Reply::Changed { copies, changed, .. }) = answer.reply else { panic!("{:?}", answer.reply) };
-            let fate = Fate::Acknowledged { copies, holders: answer.holders, changed };
-            oracle.asked(Wish { app, change, deed, machine, asked_ms, fate }, false);
+            let fate = OperationOutcome::Acknowledged { copies, holders: answer.holders, changed };
+            oracle.asked(Operation { app, change, deed, machine, asked_ms, fate }, false);
         }
         world.crash_keeping(1, true, 0);
         world.start(1);
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_lost_change_is_detected_although_its_app_exists() {
         assert_eq!(lost_with_power(None), Vec::<String>::new());
-        let lost = lost_with_power(Some(Plant::Brain(Brained::AnswerEarly)));
+        let lost = lost_with_power(Some(InjectedBug::Brain(BrainBug::AnswerEarly)));
         assert!(lost.len() == 1 && lost[0].starts_with(&ChangeId([2; 16]).hex()), "{lost:?}");
     }
 

@@ -88,7 +88,7 @@ pub fn faults(
 ) -> Vec<String> {
     let times = Times { app, service, generation: None, schedule, span, broken };
     let runs = times.runs(world);
-    let told = told_of(&view, app);
+    let told = reported_duplicates(&view, app);
     let mut found = Vec::new();
     for instant in times.instants() {
         let slot = slot_of(instant);
@@ -114,7 +114,7 @@ pub fn faults(
 /// second run.
 pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u32) -> Vec<String> {
     let runs = times.runs(world);
-    let told = told_of(view, times.app);
+    let told = reported_duplicates(view, times.app);
     let may_pass = times.schedule.catch_up != CatchUp::All || times.schedule.overlap != Overlap::Allow;
     let mut ended_well: BTreeMap<String, usize> = BTreeMap::new();
     // The tasks whose container could not be created. That counts as their only attempt.
@@ -155,6 +155,6 @@ pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u3
 }
 
 /// Lists the tasks for which the event log reports a duplicate run.
-fn told_of(view: &View<'_>, app: &str) -> Vec<String> {
+fn reported_duplicates(view: &View<'_>, app: &str) -> Vec<String> {
     view.events(app).into_iter().filter(|event| event.what == "overlap").map(|event| event.subject).collect()
 }

@@ -58,7 +58,7 @@ use volumes::Volumes;
 /// P1: no machine commits more resources than it has.
 pub const CAPACITY: &str = "capacity";
 /// P1: resources are released only after the container is gone.
-pub const ROOM: &str = "room-freed-last";
+pub const FREED_LAST: &str = "room-freed-last";
 /// P2: no acknowledged change is lost.
 pub const ACKNOWLEDGED: &str = "acknowledged-kept";
 /// P3: only its owner writes a record, and each sequence number is used once.
@@ -84,7 +84,7 @@ pub const VOLUMES: &str = "volumes-pinned";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
 /// Every scheduled time runs, and runs only once if there is no fault.
-pub const INSTANTS: &str = "instants-run";
+pub const SCHEDULED_RUNS: &str = "instants-run";
 /// A rollout keeps as many tasks running as its policy requires.
 pub const ROLLOUT: &str = "rollout-spares";
 /// Every rollout ends.
@@ -109,7 +109,7 @@ pub struct Violation {
 
 /// The state of the invariants that are checked continuously, and the violations so far.
 #[derive(Debug)]
-pub struct Promises {
+pub struct Invariants {
     pub capacity: Capacity,
     pub gangs: Gangs,
     pub volumes: Volumes,
@@ -124,7 +124,7 @@ pub struct Promises {
     violations: Vec<Violation>,
 }
 
-impl Promises {
+impl Invariants {
     pub fn new(machines: usize) -> Self {
         Self {
             capacity: Capacity::new(machines),
@@ -185,7 +185,7 @@ impl Promises {
             }
         };
         let result = release_order::durable(machine, &record.key.id, claim.as_ref(), executor);
-        self.judge(ROOM, at_ms, result);
+        self.judge(FREED_LAST, at_ms, result);
         let result = self.resurrection.durable(machine, owner, &record.key.id, claim.as_ref());
         self.judge(RESURRECTION, at_ms, result);
         self.capacity.durable(machine, &record.key.id, claim);
@@ -242,6 +242,12 @@ impl Promises {
 }
 
 // Names of release 0.1.0.
+#[doc(hidden)]
+pub use FREED_LAST as ROOM;
+#[doc(hidden)]
+pub use Invariants as Promises;
+#[doc(hidden)]
+pub use SCHEDULED_RUNS as INSTANTS;
 #[doc(hidden)]
 pub use release_order as room;
 #[doc(hidden)]

@@ -7,19 +7,19 @@ use rialto_protocol::{Brain, Now};
 
 /// A claim that a peer tries to stop without authority.
 #[derive(Clone, Debug)]
-pub struct Usurped {
+pub struct UnauthorizedStop {
     claim: ClaimId,
     app: String,
 }
 
-impl Usurped {
+impl UnauthorizedStop {
     /// Inspects a message from a hostile peer before `brain` handles it. Returns the claim if the message is an
     /// unauthorized stop of a live claim.
     pub fn by(brain: &Brain, now: Now, from: &PeerId, message: &Message) -> Option<Self> {
         let Message::Stop { claim, app, .. } = message else { return None };
-        let usurped = Self { claim: *claim, app: app.name.clone() };
-        let goes_on = usurped.state(brain.view(now)).is_some_and(|state| state != "stopping");
-        (goes_on && !brain.may_steward(app, from)).then_some(usurped)
+        let unauthorized = Self { claim: *claim, app: app.name.clone() };
+        let goes_on = unauthorized.state(brain.view(now)).is_some_and(|state| state != "stopping");
+        (goes_on && !brain.may_steward(app, from)).then_some(unauthorized)
     }
 
     fn state(&self, view: View<'_>) -> Option<String> {
@@ -37,3 +37,7 @@ impl Usurped {
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use UnauthorizedStop as Usurped;

@@ -14,9 +14,9 @@ use rialto_protocol::model::Health;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Effect, Event, Now};
 
-use super::bytes::Scales;
+use super::bytes::MessageSizer;
 use super::tally::{Tally, kind};
-use crate::Dice;
+use crate::SimRng;
 use crate::queue::Queue;
 
 /// The wall clock at the start, in Unix ms.
@@ -37,7 +37,7 @@ pub fn now_at(us: u64) -> Now {
 
 /// The messages that one brain step sends to one peer. They arrive together, and usually there is only one.
 #[derive(Debug)]
-pub struct Letter {
+pub struct Packet {
     pub from: u32,
     pub to: u32,
     /// Whether a persistent connection carries the messages.
@@ -51,16 +51,16 @@ pub struct Letter {
 /// The output of a block that the cluster must handle.
 #[derive(Debug, Default)]
 pub struct Outgoing {
-    pub letters: Vec<Letter>,
+    pub packets: Vec<Packet>,
     /// The peers whose desired links changed, each with the new set.
     pub wants: Vec<(u32, BTreeSet<u32>)>,
     pub retired: Vec<usize>,
 }
 
 #[derive(Debug)]
-enum What {
+enum QueuedEvent {
     Wake { peer: u32, due_ms: u64 },
-    Deliver(Letter),
+    Deliver(Packet),
     Tell { peer: u32, event: Event },
 }
 
@@ -94,15 +94,15 @@ pub struct Block {
     pub peers: Vec<Peer>,
     /// The index of every peer in the cluster.
     numbers: Arc<HashMap<PeerId, u32>>,
-    queue: Queue<What>,
+    queue: Queue<QueuedEvent>,
     /// The messages that the current brain step has sent so far.
-    said: Vec<Letter>,
+    sent_packets: Vec<Packet>,
     pub outgoing: Outgoing,
-    dice: Dice,
-    scales: Scales,
+    rng: SimRng,
+    sizer: MessageSizer,
     pub tally: Tally,
     pub watch: Option<Watch>,
-    /// See [`super::Standing::vitals_every_ms`].
+    /// See [`super::InitialState::vitals_every_ms`].
     vitals_every_ms: u64,
 }
 
@@ -115,10 +115,10 @@ impl Block {
             peers: Vec::new(),
             numbers,
             queue: Queue::default(),
-            said: Vec::new(),
+            sent_packets: Vec::new(),
             outgoing: Outgoing::default(),
-            dice: Dice::new(seed, &format!("block {first}")),
-            scales: Scales::default(),
+            rng: SimRng::new(seed, &format!("block {first}")),
+            sizer: MessageSizer::default(),
             tally: Tally::default(),
             watch: None,
             vitals_every_ms,
@@ -139,25 +139,25 @@ impl Block {
         while let Some((at_us, what)) = self.queue.pop(until_us) {
             self.now_us = at_us;
             match what {
-                What::Wake { peer, due_ms } => self.wake(peer, due_ms),
-                What::Deliver(Letter { sender, to, message, more, .. }) => {
+                QueuedEvent::Wake { peer, due_ms } => self.wake(peer, due_ms),
+                QueuedEvent::Deliver(Packet { sender, to, message, more, .. }) => {
                     for message in std::iter::once(message).chain(more) {
                         self.feed(to, Event::Received { from: sender, message, verified: true });
                     }
                 }
-                What::Tell { peer, event } => self.feed(peer, event),
+                QueuedEvent::Tell { peer, event } => self.feed(peer, event),
             }
         }
     }
 
     /// Queues the delivery of a packet to a peer of this block.
-    pub fn expect(&mut self, letter: Letter) {
-        assert!(letter.at_us > self.now_us, "a block ran ahead of another by more than the message delay");
-        self.queue.push(letter.at_us, What::Deliver(letter));
+    pub fn expect(&mut self, packet: Packet) {
+        assert!(packet.at_us > self.now_us, "a block ran ahead of another by more than the message delay");
+        self.queue.push(packet.at_us, QueuedEvent::Deliver(packet));
     }
 
     pub fn tell(&mut self, peer: u32, after_us: u64, event: Event) {
-        self.queue.push(self.now_us + after_us, What::Tell { peer, event });
+        self.queue.push(self.now_us + after_us, QueuedEvent::Tell { peer, event });
     }
 
     pub fn feed(&mut self, peer: u32, event: Event) {
@@ -198,7 +198,7 @@ impl Block {
             return;
         }
         target.armed = Some(due_ms);
-        self.queue.push(self.now_us.max(due_ms * 1000), What::Wake { peer, due_ms });
+        self.queue.push(self.now_us.max(due_ms * 1000), QueuedEvent::Wake { peer, due_ms });
     }
 
     pub fn perform(&mut self, peer: u32, effects: Vec<Effect>) {
@@ -214,7 +214,7 @@ impl Block {
                     let signature = Signature([0; 64]);
                     let mut wait_us = SIGN_US;
                     if vitals.counter == 1 && self.vitals_every_ms > 0 {
-                        wait_us = self.dice.below(self.vitals_every_ms * 1000);
+                        wait_us = self.rng.below(self.vitals_every_ms * 1000);
                         // The second report follows a quarter of the interval after the start, or later.
                         if wait_us > self.vitals_every_ms * 250 {
                             continue;
@@ -255,12 +255,12 @@ impl Block {
                 | Effect::Note { .. } => {}
             }
         }
-        self.outgoing.letters.append(&mut self.said);
+        self.outgoing.packets.append(&mut self.sent_packets);
         self.arm(peer);
     }
 
     fn send(&mut self, from: u32, to: &PeerId, message: Message) {
-        let bytes = self.scales.weigh(&message);
+        let bytes = self.sizer.weigh(&message);
         self.tally.sent(&message, bytes);
         let Some(to) = self.numbers.get(to).copied().filter(|to| *to != from) else { return };
         let peer = self.peer_mut(from);
@@ -269,12 +269,12 @@ impl Block {
             self.tally.apart.messages += 1;
             self.tally.apart.bytes += bytes as u64;
         }
-        if let Some(letter) = self.said.iter_mut().find(|letter| letter.to == to) {
-            return letter.more.push(message);
+        if let Some(packet) = self.sent_packets.iter_mut().find(|packet| packet.to == to) {
+            return packet.more.push(message);
         }
         // Without a link, a connection must be opened first.
         let dial_us = if is_linked { 0 } else { DIAL_US };
         let at_us = self.now_us + dial_us + HOP_US + rendezvous(u64::from(from), u64::from(to)) % (2 * HOP_US);
-        self.said.push(Letter { from, to, is_linked, sender, at_us, message, more: Vec::new() });
+        self.sent_packets.push(Packet { from, to, is_linked, sender, at_us, message, more: Vec::new() });
     }
 }

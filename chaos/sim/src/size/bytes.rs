@@ -14,7 +14,7 @@ const KNOWN_MAX: usize = 20_000;
 
 /// Measures messages, and caches the size of those that many peers forward unchanged.
 #[derive(Debug, Default)]
-pub struct Scales {
+pub struct MessageSizer {
     frames: HashMap<usize, (Arc<Frame>, usize)>,
     vitals: HashMap<usize, (Arc<SignedVitals>, usize)>,
     /// The last announcement, which is sent over several links.
@@ -36,7 +36,7 @@ impl Write for Counter {
     }
 }
 
-impl Scales {
+impl MessageSizer {
     /// Returns the size of a message in bytes, including its header.
     pub fn weigh(&mut self, message: &Message) -> usize {
         if self.frames.len() + self.vitals.len() > KNOWN_MAX {
@@ -85,6 +85,10 @@ impl Scales {
     }
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use MessageSizer as Scales;
+
 #[cfg(test)]
 mod tests {
     use rialto_protocol::ids::PeerId;
@@ -95,7 +99,7 @@ mod tests {
 
     #[test]
     fn the_size_equals_the_encoded_length() {
-        let mut scales = Scales::default();
+        let mut sizer = MessageSizer::default();
         let vitals = Vitals { started: 1, counter: 2, at: 3, load_millis: 4, ..Vitals::default() };
         let one = Arc::new(SignedVitals::new(PeerId([1; 32]), vitals, Signature([2; 64])));
         for message in [
@@ -107,8 +111,8 @@ mod tests {
             Message::Vitals(vec![one.clone(), one]),
         ] {
             let length = wire::encode(&message).len() + HEADER;
-            assert!(scales.weigh(&message).abs_diff(length) <= 4, "{message:?}");
-            assert_eq!(scales.weigh(&message), scales.weigh(&message));
+            assert!(sizer.weigh(&message).abs_diff(length) <= 4, "{message:?}");
+            assert_eq!(sizer.weigh(&message), sizer.weigh(&message));
         }
     }
 }

@@ -15,7 +15,7 @@ use rialto_protocol::model::{
 };
 use rialto_protocol::wire::encode;
 
-use crate::Dice;
+use crate::SimRng;
 
 /// The number of tasks per app.
 const APP_TASKS: usize = 100;
@@ -30,7 +30,7 @@ const STARTED_MS: u64 = 50;
 
 /// The state on the disks of a cluster's peers.
 #[derive(Debug)]
-pub struct Standing {
+pub struct InitialState {
     pub cluster: ClusterId,
     pub nonce: [u8; 16],
     pub peers: Vec<PeerId>,
@@ -59,12 +59,12 @@ pub fn description(at: usize) -> Description {
     Description { name, addresses, labels, capacity, allows, version, executor, network: None }
 }
 
-impl Standing {
+impl InitialState {
     /// Generates `peers` machines that run `tasks` tasks at the Unix time `wall`, in ms.
     pub fn new(seed: u64, peers: usize, tasks: usize, wall: u64) -> Self {
-        let mut dice = Dice::new(seed, "standing");
-        let ids: Vec<PeerId> = (0..peers).map(|_| PeerId(dice.bytes())).collect();
-        let nonce = dice.bytes();
+        let mut rng = SimRng::new(seed, "standing");
+        let ids: Vec<PeerId> = (0..peers).map(|_| PeerId(rng.bytes())).collect();
+        let nonce = rng.bytes();
         let cluster = ClusterId::of_founder(&ids[0], &nonce);
         let mut writes: Vec<Vec<(Kind, String, Vec<u8>)>> = vec![Vec::new(); peers];
         let mut local: Vec<Vec<(String, Vec<u8>)>> = vec![Vec::new(); peers];
@@ -81,7 +81,7 @@ impl Standing {
         let rings: Vec<u64> = ids.iter().map(PeerId::ring).collect();
         let mut first = 0;
         while first < tasks {
-            let (author, replicas) = (dice.below(peers as u64) as usize, APP_TASKS.min(tasks - first));
+            let (author, replicas) = (rng.below(peers as u64) as usize, APP_TASKS.min(tasks - first));
             let name = format!("app{}", first / APP_TASKS);
             let app = AppId { namespace: "default".into(), name, generation: 1 };
             let service = service(replicas as u32);
@@ -89,7 +89,7 @@ impl Standing {
             let edit = Document::new(app.clone()).edit(Hand::new(&ids[author], 0), &Edit::Spec(spec));
             let bytes = edit.expect("the edit changes an empty document");
             let change = ChangeValue { app: app.clone(), bytes, author: "ops".into(), summary: "deploy".into() };
-            writes[author].push((Kind::CHANGE, ChangeId(dice.bytes()).hex(), encode(&change)));
+            writes[author].push((Kind::CHANGE, ChangeId(rng.bytes()).hex(), encode(&change)));
             let key = app.ring();
             let weight = |at: &usize| (rendezvous(key, rings[*at]), ids[*at]);
             let steward = (0..peers).max_by_key(weight).expect("there are peers");
@@ -99,7 +99,7 @@ impl Standing {
             for slot in 1..=replicas {
                 let at = (first + slot) * 7919 % peers;
                 let port = 20_000 + (writes[at].len() as u16);
-                let (claim, spec) = claim(&app, &service, slot, port, wall, &mut dice);
+                let (claim, spec) = claim(&app, &service, slot, port, wall, &mut rng);
                 let (task, started_at) = (claim.task.clone(), wall - AGE_MS + STARTED_MS);
                 running[at].push(Run { claim: claim.id, task, started_at });
                 local[at].push((format!("task/{}", claim.id), encode(&spec)));
@@ -189,17 +189,17 @@ pub fn service(replicas: u32) -> ServiceSpec {
     }
 }
 
-fn claim(app: &AppId, service: &ServiceSpec, slot: usize, port: u16, wall: u64, dice: &mut Dice) -> (Claim, TaskSpec) {
+fn claim(app: &AppId, service: &ServiceSpec, slot: usize, port: u16, wall: u64, rng: &mut SimRng) -> (Claim, TaskSpec) {
     let mut need = service.need();
     need.set(Resources::port(port), 1);
     let task = TaskId { app: app.clone(), service: "web".into(), slot: slot.to_string() };
     let binding =
         rialto_protocol::model::PortBinding { host: port, container: 80, protocol: "tcp".into(), ..Default::default() };
     let claim = Claim {
-        id: ClaimId(dice.bytes()),
+        id: ClaimId(rng.bytes()),
         task: task.clone(),
         attempt: 1,
-        bid: BidId(dice.bytes()),
+        bid: BidId(rng.bytes()),
         revision: service.revision(),
         state: ClaimState::Running,
         need,
@@ -218,3 +218,7 @@ fn claim(app: &AppId, service: &ServiceSpec, slot: usize, port: u16, wall: u64, 
     };
     (claim, spec)
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use InitialState as Standing;

@@ -18,9 +18,9 @@ use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Now};
 pub use super::block::WALL_MS;
 use super::block::{BEGIN_MS, Block, DIAL_US, HOP_US, Outgoing, Peer, Watch, now_at};
 use super::connections::Connections;
-use super::initial_state::{Standing, description};
+use super::initial_state::{InitialState, description};
 use super::tally::Tally;
-use crate::Dice;
+use crate::SimRng;
 use crate::queue::Queue;
 
 /// The number of peers per block. A smaller block has too little work per window to justify waking a core.
@@ -30,13 +30,13 @@ const SHARE_US: u64 = 250_000;
 /// The delay until one end notices that a connection was closed.
 const NOTICE_US: u64 = 500;
 /// The range of the timeout for a connection across a partition.
-const GIVE_UP_US: (u64, u64) = (5_000_000, 10_000_000);
+const LINK_TIMEOUT_US: (u64, u64) = (5_000_000, 10_000_000);
 /// The range of the delay before a failed dial is retried, as in the mesh.
 const DIAL_AGAIN_US: (u64, u64) = (2_500_000, 7_500_000);
 
 /// An event that involves several peers and so belongs to no block.
 #[derive(Debug)]
-enum What {
+enum QueuedEvent {
     Dialed { pair: (u32, u32) },
     GivenUp { pair: (u32, u32) },
     Share,
@@ -44,13 +44,13 @@ enum What {
 
 /// All peers and their pending events.
 #[derive(Debug)]
-pub struct Crowd {
+pub struct LargeCluster {
     now_us: u64,
-    queue: Queue<What>,
+    queue: Queue<QueuedEvent>,
     blocks: Vec<Block>,
     /// The number of peers in each block except the last.
     width: usize,
-    dice: Dice,
+    rng: SimRng,
     connections: Connections,
     pub tally: Tally,
     requests: u64,
@@ -60,61 +60,61 @@ pub struct Crowd {
     split_at: Option<u32>,
 }
 
-impl Crowd {
+impl LargeCluster {
     /// Starts all peers from the same ledger. Calls `each` after each peer has started.
-    pub fn new(seed: u64, standing: &Standing, each: impl FnMut(usize)) -> Self {
-        Self::in_blocks(BLOCK, seed, standing, each)
+    pub fn new(seed: u64, initial: &InitialState, each: impl FnMut(usize)) -> Self {
+        Self::in_blocks(BLOCK, seed, initial, each)
     }
 
     /// Like [`LargeCluster::new`], with `width` peers per block.
-    pub fn in_blocks(width: usize, seed: u64, standing: &Standing, mut each: impl FnMut(usize)) -> Self {
-        let mut dice = Dice::new(seed, "crowd");
-        let numbers: Arc<HashMap<PeerId, u32>> = Arc::new(standing.peers.iter().copied().zip(0..).collect());
-        let block = |first| Block::new(seed, first as u32, numbers.clone(), standing.vitals_every_ms);
-        let mut crowd = Self {
+    pub fn in_blocks(width: usize, seed: u64, initial: &InitialState, mut each: impl FnMut(usize)) -> Self {
+        let mut rng = SimRng::new(seed, "crowd");
+        let numbers: Arc<HashMap<PeerId, u32>> = Arc::new(initial.peers.iter().copied().zip(0..).collect());
+        let block = |first| Block::new(seed, first as u32, numbers.clone(), initial.vitals_every_ms);
+        let mut cluster = Self {
             now_us: BEGIN_MS * 1000,
             queue: Queue::default(),
-            blocks: (0..standing.peers.len()).step_by(width).map(block).collect(),
+            blocks: (0..initial.peers.len()).step_by(width).map(block).collect(),
             width,
-            dice: Dice::new(seed, "events"),
+            rng: SimRng::new(seed, "events"),
             connections: Connections::default(),
             tally: Tally::default(),
             requests: 0,
             retired: BTreeSet::new(),
             split_at: None,
         };
-        crowd.queue.push(crowd.now_us + SHARE_US, What::Share);
-        let now = crowd.now();
-        for (at, id) in standing.peers.iter().enumerate() {
+        cluster.queue.push(cluster.now_us + SHARE_US, QueuedEvent::Share);
+        let now = cluster.now();
+        for (at, id) in initial.peers.iter().enumerate() {
             let config = Config {
                 me: *id,
-                cluster: standing.cluster,
-                founding: (at == 0).then_some(standing.nonce),
+                cluster: initial.cluster,
+                founding: (at == 0).then_some(initial.nonce),
                 chain: Vec::new(),
-                seed: dice.number(),
+                seed: rng.number(),
                 minority_hold_ms: Some(60_000),
                 forget_after_ms: FORGET_AFTER_MS,
             };
             // All peers share one parsed copy of the ledger.
-            let (brain, effects) = match crowd.peers().next() {
-                None => Brain::new(config, standing.restored(at), now),
-                Some(Peer { brain, .. }) => brain.beside(config, standing.local(at).to_vec(), now),
+            let (brain, effects) = match cluster.peers().next() {
+                None => Brain::new(config, initial.restored(at), now),
+                Some(Peer { brain, .. }) => brain.beside(config, initial.local(at).to_vec(), now),
             };
             let (wants, linked) = (BTreeSet::new(), BTreeSet::new());
-            let live = standing.running(at).iter().map(|run| (run.claim, run.task.clone())).collect();
-            crowd.block(at as u32).peers.push(Peer { id: *id, brain, armed: None, wants, linked, live });
-            crowd.block(at as u32).perform(at as u32, effects);
-            crowd.begin(at as u32, standing);
+            let live = initial.running(at).iter().map(|run| (run.claim, run.task.clone())).collect();
+            cluster.block(at as u32).peers.push(Peer { id: *id, brain, armed: None, wants, linked, live });
+            cluster.block(at as u32).perform(at as u32, effects);
+            cluster.begin(at as u32, initial);
             each(at);
         }
-        crowd
+        cluster
     }
 
     /// Sends a brain the events that a driver sends at startup.
-    fn begin(&mut self, peer: u32, standing: &Standing) {
+    fn begin(&mut self, peer: u32, initial: &InitialState) {
         let at = peer as usize;
         self.ask(at, Request::Describe(description(at)));
-        for run in standing.running(at) {
+        for run in initial.running(at) {
             let report = TaskReport::Running {
                 image_digest: None,
                 started_at: run.started_at,
@@ -124,7 +124,7 @@ impl Crowd {
             self.block(peer).feed(peer, Event::Task { claim: run.claim, report });
         }
         // Stagger the starts of the daemons.
-        let after_us = self.dice.below(2_000_000);
+        let after_us = self.rng.below(2_000_000);
         self.block(peer).tell(peer, after_us, Event::TasksFound);
     }
 
@@ -204,11 +204,11 @@ impl Crowd {
         while self.now_us < until_us {
             let windows = self.blocks.iter().filter_map(Block::next_us).map(|first_us| first_us + HOP_US - 1);
             let end_us = windows.chain(self.queue.next_us()).fold(until_us, u64::min);
-            side_by_side(&mut self.blocks, &|block| block.run_until(end_us));
+            for_each_parallel(&mut self.blocks, &|block| block.run_until(end_us));
             self.now_us = end_us;
             self.hand_over();
             while let Some((_, what)) = self.queue.pop(end_us) {
-                self.happen(what);
+                self.dispatch(what);
                 self.hand_over();
             }
         }
@@ -217,13 +217,13 @@ impl Crowd {
     /// Handles the output of all blocks: packets, link changes and retirements.
     fn hand_over(&mut self) {
         for at in 0..self.blocks.len() {
-            let Outgoing { mut letters, wants, retired } = std::mem::take(&mut self.blocks[at].outgoing);
-            letters.retain(|letter| !self.is_cut(letter.from, letter.to));
-            for letter in letters {
-                if !letter.is_linked {
-                    self.connections.touch(letter.from, letter.to, self.now_us);
+            let Outgoing { mut packets, wants, retired } = std::mem::take(&mut self.blocks[at].outgoing);
+            packets.retain(|packet| !self.is_cut(packet.from, packet.to));
+            for packet in packets {
+                if !packet.is_linked {
+                    self.connections.touch(packet.from, packet.to, self.now_us);
                 }
-                self.block(letter.to).expect(letter);
+                self.block(packet.to).expect(packet);
             }
             wants.into_iter().for_each(|(peer, wanted)| self.wants(peer, wanted));
             self.retired.extend(retired);
@@ -234,7 +234,7 @@ impl Crowd {
     fn share(&mut self) {
         let mut blocks: Vec<&mut [Peer]> = self.blocks.iter_mut().map(|block| &mut block.peers[..]).collect();
         let Some(first) = blocks.first_mut().and_then(|peers| peers.split_off_first_mut()) else { return };
-        side_by_side(&mut blocks, &|peers| peers.iter_mut().for_each(|peer| peer.brain.share(&first.brain)));
+        for_each_parallel(&mut blocks, &|peers| peers.iter_mut().for_each(|peer| peer.brain.share(&first.brain)));
     }
 
     /// Sends a request to a peer.
@@ -291,8 +291,8 @@ impl Crowd {
         for one in 0..at as u32 {
             let cut: Vec<u32> = self.peer(one).linked.range(at as u32..).copied().collect();
             for other in cut {
-                let at_us = self.now_us + self.dice.between(GIVE_UP_US.0, GIVE_UP_US.1);
-                self.queue.push(at_us, What::GivenUp { pair: (one, other) });
+                let at_us = self.now_us + self.rng.between(LINK_TIMEOUT_US.0, LINK_TIMEOUT_US.1);
+                self.queue.push(at_us, QueuedEvent::GivenUp { pair: (one, other) });
             }
         }
     }
@@ -331,36 +331,36 @@ impl Crowd {
         (wanted.len(), extra)
     }
 
-    fn happen(&mut self, what: What) {
+    fn dispatch(&mut self, what: QueuedEvent) {
         match what {
-            What::Share => {
+            QueuedEvent::Share => {
                 self.share();
                 self.connections.close_idle(self.now_us);
-                self.queue.push(self.now_us + SHARE_US, What::Share);
+                self.queue.push(self.now_us + SHARE_US, QueuedEvent::Share);
             }
-            What::Dialed { pair: (a, b) } => {
+            QueuedEvent::Dialed { pair: (a, b) } => {
                 let wanted = self.peer(a).wants.contains(&b) || self.peer(b).wants.contains(&a);
                 if wanted && self.is_cut(a, b) {
-                    let at_us = self.now_us + self.dice.between(DIAL_AGAIN_US.0, DIAL_AGAIN_US.1);
-                    self.queue.push(at_us, What::Dialed { pair: (a, b) });
+                    let at_us = self.now_us + self.rng.between(DIAL_AGAIN_US.0, DIAL_AGAIN_US.1);
+                    self.queue.push(at_us, QueuedEvent::Dialed { pair: (a, b) });
                 } else if wanted && self.peer_mut(a).linked.insert(b) {
                     self.peer_mut(b).linked.insert(a);
-                    self.tell_link(a, b, true);
-                    self.tell_link(b, a, true);
+                    self.notify_link(a, b, true);
+                    self.notify_link(b, a, true);
                 }
             }
-            What::GivenUp { pair: (a, b) } => {
+            QueuedEvent::GivenUp { pair: (a, b) } => {
                 if self.is_cut(a, b) && self.peer_mut(a).linked.remove(&b) {
                     self.peer_mut(b).linked.remove(&a);
-                    self.tell_link(a, b, false);
-                    self.tell_link(b, a, false);
-                    self.queue.push(self.now_us + DIAL_US, What::Dialed { pair: (a, b) });
+                    self.notify_link(a, b, false);
+                    self.notify_link(b, a, false);
+                    self.queue.push(self.now_us + DIAL_US, QueuedEvent::Dialed { pair: (a, b) });
                 }
             }
         }
     }
 
-    fn tell_link(&mut self, peer: u32, other: u32, up: bool) {
+    fn notify_link(&mut self, peer: u32, other: u32, up: bool) {
         let event = Event::Link { peer: self.peer(other).id, up };
         self.block(peer).feed(peer, event);
     }
@@ -369,7 +369,7 @@ impl Crowd {
         let before = std::mem::replace(&mut self.peer_mut(peer).wants, wanted.clone());
         for other in wanted.difference(&before) {
             if !self.peer(peer).linked.contains(other) {
-                self.queue.push(self.now_us + DIAL_US, What::Dialed { pair: (peer, *other) });
+                self.queue.push(self.now_us + DIAL_US, QueuedEvent::Dialed { pair: (peer, *other) });
             }
         }
         for other in before.difference(&wanted) {
@@ -388,10 +388,14 @@ impl Crowd {
 }
 
 /// Applies `work` to each element, in parallel.
-fn side_by_side<T: Send>(all: &mut [T], work: &(impl Fn(&mut T) + Sync)) {
+fn for_each_parallel<T: Send>(all: &mut [T], work: &(impl Fn(&mut T) + Sync)) {
     if all.len() < 2 {
         return all.iter_mut().for_each(work);
     }
     let (some, others) = all.split_at_mut(all.len() / 2);
-    rayon_core::join(|| side_by_side(some, work), || side_by_side(others, work));
+    rayon_core::join(|| for_each_parallel(some, work), || for_each_parallel(others, work));
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use LargeCluster as Crowd;

@@ -13,12 +13,16 @@ pub mod initial_state;
 pub mod large_cluster;
 pub mod tally;
 
-pub use initial_state::Standing;
-pub use large_cluster::Crowd;
+pub use initial_state::InitialState;
+pub use large_cluster::LargeCluster;
 pub use tally::Tally;
 
 // Names of release 0.1.0.
 #[doc(hidden)]
 pub use initial_state as standing;
 #[doc(hidden)]
+pub use initial_state::InitialState as Standing;
+#[doc(hidden)]
 pub use large_cluster as crowd;
+#[doc(hidden)]
+pub use large_cluster::LargeCluster as Crowd;

@@ -11,8 +11,8 @@ use rialto_protocol::model::{
 
 use super::{App, Workload, cost, service};
 use crate::invariants::{rollout, settles};
-use crate::oracle::Deed;
-use crate::{Dice, World};
+use crate::oracle::AppEdit;
+use crate::{SimRng, World};
 
 /// The maximum number of apps of each kind. Each adds run time.
 const APPS_MAX: usize = 3;
@@ -31,9 +31,9 @@ const BAD: &str = "bad";
 
 /// The kinds of app that a run enables.
 #[derive(Debug)]
-pub(super) struct Variety {
+pub(super) struct AppKinds {
     /// A separate stream, so that runs without these kinds are unaffected.
-    dice: Dice,
+    rng: SimRng,
     schedules: bool,
     changes: bool,
     everywhere: bool,
@@ -52,14 +52,14 @@ pub(super) enum Kind {
     Everywhere,
 }
 
-impl Variety {
+impl AppKinds {
     /// Draws the enabled kinds. Scenarios use none. Schedules need synchronized clocks, because the scheduled times are
     /// otherwise ambiguous.
-    pub fn draw(mut dice: Dice, on: bool, clocks_agree: bool) -> Self {
-        let mut some = |probability: f64| dice.chance(probability) && on;
+    pub fn draw(mut rng: SimRng, on: bool, clocks_agree: bool) -> Self {
+        let mut some = |probability: f64| rng.chance(probability) && on;
         let (schedules, changes) = (some(0.3) && clocks_agree, some(0.3));
         let (everywhere, shapes) = (some(0.2), some(0.4));
-        Self { schedules, changes, everywhere, shapes, versions: 0, dice }
+        Self { schedules, changes, everywhere, shapes, versions: 0, rng }
     }
 
     fn version(&mut self, is_bad: bool) -> String {
@@ -72,12 +72,12 @@ impl Variety {
         if !self.shapes || batch.gang {
             return;
         }
-        let dice = &mut self.dice;
+        let rng = &mut self.rng;
         let ms = batch.command.get(1).and_then(|ms| ms.parse::<u64>().ok()).filter(|_| batch.command[0] == "sleep");
         let least = u64::from(batch.replicas) * ms.unwrap_or(0) / ARRAY_MS_MAX + 1;
-        batch.batch.parallelism = dice.between(least, least + 3) as u32;
-        if batch.restart == Restart::No && dice.chance(0.3) {
-            batch.batch.retries = Some(dice.below(3) as u32);
+        batch.batch.parallelism = rng.between(least, least + 3) as u32;
+        if batch.restart == Restart::No && rng.chance(0.3) {
+            batch.batch.retries = Some(rng.below(3) as u32);
         }
     }
 
@@ -86,13 +86,13 @@ impl Variety {
         if !self.shapes {
             return;
         }
-        let dice = &mut self.dice;
-        if dice.chance(0.5) {
-            let side = ServiceSpec { replicas: dice.between(1, 3) as u32, ..services[1].1.clone() };
+        let rng = &mut self.rng;
+        if rng.chance(0.5) {
+            let side = ServiceSpec { replicas: rng.between(1, 3) as u32, ..services[1].1.clone() };
             services[2].1.depends_on.insert("side".into(), Condition::ServiceCompletedSuccessfully);
             services.push(("side", side));
         }
-        if dice.chance(0.5) {
+        if rng.chance(0.5) {
             services[0].1.command = ["until", "3", "true"].map(String::from).to_vec();
         }
     }
@@ -104,7 +104,7 @@ impl Variety {
             && web.replicas > 0
             // A singleton never starts while no leases can be granted.
             && web.singleton == Singleton::No
-            && self.dice.chance(0.5)
+            && self.rng.chance(0.5)
         {
             side.depends_on.insert(first.to_string(), Condition::ServiceStarted);
         }
@@ -114,18 +114,20 @@ impl Variety {
 impl Workload {
     /// May deploy or update an app of one of these kinds. Returns whether it did.
     pub(super) fn vary(&mut self, world: &mut World) -> bool {
-        let variety = &mut self.variety;
+        let app_kinds = &mut self.app_kinds;
         let able = [
-            (variety.schedules, Kind::Scheduled),
-            (variety.changes, Kind::Rolling),
-            (variety.everywhere, Kind::Everywhere),
+            (app_kinds.schedules, Kind::Scheduled),
+            (app_kinds.changes, Kind::Rolling),
+            (app_kinds.everywhere, Kind::Everywhere),
         ];
         let able: Vec<Kind> = able.into_iter().filter(|(on, _)| *on).map(|(_, kind)| kind).collect();
-        let Some(kind) = variety.dice.pick(&able).copied().filter(|_| variety.dice.chance(SHARE)) else { return false };
+        let Some(kind) = app_kinds.rng.pick(&able).copied().filter(|_| app_kinds.rng.chance(SHARE)) else {
+            return false;
+        };
         let of: Vec<String> =
             self.apps.iter().filter(|(_, app)| app.kind == kind).map(|(name, _)| name.clone()).collect();
-        let is_new = of.is_empty() || of.len() < APPS_MAX && self.variety.dice.chance(0.3);
-        match (kind, self.variety.dice.pick(&of).cloned()) {
+        let is_new = of.is_empty() || of.len() < APPS_MAX && self.app_kinds.rng.chance(0.3);
+        match (kind, self.app_kinds.rng.pick(&of).cloned()) {
             (Kind::Scheduled, _) if is_new => self.deploy_scheduled(world),
             (Kind::Rolling, _) if is_new => self.deploy_rolling(world),
             (Kind::Rolling, Some(app)) => self.roll(world, &app),
@@ -136,17 +138,17 @@ impl Workload {
     }
 
     fn deploy_scheduled(&mut self, world: &mut World) {
-        let dice = &mut self.variety.dice;
-        let catch_up = if dice.chance(0.6) { CatchUp::All } else { CatchUp::Last };
-        let overlap = match dice.below(10) {
+        let rng = &mut self.app_kinds.rng;
+        let catch_up = if rng.chance(0.6) { CatchUp::All } else { CatchUp::Last };
+        let overlap = match rng.below(10) {
             0..6 => Overlap::Allow,
             6..8 => Overlap::Forbid,
             _ => Overlap::Replace,
         };
-        let cron = format!("*/{} * * * * *", [4, 5, 10][dice.below(3) as usize]);
-        let ms = dice.between(10, 1_000).to_string();
+        let cron = format!("*/{} * * * * *", [4, 5, 10][rng.below(3) as usize]);
+        let ms = rng.between(10, 1_000).to_string();
         let schedule = Schedule { cron, catch_up, overlap, ..Schedule::default() };
-        let mut job = service(if dice.chance(0.2) { 2 } else { 1 }, &["sleep", &ms]);
+        let mut job = service(if rng.chance(0.2) { 2 } else { 1 }, &["sleep", &ms]);
         job.reservations = Resources::of(SMALL_MILLIS, 1 << 20);
         (job.restart, job.schedule) = (Restart::No, Some(schedule));
         self.deploy_kind(world, "cron", ("job", job), Kind::Scheduled);
@@ -160,12 +162,12 @@ impl Workload {
     }
 
     fn deploy_rolling(&mut self, world: &mut World) {
-        let version = self.variety.version(false);
-        let dice = &mut self.variety.dice;
-        let mut web = service(dice.between(2, 6) as u32, &["version"]);
+        let version = self.app_kinds.version(false);
+        let rng = &mut self.app_kinds.rng;
+        let mut web = service(rng.between(2, 6) as u32, &["version"]);
         web.environment.insert(VERSION.into(), version);
-        web.drain_ms = Some(0).filter(|_| dice.chance(0.7));
-        web.rollout = policy(dice);
+        web.drain_ms = Some(0).filter(|_| rng.chance(0.7));
+        web.rollout = policy(rng);
         self.deploy_kind(world, "roll", ("web", web), Kind::Rolling);
     }
 
@@ -190,9 +192,9 @@ impl Workload {
     fn roll(&mut self, world: &mut World, name: &str) {
         let Some(app) = self.apps.get(name).filter(|app| !app.removed).cloned() else { return };
         let Some(home) = app.home.filter(|home| world.machines[*home].answers()) else { return };
-        if self.variety.dice.chance(0.4) {
+        if self.app_kinds.rng.chance(0.4) {
             let words = [OrderWord::Promote, OrderWord::Promote, OrderWord::Pause, OrderWord::Resume, OrderWord::Back];
-            let word = words[self.variety.dice.below(words.len() as u64) as usize];
+            let word = words[self.app_kinds.rng.below(words.len() as u64) as usize];
             // A failed rollout is never resumed, because it would not end.
             let is_bad = version_of(&app.spec).is_some_and(|version| version.ends_with(BAD));
             let word = if is_bad && word == OrderWord::Resume { OrderWord::Back } else { word };
@@ -202,12 +204,12 @@ impl Workload {
             let (author, app) = ("somebody".to_string(), name.to_string());
             return self.demand(world, home, |change| Request::Rollout { change, author, app, service: None, word });
         }
-        let is_bad = can_fail(&app.spec) && self.is_as_wanted(world, name, &app) && self.variety.dice.chance(0.4);
-        let version = self.variety.version(is_bad);
+        let is_bad = can_fail(&app.spec) && self.is_as_wanted(world, name, &app) && self.app_kinds.rng.chance(0.4);
+        let version = self.app_kinds.version(is_bad);
         let Some(app) = self.apps.get_mut(name) else { return };
         set_version(&mut app.spec, version);
-        let deed = Deed::Deploy(app.spec.clone());
-        self.wish(world, name, deed, None);
+        let deed = AppEdit::Deploy(app.spec.clone());
+        self.submit(world, name, deed, None);
     }
 
     /// Whether all tasks run the last deployed version, so that a working version exists for a rollback.
@@ -226,7 +228,7 @@ impl Workload {
         if self.apps.get(name).is_none_or(|app| app.kind != Kind::Rolling) {
             return;
         }
-        let version = self.variety.version(false);
+        let version = self.app_kinds.version(false);
         if let Some(app) = self.apps.get_mut(name) {
             set_version(&mut app.spec, version);
         }
@@ -254,22 +256,22 @@ impl Workload {
 
     /// Returns the spec with a new version, and whether that version fails.
     pub fn changed(&mut self, spec: &AppSpec) -> (AppSpec, bool) {
-        let is_bad = can_fail(spec) && self.variety.dice.chance(0.3);
+        let is_bad = can_fail(spec) && self.app_kinds.rng.chance(0.3);
         let mut spec = spec.clone();
-        let version = self.variety.version(is_bad);
+        let version = self.app_kinds.version(is_bad);
         set_version(&mut spec, version);
         (spec, is_bad)
     }
 }
 
 /// Draws any rollout policy that an app file can express.
-fn policy(dice: &mut Dice) -> RolloutPolicy {
+fn policy(rng: &mut SimRng) -> RolloutPolicy {
     let mut pace = || Pace {
-        parallelism: dice.below(4) as u32,
-        delay_ms: if dice.chance(0.3) { dice.between(100, 1_500) } else { 0 },
-        order: if dice.chance(0.4) { Sequence::StartFirst } else { Sequence::StopFirst },
-        monitor_ms: dice.between(300, 2_000),
-        failure_action: match dice.below(3) {
+        parallelism: rng.below(4) as u32,
+        delay_ms: if rng.chance(0.3) { rng.between(100, 1_500) } else { 0 },
+        order: if rng.chance(0.4) { Sequence::StartFirst } else { Sequence::StopFirst },
+        monitor_ms: rng.between(300, 2_000),
+        failure_action: match rng.below(3) {
             0 => FailureAction::Pause,
             1 => FailureAction::Continue,
             _ => FailureAction::Rollback,
@@ -277,8 +279,8 @@ fn policy(dice: &mut Dice) -> RolloutPolicy {
         max_failure_ppm: 0,
     };
     let (update, rollback) = (pace(), pace());
-    let (says, says_back) = (dice.chance(0.85), dice.chance(0.3));
-    let canary = if dice.chance(0.25) { dice.between(1, 2) as u32 } else { 0 };
+    let (says, says_back) = (rng.chance(0.85), rng.chance(0.3));
+    let canary = if rng.chance(0.25) { rng.between(1, 2) as u32 } else { 0 };
     RolloutPolicy {
         update: Some(update).filter(|_| says),
         rollback: Some(rollback).filter(|_| says && says_back),

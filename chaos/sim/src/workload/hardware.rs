@@ -8,7 +8,7 @@ use rialto_protocol::model::{Resources, Restart, ServiceSpec};
 use super::app_kinds::SMALL_MILLIS;
 use super::{Workload, service};
 use crate::machine::Machine;
-use crate::{Dice, World};
+use crate::{SimRng, World};
 
 /// The number of such tasks that fit on an equipped machine. Each task uses at most one GPU and one unit of each other
 /// resource, so fragmentation cannot block one. The workload never exceeds the total, so all tasks must run in the end.
@@ -26,15 +26,15 @@ const SHARE: f64 = 0.2;
 #[derive(Debug)]
 pub(super) struct Hardware {
     /// A separate stream, so that runs without special hardware are unaffected.
-    dice: Dice,
+    rng: SimRng,
     on: bool,
     /// The unrequested task slots on machines that survive the run.
     places: u64,
 }
 
 impl Hardware {
-    pub fn draw(mut dice: Dice, able: bool) -> Self {
-        Self { on: dice.chance(0.2) && able, places: 0, dice }
+    pub fn draw(mut rng: SimRng, able: bool) -> Self {
+        Self { on: rng.chance(0.2) && able, places: 0, rng }
     }
 
     fn install(&mut self, machines: &mut [Machine], spoilt: &[usize]) {
@@ -42,7 +42,7 @@ impl Hardware {
             return;
         }
         for (at, machine) in machines.iter_mut().enumerate() {
-            if !self.dice.chance(0.6) {
+            if !self.rng.chance(0.6) {
                 continue;
             }
             let capacity = &mut machine.capacity;
@@ -57,27 +57,27 @@ impl Hardware {
     /// Draws a service for the special hardware. Returns `None` if this action is of another kind or all slots are
     /// taken.
     fn wanted(&mut self) -> Option<ServiceSpec> {
-        let Self { dice, places, .. } = self;
-        if *places == 0 || !dice.chance(SHARE) {
+        let Self { rng, places, .. } = self;
+        if *places == 0 || !rng.chance(SHARE) {
             return None;
         }
-        let replicas = dice.between(1, REPLICAS_MAX.min(*places));
+        let replicas = rng.between(1, REPLICAS_MAX.min(*places));
         *places -= replicas;
-        let ms = dice.between(10, 20_000).to_string();
-        let mut work = match dice.chance(0.3) {
+        let ms = rng.between(10, 20_000).to_string();
+        let mut work = match rng.chance(0.3) {
             true => ServiceSpec { restart: Restart::No, ..service(replicas as u32, &["sleep", &ms]) },
             false => service(replicas as u32, &["forever"]),
         };
         // While machines are down, some tasks preempt others.
-        work.priority = if dice.chance(0.5) { PREEMPTS_BY } else { 0 };
+        work.priority = if rng.chance(0.5) { PREEMPTS_BY } else { 0 };
         let mut need = Resources::of(SMALL_MILLIS, 1 << 20);
-        match dice.below(3) {
+        match rng.below(3) {
             0 => need.set(GPUS, 1),
-            1 => need.set(GPU_SHARE, dice.between(1, GPU_WHOLE)),
+            1 => need.set(GPU_SHARE, rng.between(1, GPU_WHOLE)),
             _ => {}
         }
         for (name, part) in [(DISK_BYTES, PART_BYTES), (LICENCE, 1)] {
-            if dice.chance(0.5) {
+            if rng.chance(0.5) {
                 need.set(name, part);
             }
         }

@@ -4,15 +4,15 @@
 
 use rialto_protocol::model::{Placement, ServiceSpec};
 
-use crate::Dice;
+use crate::SimRng;
 
 /// A priority that is at least ten higher may preempt. A smaller difference only affects the queue order.
 const PRIORITIES: [i32; 5] = [-5, 3, 9, 20, 50];
 
 #[derive(Debug)]
-pub(super) struct Orders {
+pub(super) struct PlacementOptions {
     /// A separate stream, so that the rest of the workload is the same with or without these options.
-    dice: Dice,
+    rng: SimRng,
     /// Whether this run uses placement options.
     on: bool,
     /// Whether every machine has much more capacity than the workload needs.
@@ -21,9 +21,9 @@ pub(super) struct Orders {
     machines: u32,
 }
 
-impl Orders {
-    pub fn draw(mut dice: Dice, machines: usize, roomy: bool) -> Self {
-        Self { on: dice.chance(0.5), dice, roomy, machines: machines as u32 }
+impl PlacementOptions {
+    pub fn draw(mut rng: SimRng, machines: usize, roomy: bool) -> Self {
+        Self { on: rng.chance(0.5), rng, roomy, machines: machines as u32 }
     }
 
     /// Gives a service the highest priority, so that it is never preempted.
@@ -38,20 +38,20 @@ impl Orders {
         if !self.on {
             return true;
         }
-        let dice = &mut self.dice;
-        services.iter_mut().for_each(|(_, service)| rank(dice, service));
+        let rng = &mut self.rng;
+        services.iter_mut().for_each(|(_, service)| rank(rng, service));
         let Some((_, web)) = services.first_mut() else { return true };
-        if dice.chance(0.3) {
+        if rng.chance(0.3) {
             web.placement = Placement { spread: vec!["rack".into()], ..Placement::default() };
         }
-        let most = dice.between(1, 3) as u32;
-        if dice.chance(0.2) {
+        let most = rng.between(1, 3) as u32;
+        if rng.chance(0.2) {
             web.placement.max_per_machine = most;
             web.replicas = web.replicas.min((most * self.machines / 2).max(1));
             return false;
         }
         let third = self.machines / 3;
-        if services.len() > 1 && self.roomy && third > 0 && dice.chance(0.5) {
+        if services.len() > 1 && self.roomy && third > 0 && rng.chance(0.5) {
             services.iter_mut().for_each(|(_, service)| service.replicas = service.replicas.min(third));
             services[0].1.placement.apart_from = vec![services[1].0.into()];
             return false;
@@ -62,9 +62,9 @@ impl Orders {
     /// Draws a batch's priority and whether it is a gang.
     pub fn of_batch(&mut self, batch: &mut ServiceSpec) {
         if self.on {
-            let dice = &mut self.dice;
-            rank(dice, batch);
-            batch.gang = dice.chance(0.4);
+            let rng = &mut self.rng;
+            rank(rng, batch);
+            batch.gang = rng.chance(0.4);
             if batch.gang {
                 // At least this much capacity is always free at once.
                 batch.replicas = batch.replicas.min(self.machines);
@@ -73,8 +73,8 @@ impl Orders {
     }
 }
 
-fn rank(dice: &mut Dice, service: &mut ServiceSpec) {
-    if dice.chance(0.5) {
-        service.priority = *dice.pick(&PRIORITIES).unwrap_or(&0);
+fn rank(rng: &mut SimRng, service: &mut ServiceSpec) {
+    if rng.chance(0.5) {
+        service.priority = *rng.pick(&PRIORITIES).unwrap_or(&0);
     }
 }

@@ -2,7 +2,7 @@
 //! retry. In the end exactly the desired tasks run, and no capacity stays reserved for others.
 
 use rialto_protocol::wire::Message;
-use rialto_sim::test_cluster::{Town, service};
+use rialto_sim::test_cluster::{TestCluster, service};
 
 const MACHINES: usize = 4;
 /// The number of desired tasks. `ROOM` is the number that fit on one machine.
@@ -16,56 +16,57 @@ const ANSWER: Word = |message| matches!(message, Message::Verdict(_));
 
 /// Returns a cluster with an app whose tasks are about to be awarded, and its steward. The client uses another machine,
 /// so the request survives the steward.
-fn about_to_award(seed: u64) -> (Town, usize) {
-    let mut town = Town::new(seed, MACHINES);
-    town.deploy("shop", vec![("web", service(0, 1_000))]);
-    town.run(6_000);
-    let steward = town.steward("shop");
-    town.at = usize::from(steward == 0);
-    town.scale("shop", WANTED as u32);
-    (town, steward)
+fn about_to_award(seed: u64) -> (TestCluster, usize) {
+    let mut cluster = TestCluster::new(seed, MACHINES);
+    cluster.deploy("shop", vec![("web", service(0, 1_000))]);
+    cluster.run(6_000);
+    let steward = cluster.steward("shop");
+    cluster.at = usize::from(steward == 0);
+    cluster.scale("shop", WANTED as u32);
+    (cluster, steward)
 }
 
 /// Asserts that each task runs once and that all remaining capacity is usable.
-fn comes_right(mut town: Town, seed: u64, machines: usize) {
-    let is_whole = |town: &Town| town.running("shop") == WANTED && town.all().get("shop") == Some(&WANTED);
-    town.wait("the tasks", 60_000, is_whole);
-    town.run(10_000);
-    assert!(is_whole(&town), "SEED={seed}: {:?}", town.by_machine("shop"));
-    let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
+fn comes_right(mut cluster: TestCluster, seed: u64, machines: usize) {
+    let is_whole =
+        |cluster: &TestCluster| cluster.running("shop") == WANTED && cluster.all().get("shop") == Some(&WANTED);
+    cluster.wait("the tasks", 60_000, is_whole);
+    cluster.run(10_000);
+    assert!(is_whole(&cluster), "SEED={seed}: {:?}", cluster.by_machine("shop"));
+    let live = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let slots: std::collections::BTreeSet<&str> = live.map(|one| one.spec.task.slot.as_str()).collect();
     assert_eq!(slots.len(), WANTED, "SEED={seed}: a task runs twice");
     let rest = machines * ROOM - WANTED;
-    town.deploy("rest", vec![("web", service(rest as u32, 1_000))]);
-    town.wait("the remaining capacity", 2_000, |town| town.running("rest") == rest);
+    cluster.deploy("rest", vec![("web", service(rest as u32, 1_000))]);
+    cluster.wait("the remaining capacity", 2_000, |cluster| cluster.running("rest") == rest);
 }
 
-fn made(town: &Town) -> usize {
-    town.world.promises.history.all().map(|(_, runs)| runs.len()).sum()
+fn made(cluster: &TestCluster) -> usize {
+    cluster.world.promises.history.all().map(|(_, runs)| runs.len()).sum()
 }
 
 #[test]
 fn a_lost_award_is_sent_again() {
     for seed in 1..=5 {
-        let (mut town, steward) = about_to_award(seed);
-        let (from, _) = town.lose(ASK);
+        let (mut cluster, steward) = about_to_award(seed);
+        let (from, _) = cluster.lose(ASK);
         assert_eq!(from, steward);
-        town.wait("all of them", 2_000, |town| town.running("shop") == WANTED);
-        assert_eq!(made(&town), WANTED, "SEED={seed}");
-        comes_right(town, seed, MACHINES);
+        cluster.wait("all of them", 2_000, |cluster| cluster.running("shop") == WANTED);
+        assert_eq!(made(&cluster), WANTED, "SEED={seed}");
+        comes_right(cluster, seed, MACHINES);
     }
 }
 
 #[test]
 fn a_lost_award_response_causes_no_duplicate() {
     for seed in 1..=5 {
-        let (mut town, steward) = about_to_award(seed);
-        let (_, to) = town.lose(ANSWER);
+        let (mut cluster, steward) = about_to_award(seed);
+        let (_, to) = cluster.lose(ANSWER);
         assert_eq!(to, steward);
-        town.wait("all of them", 2_000, |town| town.running("shop") == WANTED);
-        town.run(10_000);
-        assert_eq!(made(&town), WANTED, "SEED={seed}");
-        comes_right(town, seed, MACHINES);
+        cluster.wait("all of them", 2_000, |cluster| cluster.running("shop") == WANTED);
+        cluster.run(10_000);
+        assert_eq!(made(&cluster), WANTED, "SEED={seed}");
+        comes_right(cluster, seed, MACHINES);
     }
 }
 
@@ -73,10 +74,10 @@ fn a_lost_award_response_causes_no_duplicate() {
 fn the_next_steward_recovers_an_award_of_a_dead_steward() {
     for seed in 1..=5 {
         for lost in [ASK, ANSWER] {
-            let (mut town, steward) = about_to_award(seed);
-            town.lose(lost);
-            town.world.crash(steward, true);
-            comes_right(town, seed, MACHINES - 1);
+            let (mut cluster, steward) = about_to_award(seed);
+            cluster.lose(lost);
+            cluster.world.crash(steward, true);
+            comes_right(cluster, seed, MACHINES - 1);
         }
     }
 }
@@ -85,12 +86,12 @@ fn the_next_steward_recovers_an_award_of_a_dead_steward() {
 fn a_task_awarded_to_a_dead_machine_runs_elsewhere() {
     for seed in 1..=5 {
         for lost in [ASK, ANSWER] {
-            let (mut town, steward) = about_to_award(seed);
-            let (from, to) = town.lose(lost);
+            let (mut cluster, steward) = about_to_award(seed);
+            let (from, to) = cluster.lose(lost);
             let machine = if from == steward { to } else { from };
-            town.at = (0..MACHINES).find(|at| *at != machine).expect("there are others");
-            town.world.crash(machine, true);
-            comes_right(town, seed, MACHINES - 1);
+            cluster.at = (0..MACHINES).find(|at| *at != machine).expect("there are others");
+            cluster.world.crash(machine, true);
+            comes_right(cluster, seed, MACHINES - 1);
         }
     }
 }
@@ -99,13 +100,13 @@ fn a_task_awarded_to_a_dead_machine_runs_elsewhere() {
 fn a_restarted_machine_keeps_only_the_awards_that_it_accepted() {
     for seed in 1..=5 {
         for (lost, power) in [(ASK, false), (ASK, true), (ANSWER, false), (ANSWER, true)] {
-            let (mut town, steward) = about_to_award(seed);
-            let (from, to) = town.lose(lost);
+            let (mut cluster, steward) = about_to_award(seed);
+            let (from, to) = cluster.lose(lost);
             let machine = if from == steward { to } else { from };
-            town.world.crash(machine, power);
-            town.run(500);
-            town.world.start(machine);
-            comes_right(town, seed, MACHINES);
+            cluster.world.crash(machine, power);
+            cluster.run(500);
+            cluster.world.start(machine);
+            comes_right(cluster, seed, MACHINES);
         }
     }
 }

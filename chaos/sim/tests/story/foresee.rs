@@ -9,9 +9,9 @@ use rialto_protocol::model::{AppSpec, Overlap, Resources, Restart, Schedule, Ser
 use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;
-use rialto_sim::foresee::{ForeseeError, Newcomers, Outlook, Questions, foresee};
+use rialto_sim::foresee::{Forecast, ForeseeError, NewMachines, WhatIf, foresee};
 use rialto_sim::size::large_cluster::WALL_MS;
-use rialto_sim::size::{Crowd, Standing};
+use rialto_sim::size::{InitialState, LargeCluster};
 
 const GIB: u64 = 1 << 30;
 
@@ -77,12 +77,12 @@ fn snapshot(world: &World, at: usize) -> Snapshot {
     Snapshot::from_bytes(&taken.to_bytes()).unwrap()
 }
 
-fn moved(outlook: &Outlook) -> BTreeSet<String> {
-    outlook.moves.iter().map(|one| one.task.clone()).collect()
+fn moved(forecast: &Forecast) -> BTreeSet<String> {
+    forecast.moves.iter().map(|one| one.task.clone()).collect()
 }
 
-fn lose(machine: &str) -> Questions {
-    Questions { lose: vec![machine.into()], seed: 1, ..Default::default() }
+fn lose(machine: &str) -> WhatIf {
+    WhatIf { lose: vec![machine.into()], seed: 1, ..Default::default() }
 }
 
 #[test]
@@ -93,10 +93,10 @@ fn the_forecast_of_a_loss_matches_the_outcome() {
         deploy(&mut world, "shop", &app(&[("web", service(10, 1)), ("db", service(3, 2))]));
         let (before, none) = placed(&world, 0);
         assert_eq!((before.len(), none.len()), (13, 0), "SEED={seed}");
-        let outlook = foresee(&snapshot(&world, 1), &lose("m3")).unwrap();
-        assert_eq!(outlook.under_way, [], "SEED={seed}");
-        assert_eq!((outlook.machines, &outlook.lost[..]), (5, &["m3".to_string()][..]));
-        assert!(outlook.moves.iter().all(|one| one.from.as_deref() == Some("m3")), "{:?}", outlook.moves);
+        let forecast = foresee(&snapshot(&world, 1), &lose("m3")).unwrap();
+        assert_eq!(forecast.under_way, [], "SEED={seed}");
+        assert_eq!((forecast.machines, &forecast.lost[..]), (5, &["m3".to_string()][..]));
+        assert!(forecast.moves.iter().all(|one| one.from.as_deref() == Some("m3")), "{:?}", forecast.moves);
 
         world.crash(3, true);
         world.machines[3].dead = true;
@@ -106,12 +106,12 @@ fn the_forecast_of_a_loss_matches_the_outcome() {
         let lost: BTreeSet<String> =
             before.iter().filter(|(_, at)| *at == "m3").map(|(task, _)| task.clone()).collect();
         assert!(!lost.is_empty());
-        assert_eq!(moved(&outlook), lost, "SEED={seed}");
-        let waits: BTreeSet<String> = outlook.waiting.iter().cloned().collect();
+        assert_eq!(moved(&forecast), lost, "SEED={seed}");
+        let waits: BTreeSet<String> = forecast.waiting.iter().cloned().collect();
         // Which of two competing tasks is placed first is random, but the number of pending tasks is not.
         assert_eq!(waits.len(), waiting.len(), "SEED={seed}: {waits:?} {waiting:?}");
-        assert_eq!(outlook.unmoved, after.iter().filter(|(task, at)| before.get(*task) == Some(at)).count());
-        let settled = outlook.settled_ms.unwrap();
+        assert_eq!(forecast.unmoved, after.iter().filter(|(task, at)| before.get(*task) == Some(at)).count());
+        let settled = forecast.settled_ms.unwrap();
         assert!((2_000..20_000).contains(&settled), "SEED={seed}: {settled} ms");
     }
 }
@@ -121,13 +121,13 @@ fn a_forecast_is_deterministic() {
     let mut world = cluster(7, &[4, 4, 4]);
     deploy(&mut world, "shop", &app(&[("web", service(6, 1))]));
     let taken = snapshot(&world, 0);
-    let questions = Questions {
-        add: vec![Newcomers { count: 2, like: "m1".into() }],
+    let what_if = WhatIf {
+        add: vec![NewMachines { count: 2, like: "m1".into() }],
         deploy: vec![("blog".into(), app(&[("page", service(4, 2))]))],
         ..lose("m2")
     };
-    let once = foresee(&taken, &questions).unwrap();
-    assert_eq!(once, foresee(&taken, &questions).unwrap());
+    let once = foresee(&taken, &what_if).unwrap();
+    assert_eq!(once, foresee(&taken, &what_if).unwrap());
     assert_eq!(once.added, ["m1-like-1", "m1-like-2"]);
     assert_eq!(once.waiting, Vec::<String>::new(), "{once:#?}");
     let pages = once.moves.iter().filter(|one| one.task.starts_with("blog.page.") && one.from.is_none());
@@ -141,10 +141,10 @@ fn pending_tasks_are_reported_with_the_reasons_of_explain() {
     let mut world = cluster(3, &[4, 4, 8]);
     deploy(&mut world, "shop", &app(&[("web", service(3, 1))]));
     let big = app(&[("big", service(2, 6))]);
-    let outlook = foresee(&snapshot(&world, 2), &Questions { deploy: vec![("job".into(), big)], ..Default::default() });
-    let outlook = outlook.unwrap();
-    assert_eq!(outlook.waiting, ["job.big.2"]);
-    let told = &outlook.why[0].services[0];
+    let forecast = foresee(&snapshot(&world, 2), &WhatIf { deploy: vec![("job".into(), big)], ..Default::default() });
+    let forecast = forecast.unwrap();
+    assert_eq!(forecast.waiting, ["job.big.2"]);
+    let told = &forecast.why[0].services[0];
     let rows: Vec<(&str, &str, Vec<&str>)> = told
         .machines
         .iter()
@@ -153,15 +153,15 @@ fn pending_tasks_are_reported_with_the_reasons_of_explain() {
     let small = "too small: needs 6 GiB of memory, has at most 4 GiB";
     let full = "not enough memory: needs 6 GiB, at most 1 GiB free";
     assert_eq!(rows, [("too-small", small, vec!["m0", "m1"]), ("full", full, vec!["m2"])]);
-    assert!(outlook.why[0].by_steward);
+    assert!(forecast.why[0].by_steward);
 
     // With another large machine, no task is pending.
-    let questions = Questions {
+    let what_if = WhatIf {
         deploy: vec![("job".into(), app(&[("big", service(2, 6))]))],
-        add: vec![Newcomers { count: 1, like: "m2".into() }],
+        add: vec![NewMachines { count: 1, like: "m2".into() }],
         ..Default::default()
     };
-    assert_eq!(foresee(&snapshot(&world, 2), &questions).unwrap().waiting, Vec::<String>::new());
+    assert_eq!(foresee(&snapshot(&world, 2), &what_if).unwrap().waiting, Vec::<String>::new());
 }
 
 #[test]
@@ -170,9 +170,9 @@ fn a_pending_gang_reports_how_many_tasks_fit_on_each_machine() {
     let mut world = cluster(3, &[5, 5, 9]);
     deploy(&mut world, "shop", &app(&[("web", service(1, 1))]));
     let gang = app(&[("work", ServiceSpec { gang: true, ..service(10, 2) })]);
-    let questions = Questions { deploy: vec![("job".into(), gang)], ..Default::default() };
-    let outlook = foresee(&snapshot(&world, 0), &questions).unwrap();
-    let told = &outlook.why[0].services[0];
+    let what_if = WhatIf { deploy: vec![("job".into(), gang)], ..Default::default() };
+    let forecast = foresee(&snapshot(&world, 0), &what_if).unwrap();
+    let told = &forecast.why[0].services[0];
     let why: Vec<_> = told.machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
     let room = ["has room for 2 of 10, and all start together", "has room for 4 of 10, and all start together"];
     assert_eq!(why, [(room[0], 2), (room[1], 1)]);
@@ -184,10 +184,10 @@ fn a_pending_gang_reports_how_many_tasks_fit_on_each_machine() {
 fn the_forecast_includes_the_hold_of_a_minority() {
     let mut world = cluster(5, &[8, 8, 8]);
     deploy(&mut world, "shop", &app(&[("web", service(3, 1))]));
-    let questions = Questions { lose: vec!["m1".into(), "m2".into()], seed: 1, ..Default::default() };
-    let outlook = foresee(&snapshot(&world, 0), &questions).unwrap();
-    assert_eq!(outlook.waiting, Vec::<String>::new());
-    assert!(outlook.settled_ms.unwrap() > 60_000, "the mass-failure guard holds replacements first: {outlook:?}");
+    let what_if = WhatIf { lose: vec!["m1".into(), "m2".into()], seed: 1, ..Default::default() };
+    let forecast = foresee(&snapshot(&world, 0), &what_if).unwrap();
+    assert_eq!(forecast.waiting, Vec::<String>::new());
+    assert!(forecast.settled_ms.unwrap() > 60_000, "the mass-failure guard holds replacements first: {forecast:?}");
 }
 
 #[test]
@@ -196,13 +196,13 @@ fn a_strict_singleton_is_foreseen_to_wait_where_too_few_voters_are_left() {
     deploy(&mut world, "shop", &app(&[("db", ServiceSpec { singleton: Singleton::Strict, ..service(1, 1) })]));
     let taken = snapshot(&world, 0);
     let at = placed(&world, 0).0["shop.db.1"].clone();
-    let outlook = foresee(&taken, &lose(&at)).unwrap();
-    assert!(outlook.waiting.is_empty() && moved(&outlook).contains("shop.db.1"), "two of three vote: {outlook:?}");
+    let forecast = foresee(&taken, &lose(&at)).unwrap();
+    assert!(forecast.waiting.is_empty() && moved(&forecast).contains("shop.db.1"), "two of three vote: {forecast:?}");
     // The result is the same wherever the singleton ran.
     for left in ["m0", "m1", "m2"] {
         let lose = ["m0", "m1", "m2"].into_iter().filter(|machine| *machine != left).map(String::from).collect();
-        let outlook = foresee(&taken, &Questions { lose, seed: 1, ..Default::default() }).unwrap();
-        assert_eq!(outlook.waiting, ["shop.db.1"], "{left} is left: {outlook:?}");
+        let forecast = foresee(&taken, &WhatIf { lose, seed: 1, ..Default::default() }).unwrap();
+        assert_eq!(forecast.waiting, ["shop.db.1"], "{left} is left: {forecast:?}");
     }
 }
 
@@ -215,18 +215,18 @@ fn a_strict_singleton_is_foreseen_to_wait_where_voters_are_down_already() {
     (0..5).filter(|at| *at != holder).take(2).for_each(|at| world.crash(at, true));
     let end = world.now_ms() + 80_000;
     world.run_until(end);
-    let outlook = foresee(&snapshot(&world, holder), &lose(&name)).unwrap();
-    assert_eq!(outlook.waiting, ["shop.db.1"], "two of five would be left: {outlook:?}");
+    let forecast = foresee(&snapshot(&world, holder), &lose(&name)).unwrap();
+    assert_eq!(forecast.waiting, ["shop.db.1"], "two of five would be left: {forecast:?}");
 
     // The forecast comes true, and nothing moves afterwards.
     world.crash(holder, true);
     let end = world.now_ms() + 60_000;
     world.run_until(end);
     let left = world.machines.iter().position(|machine| machine.is_up()).unwrap();
-    let outlook = foresee(&snapshot(&world, left), &Questions { seed: 1, ..Default::default() }).unwrap();
-    assert_eq!(outlook.under_way, []);
-    assert_eq!(outlook.moves, []);
-    assert_eq!(outlook.waiting, ["shop.db.1"], "{outlook:?}");
+    let forecast = foresee(&snapshot(&world, left), &WhatIf { seed: 1, ..Default::default() }).unwrap();
+    assert_eq!(forecast.under_way, []);
+    assert_eq!(forecast.moves, []);
+    assert_eq!(forecast.waiting, ["shop.db.1"], "{forecast:?}");
 }
 
 #[test]
@@ -237,9 +237,9 @@ fn tasks_with_an_isolation_timeout_are_foreseen_to_stop_on_the_last_machine() {
     let taken = snapshot(&world, 0);
     for left in ["m0", "m1", "m2"] {
         let lose = ["m0", "m1", "m2"].into_iter().filter(|machine| *machine != left).map(String::from).collect();
-        let outlook = foresee(&taken, &Questions { lose, seed: 1, ..Default::default() }).unwrap();
-        assert_eq!(outlook.waiting, ["shop.wary.1", "shop.wary.2", "shop.wary.3"], "{left} is left: {outlook:?}");
-        assert!(outlook.settled_ms.unwrap() > 120_000, "{left} is left: {outlook:?}");
+        let forecast = foresee(&taken, &WhatIf { lose, seed: 1, ..Default::default() }).unwrap();
+        assert_eq!(forecast.waiting, ["shop.wary.1", "shop.wary.2", "shop.wary.3"], "{left} is left: {forecast:?}");
+        assert!(forecast.settled_ms.unwrap() > 120_000, "{left} is left: {forecast:?}");
     }
 }
 
@@ -248,9 +248,9 @@ fn tasks_with_a_replacement_delay_are_foreseen_to_be_replaced() {
     let mut world = cluster(23, &[8, 8, 8]);
     let patient = ServiceSpec { lost_after_ms: Some(90_000), ..service(6, 1) };
     deploy(&mut world, "shop", &app(&[("web", patient)]));
-    let outlook = foresee(&snapshot(&world, 0), &lose("m1")).unwrap();
-    assert_eq!(outlook.waiting, Vec::<String>::new());
-    assert!(outlook.settled_ms.unwrap() > 90_000, "{outlook:?}");
+    let forecast = foresee(&snapshot(&world, 0), &lose("m1")).unwrap();
+    assert_eq!(forecast.waiting, Vec::<String>::new());
+    assert!(forecast.settled_ms.unwrap() > 90_000, "{forecast:?}");
 }
 
 #[test]
@@ -267,24 +267,24 @@ fn later_scheduled_runs_are_left_out() {
         // The next run is due before any simulated change applies.
         until(&mut world, |world| (22_000..24_000).contains(&(world.wall_ms() % 30_000)));
         let taken = snapshot(&world, 0);
-        let outlook = foresee(&taken, &Questions { seed: 1, ..Default::default() }).unwrap();
-        assert_eq!((outlook.under_way, outlook.moves, outlook.settled_ms), (vec![], vec![], None), "{overlap:?}");
+        let forecast = foresee(&taken, &WhatIf { seed: 1, ..Default::default() }).unwrap();
+        assert_eq!((forecast.under_way, forecast.moves, forecast.settled_ms), (vec![], vec![], None), "{overlap:?}");
 
         // Scheduled runs use no capacity, including those of a newly deployed app.
         let big = app(&[("big", service(2, 6))]);
         let deploy = vec![("late".into(), app(&[("report", report)])), ("job".into(), big)];
-        let outlook = foresee(&taken, &Questions { deploy, seed: 1, ..Default::default() }).unwrap();
-        assert_eq!(outlook.waiting, Vec::<String>::new(), "{overlap:?}");
-        assert_eq!(moved(&outlook), BTreeSet::from(["job.big.1", "job.big.2"].map(String::from)), "{overlap:?}");
+        let forecast = foresee(&taken, &WhatIf { deploy, seed: 1, ..Default::default() }).unwrap();
+        assert_eq!(forecast.waiting, Vec::<String>::new(), "{overlap:?}");
+        assert_eq!(moved(&forecast), BTreeSet::from(["job.big.1", "job.big.2"].map(String::from)), "{overlap:?}");
 
         // The run that was active is lost like any other task.
         let (before, _) = placed(&world, 0);
         let (_, machine) = before.iter().find(|(task, _)| task.starts_with("shop.report.")).unwrap();
         let lost: BTreeSet<String> =
             before.iter().filter(|(_, at)| *at == machine).map(|(task, _)| task.clone()).collect();
-        let outlook = foresee(&taken, &lose(machine)).unwrap();
-        assert_eq!(moved(&outlook), lost, "{overlap:?}");
-        assert!(outlook.moves.iter().all(|one| one.to.is_some()) && outlook.settled_ms.is_some(), "{outlook:?}");
+        let forecast = foresee(&taken, &lose(machine)).unwrap();
+        assert_eq!(moved(&forecast), lost, "{overlap:?}");
+        assert!(forecast.moves.iter().all(|one| one.to.is_some()) && forecast.settled_ms.is_some(), "{forecast:?}");
     }
 }
 
@@ -297,9 +297,9 @@ fn a_machine_that_is_down_already_is_left_alone() {
     let end = world.now_ms() + 40_000;
     world.run_until(end);
     let taken = snapshot(&world, 0);
-    let outlook = foresee(&taken, &lose("m2")).unwrap();
-    assert_eq!(outlook.under_way, []);
-    assert!(outlook.moves.iter().all(|one| one.from.as_deref() == Some("m2")), "{:?}", outlook.moves);
+    let forecast = foresee(&taken, &lose("m2")).unwrap();
+    assert_eq!(forecast.under_way, []);
+    assert!(forecast.moves.iter().all(|one| one.from.as_deref() == Some("m2")), "{:?}", forecast.moves);
     assert_eq!(foresee(&taken, &lose("m3")), Err(ForeseeError::Down("m3".into())));
 }
 
@@ -307,17 +307,17 @@ fn a_machine_that_is_down_already_is_left_alone() {
 fn invalid_changes_are_rejected() {
     let world = cluster(13, &[4, 4, 4]);
     let taken = snapshot(&world, 0);
-    let add = |count, like: &str| Questions { add: vec![Newcomers { count, like: like.into() }], ..Default::default() };
-    let all = Questions { lose: ["m0", "m1", "m2"].map(String::from).into(), ..Default::default() };
+    let add = |count, like: &str| WhatIf { add: vec![NewMachines { count, like: like.into() }], ..Default::default() };
+    let all = WhatIf { lose: ["m0", "m1", "m2"].map(String::from).into(), ..Default::default() };
     let many = app(&[("web", ServiceSpec { replicas: 50_000, ..service(1, 1) })]);
-    for (questions, error) in [
+    for (what_if, error) in [
         (lose("m9"), ForeseeError::NoMachine("m9".into(), "m0, m1, m2".into())),
         (add(1, ""), ForeseeError::NoMachine("".into(), "m0, m1, m2".into())),
         (add(9_000, "m1"), ForeseeError::TooManyMachines(9_003)),
         (all, ForeseeError::NobodyLeft("m0, m1, m2".into())),
-        (Questions { deploy: vec![("a".into(), many)], ..Default::default() }, ForeseeError::TooManyTasks(50_000)),
+        (WhatIf { deploy: vec![("a".into(), many)], ..Default::default() }, ForeseeError::TooManyTasks(50_000)),
     ] {
-        match (foresee(&taken, &questions).unwrap_err(), error) {
+        match (foresee(&taken, &what_if).unwrap_err(), error) {
             // The names are ordered by peer ID.
             (ForeseeError::NoMachine(name, _), ForeseeError::NoMachine(wanted, _)) => assert_eq!(name, wanted),
             (found, wanted) => assert_eq!(found, wanted),
@@ -332,33 +332,33 @@ fn fifty_machines_are_foreseen() {
     let mut world = cluster(17, &[8; 50]);
     deploy(&mut world, "shop", &app(&[("web", service(200, 1))]));
     let began = std::time::Instant::now();
-    let outlook = foresee(&snapshot(&world, 9), &lose("m7")).unwrap();
-    println!("50 machines: {:?} for {} ms of simulated time", began.elapsed(), outlook.simulated_ms);
-    assert_eq!(outlook.waiting, Vec::<String>::new());
+    let forecast = foresee(&snapshot(&world, 9), &lose("m7")).unwrap();
+    println!("50 machines: {:?} for {} ms of simulated time", began.elapsed(), forecast.simulated_ms);
+    assert_eq!(forecast.waiting, Vec::<String>::new());
     let there = placed(&world, 0).0.into_values().filter(|machine| machine == "m7").count();
-    assert_eq!(outlook.moves.len(), there, "{:?}", outlook.moves);
+    assert_eq!(forecast.moves.len(), there, "{:?}", forecast.moves);
 }
 
 /// Times the forecast for the loss of three machines in a large cluster.
 fn many(machines: usize, tasks: usize) {
-    let mut crowd = Crowd::new(1, &Standing::new(1, machines, tasks, WALL_MS), |_| {});
-    crowd.run_for(3_000);
-    let view = crowd.brain(5).view(crowd.now());
+    let mut cluster = LargeCluster::new(1, &InitialState::new(1, machines, tasks, WALL_MS), |_| {});
+    cluster.run_for(3_000);
+    let view = cluster.brain(5).view(cluster.now());
     let lose: Vec<String> = view.machines().into_iter().take(3).map(|machine| machine.name).collect();
     let rows = view.tasks(&TaskFilter::default());
     let lost = rows.iter().filter(|row| row.machine.as_ref().is_some_and(|machine| lose.contains(machine))).count();
     let taken = view.snapshot();
-    drop(crowd);
+    drop(cluster);
     let began = std::time::Instant::now();
-    let outlook = foresee(&taken, &Questions { lose, seed: 1, ..Default::default() }).unwrap();
+    let forecast = foresee(&taken, &WhatIf { lose, seed: 1, ..Default::default() }).unwrap();
     println!(
         "{machines} machines, {tasks} tasks: {:.1} s for {:.1} s of simulated time",
         began.elapsed().as_secs_f64(),
-        outlook.simulated_ms as f64 / 1000.0
+        forecast.simulated_ms as f64 / 1000.0
     );
-    assert_eq!((outlook.machines, outlook.waiting.len()), (machines, 0));
+    assert_eq!((forecast.machines, forecast.waiting.len()), (machines, 0));
     assert!(lost > 0);
-    assert_eq!(outlook.moves.len(), lost, "{:?}", outlook.moves);
+    assert_eq!(forecast.moves.len(), lost, "{:?}", forecast.moves);
 }
 
 #[test]

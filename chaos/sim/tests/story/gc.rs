@@ -4,25 +4,25 @@ use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::{AppSpec, Resources, Restart, ServiceSpec};
-use rialto_protocol::plant::Plant as Brained;
+use rialto_protocol::plant::Plant as BrainBug;
 use rialto_sim::invariants::{convergence, settles};
-use rialto_sim::network::Weather;
-use rialto_sim::{Plant, World};
+use rialto_sim::network::NetworkConditions;
+use rialto_sim::{InjectedBug, World};
 
 const RUNS: u8 = 40;
 
 /// A cluster with a short retention period.
-struct Town(World);
+struct TestCluster(World);
 
-impl Town {
+impl TestCluster {
     fn new(seed: u64, machines: usize) -> Self {
-        Self::planted(seed, machines, None)
+        Self::with_bug(seed, machines, None)
     }
 
-    fn planted(seed: u64, machines: usize, plant: Option<Brained>) -> Self {
+    fn with_bug(seed: u64, machines: usize, plant: Option<BrainBug>) -> Self {
         let mut world = World::new(seed, machines);
-        world.plant = plant.map(Plant::Brain);
-        world.network.weather = Weather::FAIR;
+        world.plant = plant.map(InjectedBug::Brain);
+        world.network.weather = NetworkConditions::FAIR;
         world.forget_after_ms = 8_000;
         world.gather();
         Self(world)
@@ -83,121 +83,122 @@ fn generation(world: &World, at: usize, app: &str) -> Option<u32> {
 
 #[test]
 fn runs_are_purged_entirely_and_a_removed_app_leaves_only_its_removal() {
-    let mut town = Town::new(1, 4);
-    town.deploy(0, 200, "shop", false);
+    let mut cluster = TestCluster::new(1, 4);
+    cluster.deploy(0, 200, "shop", false);
     for number in 0..RUNS {
-        town.deploy(usize::from(number) % 3, number, &format!("run-{number}"), true);
+        cluster.deploy(usize::from(number) % 3, number, &format!("run-{number}"), true);
     }
     // Retry on another peer before gossip can have reached it.
-    town.deploy(1, 0, "run-0", true);
-    town.wait("all have run", 60_000, |world| made(world) == usize::from(RUNS) + 1);
-    town.wait("all know", 20_000, convergence::agree);
+    cluster.deploy(1, 0, "run-0", true);
+    cluster.wait("all have run", 60_000, |world| made(world) == usize::from(RUNS) + 1);
+    cluster.wait("all know", 20_000, convergence::agree);
 
     // One machine goes down with all records on its disk.
-    town.0.crash(3, true);
-    town.remove(1, 201, "shop");
-    town.0.run_until(town.0.now_ms() + 120_000);
-    let before = made(&town.0);
-    assert!(changes(&town.0, 3) > usize::from(RUNS), "the down machine still has all changes");
-    assert!(changes(&town.0, 0) < changes(&town.0, 3), "the others have begun to purge");
-    town.0.start(3);
-    town.wait("all peers purge the removed apps", 240_000, |world| (0..4).all(|at| changes(world, at) == 1));
-    town.wait("all agree", 20_000, convergence::agree);
-    assert_eq!(made(&town.0), before, "nothing ran again");
+    cluster.0.crash(3, true);
+    cluster.remove(1, 201, "shop");
+    cluster.0.run_until(cluster.0.now_ms() + 120_000);
+    let before = made(&cluster.0);
+    assert!(changes(&cluster.0, 3) > usize::from(RUNS), "the down machine still has all changes");
+    assert!(changes(&cluster.0, 0) < changes(&cluster.0, 3), "the others have begun to purge");
+    cluster.0.start(3);
+    cluster.wait("all peers purge the removed apps", 240_000, |world| (0..4).all(|at| changes(world, at) == 1));
+    cluster.wait("all agree", 20_000, convergence::agree);
+    assert_eq!(made(&cluster.0), before, "nothing ran again");
 
     // A restart restores nothing either, and a new app of the same name gets a new generation.
-    (0..4).for_each(|at| town.0.crash(at, false));
-    (0..4).for_each(|at| town.0.start(at));
-    town.wait("all see each other", 60_000, |world| {
+    (0..4).for_each(|at| cluster.0.crash(at, false));
+    (0..4).for_each(|at| cluster.0.start(at));
+    cluster.wait("all see each other", 60_000, |world| {
         (0..4).all(|at| settles::look(world, at).is_some_and(|view| view.members_seen() == 4))
     });
-    assert!((0..4).all(|at| settles::look(&town.0, at).is_some_and(|view| view.apps().is_empty())));
-    town.deploy(3, 202, "shop", false);
-    town.wait("there is a new shop", 20_000, |world| (0..4).all(|at| generation(world, at, "shop") == Some(2)));
+    assert!((0..4).all(|at| settles::look(&cluster.0, at).is_some_and(|view| view.apps().is_empty())));
+    cluster.deploy(3, 202, "shop", false);
+    cluster.wait("there is a new shop", 20_000, |world| (0..4).all(|at| generation(world, at, "shop") == Some(2)));
 }
 
 /// A partitioned side keeps running and editing an app that the other side removed. After the heal, those edits are
 /// purged too.
 #[test]
 fn concurrent_edits_of_a_removed_app_are_purged_too() {
-    let mut town = Town::new(2, 5);
-    town.deploy(0, 1, "shop", false);
-    town.deploy(1, 2, "job", true);
-    town.wait("both run", 30_000, |world| made(world) >= 2);
-    town.wait("all know", 20_000, convergence::agree);
+    let mut cluster = TestCluster::new(2, 5);
+    cluster.deploy(0, 1, "shop", false);
+    cluster.deploy(1, 2, "job", true);
+    cluster.wait("both run", 30_000, |world| made(world) >= 2);
+    cluster.wait("all know", 20_000, convergence::agree);
     let sides: Vec<(usize, usize)> = (0..3).flat_map(|one| (3..5).map(move |other| (one, other))).collect();
     for (one, other) in &sides {
-        town.0.network.cut(*one, *other);
-        town.0.network.cut(*other, *one);
+        cluster.0.network.cut(*one, *other);
+        cluster.0.network.cut(*other, *one);
     }
-    town.0.notice_cuts();
-    town.remove(0, 3, "shop");
-    town.remove(0, 4, "job");
+    cluster.0.notice_cuts();
+    cluster.remove(0, 3, "shop");
+    cluster.remove(0, 4, "job");
     let (author, app) = ("somebody".to_string(), "shop".to_string());
     let request = Request::Scale { change: ChangeId([5; 16]), author, app, service: None, replicas: 3 };
-    town.0.ask(4, 5, request);
-    town.0.run_until(town.0.now_ms() + 150_000);
-    assert_eq!(generation(&town.0, 4, "shop"), Some(1), "one side knows nothing of the removal");
-    assert_eq!(generation(&town.0, 0, "shop"), None);
-    town.0.network.mend_all();
-    town.wait("one removal is left", 120_000, |world| (0..5).all(|at| changes(world, at) == 1));
-    town.wait("all agree", 20_000, convergence::agree);
+    cluster.0.ask(4, 5, request);
+    cluster.0.run_until(cluster.0.now_ms() + 150_000);
+    assert_eq!(generation(&cluster.0, 4, "shop"), Some(1), "one side knows nothing of the removal");
+    assert_eq!(generation(&cluster.0, 0, "shop"), None);
+    cluster.0.network.mend_all();
+    cluster.wait("one removal is left", 120_000, |world| (0..5).all(|at| changes(world, at) == 1));
+    cluster.wait("all agree", 20_000, convergence::agree);
     let runs = |world: &World| world.machines.iter().map(|machine| machine.executor.live.len()).sum::<usize>();
-    town.wait("nothing runs", 20_000, |world| runs(world) == 0);
+    cluster.wait("nothing runs", 20_000, |world| runs(world) == 0);
 }
 
 /// A machine with a rolled-back disk reuses sequence numbers, and a peer that was down accepts them as the originals.
 /// Its purge records must not make any peer drop the earlier records with the same numbers.
 #[test]
 fn a_rolled_back_disk_cannot_purge_records_that_it_does_not_know() {
-    let mut town = Town::new(3, 5);
-    town.0.run_until(town.0.now_ms() + 5_000);
-    town.0.take_snapshot(0);
-    town.0.crash(4, true);
-    town.deploy(0, 1, "shop", false);
-    town.wait("the others know the shop", 20_000, |world| (0..4).all(|at| generation(world, at, "shop") == Some(1)));
-    assert!(town.0.put_back(0));
+    let mut cluster = TestCluster::new(3, 5);
+    cluster.0.run_until(cluster.0.now_ms() + 5_000);
+    cluster.0.take_snapshot(0);
+    cluster.0.crash(4, true);
+    cluster.deploy(0, 1, "shop", false);
+    cluster.wait("the others know the shop", 20_000, |world| (0..4).all(|at| generation(world, at, "shop") == Some(1)));
+    assert!(cluster.0.put_back(0));
     for (one, other) in [0, 4].into_iter().flat_map(|one| (1..4).map(move |other| (one, other))) {
-        town.0.network.cut(one, other);
-        town.0.network.cut(other, one);
+        cluster.0.network.cut(one, other);
+        cluster.0.network.cut(other, one);
     }
-    town.0.notice_cuts();
-    town.0.start(0);
-    town.0.start(4);
+    cluster.0.notice_cuts();
+    cluster.0.start(0);
+    cluster.0.start(4);
     for number in 2..6 {
         let app = format!("idea-{number}");
-        town.deploy(0, number, &app, false);
-        town.wait("both know it", 20_000, |world| [0, 4].iter().all(|at| generation(world, *at, &app).is_some()));
-        town.remove(0, 100 + number, &app);
+        cluster.deploy(0, number, &app, false);
+        cluster.wait("both know it", 20_000, |world| [0, 4].iter().all(|at| generation(world, *at, &app).is_some()));
+        cluster.remove(0, 100 + number, &app);
     }
-    town.0.run_until(town.0.now_ms() + 60_000);
-    assert_eq!(generation(&town.0, 4, "shop"), None, "that side never received the app");
-    town.0.crash(0, true);
-    town.0.network.mend_all();
-    town.0.run_until(town.0.now_ms() + 60_000);
-    let knows = |at| (generation(&town.0, at, "shop"), settles::look(&town.0, at).map(|view| view.members_seen()));
+    cluster.0.run_until(cluster.0.now_ms() + 60_000);
+    assert_eq!(generation(&cluster.0, 4, "shop"), None, "that side never received the app");
+    cluster.0.crash(0, true);
+    cluster.0.network.mend_all();
+    cluster.0.run_until(cluster.0.now_ms() + 60_000);
+    let knows =
+        |at| (generation(&cluster.0, at, "shop"), settles::look(&cluster.0, at).map(|view| view.members_seen()));
     assert_eq!([1, 2, 3, 4].map(knows), [(Some(1), Some(4)); 4]);
 }
 
 /// A peer that does not understand purge records would restore everything.
 #[test]
 fn nothing_is_purged_while_a_machine_runs_an_older_protocol() {
-    let mut town = Town::planted(4, 4, Some(Brained::EarlierVersion));
+    let mut cluster = TestCluster::with_bug(4, 4, Some(BrainBug::EarlierVersion));
     // Daemons that start from now on run the current version. The last machine is upgraded later.
-    town.0.plant = None;
-    let upgrade = |town: &mut Town, at: usize| {
-        town.0.crash(at, false);
-        town.0.start(at);
+    cluster.0.plant = None;
+    let upgrade = |cluster: &mut TestCluster, at: usize| {
+        cluster.0.crash(at, false);
+        cluster.0.start(at);
     };
-    (0..3).for_each(|at| upgrade(&mut town, at));
-    town.wait("all agree", 60_000, convergence::agree);
-    town.deploy(0, 1, "shop", false);
-    town.wait("it runs", 30_000, |world| made(world) == 1);
-    town.wait("all know", 20_000, convergence::agree);
-    town.remove(1, 2, "shop");
-    town.0.run_until(town.0.now_ms() + 120_000);
-    assert_eq!([0, 1, 2, 3].map(|at| (generation(&town.0, at, "shop"), changes(&town.0, at))), [(None, 2); 4]);
-    upgrade(&mut town, 3);
-    town.wait("all peers purge the removed apps", 120_000, |world| (0..4).all(|at| changes(world, at) == 1));
-    town.wait("all agree", 20_000, convergence::agree);
+    (0..3).for_each(|at| upgrade(&mut cluster, at));
+    cluster.wait("all agree", 60_000, convergence::agree);
+    cluster.deploy(0, 1, "shop", false);
+    cluster.wait("it runs", 30_000, |world| made(world) == 1);
+    cluster.wait("all know", 20_000, convergence::agree);
+    cluster.remove(1, 2, "shop");
+    cluster.0.run_until(cluster.0.now_ms() + 120_000);
+    assert_eq!([0, 1, 2, 3].map(|at| (generation(&cluster.0, at, "shop"), changes(&cluster.0, at))), [(None, 2); 4]);
+    upgrade(&mut cluster, 3);
+    cluster.wait("all peers purge the removed apps", 120_000, |world| (0..4).all(|at| changes(world, at) == 1));
+    cluster.wait("all agree", 20_000, convergence::agree);
 }

@@ -10,32 +10,32 @@ use rialto_protocol::model::{
     AppSpec, Batch, CatchUp, Condition, Dependencies, FailureAction, Mode, OrderWord, Overlap, Pace, Resources,
     Restart, RolloutPolicy, Schedule, Sequence, ServiceSpec,
 };
-use rialto_protocol::plant::Plant as Brained;
+use rialto_protocol::plant::Plant as BrainBug;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::executor::{PULLED, Phase};
 use rialto_sim::invariants::{cron, rollout};
-use rialto_sim::network::Weather;
-use rialto_sim::{Plant, World};
+use rialto_sim::network::NetworkConditions;
+use rialto_sim::{InjectedBug, World};
 
 /// A formed cluster with a client on its first running machine.
-struct Town {
+struct TestCluster {
     world: World,
     asked: u64,
 }
 
-impl Town {
+impl TestCluster {
     fn new(seed: u64, machines: usize) -> Self {
-        Self::planted(seed, machines, None)
+        Self::with_bug(seed, machines, None)
     }
 
-    fn planted(seed: u64, machines: usize, plant: Option<Brained>) -> Self {
+    fn with_bug(seed: u64, machines: usize, plant: Option<BrainBug>) -> Self {
         let mut world = World::new(seed, machines);
-        world.plant = plant.map(Plant::Brain);
-        world.network.weather = Weather::FAIR;
+        world.plant = plant.map(InjectedBug::Brain);
+        world.network.weather = NetworkConditions::FAIR;
         world.gather();
-        let mut town = Self { world, asked: 0 };
-        town.run(5_000);
-        town
+        let mut cluster = Self { world, asked: 0 };
+        cluster.run(5_000);
+        cluster
     }
 
     fn view(&self, at: usize) -> Option<View<'_>> {
@@ -78,7 +78,7 @@ impl Town {
         assert_eq!(self.world.promises.violations(), [], "at {} ms", self.world.now_ms());
     }
 
-    fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&Town) -> bool) -> u64 {
+    fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&TestCluster) -> bool) -> u64 {
         let began = self.world.now_ms();
         while !is_so(self) {
             assert!(self.world.now_ms() < began + within_ms, "{what}: not within {within_ms} ms: {:?}", self.all());
@@ -152,81 +152,81 @@ fn after(names: &[&str]) -> Dependencies {
 
 #[test]
 fn an_array_respects_its_parallelism_and_runs_each_task_once() {
-    let mut town = Town::new(1, 3);
+    let mut cluster = TestCluster::new(1, 3);
     let array = ServiceSpec { batch: Batch { parallelism: 4, ..Batch::default() }, ..batch(30, &["sleep", "400"]) };
-    town.deploy("load", vec![("work", array)]);
+    cluster.deploy("load", vec![("work", array)]);
     let mut most = 0;
-    while town.ended("load", "work") < 30 {
-        assert!(town.world.now_ms() < 120_000, "{:?}", town.all());
-        town.run(20);
-        most = most.max(town.running("load", "work"));
+    while cluster.ended("load", "work") < 30 {
+        assert!(cluster.world.now_ms() < 120_000, "{:?}", cluster.all());
+        cluster.run(20);
+        most = most.max(cluster.running("load", "work"));
     }
     assert_eq!(most, 4);
-    assert!(town.runs("load", "work").values().all(|count| *count == 1));
-    let spec = town.world.promises.history.all().next().map(|(task, _)| task.slot.clone());
+    assert!(cluster.runs("load", "work").values().all(|count| *count == 1));
+    let spec = cluster.world.promises.history.all().next().map(|(task, _)| task.slot.clone());
     assert!(spec.is_some());
 }
 
 #[test]
 fn a_batch_that_is_deployed_again_runs_again() {
-    let mut town = Town::new(16, 3);
+    let mut cluster = TestCluster::new(16, 3);
     // The third version equals the first, whose run and outcome are still recorded.
     for (before, version) in ["1", "2", "1"].into_iter().enumerate() {
         let environment = [("VERSION".to_string(), version.to_string())].into();
         let work = ServiceSpec { environment, ..batch(1, &["sleep", "200"]) };
-        town.deploy("load", vec![("work", work)]);
-        let ran = |town: &Town| town.runs("load", "work").get("1").copied().unwrap_or(0);
-        town.wait("another run", 20_000, |town| ran(town) == before + 1);
-        town.run(10_000);
-        assert_eq!((ran(&town), town.of_version(version)), (before + 1, 0));
+        cluster.deploy("load", vec![("work", work)]);
+        let ran = |cluster: &TestCluster| cluster.runs("load", "work").get("1").copied().unwrap_or(0);
+        cluster.wait("another run", 20_000, |cluster| ran(cluster) == before + 1);
+        cluster.run(10_000);
+        assert_eq!((ran(&cluster), cluster.of_version(version)), (before + 1, 0));
     }
 }
 
 #[test]
 fn retries_are_limited_and_a_missed_deadline_is_a_failure() {
-    let mut town = Town::new(2, 3);
+    let mut cluster = TestCluster::new(2, 3);
     let retried = ServiceSpec { batch: Batch { retries: Some(2), ..Batch::default() }, ..batch(1, &["fail", "3"]) };
     let late = Batch { retries: Some(1), deadline_ms: Some(700), ..Batch::default() };
     let overdue = ServiceSpec { batch: late, ..batch(1, &["forever"]) };
-    town.deploy("load", vec![("fails", retried), ("hangs", overdue)]);
-    town.run(20_000);
-    assert_eq!(town.runs("load", "fails")["1"], 3);
-    assert_eq!(town.runs("load", "hangs")["1"], 2);
+    cluster.deploy("load", vec![("fails", retried), ("hangs", overdue)]);
+    cluster.run(20_000);
+    assert_eq!(cluster.runs("load", "fails")["1"], 3);
+    assert_eq!(cluster.runs("load", "hangs")["1"], 2);
     let codes: BTreeSet<Option<i32>> =
-        town.reader().tasks(&TaskFilter::default()).iter().map(|row| row.exit_code).collect();
+        cluster.reader().tasks(&TaskFilter::default()).iter().map(|row| row.exit_code).collect();
     assert_eq!(codes, BTreeSet::from([Some(3), Some(124)]));
     // The failure is final, even under a new steward.
-    let steward = town.steward("load");
-    town.world.crash(steward, true);
-    town.run(40_000);
-    assert_eq!((town.runs("load", "fails")["1"], town.runs("load", "hangs")["1"]), (3, 2));
+    let steward = cluster.steward("load");
+    cluster.world.crash(steward, true);
+    cluster.run(40_000);
+    assert_eq!((cluster.runs("load", "fails")["1"], cluster.runs("load", "hangs")["1"]), (3, 2));
 }
 
 #[test]
 fn a_graph_goes_on_under_the_next_steward() {
-    let mut town = Town::new(3, 5);
+    let mut cluster = TestCluster::new(3, 5);
     let services = vec![
         ("extract", batch(1, &["sleep", "1000"])),
         ("transform", ServiceSpec { depends_on: after(&["extract"]), ..batch(8, &["sleep", "6000"]) }),
         ("load", ServiceSpec { depends_on: after(&["transform"]), ..batch(1, &["sleep", "500"]) }),
     ];
-    town.deploy("pipeline", services);
-    town.wait("the transforms", 20_000, |town| town.running("pipeline", "transform") == 8);
-    let steward = town.steward("pipeline");
-    town.world.crash(steward, true);
-    town.wait("the load", 120_000, |town| town.ended("pipeline", "load") == 1);
-    town.run(2_000);
+    cluster.deploy("pipeline", services);
+    cluster.wait("the transforms", 20_000, |cluster| cluster.running("pipeline", "transform") == 8);
+    let steward = cluster.steward("pipeline");
+    cluster.world.crash(steward, true);
+    cluster.wait("the load", 120_000, |cluster| cluster.ended("pipeline", "load") == 1);
+    cluster.run(2_000);
 }
 
 #[test]
 fn a_graph_waits_for_a_failed_dependency_and_explains_it() {
-    let mut town = Town::new(4, 3);
+    let mut cluster = TestCluster::new(4, 3);
     let load = ServiceSpec { depends_on: after(&["extract"]), ..batch(1, &["true"]) };
-    town.deploy("pipeline", vec![("extract", batch(1, &["fail", "3"])), ("load", load)]);
-    town.run(8_000);
-    assert!(town.runs("pipeline", "load").is_empty());
+    cluster.deploy("pipeline", vec![("extract", batch(1, &["fail", "3"])), ("load", load)]);
+    cluster.run(8_000);
+    assert!(cluster.runs("pipeline", "load").is_empty());
     let told = (0..3).filter_map(|at| {
-        let view = town.view(at)?;
+        let view = cluster.view(at)?;
         let explained = view.explain(&rialto_protocol::explain::Subject::of("pipeline.load")).ok()?;
         explained.services[0].tasks.first().map(|task| task.why.clone())
     });
@@ -237,7 +237,7 @@ fn a_graph_waits_for_a_failed_dependency_and_explains_it() {
 /// Ten layers of ten services with ten tasks each. Each service depends on two of the previous layer.
 #[test]
 fn a_graph_of_a_thousand_tasks_costs_little() {
-    let mut town = Town::new(5, 3);
+    let mut cluster = TestCluster::new(5, 3);
     let name = |layer: u32, at: u32| format!("s{layer}-{at}");
     let mut services = BTreeMap::new();
     for layer in 0..10 {
@@ -248,16 +248,17 @@ fn a_graph_of_a_thousand_tasks_costs_little() {
         }
     }
     let spec = AppSpec { services, single_run: false };
-    town.world.promises.graph.expect("dag", &spec);
+    cluster.world.promises.graph.expect("dag", &spec);
     let began = cpu_ms();
-    town.ask(|change, author| Request::Deploy { change, author, app: "dag".into(), spec });
-    let done =
-        |town: &Town| town.world.promises.history.all().filter(|(task, _)| task.app.name == "dag").count() == 1_000;
-    let took = town.wait("the last layer", 120_000, done);
-    town.run(3_000);
+    cluster.ask(|change, author| Request::Deploy { change, author, app: "dag".into(), spec });
+    let done = |cluster: &TestCluster| {
+        cluster.world.promises.history.all().filter(|(task, _)| task.app.name == "dag").count() == 1_000
+    };
+    let took = cluster.wait("the last layer", 120_000, done);
+    cluster.run(3_000);
     let spent = cpu_ms() - began;
     println!("1000 tasks in ten layers: {took} ms of simulated time, {spent} ms of CPU time for three peers");
-    assert!(town.world.promises.history.all().all(|(_, runs)| runs.len() == 1));
+    assert!(cluster.world.promises.history.all().all(|(_, runs)| runs.len() == 1));
     // The limit is generous, because shared machines are slower. The printed value is the measurement.
     assert!(spent < 3_000, "{spent} ms for 1000 tasks");
 }
@@ -270,59 +271,59 @@ fn cpu_ms() -> u64 {
 
 #[test]
 fn a_global_service_runs_on_each_machine_including_new_ones() {
-    let mut town = Town::new(6, 4);
+    let mut cluster = TestCluster::new(6, 4);
     // The last machine leaves, and joins again later with an empty disk.
     let agent = ServiceSpec { mode: Mode::Global, ..service(1, &["forever"]) };
-    town.deploy("agent", vec![("a", agent.clone())]);
-    let each = |town: &Town, wanted: usize| {
+    cluster.deploy("agent", vec![("a", agent.clone())]);
+    let each = |cluster: &TestCluster, wanted: usize| {
         let on = |machine: &rialto_sim::machine::Machine| machine.executor.of_app("agent");
-        let counts: Vec<usize> = town.world.machines.iter().map(on).collect();
+        let counts: Vec<usize> = cluster.world.machines.iter().map(on).collect();
         counts.iter().all(|count| *count <= 1) && counts.iter().sum::<usize>() == wanted
     };
-    town.wait("one on each", 10_000, |town| each(town, 4));
-    town.world.crash(3, true);
-    town.run(20_000);
-    assert!(each(&town, 3), "{:?}", town.all());
-    town.world.start(3);
-    town.wait("one on the machine that came back", 30_000, |town| each(town, 4));
-    let scale = |town: &mut Town, replicas| {
-        town.ask(|change, author| Request::Scale { change, author, app: "agent".into(), service: None, replicas });
+    cluster.wait("one on each", 10_000, |cluster| each(cluster, 4));
+    cluster.world.crash(3, true);
+    cluster.run(20_000);
+    assert!(each(&cluster, 3), "{:?}", cluster.all());
+    cluster.world.start(3);
+    cluster.wait("one on the machine that came back", 30_000, |cluster| each(cluster, 4));
+    let scale = |cluster: &mut TestCluster, replicas| {
+        cluster.ask(|change, author| Request::Scale { change, author, app: "agent".into(), service: None, replicas });
     };
-    scale(&mut town, 0);
-    town.wait("it is stopped everywhere", 10_000, |town| each(town, 0));
-    scale(&mut town, 1);
-    town.wait("it is back", 10_000, |town| each(town, 4));
+    scale(&mut cluster, 0);
+    cluster.wait("it is stopped everywhere", 10_000, |cluster| each(cluster, 0));
+    scale(&mut cluster, 1);
+    cluster.wait("it is back", 10_000, |cluster| each(cluster, 4));
     let changed = ServiceSpec { environment: BTreeMap::from([("VERSION".into(), "2".into())]), ..agent };
-    town.deploy("agent", vec![("a", changed)]);
-    town.wait("all changed", 60_000, |town| town.of_version("2") == 4 && each(town, 4));
+    cluster.deploy("agent", vec![("a", changed)]);
+    cluster.wait("all changed", 60_000, |cluster| cluster.of_version("2") == 4 && each(cluster, 4));
 }
 
 #[test]
 fn machines_of_one_name_have_a_task_each_and_keep_it() {
-    let mut town = Town::new(6, 3);
-    town.deploy("agent", vec![("a", ServiceSpec { mode: Mode::Global, ..service(1, &["forever"]) })]);
-    let on = |town: &Town| -> Vec<Vec<String>> {
+    let mut cluster = TestCluster::new(6, 3);
+    cluster.deploy("agent", vec![("a", ServiceSpec { mode: Mode::Global, ..service(1, &["forever"]) })]);
+    let on = |cluster: &TestCluster| -> Vec<Vec<String>> {
         let of = |machine: &rialto_sim::machine::Machine| {
             let live = machine.executor.live.values().filter(|one| one.phase == Phase::Running);
             live.map(|one| one.spec.task.slot.clone()).collect()
         };
-        town.world.machines.iter().map(of).collect()
+        cluster.world.machines.iter().map(of).collect()
     };
-    town.wait("one on each", 10_000, |town| on(town).iter().all(|slots| slots.len() == 1));
+    cluster.wait("one on each", 10_000, |cluster| on(cluster).iter().all(|slots| slots.len() == 1));
     // Each machine in turn restarts with another's name, regardless of which has the lower peer ID.
     for (renamed, to) in [(0, 1), (2, 1)] {
         let name = format!("m{to}");
-        let description = Description { name: name.clone(), ..town.world.machines[renamed].description() };
-        town.world.machines[renamed].own = Some(description);
-        town.world.crash(renamed, false);
-        town.world.start(renamed);
-        let apart = format!("{name}-{}", &town.world.machines[renamed].id.hex()[..6]);
-        town.wait("the namesake has its own", 60_000, |town| on(town)[renamed] == [apart.as_str()]);
-        town.run(20_000);
-        assert_eq!(on(&town)[to], [name]);
-        assert!(on(&town).iter().all(|slots| slots.len() == 1), "{:?}", on(&town));
+        let description = Description { name: name.clone(), ..cluster.world.machines[renamed].description() };
+        cluster.world.machines[renamed].own = Some(description);
+        cluster.world.crash(renamed, false);
+        cluster.world.start(renamed);
+        let apart = format!("{name}-{}", &cluster.world.machines[renamed].id.hex()[..6]);
+        cluster.wait("the namesake has its own", 60_000, |cluster| on(cluster)[renamed] == [apart.as_str()]);
+        cluster.run(20_000);
+        assert_eq!(on(&cluster)[to], [name]);
+        assert!(on(&cluster).iter().all(|slots| slots.len() == 1), "{:?}", on(&cluster));
     }
-    let runs = town.world.promises.history.all().filter(|(task, _)| task.slot == "m1");
+    let runs = cluster.world.promises.history.all().filter(|(task, _)| task.slot == "m1");
     assert_eq!(runs.map(|(_, runs)| runs.len()).sum::<usize>(), 1, "its task was not disturbed");
 }
 
@@ -332,72 +333,72 @@ fn every_5_s(catch_up: CatchUp, overlap: Overlap) -> Schedule {
 
 #[test]
 fn a_schedule_runs_once_at_each_scheduled_time() {
-    let mut town = Town::new(7, 3);
+    let mut cluster = TestCluster::new(7, 3);
     let schedule = every_5_s(CatchUp::All, Overlap::Allow);
-    let from = town.wall() + 100;
-    town.deploy(
+    let from = cluster.wall() + 100;
+    cluster.deploy(
         "nightly",
         vec![("job", ServiceSpec { schedule: Some(schedule.clone()), ..batch(1, &["sleep", "200"]) })],
     );
-    town.run(300_000);
-    let until = town.wall() - 2_000;
-    let found = cron::faults(&town.world, town.reader(), ("nightly", "job"), &schedule, (from, until), &[]);
+    cluster.run(300_000);
+    let until = cluster.wall() - 2_000;
+    let found = cron::faults(&cluster.world, cluster.reader(), ("nightly", "job"), &schedule, (from, until), &[]);
     assert_eq!(found, [""; 0]);
 }
 
-fn survives(plant: Option<Brained>) -> Vec<String> {
-    let mut town = Town::planted(8, 5, plant);
+fn survives(plant: Option<BrainBug>) -> Vec<String> {
+    let mut cluster = TestCluster::with_bug(8, 5, plant);
     let schedule = every_5_s(CatchUp::All, Overlap::Allow);
-    let from = town.wall() + 100;
-    town.deploy(
+    let from = cluster.wall() + 100;
+    cluster.deploy(
         "nightly",
         vec![("job", ServiceSpec { schedule: Some(schedule.clone()), ..batch(1, &["sleep", "200"]) })],
     );
     let mut broken = Vec::new();
     for _ in 0..3 {
-        town.run(40_000);
-        let steward = town.steward("nightly");
-        let began = town.wall();
-        town.world.crash(steward, true);
-        town.run(45_000);
-        town.world.start(steward);
-        town.run(15_000);
-        broken.push((began - 1_000, town.wall()));
+        cluster.run(40_000);
+        let steward = cluster.steward("nightly");
+        let began = cluster.wall();
+        cluster.world.crash(steward, true);
+        cluster.run(45_000);
+        cluster.world.start(steward);
+        cluster.run(15_000);
+        broken.push((began - 1_000, cluster.wall()));
     }
-    town.run(60_000);
-    let until = town.wall() - 2_000;
-    cron::faults(&town.world, town.reader(), ("nightly", "job"), &schedule, (from, until), &broken)
+    cluster.run(60_000);
+    let until = cluster.wall() - 2_000;
+    cron::faults(&cluster.world, cluster.reader(), ("nightly", "job"), &schedule, (from, until), &broken)
 }
 
 #[test]
 fn no_scheduled_time_is_skipped_when_stewards_die_and_the_injected_bug_is_detected() {
     assert_eq!(survives(None), [""; 0]);
-    assert!(survives(Some(Brained::ForgetInstants)).iter().any(|fault| fault.contains("was never run")));
+    assert!(survives(Some(BrainBug::ForgetInstants)).iter().any(|fault| fault.contains("was never run")));
 }
 
 #[test]
 fn both_sides_of_a_partition_run_a_schedule_and_duplicates_are_logged() {
-    let mut town = Town::new(9, 4);
+    let mut cluster = TestCluster::new(9, 4);
     let schedule = every_5_s(CatchUp::All, Overlap::Allow);
-    let from = town.wall() + 100;
-    town.deploy(
+    let from = cluster.wall() + 100;
+    cluster.deploy(
         "nightly",
         vec![("job", ServiceSpec { schedule: Some(schedule.clone()), ..batch(1, &["sleep", "200"]) })],
     );
-    town.run(30_000);
-    let began = town.wall();
+    cluster.run(30_000);
+    let began = cluster.wall();
     for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
-        town.world.network.cut(one, other);
-        town.world.network.cut(other, one);
+        cluster.world.network.cut(one, other);
+        cluster.world.network.cut(other, one);
     }
-    town.world.notice_cuts();
-    town.run(90_000);
-    town.world.network.mend_all();
-    town.run(60_000);
-    let broken = [(began - 6_000, town.wall())];
-    town.run(30_000);
-    let until = town.wall() - 2_000;
-    let found = cron::faults(&town.world, town.reader(), ("nightly", "job"), &schedule, (from, until), &broken);
+    cluster.world.notice_cuts();
+    cluster.run(90_000);
+    cluster.world.network.mend_all();
+    cluster.run(60_000);
+    let broken = [(began - 6_000, cluster.wall())];
+    cluster.run(30_000);
+    let until = cluster.wall() - 2_000;
+    let found = cron::faults(&cluster.world, cluster.reader(), ("nightly", "job"), &schedule, (from, until), &broken);
     assert_eq!(found, [""; 0]);
 }
 
@@ -406,22 +407,22 @@ fn overlapping_runs_are_allowed_skipped_or_replaced() {
     for (overlap, most, least, live) in
         [(Overlap::Allow, 12, 10, 3), (Overlap::Forbid, 5, 3, 1), (Overlap::Replace, 12, 9, 1)]
     {
-        let mut town = Town::new(10, 3);
+        let mut cluster = TestCluster::new(10, 3);
         let schedule = every_5_s(CatchUp::Last, overlap);
-        town.deploy(
+        cluster.deploy(
             "nightly",
             vec![("job", ServiceSpec { schedule: Some(schedule), ..batch(1, &["sleep", "12000"]) })],
         );
         let mut seen = 0;
         for _ in 0..600 {
-            town.run(100);
-            seen = seen.max(town.running("nightly", "job"));
+            cluster.run(100);
+            seen = seen.max(cluster.running("nightly", "job"));
         }
-        let runs = town.runs("nightly", "job");
+        let runs = cluster.runs("nightly", "job");
         assert!((least..=most).contains(&runs.len()), "{overlap:?}: {runs:?}");
         assert_eq!(seen, live, "{overlap:?}");
         if overlap == Overlap::Forbid {
-            let told = town.reader().events("nightly");
+            let told = cluster.reader().events("nightly");
             assert!(told.iter().any(|event| event.what == "missed" && event.text.contains("went on")), "{told:?}");
         }
     }
@@ -429,93 +430,96 @@ fn overlapping_runs_are_allowed_skipped_or_replaced() {
 
 #[test]
 fn a_schedule_goes_on_without_the_machine_of_its_last_run() {
-    let mut town = Town::new(17, 4);
+    let mut cluster = TestCluster::new(17, 4);
     let job = ServiceSpec { schedule: Some(every_5_s(CatchUp::Last, Overlap::Replace)), ..batch(1, &["forever"]) };
-    town.deploy("nightly", vec![("job", job)]);
-    let holder = |town: &Town| town.world.machines.iter().position(|machine| !machine.executor.live.is_empty());
-    town.wait("a run", 30_000, |town| holder(town).is_some());
-    let machine = holder(&town).expect("one runs it");
-    town.world.crash(machine, false);
-    let before = town.runs("nightly", "job").len();
-    town.run(120_000);
-    assert!(town.runs("nightly", "job").len() > before + 5, "{:?}", town.all());
+    cluster.deploy("nightly", vec![("job", job)]);
+    let holder =
+        |cluster: &TestCluster| cluster.world.machines.iter().position(|machine| !machine.executor.live.is_empty());
+    cluster.wait("a run", 30_000, |cluster| holder(cluster).is_some());
+    let machine = holder(&cluster).expect("one runs it");
+    cluster.world.crash(machine, false);
+    let before = cluster.runs("nightly", "job").len();
+    cluster.run(120_000);
+    assert!(cluster.runs("nightly", "job").len() > before + 5, "{:?}", cluster.all());
 }
 
 #[test]
 fn a_revision_with_unmet_dependencies_replaces_no_task() {
-    let mut town = Town::new(18, 3);
+    let mut cluster = TestCluster::new(18, 3);
     let web = |version: &str| ServiceSpec {
         depends_on: after(&["migrate"]),
         environment: [("VERSION".to_string(), version.to_string())].into(),
         ..service(3, &["forever"])
     };
-    town.deploy("shop", vec![("migrate", batch(1, &["true"])), ("web", web("1"))]);
-    town.wait("the first", 30_000, |town| town.of_version("1") == 3);
-    town.deploy("shop", vec![("migrate", batch(1, &["fail", "3"])), ("web", web("2"))]);
-    town.run(60_000);
-    assert_eq!((town.of_version("1"), town.of_version("2")), (3, 0), "{:?}", town.all());
-    town.deploy("shop", vec![("migrate", batch(1, &["sleep", "300"])), ("web", web("3"))]);
-    town.wait("the third", 60_000, |town| town.of_version("3") == 3);
+    cluster.deploy("shop", vec![("migrate", batch(1, &["true"])), ("web", web("1"))]);
+    cluster.wait("the first", 30_000, |cluster| cluster.of_version("1") == 3);
+    cluster.deploy("shop", vec![("migrate", batch(1, &["fail", "3"])), ("web", web("2"))]);
+    cluster.run(60_000);
+    assert_eq!((cluster.of_version("1"), cluster.of_version("2")), (3, 0), "{:?}", cluster.all());
+    cluster.deploy("shop", vec![("migrate", batch(1, &["sleep", "300"])), ("web", web("3"))]);
+    cluster.wait("the third", 60_000, |cluster| cluster.of_version("3") == 3);
 }
 
 #[test]
 fn old_tasks_are_restored_while_a_new_revision_waits_for_its_dependency() {
-    let mut town = Town::new(22, 4);
+    let mut cluster = TestCluster::new(22, 4);
     let web = |version: &str| ServiceSpec {
         depends_on: after(&["migrate"]),
         environment: [("VERSION".to_string(), version.to_string())].into(),
         ..service(4, &["forever"])
     };
-    town.deploy("shop", vec![("migrate", batch(1, &["true"])), ("web", web("1"))]);
-    town.wait("the first", 30_000, |town| town.of_version("1") == 4);
-    town.deploy("shop", vec![("migrate", batch(1, &["fail", "3"])), ("web", web("2"))]);
-    town.run(10_000);
-    town.world.crash(3, true);
-    town.run(3_000);
-    assert!(town.of_version("1") < 4, "some were there");
-    town.wait("the first again", 60_000, |town| town.of_version("1") == 4);
+    cluster.deploy("shop", vec![("migrate", batch(1, &["true"])), ("web", web("1"))]);
+    cluster.wait("the first", 30_000, |cluster| cluster.of_version("1") == 4);
+    cluster.deploy("shop", vec![("migrate", batch(1, &["fail", "3"])), ("web", web("2"))]);
+    cluster.run(10_000);
+    cluster.world.crash(3, true);
+    cluster.run(3_000);
+    assert!(cluster.of_version("1") < 4, "some were there");
+    cluster.wait("the first again", 60_000, |cluster| cluster.of_version("1") == 4);
     // A drain also moves the old tasks elsewhere.
-    town.world.ask(2, 9_999, Request::Drain { on: true });
-    let stays = |town: &Town| town.world.machines[2].executor.live.is_empty() && town.of_version("1") == 4;
-    town.wait("the first elsewhere", 120_000, stays);
-    assert_eq!(town.of_version("2"), 0);
+    cluster.world.ask(2, 9_999, Request::Drain { on: true });
+    let stays =
+        |cluster: &TestCluster| cluster.world.machines[2].executor.live.is_empty() && cluster.of_version("1") == 4;
+    cluster.wait("the first elsewhere", 120_000, stays);
+    assert_eq!(cluster.of_version("2"), 0);
 }
 
 #[test]
 fn a_manual_run_runs_once() {
-    let mut town = Town::new(11, 3);
+    let mut cluster = TestCluster::new(11, 3);
     let nightly = Schedule { cron: "@yearly".into(), ..Schedule::default() };
     let report = ServiceSpec { schedule: Some(nightly), ..batch(2, &["sleep", "100"]) };
-    town.deploy("shop", vec![("report", report), ("web", service(1, &["forever"]))]);
-    town.run(3_000);
-    assert!(town.runs("shop", "report").is_empty());
-    town.ask(|change, author| Request::Run { change, author, app: "shop".into(), service: "report".into() });
-    town.ask(|change, author| Request::Run { change, author, app: "shop".into(), service: "web".into() });
-    town.wait("the run", 10_000, |town| town.ended("shop", "report") == 2);
-    let steward = town.steward("shop");
-    town.world.crash(steward, false);
-    town.run(20_000);
-    let runs = town.runs("shop", "report");
+    cluster.deploy("shop", vec![("report", report), ("web", service(1, &["forever"]))]);
+    cluster.run(3_000);
+    assert!(cluster.runs("shop", "report").is_empty());
+    cluster.ask(|change, author| Request::Run { change, author, app: "shop".into(), service: "report".into() });
+    cluster.ask(|change, author| Request::Run { change, author, app: "shop".into(), service: "web".into() });
+    cluster.wait("the run", 10_000, |cluster| cluster.ended("shop", "report") == 2);
+    let steward = cluster.steward("shop");
+    cluster.world.crash(steward, false);
+    cluster.run(20_000);
+    let runs = cluster.runs("shop", "report");
     assert!(runs.len() == 2 && runs.keys().all(|slot| slot.starts_with('r')) && runs.values().all(|count| *count == 1));
-    assert!(town.runs("shop", "web").len() == 1, "a long-running service is not run again");
+    assert!(cluster.runs("shop", "web").len() == 1, "a long-running service is not run again");
 }
 
 #[test]
 fn a_run_keeps_its_initial_size() {
-    let mut town = Town::new(19, 3);
-    let nightly = Schedule { since: town.wall(), ..every_5_s(CatchUp::All, Overlap::Allow) };
+    let mut cluster = TestCluster::new(19, 3);
+    let nightly = Schedule { since: cluster.wall(), ..every_5_s(CatchUp::All, Overlap::Allow) };
     let report = |replicas: u32| batch(replicas, &["sleep", "200"]);
     let job = |replicas: u32| ServiceSpec { schedule: Some(nightly.clone()), ..report(replicas) };
-    town.deploy("shop", vec![("report", report(1)), ("job", job(1))]);
-    town.ask(|change, author| Request::Run { change, author, app: "shop".into(), service: "report".into() });
-    town.wait("the runs", 30_000, |town| town.ended("shop", "report") == 2 && town.ended("shop", "job") >= 2);
-    let before = town.runs("shop", "job");
-    town.deploy("shop", vec![("report", report(3)), ("job", job(2))]);
-    town.wait("larger runs", 30_000, |town| {
-        let jobs = town.runs("shop", "job");
-        town.ended("shop", "report") == 4 && jobs.keys().filter(|slot| slot.ends_with("-2")).count() >= 2
+    cluster.deploy("shop", vec![("report", report(1)), ("job", job(1))]);
+    cluster.ask(|change, author| Request::Run { change, author, app: "shop".into(), service: "report".into() });
+    cluster
+        .wait("the runs", 30_000, |cluster| cluster.ended("shop", "report") == 2 && cluster.ended("shop", "job") >= 2);
+    let before = cluster.runs("shop", "job");
+    cluster.deploy("shop", vec![("report", report(3)), ("job", job(2))]);
+    cluster.wait("larger runs", 30_000, |cluster| {
+        let jobs = cluster.runs("shop", "job");
+        cluster.ended("shop", "report") == 4 && jobs.keys().filter(|slot| slot.ends_with("-2")).count() >= 2
     });
-    let (reports, jobs) = (town.runs("shop", "report"), town.runs("shop", "job"));
+    let (reports, jobs) = (cluster.runs("shop", "report"), cluster.runs("shop", "job"));
     assert_eq!(reports.keys().filter(|slot| slot.starts_with('r')).count(), 1, "{reports:?}");
     assert!(reports.values().chain(jobs.values()).all(|count| *count == 1), "{reports:?} {jobs:?}");
     assert!(before.keys().all(|slot| !jobs.contains_key(&format!("{slot}-1"))), "{jobs:?}");
@@ -531,28 +535,28 @@ fn pace(pace: Pace) -> RolloutPolicy {
 }
 
 /// Updates six tasks, two at a time, and fails if too few ever run. With `dies`, the steward dies during the rollout.
-fn changed(plant: Option<Brained>, order: Sequence, dies: bool) -> Result<(), String> {
-    let mut town = Town::planted(12, 5, plant);
+fn changed(plant: Option<BrainBug>, order: Sequence, dies: bool) -> Result<(), String> {
+    let mut cluster = TestCluster::with_bug(12, 5, plant);
     let policy = pace(Pace { parallelism: 2, order, ..Pace::default() });
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
     let at_once = if order == Sequence::StartFirst { 0 } else { 2 };
-    town.deploy("shop", vec![("web", web("2", policy))]);
+    cluster.deploy("shop", vec![("web", web("2", policy))]);
     let mut died = false;
-    let until = town.world.now_ms() + 120_000;
-    while town.of_version("2") < 6 && town.world.now_ms() < until {
-        town.run(10);
+    let until = cluster.world.now_ms() + 120_000;
+    while cluster.of_version("2") < 6 && cluster.world.now_ms() < until {
+        cluster.run(10);
         if !died {
-            rollout::too_few(&town.world, "shop", "web", 6, at_once)?;
+            rollout::too_few(&cluster.world, "shop", "web", 6, at_once)?;
         }
-        if dies && !died && town.of_version("2") >= 2 {
+        if dies && !died && cluster.of_version("2") >= 2 {
             died = true;
-            let steward = town.steward("shop");
-            town.world.crash(steward, false);
+            let steward = cluster.steward("shop");
+            cluster.world.crash(steward, false);
         }
     }
-    town.wait("it to be done", 60_000, |town| town.phase() == "done");
-    match town.of_version("2") {
+    cluster.wait("it to be done", 60_000, |cluster| cluster.phase() == "done");
+    match cluster.of_version("2") {
         6 => Ok(()),
         other => Err(format!("{other} are changed")),
     }
@@ -563,132 +567,133 @@ fn a_rollout_keeps_enough_tasks_and_the_injected_bug_is_detected() {
     assert_eq!(changed(None, Sequence::StopFirst, false), Ok(()));
     assert_eq!(changed(None, Sequence::StartFirst, false), Ok(()));
     assert_eq!(changed(None, Sequence::StopFirst, true), Ok(()));
-    assert!(changed(Some(Brained::RollAllAtOnce), Sequence::StopFirst, false).is_err());
+    assert!(changed(Some(BrainBug::RollAllAtOnce), Sequence::StopFirst, false).is_err());
 }
 
 #[test]
 fn unhealthy_new_tasks_are_limited_by_the_parallelism() {
     for order in [Sequence::StartFirst, Sequence::StopFirst] {
-        let mut town = Town::new(15, 5);
+        let mut cluster = TestCluster::new(15, 5);
         let policy = pace(Pace { parallelism: 2, order, ..Pace::default() });
-        town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-        town.wait("the first", 20_000, |town| town.of_version("1") == 6);
+        cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+        cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
         let ailing = ServiceSpec { command: vec!["ails".into()], ..web("2", policy) };
-        town.deploy("shop", vec![("web", ailing)]);
-        town.wait("two are new", 20_000, |town| town.of_version("2") == 2);
-        town.run(30_000);
+        cluster.deploy("shop", vec![("web", ailing)]);
+        cluster.wait("two are new", 20_000, |cluster| cluster.of_version("2") == 2);
+        cluster.run(30_000);
         let old = if order == Sequence::StartFirst { 6 } else { 4 };
-        assert_eq!((town.of_version("2"), town.of_version("1")), (2, old), "{order:?}");
+        assert_eq!((cluster.of_version("2"), cluster.of_version("1")), (2, old), "{order:?}");
     }
 }
 
 #[test]
 fn canaries_wait_for_promotion_and_a_pause_holds() {
-    let mut town = Town::new(13, 3);
+    let mut cluster = TestCluster::new(13, 3);
     let policy = RolloutPolicy { canary: 2, ..pace(Pace { parallelism: 3, ..Pace::default() }) };
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
-    town.deploy("shop", vec![("web", web("2", policy))]);
-    town.wait("canaries", 20_000, |town| town.phase() == "canary");
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("2", policy))]);
+    cluster.wait("canaries", 20_000, |cluster| cluster.phase() == "canary");
     // This exceeds the progress deadline, which does not apply while a rollout waits for an operator.
-    town.run(700_000);
-    assert_eq!((town.of_version("2"), town.of_version("1")), (2, 4));
-    town.order(OrderWord::Pause);
-    town.wait("a pause", 10_000, |town| town.phase() == "paused");
-    town.order(OrderWord::Resume);
-    town.wait("its canaries again", 10_000, |town| town.phase() == "canary");
-    town.order(OrderWord::Promote);
-    town.wait("all", 40_000, |town| town.of_version("2") == 6 && town.phase() == "done");
-    town.order(OrderWord::Back);
-    town.wait("the previous version", 60_000, |town| town.of_version("1") == 6 && town.phase() == "done");
+    cluster.run(700_000);
+    assert_eq!((cluster.of_version("2"), cluster.of_version("1")), (2, 4));
+    cluster.order(OrderWord::Pause);
+    cluster.wait("a pause", 10_000, |cluster| cluster.phase() == "paused");
+    cluster.order(OrderWord::Resume);
+    cluster.wait("its canaries again", 10_000, |cluster| cluster.phase() == "canary");
+    cluster.order(OrderWord::Promote);
+    cluster.wait("all", 40_000, |cluster| cluster.of_version("2") == 6 && cluster.phase() == "done");
+    cluster.order(OrderWord::Back);
+    cluster.wait("the previous version", 60_000, |cluster| cluster.of_version("1") == 6 && cluster.phase() == "done");
 }
 
 #[test]
 fn a_rollout_can_be_rolled_back_before_its_steward_has_recorded_it() {
-    let mut town = Town::new(24, 3);
+    let mut cluster = TestCluster::new(24, 3);
     let policy = pace(Pace::default());
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
-    town.run(5_000);
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
+    cluster.run(5_000);
     // The first rollback has only the document to go by. The second also has the previous rollout's record.
     for _ in 0..2 {
-        town.deploy("shop", vec![("web", web("2", policy.clone()))]);
+        cluster.deploy("shop", vec![("web", web("2", policy.clone()))]);
         let (app, service) = ("shop".to_string(), Some("web".to_string()));
-        town.ask(|change, author| Request::Rollout { change, author, app, service, word: OrderWord::Back });
-        let reads =
-            |town: &Town| town.reader().app("shop").unwrap().spec.services["web"].environment["VERSION"].clone();
-        town.wait("the previous version", 1_000, |town| reads(town) == "1");
-        town.wait("all as before", 60_000, |town| town.of_version("1") == 6 && town.of_version("2") == 0);
-        town.run(10_000);
-        assert_eq!((town.of_version("1"), reads(&town)), (6, "1".to_string()));
+        cluster.ask(|change, author| Request::Rollout { change, author, app, service, word: OrderWord::Back });
+        let reads = |cluster: &TestCluster| {
+            cluster.reader().app("shop").unwrap().spec.services["web"].environment["VERSION"].clone()
+        };
+        cluster.wait("the previous version", 1_000, |cluster| reads(cluster) == "1");
+        cluster.wait("all as before", 60_000, |cluster| cluster.of_version("1") == 6 && cluster.of_version("2") == 0);
+        cluster.run(10_000);
+        assert_eq!((cluster.of_version("1"), reads(&cluster)), (6, "1".to_string()));
     }
 }
 
 #[test]
 fn tasks_lost_during_a_waiting_rollout_return_with_their_old_version() {
-    let mut town = Town::new(20, 4);
+    let mut cluster = TestCluster::new(20, 4);
     let policy = RolloutPolicy { canary: 1, ..pace(Pace::default()) };
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
-    town.deploy("shop", vec![("web", web("2", policy))]);
-    town.wait("a canary", 20_000, |town| town.phase() == "canary");
-    let has_old = |town: &Town, at: usize| {
-        let live = town.world.machines[at].executor.live.values();
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("2", policy))]);
+    cluster.wait("a canary", 20_000, |cluster| cluster.phase() == "canary");
+    let has_old = |cluster: &TestCluster, at: usize| {
+        let live = cluster.world.machines[at].executor.live.values();
         live.filter(|one| one.spec.environment.get("VERSION").is_some_and(|held| held == "1")).count()
     };
-    let steward = town.steward("shop");
-    let dies = (0..4).find(|at| *at != steward && has_old(&town, *at) > 0).expect("old ones are on several");
-    let left = 5 - has_old(&town, dies);
-    town.world.crash(dies, true);
-    town.wait("them to be gone", 1_000, |town| town.of_version("1") <= left);
-    town.wait("them to be back", 120_000, |town| town.of_version("1") + town.of_version("2") == 6);
-    town.run(5_000);
-    let (old, new) = (town.of_version("1"), town.of_version("2"));
+    let steward = cluster.steward("shop");
+    let dies = (0..4).find(|at| *at != steward && has_old(&cluster, *at) > 0).expect("old ones are on several");
+    let left = 5 - has_old(&cluster, dies);
+    cluster.world.crash(dies, true);
+    cluster.wait("them to be gone", 1_000, |cluster| cluster.of_version("1") <= left);
+    cluster.wait("them to be back", 120_000, |cluster| cluster.of_version("1") + cluster.of_version("2") == 6);
+    cluster.run(5_000);
+    let (old, new) = (cluster.of_version("1"), cluster.of_version("2"));
     assert!(new <= 1 && old >= 5, "{old} old and {new} new");
     // A drain does not wait for promotion either.
-    let full = (0..4).find(|at| *at != steward && *at != dies && has_old(&town, *at) > 0).expect("some are there");
-    town.world.ask(full, 1_000, Request::Drain { on: true });
-    town.wait("an empty machine", 60_000, |town| has_old(town, full) == 0);
-    town.wait("all to be elsewhere", 60_000, |town| town.of_version("1") + town.of_version("2") == 6);
-    assert!(town.of_version("1") >= 5);
+    let full = (0..4).find(|at| *at != steward && *at != dies && has_old(&cluster, *at) > 0).expect("some are there");
+    cluster.world.ask(full, 1_000, Request::Drain { on: true });
+    cluster.wait("an empty machine", 60_000, |cluster| has_old(cluster, full) == 0);
+    cluster.wait("all to be elsewhere", 60_000, |cluster| cluster.of_version("1") + cluster.of_version("2") == 6);
+    assert!(cluster.of_version("1") >= 5);
 }
 
 #[test]
 fn a_drain_finishes_although_a_task_elsewhere_keeps_failing() {
-    let mut town = Town::new(22, 4);
+    let mut cluster = TestCluster::new(22, 4);
     let policy = pace(Pace { failure_action: FailureAction::Pause, ..Pace::default() });
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
     let command = ["fail", "3"].map(String::from).to_vec();
-    town.deploy("shop", vec![("web", ServiceSpec { command, ..web("2", policy) })]);
-    town.wait("a failure", 40_000, |town| town.phase() == "failed");
-    town.run(20_000);
-    let steward = town.steward("shop");
-    let full = (0..4).find(|at| *at != steward && town.world.machines[*at].executor.of_app("shop") > 0);
+    cluster.deploy("shop", vec![("web", ServiceSpec { command, ..web("2", policy) })]);
+    cluster.wait("a failure", 40_000, |cluster| cluster.phase() == "failed");
+    cluster.run(20_000);
+    let steward = cluster.steward("shop");
+    let full = (0..4).find(|at| *at != steward && cluster.world.machines[*at].executor.of_app("shop") > 0);
     let full = full.expect("some are there");
-    town.world.ask(full, 1_000, Request::Drain { on: true });
-    town.wait("an empty machine", 120_000, |town| town.world.machines[full].executor.live.is_empty());
-    town.wait("all but one elsewhere", 60_000, |town| town.of_version("1") == 5);
+    cluster.world.ask(full, 1_000, Request::Drain { on: true });
+    cluster.wait("an empty machine", 120_000, |cluster| cluster.world.machines[full].executor.live.is_empty());
+    cluster.wait("all but one elsewhere", 60_000, |cluster| cluster.of_version("1") == 5);
 }
 
 #[test]
 fn the_remaining_steward_decides_the_rollout_state_after_a_partition() {
-    let mut town = Town::new(23, 4);
+    let mut cluster = TestCluster::new(23, 4);
     let policy = pace(Pace { delay_ms: 4_000, ..Pace::default() });
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
-    town.deploy("shop", vec![("web", web("2", policy))]);
-    town.wait("one", 20_000, |town| town.of_version("2") >= 1);
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("2", policy))]);
+    cluster.wait("one", 20_000, |cluster| cluster.of_version("2") >= 1);
     // Each side continues the rollout with its own steward and records its state.
     for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
-        town.world.network.cut(one, other);
-        town.world.network.cut(other, one);
+        cluster.world.network.cut(one, other);
+        cluster.world.network.cut(other, one);
     }
-    town.world.notice_cuts();
+    cluster.world.notice_cuts();
     for cycle in 0..4 {
-        town.run(20_000);
+        cluster.run(20_000);
         let at = if cycle % 2 == 0 { 0 } else { 2 };
-        town.world.ask(
+        cluster.world.ask(
             at,
             2_000 + cycle,
             Request::Scale {
@@ -700,10 +705,10 @@ fn the_remaining_steward_decides_the_rollout_state_after_a_partition() {
             },
         );
     }
-    town.world.network.mend_all();
-    town.wait("all peers agree on the phase", 120_000, |town| {
+    cluster.world.network.mend_all();
+    cluster.wait("all peers agree on the phase", 120_000, |cluster| {
         (0..4).all(|at| {
-            let rows = town.view(at).and_then(|view| view.rollouts("shop")).unwrap_or_default();
+            let rows = cluster.view(at).and_then(|view| view.rollouts("shop")).unwrap_or_default();
             rows.first().is_some_and(|row| row.phase == "done")
         })
     });
@@ -711,61 +716,61 @@ fn the_remaining_steward_decides_the_rollout_state_after_a_partition() {
 
 #[test]
 fn a_schedule_starts_at_the_deploy_time_of_the_majority_of_clocks() {
-    let mut town = Town::new(24, 5);
+    let mut cluster = TestCluster::new(24, 5);
     // The peer that receives the deploy has a clock that is an hour behind.
     let at = 0;
-    town.world.machines[at].wall_offset_ms = -3_600_000;
-    town.run(20_000);
+    cluster.world.machines[at].wall_offset_ms = -3_600_000;
+    cluster.run(20_000);
     let job = ServiceSpec { schedule: Some(every_5_s(CatchUp::All, Overlap::Allow)), ..batch(1, &["true"]) };
-    town.deploy("nightly", vec![("job", job)]);
-    town.run(30_000);
-    let runs = town.runs("nightly", "job").len();
+    cluster.deploy("nightly", vec![("job", job)]);
+    cluster.run(30_000);
+    let runs = cluster.runs("nightly", "job").len();
     assert!((4..=8).contains(&runs), "{runs} runs in half a minute");
 }
 
 #[test]
 fn a_redeployed_revision_gets_a_fresh_rollout() {
-    let mut town = Town::new(21, 3);
+    let mut cluster = TestCluster::new(21, 3);
     let policy = pace(Pace { failure_action: FailureAction::Pause, ..Pace::default() });
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
     // The revision fails for a while, like a service whose dependency is missing.
-    let broken = |town: &mut Town, command: &[&str]| {
+    let broken = |cluster: &mut TestCluster, command: &[&str]| {
         let command = command.iter().map(ToString::to_string).collect();
         let broken = ServiceSpec { command, ..web("2", policy.clone()) };
-        town.deploy("shop", vec![("web", broken)]);
+        cluster.deploy("shop", vec![("web", broken)]);
     };
-    broken(&mut town, &["fail", "3"]);
-    town.wait("a failure", 40_000, |town| town.phase() == "failed");
-    town.order(OrderWord::Pause);
-    town.wait("a pause", 10_000, |town| town.phase() == "paused");
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the previous version", 60_000, |town| town.of_version("1") == 6 && town.phase() == "done");
-    broken(&mut town, &["fail", "3"]);
+    broken(&mut cluster, &["fail", "3"]);
+    cluster.wait("a failure", 40_000, |cluster| cluster.phase() == "failed");
+    cluster.order(OrderWord::Pause);
+    cluster.wait("a pause", 10_000, |cluster| cluster.phase() == "paused");
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the previous version", 60_000, |cluster| cluster.of_version("1") == 6 && cluster.phase() == "done");
+    broken(&mut cluster, &["fail", "3"]);
     // The first rollout's pause and failures do not carry over.
-    town.wait("a failure of its own", 40_000, |town| town.of_version("1") == 5 && town.phase() == "failed");
-    town.run(5_000);
-    assert_eq!((town.of_version("1"), town.phase().as_str()), (5, "failed"));
+    cluster.wait("a failure of its own", 40_000, |cluster| cluster.of_version("1") == 5 && cluster.phase() == "failed");
+    cluster.run(5_000);
+    assert_eq!((cluster.of_version("1"), cluster.phase().as_str()), (5, "failed"));
 }
 
 #[test]
 fn a_failed_rollout_is_rolled_back_or_paused() {
     for (failure_action, phase, back) in [(FailureAction::Rollback, "done", 6), (FailureAction::Pause, "failed", 5)] {
-        let mut town = Town::new(14, 3);
+        let mut cluster = TestCluster::new(14, 3);
         let policy = pace(Pace { failure_action, ..Pace::default() });
-        town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-        town.wait("the first", 20_000, |town| town.of_version("1") == 6);
+        cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+        cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
         let broken = ServiceSpec { command: vec!["fail".into(), "3".into()], ..web("2", policy) };
-        town.deploy("shop", vec![("web", broken)]);
+        cluster.deploy("shop", vec![("web", broken)]);
         let mut least = 6;
-        let until = town.world.now_ms() + 40_000;
-        while town.world.now_ms() < until {
-            town.run(20);
-            least = least.min(town.of_version("1"));
+        let until = cluster.world.now_ms() + 40_000;
+        while cluster.world.now_ms() < until {
+            cluster.run(20);
+            least = least.min(cluster.of_version("1"));
         }
-        assert_eq!((town.phase().as_str(), town.of_version("1")), (phase, back), "{:?}", town.all());
+        assert_eq!((cluster.phase().as_str(), cluster.of_version("1")), (phase, back), "{:?}", cluster.all());
         assert!(least >= 5, "only {least} ran");
-        let told = town.reader().events("shop");
+        let told = cluster.reader().events("shop");
         assert!(
             told.iter().any(|event| event.what == "rollout" && event.text.contains("1 of 6 tasks failed")),
             "{told:?}"
@@ -775,37 +780,37 @@ fn a_failed_rollout_is_rolled_back_or_paused() {
 
 #[test]
 fn a_stalled_rollout_fails_without_an_update_policy() {
-    let mut town = Town::new(25, 4);
+    let mut cluster = TestCluster::new(25, 4);
     let policy = RolloutPolicy { progress_deadline_ms: Some(30_000), ..RolloutPolicy::default() };
-    town.deploy("shop", vec![("web", web("1", policy.clone()))]);
-    town.wait("the first", 20_000, |town| town.of_version("1") == 6);
+    cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
+    cluster.wait("the first", 20_000, |cluster| cluster.of_version("1") == 6);
     let command = ["fail", "3"].map(String::from).to_vec();
-    town.deploy("shop", vec![("web", ServiceSpec { command, ..web("2", policy) })]);
-    town.run(25_000);
-    assert_eq!(town.phase(), "going");
-    town.wait("its deadline", 15_000, |town| town.phase() == "failed");
+    cluster.deploy("shop", vec![("web", ServiceSpec { command, ..web("2", policy) })]);
+    cluster.run(25_000);
+    assert_eq!(cluster.phase(), "going");
+    cluster.wait("its deadline", 15_000, |cluster| cluster.phase() == "failed");
     // The other peers must receive the failure before the steward dies.
-    town.run(1_000);
+    cluster.run(1_000);
     // The next steward does not restart the rollout, and lost tasks return with their old version.
-    let left = town.of_version("1");
-    let steward = town.steward("shop");
-    town.world.crash(steward, true);
-    town.run(60_000);
-    assert_eq!((town.phase().as_str(), town.of_version("1")), ("failed", left), "{:?}", town.all());
+    let left = cluster.of_version("1");
+    let steward = cluster.steward("shop");
+    cluster.world.crash(steward, true);
+    cluster.run(60_000);
+    assert_eq!((cluster.phase().as_str(), cluster.of_version("1")), ("failed", left), "{:?}", cluster.all());
     assert!(left >= 4, "{left}");
 }
 
 #[test]
 fn all_peers_have_the_same_event_log_and_it_outlives_its_writer() {
-    let mut town = Town::new(15, 3);
-    town.deploy("shop", vec![("web", web("1", RolloutPolicy::default()))]);
-    town.run(10_000);
-    let logs: Vec<_> = (0..3).map(|at| town.view(at).unwrap().events("shop")).collect();
+    let mut cluster = TestCluster::new(15, 3);
+    cluster.deploy("shop", vec![("web", web("1", RolloutPolicy::default()))]);
+    cluster.run(10_000);
+    let logs: Vec<_> = (0..3).map(|at| cluster.view(at).unwrap().events("shop")).collect();
     assert!(logs[0].iter().any(|event| event.what == "deployed" && event.text.contains("test")));
     assert_eq!((&logs[0], &logs[0]), (&logs[1], &logs[2]));
-    town.world.crash(0, true);
-    town.run(15_000);
-    let later = town.reader().events("shop");
+    cluster.world.crash(0, true);
+    cluster.run(15_000);
+    let later = cluster.reader().events("shop");
     assert!(logs[0].iter().all(|event| later.contains(event)));
     let last = &logs[0].last().unwrap().id;
     assert_eq!(Cursor::of(last).read(later.clone()).len(), later.len() - logs[0].len());
@@ -814,15 +819,15 @@ fn all_peers_have_the_same_event_log_and_it_outlives_its_writer() {
 #[test]
 fn resolving_an_image_digest_late_restarts_nothing() {
     const NAME: &str = "r.example/web:1";
-    let mut town = Town::new(25, 3);
+    let mut cluster = TestCluster::new(25, 3);
     let web = |replicas| ServiceSpec { image: NAME.into(), ..service(replicas, &["forever"]) };
     let app = |replicas| AppSpec { services: [("web".to_string(), web(replicas))].into(), single_run: false };
-    let asked = |town: &Town, anew| town.reader().names_to_ask("shop", &app(3), anew).len();
-    assert_eq!(asked(&town, false), 1, "a registry may know a digest that no peer knows");
+    let asked = |cluster: &TestCluster, anew| cluster.reader().names_to_ask("shop", &app(3), anew).len();
+    assert_eq!(asked(&cluster, false), 1, "a registry may know a digest that no peer knows");
     // The registry did not respond.
-    town.deploy("shop", vec![("web", web(3))]);
-    town.wait("three tasks", 20_000, |town| town.running("shop", "web") == 3);
-    town.run(2_000);
+    cluster.deploy("shop", vec![("web", web(3))]);
+    cluster.wait("three tasks", 20_000, |cluster| cluster.running("shop", "web") == 3);
+    cluster.run(2_000);
     let image = |digest: &str, brought| Request::Image {
         name: NAME.into(),
         digest: digest.into(),
@@ -831,24 +836,24 @@ fn resolving_an_image_digest_late_restarts_nothing() {
         present: true,
         brought,
     };
-    town.ask(|_, _| image(PULLED, false));
-    town.run(2_000);
-    assert_eq!((asked(&town, false), asked(&town, true)), (0, 1));
-    town.deploy("shop", vec![("web", web(3))]);
-    town.run(10_000);
-    assert!(town.runs("shop", "web").values().all(|runs| *runs == 1), "{:?}", town.all());
+    cluster.ask(|_, _| image(PULLED, false));
+    cluster.run(2_000);
+    assert_eq!((asked(&cluster, false), asked(&cluster, true)), (0, 1));
+    cluster.deploy("shop", vec![("web", web(3))]);
+    cluster.run(10_000);
+    assert!(cluster.runs("shop", "web").values().all(|runs| *runs == 1), "{:?}", cluster.all());
     // Another image with this name is imported. New replicas still use the digest of the existing ones.
-    town.ask(|_, _| image("sha256:02", true));
-    town.run(2_000);
-    town.deploy("shop", vec![("web", web(5))]);
-    town.wait("five tasks", 20_000, |town| town.running("shop", "web") == 5);
-    let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
+    cluster.ask(|_, _| image("sha256:02", true));
+    cluster.run(2_000);
+    cluster.deploy("shop", vec![("web", web(5))]);
+    cluster.wait("five tasks", 20_000, |cluster| cluster.running("shop", "web") == 5);
+    let live = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let others = live.filter(|one| one.spec.image_digest.as_deref().is_some_and(|digest| digest != PULLED)).count();
-    assert_eq!((others, town.runs("shop", "web").len()), (0, 5));
+    assert_eq!((others, cluster.runs("shop", "web").len()), (0, 5));
     // Resolving the name again changes the app only if the digest differs from the running one.
     let told = |digest: &str| {
         let told = [(NAME.to_string(), digest.to_string())].into();
-        town.reader().with_told("shop", app(5), true, &told).services["web"].image_digest.clone()
+        cluster.reader().with_told("shop", app(5), true, &told).services["web"].image_digest.clone()
     };
     assert_eq!((told(PULLED), told("sha256:02")), (None, Some("sha256:02".into())));
 }

@@ -2,22 +2,22 @@
 //! Once the tasks are replaced, no decision may rely on those claims.
 
 use rialto_protocol::model::{FailureAction, Pace, Placement, RolloutPolicy, ServiceSpec};
-use rialto_sim::test_cluster::{Town, service};
+use rialto_sim::test_cluster::{TestCluster, service};
 
 const APP: &str = "shop";
 
 /// Permanently kills a machine after all peers know that it runs a task. Returns its index.
-fn lose_one(town: &mut Town) -> usize {
-    town.run(1_000);
-    let lost = town.by_machine(APP).iter().position(|count| *count > 0).expect("it runs somewhere");
-    town.at = (lost + 1) % town.world.machines.len();
-    town.world.crash(lost, true);
+fn lose_one(cluster: &mut TestCluster) -> usize {
+    cluster.run(1_000);
+    let lost = cluster.by_machine(APP).iter().position(|count| *count > 0).expect("it runs somewhere");
+    cluster.at = (lost + 1) % cluster.world.machines.len();
+    cluster.world.crash(lost, true);
     lost
 }
 
 /// Lists the versions of the running tasks.
-fn versions(town: &Town) -> Vec<String> {
-    let live = (0..town.world.machines.len()).flat_map(|at| town.containers(at, APP));
+fn versions(cluster: &TestCluster) -> Vec<String> {
+    let live = (0..cluster.world.machines.len()).flat_map(|at| cluster.containers(at, APP));
     live.filter_map(|one| one.spec.environment.get("VERSION").cloned()).collect()
 }
 
@@ -32,19 +32,19 @@ fn a_failed_rollout_restores_the_revision_that_ran_last() {
     };
     // Either of two revisions may sort first.
     for [first, last] in [["1", "2"], ["2", "1"]] {
-        let mut town = Town::new(41, 4);
-        town.deploy(APP, db(first, &["forever"]));
-        town.wait("the first", 20_000, |town| versions(town) == [first]);
-        lose_one(&mut town);
-        town.wait("another copy", 60_000, |town| versions(town) == [first]);
-        town.deploy(APP, db(last, &["forever"]));
-        town.wait("the last", 60_000, |town| versions(town) == [last]);
+        let mut cluster = TestCluster::new(41, 4);
+        cluster.deploy(APP, db(first, &["forever"]));
+        cluster.wait("the first", 20_000, |cluster| versions(cluster) == [first]);
+        lose_one(&mut cluster);
+        cluster.wait("another copy", 60_000, |cluster| versions(cluster) == [first]);
+        cluster.deploy(APP, db(last, &["forever"]));
+        cluster.wait("the last", 60_000, |cluster| versions(cluster) == [last]);
         // Wait for the monitoring period to end.
-        town.run(10_000);
-        town.deploy(APP, db("3", &["fail", "3"]));
-        town.run(40_000);
-        assert_eq!(versions(&town), [last]);
-        let history = town.view(town.at).history(APP, false).expect("it is there");
+        cluster.run(10_000);
+        cluster.deploy(APP, db("3", &["fail", "3"]));
+        cluster.run(40_000);
+        assert_eq!(versions(&cluster), [last]);
+        let history = cluster.view(cluster.at).history(APP, false).expect("it is there");
         let told = history.revisions.last().map(|row| (row.author.as_str(), row.summary.as_str()));
         assert_eq!(told, Some(("steward", "roll db back")));
     }
@@ -53,13 +53,13 @@ fn a_failed_rollout_restores_the_revision_that_ran_last() {
 #[test]
 fn a_task_is_replaced_in_the_rack_that_lost_it() {
     for seed in 1..=5 {
-        let mut town = Town::new(seed, 6);
+        let mut cluster = TestCluster::new(seed, 6);
         // Racks r0, r1 and r2 have two machines each.
         let placement = Placement { spread: vec!["rack".into()], ..Placement::default() };
-        town.deploy(APP, vec![("web", ServiceSpec { placement, ..service(3, 100) })]);
-        town.wait("one in each rack", 10_000, |town| town.running(APP) == 3);
-        let lost = lose_one(&mut town);
-        town.wait("another", 60_000, |town| town.running(APP) == 3);
-        assert_eq!(town.by_machine(APP)[(lost + 3) % 6], 1, "SEED={seed}: {:?}", town.by_machine(APP));
+        cluster.deploy(APP, vec![("web", ServiceSpec { placement, ..service(3, 100) })]);
+        cluster.wait("one in each rack", 10_000, |cluster| cluster.running(APP) == 3);
+        let lost = lose_one(&mut cluster);
+        cluster.wait("another", 60_000, |cluster| cluster.running(APP) == 3);
+        assert_eq!(cluster.by_machine(APP)[(lost + 3) % 6], 1, "SEED={seed}: {:?}", cluster.by_machine(APP));
     }
 }

@@ -4,7 +4,7 @@ use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, Placement, Resources, ServiceSpec};
 use rialto_sim::World;
-use rialto_sim::test_cluster::{Town, service};
+use rialto_sim::test_cluster::{TestCluster, service};
 
 /// The time by which all peers see each other, in ms.
 const FOUND_MS: u64 = 30_000;
@@ -105,30 +105,31 @@ fn drained_machines_that_leave_are_no_mass_failure() {
 /// not counted as held back.
 #[test]
 fn replacements_held_after_a_mass_failure_are_reported() {
-    let mut town = Town::new(1, 12);
+    let mut cluster = TestCluster::new(1, 12);
     let placement = Placement { max_per_machine: 1, ..Placement::default() };
     let patient = ServiceSpec { lost_after_ms: Some(600_000), placement, ..service(12, 10) };
-    town.deploy("cache", vec![("one", patient)]);
-    town.wait("one on each machine", 20_000, |town| town.running("cache") == 12);
-    town.deploy("shop", vec![("web", service(24, 1_000))]);
-    town.wait("all of them", 20_000, |town| town.running("shop") == 24);
-    town.run(1_000);
-    let busy = town.by_machine("shop").into_iter().enumerate().skip(1).filter(|(_, count)| *count > 0);
+    cluster.deploy("cache", vec![("one", patient)]);
+    cluster.wait("one on each machine", 20_000, |cluster| cluster.running("cache") == 12);
+    cluster.deploy("shop", vec![("web", service(24, 1_000))]);
+    cluster.wait("all of them", 20_000, |cluster| cluster.running("shop") == 24);
+    cluster.run(1_000);
+    let busy = cluster.by_machine("shop").into_iter().enumerate().skip(1).filter(|(_, count)| *count > 0);
     let lost: Vec<(usize, usize)> = busy.take(3).collect();
-    lost.iter().for_each(|(machine, _)| town.world.crash(*machine, true));
-    town.run(LOST_MS);
+    lost.iter().for_each(|(machine, _)| cluster.world.crash(*machine, true));
+    cluster.run(LOST_MS);
     let count: usize = lost.iter().map(|(_, count)| count).sum();
-    let told = |town: &Town| (town.view(0).status().holding_back as usize, town.view(0).remarks().join("; "));
+    let told =
+        |cluster: &TestCluster| (cluster.view(0).status().holding_back as usize, cluster.view(0).remarks().join("; "));
     let way_out = "`rialto machine unfreeze` goes now";
     let sentence = format!("holding back {count} replacements until no more machines are lost for 10 s; {way_out}");
-    assert_eq!(told(&town), (count, sentence));
-    town.ask(Request::Unfreeze);
-    town.run(100);
-    assert!(told(&town).1.contains("for up to 10 s, so that not all go at once"), "{:?}", told(&town));
-    town.ask(Request::Unfreeze);
-    town.run(100);
-    assert_eq!(told(&town), (0, String::new()));
-    town.wait("the others", 60_000, |town| town.running("shop") == 24);
+    assert_eq!(told(&cluster), (count, sentence));
+    cluster.ask(Request::Unfreeze);
+    cluster.run(100);
+    assert!(told(&cluster).1.contains("for up to 10 s, so that not all go at once"), "{:?}", told(&cluster));
+    cluster.ask(Request::Unfreeze);
+    cluster.run(100);
+    assert_eq!(told(&cluster), (0, String::new()));
+    cluster.wait("the others", 60_000, |cluster| cluster.running("shop") == 24);
 }
 
 /// All peers report the same offset for a clock, including its own machine. With sixteen machines, a peer measures only
@@ -138,7 +139,7 @@ fn a_skewed_clock_is_reported_with_its_offset() {
     for (seed, machines, off_ms, late_ms) in
         [(1, 4, 3_600_000, 5), (2, 4, -45_000, 5), (3, 4, 0, 5), (4, 16, 3_600_000, 50), (5, 16, -5_000, 50)]
     {
-        let mut world = Town::new(seed, machines).world;
+        let mut world = TestCluster::new(seed, machines).world;
         world.machines[2].wall_offset_ms = off_ms;
         world.run_until(world.now_ms() + 15_000);
         for at in 0..machines {

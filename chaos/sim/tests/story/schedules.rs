@@ -11,8 +11,8 @@ use rialto_protocol::model::schedule::Instants;
 use rialto_protocol::model::{AppSpec, CatchUp, Overlap, Restart, Schedule, ServiceSpec};
 use rialto_protocol::view::View;
 use rialto_sim::invariants::cron::{self, Times};
-use rialto_sim::network::Weather;
-use rialto_sim::{Dice, World};
+use rialto_sim::network::NetworkConditions;
+use rialto_sim::{SimRng, World};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -28,7 +28,7 @@ const APP: &str = "nightly";
 /// Three machines that run only scheduled work.
 struct Calendar {
     world: World,
-    dice: Dice,
+    rng: SimRng,
     /// The periods with crashes or partitions, plus a margin, in wall clock ms.
     broken: Vec<(u64, u64)>,
     /// The wall clock time, in ms, up to which the runs have been checked.
@@ -42,10 +42,10 @@ struct Calendar {
 impl Calendar {
     fn new(seed: u64, apart_ms: u64, services: BTreeMap<String, ServiceSpec>) -> Self {
         let mut world = World::new(seed, 3);
-        world.network.weather = Weather::FAIR;
+        world.network.weather = NetworkConditions::FAIR;
         world.gather();
-        let (dice, broken, judged) = (Dice::new(seed, "calendar"), Vec::new(), 0);
-        let mut calendar = Self { world, dice, broken, judged, apart_ms, deaths: 0, splits: 0 };
+        let (rng, broken, judged) = (SimRng::new(seed, "calendar"), Vec::new(), 0);
+        let mut calendar = Self { world, rng, broken, judged, apart_ms, deaths: 0, splits: 0 };
         calendar.run(5_000);
         let spec = AppSpec { services, single_run: false };
         let (change, author) = (ChangeId([7; 16]), "test".into());
@@ -67,24 +67,24 @@ impl Calendar {
     /// Injects one fault and repairs it: the steward loses power, its daemon is killed, or one machine is isolated.
     fn trouble(&mut self) {
         let began = self.world.wall_ms() - cron::AGREE_MS;
-        let kind = self.dice.below(3);
+        let kind = self.rng.below(3);
         let steward = self.view().app(APP).and_then(|app| app.steward).expect("it has a steward");
         let at = self.world.machines.iter().position(|machine| machine.name == steward).expect("it is one of them");
         if kind < 2 {
             self.deaths += 1;
             self.world.crash(at, kind == 0);
-            let away = self.dice.between(1_000, 20 * MINUTE_MS);
+            let away = self.rng.between(1_000, 20 * MINUTE_MS);
             self.run(away);
             self.world.start(at);
         } else {
             self.splits += 1;
-            let alone = self.dice.below(3) as usize;
+            let alone = self.rng.below(3) as usize;
             for other in (0..3).filter(|other| *other != alone) {
                 self.world.network.cut(alone, other);
                 self.world.network.cut(other, alone);
             }
             self.world.notice_cuts();
-            let apart = self.dice.between(5_000, self.apart_ms);
+            let apart = self.rng.between(5_000, self.apart_ms);
             self.run(apart);
             self.world.network.mend_all();
         }
@@ -157,7 +157,7 @@ fn live(days: u64, calm_ms: u64) {
     let mut calendar = Calendar::new(1, SPLIT_MS, services);
     let start = calendar.world.now_ms();
     while calendar.world.now_ms() < start + days * DAY_MS {
-        let calm = calendar.dice.between(calm_ms / 4, calm_ms);
+        let calm = calendar.rng.between(calm_ms / 4, calm_ms);
         calendar.run(calm);
         calendar.trouble();
         calendar.judge();

@@ -1,82 +1,82 @@
 //! Tests graceful machine shutdown and the following start.
 
 use rialto_protocol::event::Request;
-use rialto_sim::test_cluster::{Town, service};
+use rialto_sim::test_cluster::{TestCluster, service};
 
 const APP: &str = "shop";
 
 /// Returns three machines with two tasks each.
-fn at_work(seed: u64) -> Town {
-    let mut town = Town::new(seed, 3);
-    town.deploy(APP, vec![("web", service(6, 100))]);
-    town.wait("two on each", 10_000, |town| town.by_machine(APP) == [2, 2, 2]);
-    town.run(1_000);
-    town
+fn at_work(seed: u64) -> TestCluster {
+    let mut cluster = TestCluster::new(seed, 3);
+    cluster.deploy(APP, vec![("web", service(6, 100))]);
+    cluster.wait("two on each", 10_000, |cluster| cluster.by_machine(APP) == [2, 2, 2]);
+    cluster.run(1_000);
+    cluster
 }
 
-fn switch_off(town: &mut Town, machines: &[usize]) {
-    machines.iter().for_each(|at| town.world.ask(*at, 0, Request::ShutDown));
-    town.run(5_000);
-    machines.iter().for_each(|at| town.world.crash(*at, true));
+fn switch_off(cluster: &mut TestCluster, machines: &[usize]) {
+    machines.iter().for_each(|at| cluster.world.ask(*at, 0, Request::ShutDown));
+    cluster.run(5_000);
+    machines.iter().for_each(|at| cluster.world.crash(*at, true));
 }
 
 /// Shuts all machines down, starts the first again, and runs for 15 s.
-fn first_is_back(seed: u64) -> Town {
-    let mut town = at_work(seed);
-    switch_off(&mut town, &[0, 1, 2]);
-    town.run(600_000);
-    town.world.start(0);
-    town.run(15_000);
-    assert_eq!(town.by_machine(APP), [2, 0, 0], "SEED={seed}");
-    town
+fn first_is_back(seed: u64) -> TestCluster {
+    let mut cluster = at_work(seed);
+    switch_off(&mut cluster, &[0, 1, 2]);
+    cluster.run(600_000);
+    cluster.world.start(0);
+    cluster.run(15_000);
+    assert_eq!(cluster.by_machine(APP), [2, 0, 0], "SEED={seed}");
+    cluster
 }
 
 #[test]
 fn the_first_machine_to_return_does_not_get_all_tasks() {
     for seed in 1..=20 {
-        let mut town = first_is_back(seed);
+        let mut cluster = first_is_back(seed);
         for (next, expected) in [(2, [2, 0, 2]), (1, [2, 2, 2])] {
-            town.world.start(next);
-            town.run(15_000);
-            assert_eq!(town.by_machine(APP), expected, "SEED={seed}");
+            cluster.world.start(next);
+            cluster.run(15_000);
+            assert_eq!(cluster.by_machine(APP), expected, "SEED={seed}");
         }
-        assert_eq!(town.view(0).remarks(), [""; 0]);
+        assert_eq!(cluster.view(0).remarks(), [""; 0]);
     }
 }
 
 #[test]
 fn machines_that_stay_off_are_awaited_for_a_minute_with_a_remark() {
-    let mut town = first_is_back(1);
+    let mut cluster = first_is_back(1);
     let said = "holding back 4 replacements for 45 s: their machines were switched off with this one, and may be \
                 starting; `rialto machine unfreeze` goes now";
-    assert_eq!(town.view(0).remarks(), [said]);
-    let status = town.view(0).status();
+    assert_eq!(cluster.view(0).remarks(), [said]);
+    let status = cluster.view(0).status();
     assert_eq!((status.holding_back, status.holding_back_ms), (4, Some(45_000)));
-    let waited_ms = town.wait("all", 50_000, |town| town.running(APP) == 6);
+    let waited_ms = cluster.wait("all", 50_000, |cluster| cluster.running(APP) == 6);
     assert!(waited_ms >= 45_000, "{waited_ms} ms");
 }
 
 #[test]
 fn unfreeze_ends_the_wait() {
-    let mut town = first_is_back(1);
-    town.ask(Request::Unfreeze);
-    town.wait("all", 3_000, |town| town.running(APP) == 6);
+    let mut cluster = first_is_back(1);
+    cluster.ask(Request::Unfreeze);
+    cluster.wait("all", 3_000, |cluster| cluster.running(APP) == 6);
 }
 
 #[test]
 fn a_machine_that_stayed_on_replaces_tasks_at_once() {
-    let mut town = at_work(1);
-    switch_off(&mut town, &[1, 2]);
-    town.wait("all", 3_000, |town| town.by_machine(APP) == [6, 0, 0]);
+    let mut cluster = at_work(1);
+    switch_off(&mut cluster, &[1, 2]);
+    cluster.wait("all", 3_000, |cluster| cluster.by_machine(APP) == [6, 0, 0]);
 }
 
 #[test]
 fn a_start_does_not_end_an_operators_drain() {
-    let mut town = at_work(1);
-    town.world.ask(1, 0, Request::Drain { on: true });
-    switch_off(&mut town, &[1, 2]);
-    [1, 2].into_iter().for_each(|at| town.world.start(at));
-    town.run(10_000);
-    let states: Vec<String> = town.view(0).machines().into_iter().map(|row| row.state).collect();
+    let mut cluster = at_work(1);
+    cluster.world.ask(1, 0, Request::Drain { on: true });
+    switch_off(&mut cluster, &[1, 2]);
+    [1, 2].into_iter().for_each(|at| cluster.world.start(at));
+    cluster.run(10_000);
+    let states: Vec<String> = cluster.view(0).machines().into_iter().map(|row| row.state).collect();
     assert_eq!(states, ["alive", "draining", "alive"]);
 }

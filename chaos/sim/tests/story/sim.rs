@@ -5,12 +5,12 @@ use rialto_protocol::ledger::record::{Kind, RecordKey};
 use rialto_protocol::model::Machine;
 use rialto_protocol::wire::{PROTOCOL, PROTOCOL_MIN, decode};
 use rialto_sim::faults::Plan;
-use rialto_sim::injected_bug::PLANTS;
+use rialto_sim::injected_bug::INJECTED_BUGS;
 use rialto_sim::{Outcome, Scenario, Settings, World, run};
 
 /// Each injected bug must be detected within this many seeds, starting at the next constant.
-const PLANT_SEEDS_MAX: u64 = 40;
-const PLANT_SEED_FIRST: u64 = 127;
+const BUG_SEEDS_MAX: u64 = 40;
+const BUG_SEED_FIRST: u64 = 127;
 
 fn settings(seed: u64) -> Settings {
     Settings { seed, machines: 10, scenario: None, trace: false, plant: None }
@@ -124,19 +124,19 @@ fn injected_bugs_are_detected_second_half() {
 
 /// Asserts for every second injected bug that its invariant detects it, on a seed that passes without the bug.
 fn every_other_is_found(first: usize) {
-    let plants = PLANTS.iter().skip(first).step_by(2);
+    let plants = INJECTED_BUGS.iter().skip(first).step_by(2);
     let wrong: Vec<String> = plants.filter_map(|plant| found(plant).err()).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-fn found((name, plant, invariant, _): &(&str, rialto_sim::Plant, &str, &str)) -> Result<(), String> {
-    for seed in (PLANT_SEED_FIRST..).take(PLANT_SEEDS_MAX as usize) {
-        let planted = run(&Settings { plant: Some(*plant), ..settings(seed) });
-        if planted.violations.first().is_some_and(|violation| violation.promise == *invariant) {
+fn found((name, plant, invariant, _): &(&str, rialto_sim::InjectedBug, &str, &str)) -> Result<(), String> {
+    for seed in (BUG_SEED_FIRST..).take(BUG_SEEDS_MAX as usize) {
+        let with_bug = run(&Settings { plant: Some(*plant), ..settings(seed) });
+        if with_bug.violations.first().is_some_and(|violation| violation.promise == *invariant) {
             let clean = run(&settings(seed));
             let first = clean.violations.first();
             return first.map_or(Ok(()), |violation| Err(format!("SEED={seed} fails without {name}: {violation:?}")));
         }
     }
-    Err(format!("{name} is not caught by {invariant} in {PLANT_SEEDS_MAX} seeds"))
+    Err(format!("{name} is not caught by {invariant} in {BUG_SEEDS_MAX} seeds"))
 }

@@ -12,10 +12,10 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::wire::Message;
 use rialto_sim::size::initial_state::service;
 use rialto_sim::size::large_cluster::WALL_MS;
-use rialto_sim::size::{Crowd, Standing, Tally};
+use rialto_sim::size::{InitialState, LargeCluster, Tally};
 
-fn crowd(peers: usize) -> Crowd {
-    Crowd::new(1, &Standing::new(1, peers, peers * 5, WALL_MS), |_| {})
+fn cluster(peers: usize) -> LargeCluster {
+    LargeCluster::new(1, &InitialState::new(1, peers, peers * 5, WALL_MS), |_| {})
 }
 
 /// Builds a frame with a single record of `owner`.
@@ -35,22 +35,22 @@ fn hashes(owner: PeerId, seq: u64) -> Arc<Frame> {
 
 #[test]
 fn records_reach_all_peers_quickly_and_eager_links_approach_a_tree() {
-    let mut crowd = crowd(60);
-    crowd.run_for(3_000);
-    let all = crowd.links().0;
+    let mut cluster = cluster(60);
+    cluster.run_for(3_000);
+    let all = cluster.links().0;
     for nth in 0..400 {
-        let (took, late) = crowd.spread_one(nth % 60, 2_000);
+        let (took, late) = cluster.spread_one(nth % 60, 2_000);
         assert!(late == 0 && took.iter().all(|us| *us < 1_000_000), "record {nth}: {took:?}, {late} never");
-        crowd.run_for(20);
+        cluster.run_for(20);
     }
-    assert!(crowd.eager() < 4.0 && crowd.eager() < all / 2.0, "{} of {all} links are eager", crowd.eager());
-    crowd.tally = Tally::default();
+    assert!(cluster.eager() < 4.0 && cluster.eager() < all / 2.0, "{} of {all} links are eager", cluster.eager());
+    cluster.tally = Tally::default();
     for nth in 0..40 {
-        crowd.spread_one(nth, 2_000);
+        cluster.spread_one(nth, 2_000);
     }
-    let (news, again) = (crowd.tally.news, crowd.tally.duplicates);
+    let (news, again) = (cluster.tally.news, cluster.tally.duplicates);
     assert!(again < 2 * news, "{again} frames were duplicates, {news} were new");
-    assert_eq!(crowd.differing(), 0);
+    assert_eq!(cluster.differing(), 0);
 }
 
 /// Peers must not record facts that each can derive itself. Otherwise one change would cause a record per peer, each
@@ -58,13 +58,13 @@ fn records_reach_all_peers_quickly_and_eager_links_approach_a_tree() {
 #[test]
 fn the_records_per_change_do_not_grow_with_the_cluster() {
     let records = |peers: usize| {
-        let mut crowd = crowd(peers);
-        crowd.run_for(3_000);
-        let before = crowd.brain(0).held().0;
+        let mut cluster = cluster(peers);
+        cluster.run_for(3_000);
+        let before = cluster.brain(0).held().0;
         let spec = AppSpec { services: [("web".to_string(), service(2))].into(), single_run: false };
-        crowd.ask(3, Request::Deploy { change: ChangeId([7; 16]), author: "ops".into(), app: "shop".into(), spec });
-        crowd.run_for(5_000);
-        crowd.brain(0).held().0 - before
+        cluster.ask(3, Request::Deploy { change: ChangeId([7; 16]), author: "ops".into(), app: "shop".into(), spec });
+        cluster.run_for(5_000);
+        cluster.brain(0).held().0 - before
     };
     let (few, many) = (records(10), records(40));
     assert!((3..12).contains(&few) && many < 12, "{few} records among 10 peers, {many} among 40");
@@ -74,52 +74,52 @@ fn the_records_per_change_do_not_grow_with_the_cluster() {
 /// All first reports together exceed the usual limit and must still reach every peer.
 #[test]
 fn the_first_clock_reports_of_many_peers_are_not_delayed() {
-    let mut crowd = crowd(600);
-    crowd.run_for(3_500);
-    assert!(crowd.tally.vitals_news >= 600 * 599, "{} new clock reports", crowd.tally.vitals_news);
+    let mut cluster = cluster(600);
+    cluster.run_for(3_500);
+    assert!(cluster.tally.vitals_news >= 600 * 599, "{} new clock reports", cluster.tally.vitals_news);
 }
 
 /// Two peers with equal ledgers exchange only a few hashes and the versions of their newest clock reports.
 #[test]
 fn anti_entropy_between_equal_ledgers_of_a_thousand_owners_is_small() {
-    let mut crowd = Crowd::new(1, &Standing::new(1, 1_000, 1_000, WALL_MS), |_| {});
-    crowd.run_for(10_000);
-    crowd.tally = Tally::default();
-    crowd.run_for(5_000);
-    assert_eq!(crowd.differing(), 0);
-    let (exchanges, said) = (crowd.tally.traffic["compare"].messages, crowd.tally.apart);
+    let mut cluster = LargeCluster::new(1, &InitialState::new(1, 1_000, 1_000, WALL_MS), |_| {});
+    cluster.run_for(10_000);
+    cluster.tally = Tally::default();
+    cluster.run_for(5_000);
+    assert_eq!(cluster.differing(), 0);
+    let (exchanges, sent_packets) = (cluster.tally.traffic["compare"].messages, cluster.tally.apart);
     assert!(exchanges > 300, "each peer compares every ten seconds: {exchanges}");
-    assert!(said.bytes / exchanges <= 16 << 10, "{exchanges} exchanges took {said:?}");
+    assert!(sent_packets.bytes / exchanges <= 16 << 10, "{exchanges} exchanges took {sent_packets:?}");
 }
 
 /// Deploys ten apps of ten tasks per second, for `seconds`.
-fn load(crowd: &mut Crowd, seconds: u8) {
+fn load(cluster: &mut LargeCluster, seconds: u8) {
     for nth in 0..seconds * 10 {
         let spec = AppSpec { services: [("web".to_string(), service(10))].into(), single_run: false };
         let (change, app) = (ChangeId([nth; 16]), format!("load{nth}"));
-        crowd.ask(usize::from(nth) % crowd.len(), Request::Deploy { change, author: "ops".into(), app, spec });
-        crowd.run_for(100);
+        cluster.ask(usize::from(nth) % cluster.len(), Request::Deploy { change, author: "ops".into(), app, spec });
+        cluster.run_for(100);
     }
 }
 
 /// A hundred peers is the worst case: fewer have few others to solicit, and with more each is solicited rarely.
 #[test]
 fn a_peer_has_about_twenty_connections_under_load() {
-    let mut crowd = crowd(100);
-    crowd.run_for(3_000);
-    load(&mut crowd, 15);
-    assert!(crowd.connections().0 <= 21, "{:?}", crowd.connections());
+    let mut cluster = cluster(100);
+    cluster.run_for(3_000);
+    load(&mut cluster, 15);
+    assert!(cluster.connections().0 <= 21, "{:?}", cluster.connections());
 }
 
 #[test]
 fn the_result_is_independent_of_the_number_of_cores() {
     let story = || {
-        let mut crowd = Crowd::in_blocks(7, 1, &Standing::new(1, 30, 150, WALL_MS), |_| {});
-        crowd.run_for(3_000);
-        load(&mut crowd, 2);
-        crowd.run_for(5_000);
-        assert_eq!((crowd.differing(), crowd.unsettled()), (0, (0, 0)));
-        (crowd.brain(0).sums(), crowd.tally.total().bytes, crowd.tally.cost().events)
+        let mut cluster = LargeCluster::in_blocks(7, 1, &InitialState::new(1, 30, 150, WALL_MS), |_| {});
+        cluster.run_for(3_000);
+        load(&mut cluster, 2);
+        cluster.run_for(5_000);
+        assert_eq!((cluster.differing(), cluster.unsettled()), (0, (0, 0)));
+        (cluster.brain(0).sums(), cluster.tally.total().bytes, cluster.tally.cost().events)
     };
     let on = |cores| rayon_core::ThreadPoolBuilder::new().num_threads(cores).build().unwrap().install(story);
     assert_eq!(on(1), on(3));
@@ -127,48 +127,48 @@ fn the_result_is_independent_of_the_number_of_cores() {
 
 #[test]
 fn a_healed_partition_converges_to_one_ledger_and_the_desired_tasks() {
-    let mut crowd = crowd(20);
-    crowd.run_for(3_000);
-    assert_eq!(crowd.unsettled(), (0, 0));
-    crowd.split(8);
-    crowd.run_for(120_000);
-    assert!(crowd.differing() > 0 && crowd.unsettled().1 > 0, "both sides kept working");
-    crowd.heal();
-    crowd.run_for(30_000);
-    assert_eq!((crowd.differing(), crowd.unsettled()), (0, (0, 0)));
+    let mut cluster = cluster(20);
+    cluster.run_for(3_000);
+    assert_eq!(cluster.unsettled(), (0, 0));
+    cluster.split(8);
+    cluster.run_for(120_000);
+    assert!(cluster.differing() > 0 && cluster.unsettled().1 > 0, "both sides kept working");
+    cluster.heal();
+    cluster.run_for(30_000);
+    assert_eq!((cluster.differing(), cluster.unsettled()), (0, (0, 0)));
 }
 
 #[test]
 fn a_flooding_owner_is_rate_limited_and_other_records_still_spread() {
     for has_records in [true, false] {
-        let mut crowd = crowd(12);
-        crowd.run_for(3_000);
-        let (mad, size) = (crowd.id(0), 15 << 10);
-        let first = crowd.brain(1).complete(&mad) + 1;
-        let (began, mut seq) = (crowd.now_ms(), first);
+        let mut cluster = cluster(12);
+        cluster.run_for(3_000);
+        let (mad, size) = (cluster.id(0), 15 << 10);
+        let first = cluster.brain(1).complete(&mad) + 1;
+        let (began, mut seq) = (cluster.now_ms(), first);
         for nth in 1..=4_000 {
             let flood = if has_records { frame(mad, seq, size) } else { hashes(mad, seq) };
             seq = flood.last() + 1;
-            crowd.inject(0, 1, Message::Frame(flood));
+            cluster.inject(0, 1, Message::Frame(flood));
             if nth % 200 == 0 {
-                crowd.run_for(100);
+                cluster.run_for(100);
             }
         }
         // The record reaches all peers except the flooder, if that has retired.
-        let (took, late) = crowd.spread_one(5, 2_000);
+        let (took, late) = cluster.spread_one(5, 2_000);
         let is_known = late == usize::from(has_records) && took.iter().all(|us| *us < 1_000_000);
         assert!(is_known, "{took:?}, {late} never");
-        let seconds = (crowd.now_ms() - began) / 1000 + 1;
+        let seconds = (cluster.now_ms() - began) / 1000 + 1;
         for peer in 1..12 {
-            let taken = (crowd.brain(peer).complete(&mad) + 1 - first) * size as u64;
+            let taken = (cluster.brain(peer).complete(&mad) + 1 - first) * size as u64;
             assert!(taken > BURST_BYTES / 2 || !has_records, "an honest burst passes: {taken}");
             assert!(taken <= BURST_BYTES + seconds * RATE_BYTES, "m{peer} took {taken} bytes");
         }
-        let told = crowd.brain(1).view(crowd.now()).status().warnings;
+        let told = cluster.brain(1).view(cluster.now()).status().warnings;
         assert!(told.iter().any(|warning| warning.starts_with("m0 writes more than its budget")), "{told:?}");
-        assert!(crowd.tally.reports["over_budget"] > 1_000);
+        assert!(cluster.tally.reports["over_budget"] > 1_000);
         assert_eq!(
-            crowd.retired.contains(&0),
+            cluster.retired.contains(&0),
             has_records,
             "a peer retires when it receives records of its own that it never wrote"
         );
@@ -179,30 +179,30 @@ fn a_flooding_owner_is_rate_limited_and_other_records_still_spread() {
 /// other gap, each would get all later records several times per second.
 #[test]
 fn a_permanent_gap_costs_little() {
-    let mut crowd = crowd(12);
-    crowd.run_for(3_000);
-    let (mad, writes) = (crowd.id(0), 600);
-    let first = crowd.brain(1).complete(&mad) + 2;
-    crowd.tally = Tally::default();
+    let mut cluster = cluster(12);
+    cluster.run_for(3_000);
+    let (mad, writes) = (cluster.id(0), 600);
+    let first = cluster.brain(1).complete(&mad) + 2;
+    cluster.tally = Tally::default();
     for seq in first..first + writes {
-        crowd.inject(0, 1 + seq as usize % 11, Message::Frame(frame(mad, seq, 100)));
-        crowd.run_for(20);
+        cluster.inject(0, 1 + seq as usize % 11, Message::Frame(frame(mad, seq, 100)));
+        cluster.run_for(20);
     }
-    let held = |peer: usize| crowd.brain(peer).complete(&mad);
+    let held = |peer: usize| cluster.brain(peer).complete(&mad);
     assert!((1..12).all(|peer| held(peer) == first - 2), "the gap is still there");
-    let (pushed, asked) = (crowd.tally.traffic["frame"].bytes, crowd.tally.traffic["records"].bytes);
+    let (pushed, asked) = (cluster.tally.traffic["frame"].bytes, cluster.tally.traffic["records"].bytes);
     println!("{pushed} bytes of frames, {asked} of responses");
     assert!(asked < 3 * pushed, "{asked} bytes of responses for {pushed} of frames");
 }
 
 #[test]
 fn a_peer_restored_from_a_snapshot_retires_when_it_sees_its_later_records() {
-    let mut crowd = crowd(6);
-    crowd.run_for(3_000);
-    let own = crowd.id(2);
-    let next = crowd.brain(3).complete(&own) + 1;
+    let mut cluster = cluster(6);
+    cluster.run_for(3_000);
+    let own = cluster.id(2);
+    let next = cluster.brain(3).complete(&own) + 1;
     // A later run of m2 wrote this record, and only m3 has it so far.
-    crowd.inject(4, 3, Message::Frame(frame(own, next, 10)));
-    crowd.run_for(5_000);
-    assert!(crowd.retired.contains(&2) && crowd.retired.len() == 1);
+    cluster.inject(4, 3, Message::Frame(frame(own, next, 10)));
+    cluster.run_for(5_000);
+    assert!(cluster.retired.contains(&2) && cluster.retired.len() == 1);
 }

@@ -5,24 +5,24 @@ use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, CatchUp, Resources, Restart, Schedule, ServiceSpec, Singleton};
-use rialto_protocol::plant::Plant as Brained;
+use rialto_protocol::plant::Plant as BrainBug;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::executor::Phase;
-use rialto_sim::injected_bug::Plant;
+use rialto_sim::injected_bug::InjectedBug;
 use rialto_sim::invariants::{STRICT, settles};
-use rialto_sim::network::Weather;
-use rialto_sim::{Dice, World};
+use rialto_sim::network::NetworkConditions;
+use rialto_sim::{SimRng, World};
 
-struct Town {
+struct TestCluster {
     world: World,
     asked: u64,
 }
 
-impl Town {
-    fn new(seed: u64, machines: usize, plant: Option<Plant>) -> Self {
+impl TestCluster {
+    fn new(seed: u64, machines: usize, plant: Option<InjectedBug>) -> Self {
         let mut world = World::new(seed, machines);
         world.plant = plant;
-        world.network.weather = Weather::FAIR;
+        world.network.weather = NetworkConditions::FAIR;
         // The first two clocks drift apart at the maximum rate.
         (world.machines[0].drift_ppm, world.machines[1].drift_ppm) = (10_000, -10_000);
         world.gather();
@@ -51,7 +51,7 @@ impl Town {
         assert_eq!(self.world.promises.violations(), [], "at {} ms", self.world.now_ms());
     }
 
-    fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&Town) -> bool) -> u64 {
+    fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&TestCluster) -> bool) -> u64 {
         let began = self.world.now_ms();
         while !is_so(self) {
             assert!(self.world.now_ms() < began + within_ms, "{what}: not within {within_ms} ms: {:?}", self.told());
@@ -101,40 +101,40 @@ fn strict() -> ServiceSpec {
 #[test]
 fn a_singleton_follows_its_lease() {
     for seed in 1..=8 {
-        let mut town = Town::new(seed, 5, None);
-        town.deploy(strict());
-        town.wait("its first run", 10_000, |town| town.place().is_some());
-        town.run(15_000);
-        assert_eq!(town.runs(), 1, "the lease was renewed");
+        let mut cluster = TestCluster::new(seed, 5, None);
+        cluster.deploy(strict());
+        cluster.wait("its first run", 10_000, |cluster| cluster.place().is_some());
+        cluster.run(15_000);
+        assert_eq!(cluster.runs(), 1, "the lease was renewed");
 
         // A machine is isolated: its task stops and then runs elsewhere.
-        let first = town.place().unwrap();
-        town.isolate(first, true);
-        town.run(5_000);
-        assert_eq!(town.place(), Some(first), "the lease is still valid");
-        town.wait("a run elsewhere", 30_000, |town| town.place().is_some_and(|at| at != first));
-        town.isolate(first, false);
-        town.run(20_000);
-        assert_eq!(town.runs(), 2, "{:?}", town.told());
+        let first = cluster.place().unwrap();
+        cluster.isolate(first, true);
+        cluster.run(5_000);
+        assert_eq!(cluster.place(), Some(first), "the lease is still valid");
+        cluster.wait("a run elsewhere", 30_000, |cluster| cluster.place().is_some_and(|at| at != first));
+        cluster.isolate(first, false);
+        cluster.run(20_000);
+        assert_eq!(cluster.runs(), 2, "{:?}", cluster.told());
 
         // A daemon is paused: its shim stops the task at the deadline.
-        let second = town.place().unwrap();
-        town.world.pause(second, 40_000);
-        town.wait("a run elsewhere", 30_000, |town| town.place().is_some_and(|at| at != second));
-        town.run(40_000);
+        let second = cluster.place().unwrap();
+        cluster.world.pause(second, 40_000);
+        cluster.wait("a run elsewhere", 30_000, |cluster| cluster.place().is_some_and(|at| at != second));
+        cluster.run(40_000);
 
         // A daemon is killed and restarts in time: the task is unaffected.
-        let third = town.place().unwrap();
-        let runs = town.runs();
-        town.world.crash(third, false);
-        town.run(3_000);
-        town.world.start(third);
-        town.run(20_000);
-        assert_eq!((town.place(), town.runs()), (Some(third), runs), "{:?}", town.told());
+        let third = cluster.place().unwrap();
+        let runs = cluster.runs();
+        cluster.world.crash(third, false);
+        cluster.run(3_000);
+        cluster.world.start(third);
+        cluster.run(20_000);
+        assert_eq!((cluster.place(), cluster.runs()), (Some(third), runs), "{:?}", cluster.told());
 
         // A drain hands the task over at once.
-        town.ask(third, |_, _| Request::Drain { on: true });
-        let waited = town.wait("a run elsewhere", 20_000, |town| town.place().is_some_and(|at| at != third));
+        cluster.ask(third, |_, _| Request::Drain { on: true });
+        let waited = cluster.wait("a run elsewhere", 20_000, |cluster| cluster.place().is_some_and(|at| at != third));
         assert!(waited < 3_000, "{waited} ms");
     }
 }
@@ -142,68 +142,73 @@ fn a_singleton_follows_its_lease() {
 #[test]
 fn a_resumed_steward_catches_up_before_it_acts() {
     for seed in 1..=40 {
-        let mut town = Town::new(seed, 4, None);
-        town.deploy(strict());
-        town.wait("its first run", 10_000, |town| town.place().is_some());
-        town.run(1_000);
-        let first = town.place().unwrap();
-        town.world.pause(first, 60_000);
-        town.wait("a run elsewhere", 30_000, |town| town.place().is_some_and(|at| at != first));
-        let second = town.place();
-        town.world.resume_all();
-        town.run(15_000);
-        assert_eq!((town.place(), town.runs()), (second, 2), "seed {seed}: {:#?}", town.told());
+        let mut cluster = TestCluster::new(seed, 4, None);
+        cluster.deploy(strict());
+        cluster.wait("its first run", 10_000, |cluster| cluster.place().is_some());
+        cluster.run(1_000);
+        let first = cluster.place().unwrap();
+        cluster.world.pause(first, 60_000);
+        cluster.wait("a run elsewhere", 30_000, |cluster| cluster.place().is_some_and(|at| at != first));
+        let second = cluster.place();
+        cluster.world.resume_all();
+        cluster.run(15_000);
+        assert_eq!((cluster.place(), cluster.runs()), (second, 2), "seed {seed}: {:#?}", cluster.told());
     }
 }
 
 #[test]
 fn without_a_quorum_no_singleton_runs_and_the_reason_is_shown() {
-    let mut town = Town::new(3, 5, None);
-    town.deploy(strict());
-    town.wait("its first run", 10_000, |town| town.place().is_some());
-    let at = town.place().unwrap();
+    let mut cluster = TestCluster::new(3, 5, None);
+    cluster.deploy(strict());
+    cluster.wait("its first run", 10_000, |cluster| cluster.place().is_some());
+    let at = cluster.place().unwrap();
     let others: Vec<usize> = (0..5).filter(|other| *other != at).collect();
-    others[..3].iter().for_each(|other| town.world.crash(*other, true));
-    town.wait("its end", 12_000, |town| town.place().is_none());
-    town.run(90_000);
-    assert_eq!(town.place(), None);
-    let told = town.view(at).tasks(&TaskFilter::default());
+    others[..3].iter().for_each(|other| cluster.world.crash(*other, true));
+    cluster.wait("its end", 12_000, |cluster| cluster.place().is_none());
+    cluster.run(90_000);
+    assert_eq!(cluster.place(), None);
+    let told = cluster.view(at).tasks(&TaskFilter::default());
     let waits =
         told.iter().any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waits for the lock group: too few")));
     assert!(waits, "{told:?}");
-    others[..3].iter().for_each(|other| town.world.start(*other));
-    town.wait("another run", 30_000, |town| town.place().is_some());
-    assert_eq!(town.runs(), 2);
+    others[..3].iter().for_each(|other| cluster.world.start(*other));
+    cluster.wait("another run", 30_000, |cluster| cluster.place().is_some());
+    assert_eq!(cluster.runs(), 2);
 }
 
 #[test]
 fn a_singleton_is_changed_moved_and_never_scaled() {
-    let mut town = Town::new(4, 4, None);
-    town.deploy(strict());
-    town.wait("its first run", 10_000, |town| town.place().is_some());
-    town.run(3_000);
-    let ticket =
-        town.ask(1, |change, author| Request::Scale { change, author, app: "shop".into(), service: None, replicas: 2 });
-    town.run(2_000);
-    let answer = town.world.answers.iter().find(|answer| answer.ticket == ticket).expect("an answer");
+    let mut cluster = TestCluster::new(4, 4, None);
+    cluster.deploy(strict());
+    cluster.wait("its first run", 10_000, |cluster| cluster.place().is_some());
+    cluster.run(3_000);
+    let ticket = cluster.ask(1, |change, author| Request::Scale {
+        change,
+        author,
+        app: "shop".into(),
+        service: None,
+        replicas: 2,
+    });
+    cluster.run(2_000);
+    let answer = cluster.world.answers.iter().find(|answer| answer.ticket == ticket).expect("an answer");
     assert!(!matches!(answer.reply, Ok(Reply::Changed { .. })), "{:?}", answer.reply);
 
     let mut changed = strict();
     changed.environment.insert("REVISION".into(), "2".into());
-    town.deploy(changed);
-    town.wait("the change", 20_000, |town| town.runs() == 2 && town.place().is_some());
-    town.run(5_000);
+    cluster.deploy(changed);
+    cluster.wait("the change", 20_000, |cluster| cluster.runs() == 2 && cluster.place().is_some());
+    cluster.run(5_000);
 
-    let from = town.place().unwrap();
-    let view = town.view(0);
+    let from = cluster.place().unwrap();
+    let view = cluster.view(0);
     let row = view.tasks(&TaskFilter::default()).into_iter().find(|row| row.state == "running").unwrap();
     let claim = rialto_protocol::ids::ClaimId::from_hex(&row.claim.unwrap()).unwrap();
     let app = rialto_protocol::ids::AppId { namespace: "default".into(), name: "shop".into(), generation: 1 };
-    let to = town.world.machines[(from + 1) % 4].id;
+    let to = cluster.world.machines[(from + 1) % 4].id;
     let relocation = rialto_protocol::event::Relocation { app, claim, to };
-    town.ask(0, |_, _| Request::Relocate(vec![relocation]));
-    town.wait("the move", 20_000, |town| town.place() == Some((from + 1) % 4));
-    assert_eq!(town.runs(), 3);
+    cluster.ask(0, |_, _| Request::Relocate(vec![relocation]));
+    cluster.wait("the move", 20_000, |cluster| cluster.place() == Some((from + 1) % 4));
+    assert_eq!(cluster.runs(), 3);
 }
 
 fn nightly(exactly_once: bool) -> ServiceSpec {
@@ -220,23 +225,23 @@ fn nightly(exactly_once: bool) -> ServiceSpec {
 
 /// Counts the starts of each run while machines are isolated and killed.
 fn started(seed: u64, exactly_once: bool) -> Vec<usize> {
-    let mut town = Town::new(seed, 5, None);
-    town.world.minority_hold_ms = Some(5_000);
-    let mut dice = Dice::new(seed, "test");
-    town.deploy(nightly(exactly_once));
-    town.run(5_000);
+    let mut cluster = TestCluster::new(seed, 5, None);
+    cluster.world.minority_hold_ms = Some(5_000);
+    let mut rng = SimRng::new(seed, "test");
+    cluster.deploy(nightly(exactly_once));
+    cluster.run(5_000);
     for _ in 0..6 {
-        let (cut, killed) = (dice.below(5) as usize, dice.below(5) as usize);
-        town.isolate(cut, true);
-        town.run(dice.between(1_000, 20_000));
-        town.world.crash(killed, dice.chance(0.5));
-        town.run(dice.between(10_000, 40_000));
-        town.world.start(killed);
-        town.isolate(cut, false);
-        town.run(dice.between(1_000, 20_000));
+        let (cut, killed) = (rng.below(5) as usize, rng.below(5) as usize);
+        cluster.isolate(cut, true);
+        cluster.run(rng.between(1_000, 20_000));
+        cluster.world.crash(killed, rng.chance(0.5));
+        cluster.run(rng.between(10_000, 40_000));
+        cluster.world.start(killed);
+        cluster.isolate(cut, false);
+        cluster.run(rng.between(1_000, 20_000));
     }
-    town.run(120_000);
-    let all = town.world.promises.history.all().filter(|(task, _)| task.app.name == "shop");
+    cluster.run(120_000);
+    let all = cluster.world.promises.history.all().filter(|(task, _)| task.app.name == "shop");
     all.map(|(_, runs)| runs.len()).collect()
 }
 
@@ -254,16 +259,16 @@ fn an_exactly_once_run_starts_once() {
 
 #[test]
 fn injected_bugs_are_detected() {
-    for plant in [Plant::EndlessLeases, Plant::Brain(Brained::StartUnleased)] {
-        let mut town = Town::new(5, 5, Some(plant));
-        town.deploy(strict());
-        town.world.run_until(town.world.now_ms() + 10_000);
-        if let Some(first) = town.place() {
+    for plant in [InjectedBug::EndlessLeases, InjectedBug::Brain(BrainBug::StartUnleased)] {
+        let mut cluster = TestCluster::new(5, 5, Some(plant));
+        cluster.deploy(strict());
+        cluster.world.run_until(cluster.world.now_ms() + 10_000);
+        if let Some(first) = cluster.place() {
             // The paused brain can neither stop the task nor learn of another copy.
-            town.world.pause(first, 60_000);
-            town.world.run_until(town.world.now_ms() + 90_000);
+            cluster.world.pause(first, 60_000);
+            cluster.world.run_until(cluster.world.now_ms() + 90_000);
         }
-        let broken = town.world.promises.violations();
+        let broken = cluster.world.promises.violations();
         assert!(broken.first().is_some_and(|one| one.promise == STRICT), "{plant:?}: {broken:?}");
     }
 }

@@ -10,22 +10,22 @@ use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{AppSpec, Resources, ServiceSpec};
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;
-use rialto_sim::network::Weather;
+use rialto_sim::network::NetworkConditions;
 
 /// A formed cluster.
-struct Town {
+struct TestCluster {
     world: World,
     asked: u64,
 }
 
-impl Town {
+impl TestCluster {
     fn new(seed: u64, machines: usize) -> Self {
         let mut world = World::new(seed, machines);
-        world.network.weather = Weather::FAIR;
+        world.network.weather = NetworkConditions::FAIR;
         world.gather();
-        let mut town = Self { world, asked: 0 };
-        town.run(5_000);
-        town
+        let mut cluster = Self { world, asked: 0 };
+        cluster.run(5_000);
+        cluster
     }
 
     fn view(&self, at: usize) -> View<'_> {
@@ -38,7 +38,7 @@ impl Town {
         assert_eq!(self.world.promises.violations(), [], "at {} ms", self.world.now_ms());
     }
 
-    fn wait(&mut self, what: &str, is_so: impl Fn(&Town) -> bool) {
+    fn wait(&mut self, what: &str, is_so: impl Fn(&TestCluster) -> bool) {
         let until = self.world.now_ms() + 60_000;
         while !is_so(self) {
             let rows = self.view(0).tasks(&TaskFilter { all: true, ..TaskFilter::default() });
@@ -114,110 +114,111 @@ fn shared() -> Named {
 #[test]
 fn apps_that_share_a_new_volume_create_only_one() {
     for seed in 1..=4 {
-        let mut town = Town::new(seed, 4);
+        let mut cluster = TestCluster::new(seed, 4);
         let apps: Vec<String> = (0..6).map(|number| format!("app{number}")).collect();
         for (at, app) in apps.iter().enumerate() {
-            town.deploy(at % 4, app, keeping(shared()));
+            cluster.deploy(at % 4, app, keeping(shared()));
         }
-        town.wait("all to run", |town| apps.iter().all(|app| town.home(app).is_some()));
-        town.run(5_000);
-        let stewards = apps.iter().map(|app| town.view(0).app(app).unwrap().steward).collect::<Vec<_>>();
+        cluster.wait("all to run", |cluster| apps.iter().all(|app| cluster.home(app).is_some()));
+        cluster.run(5_000);
+        let stewards = apps.iter().map(|app| cluster.view(0).app(app).unwrap().steward).collect::<Vec<_>>();
         assert!(stewards.iter().any(|one| *one != stewards[0]), "several stewards: {stewards:?}");
-        let volumes = town.view(0).volumes();
+        let volumes = cluster.view(0).volumes();
         assert_eq!(volumes.len(), 1, "seed {seed}: {volumes:?}");
-        let home = town.home("app0");
-        assert!(apps.iter().all(|app| town.home(app) == home), "seed {seed}");
+        let home = cluster.home("app0");
+        assert!(apps.iter().all(|app| cluster.home(app) == home), "seed {seed}");
     }
 }
 
 #[test]
 fn a_recreated_app_waits_until_the_old_one_has_left_its_volume() {
     for seed in 1..=6 {
-        let mut town = Town::new(seed, 3);
+        let mut cluster = TestCluster::new(seed, 3);
         let slow = || ServiceSpec { stop_grace_ms: Some(8_000), ..keeping(Named::Own("data".into())) };
-        town.deploy(0, "shop", slow());
-        town.wait("the task", |town| town.home("shop").is_some());
-        town.run(2_000);
+        cluster.deploy(0, "shop", slow());
+        cluster.wait("the task", |cluster| cluster.home("shop").is_some());
+        cluster.run(2_000);
         let change = ChangeId([99; 16]);
-        town.answer(1, Request::Remove { change, author: "test".into(), app: "shop".into() }).unwrap();
-        town.deploy(1, "shop", slow());
-        let is_new = |town: &Town| {
-            let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
+        cluster.answer(1, Request::Remove { change, author: "test".into(), app: "shop".into() }).unwrap();
+        cluster.deploy(1, "shop", slow());
+        let is_new = |cluster: &TestCluster| {
+            let live = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
             let of: Vec<u32> = live.map(|one| one.spec.task.app.generation).collect();
             assert!(of.len() < 2, "seed {seed}: two tasks write to one volume");
             of == [2]
         };
-        town.wait("the new one", is_new);
+        cluster.wait("the new one", is_new);
     }
 }
 
 #[test]
 fn a_renamed_service_waits_until_the_old_one_has_left_its_volume() {
     for seed in 1..=6 {
-        let mut town = Town::new(seed, 3);
+        let mut cluster = TestCluster::new(seed, 3);
         let slow = || ServiceSpec { stop_grace_ms: Some(8_000), ..keeping(Named::Own("data".into())) };
-        town.deploy_as(0, "shop", "db", slow());
-        town.wait("the task", |town| town.home("shop").is_some());
-        town.run(2_000);
+        cluster.deploy_as(0, "shop", "db", slow());
+        cluster.wait("the task", |cluster| cluster.home("shop").is_some());
+        cluster.run(2_000);
         // The machine that runs the task receives the change last.
-        let home = town.home("shop").unwrap();
-        town.deploy_as((home + 1) % 3, "shop", "postgres", slow());
-        let is_new = |town: &Town| {
-            let live = town.world.machines.iter().flat_map(|machine| machine.executor.live.values());
+        let home = cluster.home("shop").unwrap();
+        cluster.deploy_as((home + 1) % 3, "shop", "postgres", slow());
+        let is_new = |cluster: &TestCluster| {
+            let live = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
             let of: Vec<&str> = live.map(|one| one.spec.task.service.as_str()).collect();
             assert!(of.len() < 2, "seed {seed}: two tasks write to one volume");
             of == ["postgres"]
         };
-        town.wait("the new one", is_new);
+        cluster.wait("the new one", is_new);
     }
 }
 
 #[test]
 fn an_unplaceable_first_user_of_a_volume_does_not_block_the_others() {
-    let mut town = Town::new(5, 3);
+    let mut cluster = TestCluster::new(5, 3);
     let nowhere = Constraint { label: Some("zone".into()), equal: true, values: vec!["moon".into()] };
-    town.deploy(0, "aaa", ServiceSpec { constraints: vec![nowhere], ..keeping(shared()) });
-    town.run(1_000);
-    let began = town.world.now_ms();
-    town.deploy(1, "zzz", keeping(shared()));
-    town.wait("the second", |town| town.home("zzz").is_some());
-    let waited = town.world.now_ms() - began;
+    cluster.deploy(0, "aaa", ServiceSpec { constraints: vec![nowhere], ..keeping(shared()) });
+    cluster.run(1_000);
+    let began = cluster.world.now_ms();
+    cluster.deploy(1, "zzz", keeping(shared()));
+    cluster.wait("the second", |cluster| cluster.home("zzz").is_some());
+    let waited = cluster.world.now_ms() - began;
     assert!((9_000..20_000).contains(&waited), "{waited}");
 }
 
 #[test]
 fn a_task_does_not_keep_using_a_released_volume() {
     const NAME: &str = "shop/data";
-    let mut town = Town::new(6, 4);
-    let machine = town.world.machines[2].name.clone();
-    let peer: PeerId = town.world.machines[2].id;
+    let mut cluster = TestCluster::new(6, 4);
+    let machine = cluster.world.machines[2].name.clone();
+    let peer: PeerId = cluster.world.machines[2].id;
     let there = Constraint { label: None, equal: true, values: vec![machine] };
-    town.deploy(0, "shop", ServiceSpec { constraints: vec![there], ..keeping(Named::Own("data".into())) });
-    town.wait("the task", |town| town.home("shop") == Some(2));
-    let first = town.view(0).volume(NAME, None).unwrap();
+    cluster.deploy(0, "shop", ServiceSpec { constraints: vec![there], ..keeping(Named::Own("data".into())) });
+    cluster.wait("the task", |cluster| cluster.home("shop") == Some(2));
+    let first = cluster.view(0).volume(NAME, None).unwrap();
     for round in 1..=2 {
-        town.run(5_000);
-        let before = town.view(0).volume(NAME, None).unwrap().volume.id;
-        town.cut_off(2);
-        town.wait("the machine to be marked down", |town| town.volumes("down") == 1);
-        assert_eq!(town.answer(0, Request::VolumeRelease { name: NAME.into() }), Ok(Reply::Done));
-        town.world.network.mend_all();
-        town.wait("another volume", |town| {
-            let now = town.view(0).volume(NAME, None);
+        cluster.run(5_000);
+        let before = cluster.view(0).volume(NAME, None).unwrap().volume.id;
+        cluster.cut_off(2);
+        cluster.wait("the machine to be marked down", |cluster| cluster.volumes("down") == 1);
+        assert_eq!(cluster.answer(0, Request::VolumeRelease { name: NAME.into() }), Ok(Reply::Done));
+        cluster.world.network.mend_all();
+        cluster.wait("another volume", |cluster| {
+            let now = cluster.view(0).volume(NAME, None);
             now.is_ok_and(|now| now.owner == peer && now.volume.id != before)
         });
-        town.run(5_000);
-        let live: Vec<_> = town.world.machines[2].executor.live.values().map(|one| one.spec.volumes.clone()).collect();
-        let counts = town.view(0).volume(NAME, None).unwrap().volume.id;
+        cluster.run(5_000);
+        let live: Vec<_> =
+            cluster.world.machines[2].executor.live.values().map(|one| one.spec.volumes.clone()).collect();
+        let counts = cluster.view(0).volume(NAME, None).unwrap().volume.id;
         assert_eq!(live, [[(NAME.to_string(), counts)].into()], "round {round}");
-        let rows = town.view(0).tasks(&TaskFilter { all: true, ..TaskFilter::default() });
+        let rows = cluster.view(0).tasks(&TaskFilter { all: true, ..TaskFilter::default() });
         let why =
             |row: &rialto_protocol::api::TaskRow| row.reason.as_deref().is_some_and(|why| why.contains("was given up"));
         assert!(rows.iter().any(why), "{rows:?}");
     }
 
     // The machine now has two released volumes and the current one.
-    let view = town.view(0);
+    let view = cluster.view(0);
     let meant = view.volume(NAME, None).unwrap();
     let all: Vec<_> = view.volumes().into_iter().map(|row| (row.id, row.state)).collect();
     assert_eq!((all.len(), meant.counts), (3, true), "{all:?}");
@@ -226,21 +227,23 @@ fn a_task_does_not_keep_using_a_released_volume() {
     assert_eq!((by_id.volume.id, by_id.counts), (first.volume.id, false));
     assert!(matches!(view.volume("shop/other", None), Err(NoVolume::Missing(_))));
     let removal = |id| Request::VolumeRemove { id, force: false };
-    assert!(matches!(town.answer(2, removal(first.volume.id)), Ok(Reply::Volume(gone)) if gone.id == first.volume.id));
-    town.run(2_000);
+    assert!(
+        matches!(cluster.answer(2, removal(first.volume.id)), Ok(Reply::Volume(gone)) if gone.id == first.volume.id)
+    );
+    cluster.run(2_000);
     // One released volume is left. Selecting by machine finds it, and never the one in use.
-    let given_up = town.view(0).volume(NAME, Some(&peer)).unwrap();
+    let given_up = cluster.view(0).volume(NAME, Some(&peer)).unwrap();
     assert!(!given_up.counts && given_up.volume.id != meant.volume.id);
-    assert!(matches!(town.answer(2, removal(meant.volume.id)), Err(Refusal::Denied(_))), "it is in use");
-    town.answer(2, removal(given_up.volume.id)).unwrap();
-    town.run(2_000);
-    let last = town.view(0).volume(NAME, Some(&peer)).unwrap();
+    assert!(matches!(cluster.answer(2, removal(meant.volume.id)), Err(Refusal::Denied(_))), "it is in use");
+    cluster.answer(2, removal(given_up.volume.id)).unwrap();
+    cluster.run(2_000);
+    let last = cluster.view(0).volume(NAME, Some(&peer)).unwrap();
     assert_eq!((last.counts, last.volume.id), (true, meant.volume.id));
 
     // The machine is lost and its last volume is released. That volume is then found only by machine or ID.
-    town.cut_off(2);
-    town.wait("the machine to be marked down", |town| town.volumes("down") == 1);
-    town.answer(0, Request::VolumeRelease { name: NAME.into() }).unwrap();
-    assert!(matches!(town.view(0).volume(NAME, None), Err(NoVolume::GivenUp { all, .. }) if all.len() == 1));
-    assert!(town.view(0).volume(&meant.volume.id.hex(), None).is_ok());
+    cluster.cut_off(2);
+    cluster.wait("the machine to be marked down", |cluster| cluster.volumes("down") == 1);
+    cluster.answer(0, Request::VolumeRelease { name: NAME.into() }).unwrap();
+    assert!(matches!(cluster.view(0).volume(NAME, None), Err(NoVolume::GivenUp { all, .. }) if all.len() == 1));
+    assert!(cluster.view(0).volume(&meant.volume.id.hex(), None).is_ok());
 }
