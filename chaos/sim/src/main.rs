@@ -80,9 +80,9 @@ fn main() -> anyhow::Result<ExitCode> {
     });
     let plant = plant.transpose()?;
     let scenario = args.scenario.as_deref().map(Scenario::named).transpose()?;
-    let told = scenario.as_ref().and_then(|scenario| scenario.peers);
+    let fixed = scenario.as_ref().and_then(|scenario| scenario.peers);
     let (least, most) = (*args.peers.start(), *args.peers.end());
-    let machines = |seed: u64| told.unwrap_or((least + seed % (most - least + 1)) as usize);
+    let machines = |seed: u64| fixed.unwrap_or((least + seed % (most - least + 1)) as usize);
     let seeds = args.seed.map_or(args.seeds.clone(), |seed| seed..=seed);
     let single = seeds.start() == seeds.end();
     if single {

@@ -23,8 +23,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(about = "Measure the traffic and CPU cost of a large simulated Rialto cluster in one process", version)]
 struct Args {
+    /// Number of peers.
     #[arg(long, default_value_t = 100, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     peers: usize,
+    /// Number of tasks in the initial ledger.
     #[arg(long, default_value_t = 1_000)]
     tasks: usize,
     /// Length of the settling phase, in simulated seconds.
@@ -45,6 +47,7 @@ struct Args {
     /// Instead of the other phases, partition the cluster in half for this many seconds and time the recovery.
     #[arg(long)]
     split: Option<u64>,
+    /// Random seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Print a breakdown by kind of message and event.
@@ -238,11 +241,11 @@ fn split(cluster: &mut LargeCluster, args: &Args, seconds: u64) {
     if args.kinds {
         print_traffic(&cluster.tally, args.peers as f64, " per peer");
     }
-    let told = |ms: Option<u64>| ms.map_or("never".to_string(), |ms| format!("after {:.1} s", ms as f64 / 1e3));
+    let elapsed = |ms: Option<u64>| ms.map_or("never".to_string(), |ms| format!("after {:.1} s", ms as f64 / 1e3));
     println!(
         "healed: ledgers converged {}, tasks converged {}; {bytes} bytes per peer",
-        told(one_digest),
-        told(settled)
+        elapsed(one_digest),
+        elapsed(settled)
     );
 }
 

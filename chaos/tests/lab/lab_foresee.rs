@@ -47,7 +47,7 @@ fn the_prediction_for_a_machine_failure_is_correct() {
 
     let down = lab.machine(0).cli(&["foresee", "--lose", &victim]).unwrap();
     assert_eq!(down.code, 4, "{down:?}");
-    assert!(down.stderr.contains("is down already"), "{down:?}");
+    assert!(down.stderr.contains("is already down"), "{down:?}");
 }
 
 #[test]

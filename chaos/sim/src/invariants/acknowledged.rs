@@ -27,8 +27,10 @@ pub fn lost(world: &World, oracle: &Oracle) -> Vec<String> {
         let keeps = |at: &usize| written.iter().any(|one| is_kept(one, &world.machines[*at].disk, &wanted));
         let without: Vec<usize> = due.into_iter().filter(|at| !keeps(at)).collect();
         if !without.is_empty() {
-            let (change, app, told) = (operation.change, &operation.app, oracle.story(&operation.app));
-            found.push(format!("change {change} of {app} is missing from the disks of {without:?}\n  history: {told}"));
+            let (change, app, history) = (operation.change, &operation.app, oracle.story(&operation.app));
+            found.push(format!(
+                "change {change} of {app} is missing from the disks of {without:?}\n  history: {history}"
+            ));
         }
     }
     found
@@ -51,9 +53,9 @@ pub fn missing(world: &World, oracle: &Oracle, reader: usize) -> Vec<String> {
         let possible = oracle.possible(app, |operation| operation.is_lost(world));
         let actual = read.get(app);
         if !possible.allows(actual) {
-            let told = oracle.story(app);
+            let history = oracle.story(app);
             found.push(format!(
-                "{app} has the spec {actual:?}\n  but only these are possible: {possible:?}\n  history: {told}"
+                "{app} has the spec {actual:?}\n  but only these are possible: {possible:?}\n  history: {history}"
             ));
         }
     }

@@ -88,7 +88,7 @@ pub fn faults(
 ) -> Vec<String> {
     let times = Times { app, service, generation: None, schedule, span, broken };
     let runs = times.runs(world);
-    let told = reported_duplicates(&view, app);
+    let reported = reported_duplicates(&view, app);
     let mut found = Vec::new();
     for instant in times.instants() {
         let slot = slot_of(instant);
@@ -100,7 +100,7 @@ pub fn faults(
             _ if !times.is_excused(instant) => {
                 found.push(format!("{subject} was run {count} times without a fault"));
             }
-            _ if !told.contains(&subject) => {
+            _ if !reported.contains(&subject) => {
                 found.push(format!("{subject} was run {count} times, but no event reports it"))
             }
             _ => {}
@@ -114,7 +114,7 @@ pub fn faults(
 /// second run.
 pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u32) -> Vec<String> {
     let runs = times.runs(world);
-    let told = reported_duplicates(view, times.app);
+    let reported = reported_duplicates(view, times.app);
     let may_pass = times.schedule.catch_up != CatchUp::All || times.schedule.overlap != Overlap::Allow;
     let mut ended_well: BTreeMap<String, usize> = BTreeMap::new();
     // The tasks whose container could not be created. That counts as their only attempt.
@@ -144,7 +144,7 @@ pub fn faults_of_any(world: &World, view: &View<'_>, times: &Times<'_>, size: u3
                 count if !is_excused => found.push(format!("{subject} was run {count} times without a fault")),
                 count => {
                     let twice = ended_well.get(&subject).is_some_and(|ended| *ended > 1);
-                    if twice && !told.contains(&subject) {
+                    if twice && !reported.contains(&subject) {
                         found.push(format!("{subject} was run {count} times, but no event reports it"));
                     }
                 }

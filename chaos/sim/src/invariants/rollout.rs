@@ -13,10 +13,10 @@ pub fn running(world: &World, app: &str, service: &str) -> usize {
 }
 
 /// Counts the slots whose running container has all these environment variables.
-pub fn running_with(world: &World, app: &str, service: &str, told: &BTreeMap<String, String>) -> usize {
+pub fn running_with(world: &World, app: &str, service: &str, environment: &BTreeMap<String, String>) -> usize {
     let live = world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let of = live.filter(|one| one.spec.task.app.name == app && one.spec.task.service == service);
-    let of = of.filter(|one| told.iter().all(|(key, value)| one.spec.environment.get(key) == Some(value)));
+    let of = of.filter(|one| environment.iter().all(|(key, value)| one.spec.environment.get(key) == Some(value)));
     let slots = of.filter(|one| one.phase == Phase::Running).map(|one| one.spec.task.slot.clone());
     slots.collect::<BTreeSet<String>>().len()
 }

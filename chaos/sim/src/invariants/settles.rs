@@ -124,7 +124,7 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
                         found.push(format!("{task} (generation {}) runs an old revision", id.generation));
                     }
                 } else if !containers.is_empty() {
-                    found.push(format!("{task} is a batch task and still has the containers {}", told(containers)));
+                    found.push(format!("{task} is a batch task and still has the containers {}", describe(containers)));
                 }
                 expected.insert(task);
             }
@@ -136,7 +136,7 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
     };
     for (task, containers) in live.iter().filter(|(task, _)| !expected.contains(task) && !comes_and_goes(task)) {
         let generation = task.app.generation;
-        found.push(format!("{task} (generation {generation}) is not desired but runs on {}", told(containers)));
+        found.push(format!("{task} (generation {generation}) is not desired but runs on {}", describe(containers)));
     }
     found
 }
@@ -168,7 +168,9 @@ fn everywhere(
         }
     }
     // The remaining containers are on machines that must have none.
-    found.extend(on.values().map(|containers| format!("{app}.{name} is not desired but runs on {}", told(containers))));
+    found.extend(
+        on.values().map(|containers| format!("{app}.{name} is not desired but runs on {}", describe(containers))),
+    );
     found
 }
 
@@ -233,11 +235,11 @@ fn kept_up(containers: &[(usize, &Container)]) -> Option<String> {
     match containers {
         [(_, one)] if one.phase == Phase::Running => None,
         [] => Some("is not running".into()),
-        other => Some(format!("should run once but has the containers {}", told(other))),
+        other => Some(format!("should run once but has the containers {}", describe(other))),
     }
 }
 
-fn told(containers: &[(usize, &Container)]) -> String {
+fn describe(containers: &[(usize, &Container)]) -> String {
     let all: Vec<(usize, Phase)> = containers.iter().map(|(at, one)| (*at, one.phase)).collect();
     format!("{all:?}")
 }
@@ -313,8 +315,8 @@ mod tests {
                 });
                 rows.push(serde_json::from_value(row).unwrap());
             }
-            let told = unfinished(&world, &task, &service, &rows);
-            assert_eq!(told.is_none(), is_finished, "{retries} retries, {tries:?}: {told:?}");
+            let reason = unfinished(&world, &task, &service, &rows);
+            assert_eq!(reason.is_none(), is_finished, "{retries} retries, {tries:?}: {reason:?}");
         }
     }
 }

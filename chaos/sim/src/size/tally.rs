@@ -106,8 +106,8 @@ impl Tally {
 pub fn kind(event: &Event, is_news: bool) -> &'static str {
     match event {
         Event::Woke => "woke",
-        Event::Received { message: Message::Frame(_), .. } if !is_news => "frame again",
-        Event::Received { message: Message::Vitals(_), .. } if !is_news => "vitals again",
+        Event::Received { message: Message::Frame(_), .. } if !is_news => "repeat frame",
+        Event::Received { message: Message::Vitals(_), .. } if !is_news => "repeat vitals",
         Event::Received { message, .. } => word(message),
         Event::Link { .. } => "link",
         Event::Committed { .. } => "committed",

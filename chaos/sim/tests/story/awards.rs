@@ -27,7 +27,7 @@ fn about_to_award(seed: u64) -> (TestCluster, usize) {
 }
 
 /// Asserts that each task runs once and that all remaining capacity is usable.
-fn comes_right(mut cluster: TestCluster, seed: u64, machines: usize) {
+fn assert_recovers(mut cluster: TestCluster, seed: u64, machines: usize) {
     let is_whole =
         |cluster: &TestCluster| cluster.running("shop") == WANTED && cluster.all().get("shop") == Some(&WANTED);
     cluster.wait("the tasks", 60_000, is_whole);
@@ -53,7 +53,7 @@ fn a_lost_award_is_sent_again() {
         assert_eq!(from, steward);
         cluster.wait("all of them", 2_000, |cluster| cluster.running("shop") == WANTED);
         assert_eq!(made(&cluster), WANTED, "SEED={seed}");
-        comes_right(cluster, seed, MACHINES);
+        assert_recovers(cluster, seed, MACHINES);
     }
 }
 
@@ -66,7 +66,7 @@ fn a_lost_award_response_causes_no_duplicate() {
         cluster.wait("all of them", 2_000, |cluster| cluster.running("shop") == WANTED);
         cluster.run(10_000);
         assert_eq!(made(&cluster), WANTED, "SEED={seed}");
-        comes_right(cluster, seed, MACHINES);
+        assert_recovers(cluster, seed, MACHINES);
     }
 }
 
@@ -77,7 +77,7 @@ fn the_next_steward_recovers_an_award_of_a_dead_steward() {
             let (mut cluster, steward) = about_to_award(seed);
             cluster.lose(lost);
             cluster.world.crash(steward, true);
-            comes_right(cluster, seed, MACHINES - 1);
+            assert_recovers(cluster, seed, MACHINES - 1);
         }
     }
 }
@@ -91,7 +91,7 @@ fn a_task_awarded_to_a_dead_machine_runs_elsewhere() {
             let machine = if from == steward { to } else { from };
             cluster.at = (0..MACHINES).find(|at| *at != machine).expect("there are others");
             cluster.world.crash(machine, true);
-            comes_right(cluster, seed, MACHINES - 1);
+            assert_recovers(cluster, seed, MACHINES - 1);
         }
     }
 }
@@ -106,7 +106,7 @@ fn a_restarted_machine_keeps_only_the_awards_that_it_accepted() {
             cluster.world.crash(machine, power);
             cluster.run(500);
             cluster.world.start(machine);
-            comes_right(cluster, seed, MACHINES);
+            assert_recovers(cluster, seed, MACHINES);
         }
     }
 }

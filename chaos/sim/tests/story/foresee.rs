@@ -144,8 +144,8 @@ fn pending_tasks_are_reported_with_the_reasons_of_explain() {
     let forecast = foresee(&snapshot(&world, 2), &WhatIf { deploy: vec![("job".into(), big)], ..Default::default() });
     let forecast = forecast.unwrap();
     assert_eq!(forecast.waiting, ["job.big.2"]);
-    let told = &forecast.why[0].services[0];
-    let rows: Vec<(&str, &str, Vec<&str>)> = told
+    let reported = &forecast.why[0].services[0];
+    let rows: Vec<(&str, &str, Vec<&str>)> = reported
         .machines
         .iter()
         .map(|row| (row.code.as_str(), row.text.as_str(), row.machines.iter().map(String::as_str).collect()))
@@ -172,12 +172,12 @@ fn a_pending_gang_reports_how_many_tasks_fit_on_each_machine() {
     let gang = app(&[("work", ServiceSpec { gang: true, ..service(10, 2) })]);
     let what_if = WhatIf { deploy: vec![("job".into(), gang)], ..Default::default() };
     let forecast = foresee(&snapshot(&world, 0), &what_if).unwrap();
-    let told = &forecast.why[0].services[0];
-    let why: Vec<_> = told.machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
+    let reported = &forecast.why[0].services[0];
+    let why: Vec<_> = reported.machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
     let room = ["has room for 2 of 10, and all start together", "has room for 4 of 10, and all start together"];
     assert_eq!(why, [(room[0], 2), (room[1], 1)]);
     let waits = "all of its gang start together, and not all have a place";
-    assert!(told.waiting == 10 && told.tasks.iter().all(|task| task.why == waits), "{told:#?}");
+    assert!(reported.waiting == 10 && reported.tasks.iter().all(|task| task.why == waits), "{reported:#?}");
 }
 
 #[test]
@@ -378,10 +378,10 @@ fn every_peer_can_explain_a_pending_task() {
     let mut world = cluster(19, &[4, 4, 4]);
     deploy(&mut world, "job", &app(&[("big", service(1, 9))]));
     for at in 0..3 {
-        let told = view(&world, at, |view| view.explain(&Subject::of("job"))).unwrap();
-        assert_eq!(told.services[0].waiting, 1);
-        let row = &told.services[0].machines[0];
-        assert_eq!((row.code.as_str(), row.count), ("too-small", 3), "at m{at}: {told:#?}");
-        assert_eq!(told.by_steward, told.steward.as_deref() == Some(&*format!("m{at}")));
+        let reported = view(&world, at, |view| view.explain(&Subject::of("job"))).unwrap();
+        assert_eq!(reported.services[0].waiting, 1);
+        let row = &reported.services[0].machines[0];
+        assert_eq!((row.code.as_str(), row.count), ("too-small", 3), "at m{at}: {reported:#?}");
+        assert_eq!(reported.by_steward, reported.steward.as_deref() == Some(&*format!("m{at}")));
     }
 }

@@ -89,8 +89,9 @@ impl TestCluster {
 
     fn all(&self) -> Vec<String> {
         let rows = self.reader().tasks(&TaskFilter { all: true, ..TaskFilter::default() });
-        let told = rows.iter().map(|row| format!("{} {} {:?} {:?}", row.task, row.state, row.exit_code, row.reason));
-        told.take(40).collect()
+        let reported =
+            rows.iter().map(|row| format!("{} {} {:?} {:?}", row.task, row.state, row.exit_code, row.reason));
+        reported.take(40).collect()
     }
 
     fn running(&self, app: &str, service: &str) -> usize {
@@ -225,13 +226,13 @@ fn a_graph_waits_for_a_failed_dependency_and_explains_it() {
     cluster.deploy("pipeline", vec![("extract", batch(1, &["fail", "3"])), ("load", load)]);
     cluster.run(8_000);
     assert!(cluster.runs("pipeline", "load").is_empty());
-    let told = (0..3).filter_map(|at| {
+    let reported = (0..3).filter_map(|at| {
         let view = cluster.view(at)?;
         let explained = view.explain(&rialto_protocol::explain::Subject::of("pipeline.load")).ok()?;
         explained.services[0].tasks.first().map(|task| task.why.clone())
     });
-    let told: Vec<String> = told.collect();
-    assert!(told.iter().any(|why| why.contains("extract.1 ended with code 3")), "{told:?}");
+    let reported: Vec<String> = reported.collect();
+    assert!(reported.iter().any(|why| why.contains("extract.1 ended with code 3")), "{reported:?}");
 }
 
 /// Ten layers of ten services with ten tasks each. Each service depends on two of the previous layer.
@@ -422,8 +423,11 @@ fn overlapping_runs_are_allowed_skipped_or_replaced() {
         assert!((least..=most).contains(&runs.len()), "{overlap:?}: {runs:?}");
         assert_eq!(seen, live, "{overlap:?}");
         if overlap == Overlap::Forbid {
-            let told = cluster.reader().events("nightly");
-            assert!(told.iter().any(|event| event.what == "missed" && event.text.contains("went on")), "{told:?}");
+            let reported = cluster.reader().events("nightly");
+            assert!(
+                reported.iter().any(|event| event.what == "missed" && event.text.contains("went on")),
+                "{reported:?}"
+            );
         }
     }
 }
@@ -770,10 +774,10 @@ fn a_failed_rollout_is_rolled_back_or_paused() {
         }
         assert_eq!((cluster.phase().as_str(), cluster.of_version("1")), (phase, back), "{:?}", cluster.all());
         assert!(least >= 5, "only {least} ran");
-        let told = cluster.reader().events("shop");
+        let reported = cluster.reader().events("shop");
         assert!(
-            told.iter().any(|event| event.what == "rollout" && event.text.contains("1 of 6 tasks failed")),
-            "{told:?}"
+            reported.iter().any(|event| event.what == "rollout" && event.text.contains("1 of 6 tasks failed")),
+            "{reported:?}"
         );
     }
 }
@@ -851,9 +855,9 @@ fn resolving_an_image_digest_late_restarts_nothing() {
     let others = live.filter(|one| one.spec.image_digest.as_deref().is_some_and(|digest| digest != PULLED)).count();
     assert_eq!((others, cluster.runs("shop", "web").len()), (0, 5));
     // Resolving the name again changes the app only if the digest differs from the running one.
-    let told = |digest: &str| {
-        let told = [(NAME.to_string(), digest.to_string())].into();
-        cluster.reader().with_told("shop", app(5), true, &told).services["web"].image_digest.clone()
+    let reported = |digest: &str| {
+        let reported = [(NAME.to_string(), digest.to_string())].into();
+        cluster.reader().with_told("shop", app(5), true, &reported).services["web"].image_digest.clone()
     };
-    assert_eq!((told(PULLED), told("sha256:02")), (None, Some("sha256:02".into())));
+    assert_eq!((reported(PULLED), reported("sha256:02")), (None, Some("sha256:02".into())));
 }

@@ -45,8 +45,8 @@ fn a_failed_rollout_restores_the_revision_that_ran_last() {
         cluster.run(40_000);
         assert_eq!(versions(&cluster), [last]);
         let history = cluster.view(cluster.at).history(APP, false).expect("it is there");
-        let told = history.revisions.last().map(|row| (row.author.as_str(), row.summary.as_str()));
-        assert_eq!(told, Some(("steward", "roll db back")));
+        let reported = history.revisions.last().map(|row| (row.author.as_str(), row.summary.as_str()));
+        assert_eq!(reported, Some(("steward", "roll db back")));
     }
 }
 

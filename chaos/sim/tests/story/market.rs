@@ -307,14 +307,14 @@ fn on_heal_decides_which_copy_stays() {
         cluster.run(3_000);
         let machine = &cluster.world.machines[at];
         let events = machine.brain.as_ref().unwrap().view(machine.now(cluster.world.now_us)).events("one");
-        let told = |what: &str| -> Vec<String> {
+        let reported = |what: &str| -> Vec<String> {
             events.iter().filter(|event| event.what == what).map(|event| event.text.clone()).collect()
         };
         let (other, stayed) =
             (before.iter().enumerate().find(|(of, count)| *of != at && **count == 1), usize::from(!stays));
         let on = [at, other.unwrap().0];
-        assert_eq!(told("placed"), on.map(|at| format!("on m{at}")), "{events:#?}");
-        assert_eq!(told("superseded"), [format!("it ran twice: the copy on m{} stays", on[stayed])], "{events:#?}");
+        assert_eq!(reported("placed"), on.map(|at| format!("on m{at}")), "{events:#?}");
+        assert_eq!(reported("superseded"), [format!("it ran twice: the copy on m{} stays", on[stayed])], "{events:#?}");
     }
 }
 
@@ -407,8 +407,8 @@ fn without_task_addresses_a_published_port_allows_one_task_per_machine() {
     cluster.deploy("shop", vec![("web", ServiceSpec { ports: vec![port], ..service(5, 100) })]);
     cluster.wait("one on each", 5_000, |cluster| cluster.by_machine("shop") == [1, 1]);
     cluster.run(5_000);
-    let told = cluster.view(cluster.steward("shop")).explain(&Subject::of("shop")).unwrap();
-    let why: Vec<_> = told.services[0].machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
+    let reported = cluster.view(cluster.steward("shop")).explain(&Subject::of("shop")).unwrap();
+    let why: Vec<_> = reported.services[0].machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
     assert_eq!(why, [("port 8080 is taken by this app's shop/web", 2)]);
 }
 

@@ -118,17 +118,17 @@ fn replacements_held_after_a_mass_failure_are_reported() {
     lost.iter().for_each(|(machine, _)| cluster.world.crash(*machine, true));
     cluster.run(LOST_MS);
     let count: usize = lost.iter().map(|(_, count)| count).sum();
-    let told =
+    let reported =
         |cluster: &TestCluster| (cluster.view(0).status().holding_back as usize, cluster.view(0).remarks().join("; "));
     let way_out = "`rialto machine unfreeze` goes now";
     let sentence = format!("holding back {count} replacements until no more machines are lost for 10 s; {way_out}");
-    assert_eq!(told(&cluster), (count, sentence));
+    assert_eq!(reported(&cluster), (count, sentence));
     cluster.ask(Request::Unfreeze);
     cluster.run(100);
-    assert!(told(&cluster).1.contains("for up to 10 s, so that not all go at once"), "{:?}", told(&cluster));
+    assert!(reported(&cluster).1.contains("for up to 10 s, so that not all go at once"), "{:?}", reported(&cluster));
     cluster.ask(Request::Unfreeze);
     cluster.run(100);
-    assert_eq!(told(&cluster), (0, String::new()));
+    assert_eq!(reported(&cluster), (0, String::new()));
     cluster.wait("the others", 60_000, |cluster| cluster.running("shop") == 24);
 }
 

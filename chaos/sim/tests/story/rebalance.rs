@@ -74,8 +74,8 @@ fn a_new_machine_gets_its_share_without_downtime() {
         world.join(2, world.now_ms());
         pass(&mut world, 10_000, 12);
         // Any peer can plan, not only the steward.
-        let (told, orders) = view(&world, 2, |view| view.rebalance());
-        assert_eq!((told.moves.len(), told.before.emptiest_permille), (4, 0), "SEED={seed}: {told:?}");
+        let (reported, orders) = view(&world, 2, |view| view.rebalance());
+        assert_eq!((reported.moves.len(), reported.before.emptiest_permille), (4, 0), "SEED={seed}: {reported:?}");
         pass(&mut world, 2_000, 12);
         assert_eq!(running(&world, 0).iter().filter(|(_, at)| at == "m2").count(), 0, "a plan moves nothing");
         world.ask(2, 1, Request::Relocate(orders));
@@ -111,8 +111,8 @@ fn a_steward_that_dies_during_moves_leaves_one_copy_of_each_task() {
         deploy(&mut world, Restart::Always, 20);
         world.join(4, world.now_ms());
         pass(&mut world, 10_000, 20);
-        let (told, orders) = view(&world, 0, |view| view.rebalance());
-        assert!(!told.moves.is_empty(), "SEED={seed}");
+        let (reported, orders) = view(&world, 0, |view| view.rebalance());
+        assert!(!reported.moves.is_empty(), "SEED={seed}");
         let steward = view(&world, 0, |view| view.steward("shop")).unwrap();
         let steward = world.machine_of(&steward).unwrap();
         let other = usize::from(steward == 0);

@@ -76,8 +76,8 @@ fn a_removed_app_returns_as_its_next_generation() {
     let history = cluster.view(cluster.at).history(APP, false).expect("it is there");
     let authors: Vec<&str> = history.revisions.iter().map(|row| row.author.as_str()).collect();
     assert_eq!((history.generation, authors), (2, vec!["test"; 3]));
-    let said: Vec<&str> = history.revisions.iter().filter_map(|row| row.summary.split(':').next()).collect();
-    assert_eq!(said, ["roll back", "deploy", "roll back"]);
+    let text: Vec<&str> = history.revisions.iter().filter_map(|row| row.summary.split(':').next()).collect();
+    assert_eq!(text, ["roll back", "deploy", "roll back"]);
 }
 
 #[test]
@@ -203,8 +203,8 @@ fn a_restart_keeps_the_spec() {
         let runs: Vec<usize> = cluster.world.promises.history.all().map(|(_, runs)| runs.len()).collect();
         runs == [2; 6] && of_version(cluster, "1") == 6
     });
-    let told = cluster.view(cluster.at).history(APP, false).expect("it is there").revisions;
-    assert_eq!(told.last().map(|row| row.summary.as_str()), Some("restart web"));
+    let reported = cluster.view(cluster.at).history(APP, false).expect("it is there").revisions;
+    assert_eq!(reported.last().map(|row| row.summary.as_str()), Some("restart web"));
 }
 
 #[test]

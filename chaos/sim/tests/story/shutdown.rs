@@ -47,9 +47,9 @@ fn the_first_machine_to_return_does_not_get_all_tasks() {
 #[test]
 fn machines_that_stay_off_are_awaited_for_a_minute_with_a_remark() {
     let mut cluster = first_is_back(1);
-    let said = "holding back 4 replacements for 45 s: their machines were switched off with this one, and may be \
+    let text = "holding back 4 replacements for 45 s: their machines were switched off with this one, and may be \
                 starting; `rialto machine unfreeze` goes now";
-    assert_eq!(cluster.view(0).remarks(), [said]);
+    assert_eq!(cluster.view(0).remarks(), [text]);
     let status = cluster.view(0).status();
     assert_eq!((status.holding_back, status.holding_back_ms), (4, Some(45_000)));
     let waited_ms = cluster.wait("all", 50_000, |cluster| cluster.running(APP) == 6);

@@ -164,8 +164,8 @@ fn a_flooding_owner_is_rate_limited_and_other_records_still_spread() {
             assert!(taken > BURST_BYTES / 2 || !has_records, "an honest burst passes: {taken}");
             assert!(taken <= BURST_BYTES + seconds * RATE_BYTES, "m{peer} took {taken} bytes");
         }
-        let told = cluster.brain(1).view(cluster.now()).status().warnings;
-        assert!(told.iter().any(|warning| warning.starts_with("m0 writes more than its budget")), "{told:?}");
+        let reported = cluster.brain(1).view(cluster.now()).status().warnings;
+        assert!(reported.iter().any(|warning| warning.starts_with("m0 writes more than its budget")), "{reported:?}");
         assert!(cluster.tally.reports["over_budget"] > 1_000);
         assert_eq!(
             cluster.retired.contains(&0),

@@ -54,13 +54,17 @@ impl TestCluster {
     fn wait(&mut self, what: &str, within_ms: u64, is_so: impl Fn(&TestCluster) -> bool) -> u64 {
         let began = self.world.now_ms();
         while !is_so(self) {
-            assert!(self.world.now_ms() < began + within_ms, "{what}: not within {within_ms} ms: {:?}", self.told());
+            assert!(
+                self.world.now_ms() < began + within_ms,
+                "{what}: not within {within_ms} ms: {:?}",
+                self.reported()
+            );
             self.run(20);
         }
         self.world.now_ms() - began
     }
 
-    fn told(&self) -> Vec<String> {
+    fn reported(&self) -> Vec<String> {
         let up = (0..self.world.machines.len()).filter(|at| self.world.machines[*at].is_up());
         let all = up.flat_map(|at| self.view(at).tasks(&TaskFilter { all: true, ..TaskFilter::default() }));
         all.map(|row| format!("{} {} on {:?}: {:?}", row.task, row.state, row.machine, row.reason)).take(40).collect()
@@ -115,7 +119,7 @@ fn a_singleton_follows_its_lease() {
         cluster.wait("a run elsewhere", 30_000, |cluster| cluster.place().is_some_and(|at| at != first));
         cluster.isolate(first, false);
         cluster.run(20_000);
-        assert_eq!(cluster.runs(), 2, "{:?}", cluster.told());
+        assert_eq!(cluster.runs(), 2, "{:?}", cluster.reported());
 
         // A daemon is paused: its shim stops the task at the deadline.
         let second = cluster.place().unwrap();
@@ -130,7 +134,7 @@ fn a_singleton_follows_its_lease() {
         cluster.run(3_000);
         cluster.world.start(third);
         cluster.run(20_000);
-        assert_eq!((cluster.place(), cluster.runs()), (Some(third), runs), "{:?}", cluster.told());
+        assert_eq!((cluster.place(), cluster.runs()), (Some(third), runs), "{:?}", cluster.reported());
 
         // A drain hands the task over at once.
         cluster.ask(third, |_, _| Request::Drain { on: true });
@@ -152,7 +156,7 @@ fn a_resumed_steward_catches_up_before_it_acts() {
         let second = cluster.place();
         cluster.world.resume_all();
         cluster.run(15_000);
-        assert_eq!((cluster.place(), cluster.runs()), (second, 2), "seed {seed}: {:#?}", cluster.told());
+        assert_eq!((cluster.place(), cluster.runs()), (second, 2), "seed {seed}: {:#?}", cluster.reported());
     }
 }
 
@@ -167,10 +171,11 @@ fn without_a_quorum_no_singleton_runs_and_the_reason_is_shown() {
     cluster.wait("its end", 12_000, |cluster| cluster.place().is_none());
     cluster.run(90_000);
     assert_eq!(cluster.place(), None);
-    let told = cluster.view(at).tasks(&TaskFilter::default());
-    let waits =
-        told.iter().any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waits for the lock group: too few")));
-    assert!(waits, "{told:?}");
+    let reported = cluster.view(at).tasks(&TaskFilter::default());
+    let waits = reported
+        .iter()
+        .any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waits for the lock group: too few")));
+    assert!(waits, "{reported:?}");
     others[..3].iter().for_each(|other| cluster.world.start(*other));
     cluster.wait("another run", 30_000, |cluster| cluster.place().is_some());
     assert_eq!(cluster.runs(), 2);
