@@ -1,4 +1,4 @@
-//! Everything that a brain can want done. Effects are performed in order.
+//! Effects: the outputs of a brain. The driver must perform them in order.
 
 use std::sync::Arc;
 
@@ -8,67 +8,67 @@ use crate::ledger::record::{Draft, Stored};
 use crate::model::{TaskSpec, Vitals, Volume};
 use crate::wire::Message;
 
-/// One thing to do.
+/// One action for the driver to perform.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send a message, over the standing link or else over a connection made for it. Best effort.
+    /// Send a message over the persistent link, or else over a new connection. Delivery is best effort.
     Send { to: PeerId, message: Message },
-    /// Sign own records and make them durable, with `local`, in one transaction; then
-    /// [`crate::Event::Committed`]. At most one is under way.
+    /// Sign this peer's records and store them durably with `local` in one transaction, then report
+    /// [`crate::Event::Committed`]. At most one commit is in progress.
     Commit { commit: u64, drafts: Vec<Draft>, local: Vec<Local> },
-    /// Save others' records, in one transaction. With a token, [`crate::Event::Stored`] when they
-    /// are durable; without one nobody waits, and a lost tail is fetched again.
+    /// Store other peers' records in one transaction. With a token, report [`crate::Event::Stored`] once they are
+    /// durable. Without one nothing waits, and records lost in a crash are fetched again.
     Store { ops: Vec<StoreOp>, token: Option<u64> },
-    /// Sign vitals; then [`crate::Event::VitalsSigned`].
+    /// Sign a clock report, then report [`crate::Event::VitalsSigned`].
     SignVitals { vitals: Vitals },
-    /// The peers to keep standing links with, whole: any other standing link may end. Addresses
-    /// come first by likelihood; the peer book may know more.
+    /// The complete set of peers to keep persistent links with. Any other link may be closed. The most likely addresses
+    /// come first, and the address cache may know more.
     Links { peers: Vec<(PeerId, Vec<String>)> },
-    /// The peers that may speak anything but `hello`, whole.
+    /// The complete set of peers that may use protocols other than `hello`.
     Members { peers: Vec<(PeerId, Vec<String>)> },
-    /// Start a task, unless its container exists already. Reports come as [`crate::Event::Task`].
+    /// Start a task unless its container already exists. Report its status as [`crate::Event::Task`].
     Start { claim: ClaimId, spec: Arc<TaskSpec> },
-    /// End a task: its stop signal, and SIGKILL after the grace. Harmless where there is none, and
-    /// then reported as ended all the same.
+    /// Send a task its stop signal, then SIGKILL after the grace period. A task without a container is reported as
+    /// ended.
     Stop { claim: ClaimId, grace_ms: u64 },
-    /// Get of the lock group what a task needs before it starts, and keep it: what comes of that is told by
-    /// [`crate::Event::Lease`]. A lease is kept until it is released.
+    /// Obtain a task's guarantee from the lock group, and report the results as [`crate::Event::Lease`]. Renew a lease
+    /// until it is released.
     Acquire { claim: ClaimId, need: Need },
-    /// The task needs it no more.
+    /// Release a task's lease.
     Release { claim: ClaimId },
-    /// The claim is no longer in the ledger: its logs may go.
+    /// The claim is no longer in the ledger, so its logs can be deleted.
     Forget { claim: ClaimId },
-    /// Answer a request.
+    /// Respond to a request.
     Reply { request: u64, reply: Result<Reply, Refusal> },
-    /// Something came that should not have: count it, and say so once in a while.
+    /// Input was rejected. Count it and log it at a limited rate.
     Report { peer: Option<PeerId>, what: Bad },
-    /// What these apps show has changed, or `machines` have, and with them anything: watchers look again.
+    /// Notify watchers that the state of these apps has changed. If `machines` is true, anything may have changed.
     Changed { apps: Vec<AppId>, machines: bool },
-    /// For the event log and the eyes of people.
+    /// Log an event for users.
     Note { note: Note },
-    /// This identity must write no more: its records were written by a later life of it.
+    /// Stop writing with this identity, because a later incarnation of it has written records.
     Retire { reason: String },
 }
 
-/// A request that was granted.
+/// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Done,
-    /// The document has the change; `copies` peers hold it on disk, this one included.
+    /// The document contains the change, and `copies` peers have it on disk, including this one.
     Changed {
         app: AppId,
         copies: u32,
         changed: bool,
     },
-    /// A volume of this machine: made, found, or no more.
+    /// The volume on this machine that was created, found or removed.
     Volume(Volume),
-    /// The newcomer is admitted: what it needs to prove every member to itself.
+    /// The joining machine was admitted. `chain` has the admissions that it needs to verify every member.
     Admitted {
         chain: Vec<Arc<Stored>>,
     },
 }
 
-/// A request that was not granted, and why.
+/// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("{0} not found")]
@@ -77,33 +77,33 @@ pub enum Refusal {
     Invalid(String),
     #[error("{0}")]
     Denied(String),
-    #[error("too many requests are under way; try again in a moment")]
+    #[error("too many requests are in progress; try again in a moment")]
     Busy,
 }
 
-/// What is wrong with what came.
+/// The reason why input from a peer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bad {
-    /// A signature that is not the owner's.
+    /// The signature is not the owner's.
     Signature,
-    /// A frame or record that does not hang together or exceeds a bound.
+    /// A frame or record is inconsistent or exceeds a limit.
     Malformed,
-    /// A record of an owner without an admission.
+    /// The record's owner has no admission.
     Unadmitted,
-    /// A value that its kind's type does not read.
+    /// A record's value cannot be decoded.
     Unreadable,
-    /// A change that its document does not take.
+    /// A change cannot be applied to its document.
     Inapplicable,
     /// A queue was full.
     Overflow,
-    /// An owner wrote more than its budget: it was neither kept nor handed on.
+    /// An owner exceeded its write budget. Its records were neither stored nor forwarded.
     OverBudget,
-    /// A steward's word by a peer that cannot be the app's steward.
+    /// A steward's message came from a peer that cannot be the app's steward.
     Usurped,
 }
 
 impl Bad {
-    /// The name of the counter.
+    /// The label of the metric that counts it.
     pub fn name(self) -> &'static str {
         match self {
             Bad::Signature => "signature",
@@ -118,10 +118,10 @@ impl Bad {
     }
 }
 
-/// What happened, for people. `subject` is an app, a task or a machine by name.
+/// An event for users. `subject` is the name of an app, a task or a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// A word: `deployed`, `placed`, `exited`, `lost`, `overlap`, `down`, …
+    /// The event kind, such as `deployed`, `placed`, `exited`, `lost`, `overlap` or `down`.
     pub what: &'static str,
     pub subject: String,
     pub text: String,

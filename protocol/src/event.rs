@@ -1,4 +1,4 @@
-//! Everything that can happen to a brain.
+//! Events: the inputs of a brain.
 
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
 use crate::lease::Word;
@@ -7,135 +7,136 @@ use crate::model::secret::{Seal, Secret};
 use crate::model::{AppSpec, Executor, Health, OrderWord, Range, Resources};
 use crate::wire::Message;
 
-/// One thing that happened.
+/// One input to [`crate::Brain::handle`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The deadline that [`crate::Brain::next_deadline`] named has come.
+    /// The deadline from [`crate::Brain::next_deadline`] has passed.
     Woke,
-    /// The standing link to a peer is up (both directions) or lost.
+    /// The persistent link to a peer is up in both directions, or was lost.
     Link { peer: PeerId, up: bool },
-    /// A peer said something. `verified`: every signature in it was checked and is right.
+    /// A message arrived from a peer. `verified` is true if all its signatures were checked and are valid.
     Received { from: PeerId, message: Message, verified: bool },
-    /// Own records are signed and durable: answers [`crate::Effect::Commit`].
+    /// This peer's records are signed and durable. It completes [`crate::Effect::Commit`].
     Committed { commit: u64, signatures: Vec<Signature> },
-    /// Others' records are durable: answers an [`crate::Effect::Store`] with a token.
+    /// Other peers' records are durable. It completes a [`crate::Effect::Store`] that has a token.
     Stored { token: u64 },
-    /// Vitals are signed: answers [`crate::Effect::SignVitals`].
+    /// A clock report was signed. It completes [`crate::Effect::SignVitals`].
     VitalsSigned { counter: u64, signature: Signature },
-    /// What became of a task: answers [`crate::Effect::Start`] and [`crate::Effect::Stop`], or
-    /// tells of what was found alive when the peer started.
+    /// A task's status changed after [`crate::Effect::Start`] or [`crate::Effect::Stop`], or a task was found running
+    /// at startup.
     Task { claim: ClaimId, report: TaskReport },
-    /// The executor has found everything that earlier lives left behind, and told of it by
-    /// [`Event::Task`]: claims that it did not name have no container.
+    /// The executor has reported every task from earlier runs of the daemon as an [`Event::Task`]. Claims that it did
+    /// not report have no container.
     TasksFound,
-    /// What is heard of what a task needs of the lock group: answers [`crate::Effect::Acquire`], for as long as that was
-    /// not followed by [`crate::Effect::Release`].
+    /// A report about a task's lease. These arrive from [`crate::Effect::Acquire`] until [`crate::Effect::Release`].
     Lease { claim: ClaimId, word: Word },
-    /// Now and then: what the machine measured. `disk_full`: there is hardly any room left for what tasks write.
+    /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
-    /// A person, or a program, asks for something; answered by [`crate::Effect::Reply`].
+    /// A request from a client. The brain responds with [`crate::Effect::Reply`].
     Request { id: u64, request: Request },
 }
 
-/// What became of a task's container.
+/// The status of a task's container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskReport {
-    /// Its image is being fetched or its container made.
+    /// The image is being pulled, or the container created.
     Starting,
-    /// It runs; `image_digest` is what it runs. Told again whenever its health changes; `ailment` is what its last
-    /// check found, where that is known and it is unhealthy.
+    /// The container is running the image `image_digest`. This is reported again whenever its health changes. For an
+    /// unhealthy task, `ailment` is the result of the last check, if known.
     Running { image_digest: Option<String>, started_at: u64, health: Health, ailment: Option<String> },
-    /// The container is gone. `exit_code` is 128 + n where signal n ended it.
+    /// The container has exited. `exit_code` is 128 + n if signal n ended it.
     Exited { exit_code: i32, oom_killed: bool, ended_at: u64 },
-    /// The container is gone, since its lease of the lock group ended.
+    /// The container was stopped because its lease from the lock group ended.
     Expired { exit_code: i32, ended_at: u64 },
-    /// It never ran, and nothing of it is left.
+    /// The container never ran, and has been cleaned up.
     Failed { reason: String },
 }
 
 impl TaskReport {
-    /// Whether nothing of the container is left.
+    /// Whether the container is gone.
     pub fn is_end(&self) -> bool {
         !matches!(self, TaskReport::Starting | TaskReport::Running { .. })
     }
 }
 
-/// What a person or a program asks of a brain.
+/// A request from a client to a brain.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Makes the app's document read so; services that it does not name end.
+    /// Sets the app's specification. Services that it omits are removed.
     Deploy { change: ChangeId, author: String, app: String, spec: AppSpec },
-    /// Sets the number of replicas: `None` for the service means all of the app's.
+    /// Sets the number of replicas of one service, or of all if `service` is `None`.
     Scale { change: ChangeId, author: String, app: String, service: Option<String>, replicas: u32 },
-    /// Has the tasks of a service start anew; `None` for the service means all of the app's.
+    /// Restarts the tasks of one service, or of all if `service` is `None`.
     Renew { change: ChangeId, author: String, app: String, service: Option<String> },
-    /// Ends the app's generation.
+    /// Removes the app, which ends its generation.
     Remove { change: ChangeId, author: String, app: String },
-    /// Makes the app's document read as it did after an earlier change: its id, or a beginning of it.
+    /// Restores the specification as it was after an earlier change. `to` is that change's ID or a prefix of it.
     Rollback { change: ChangeId, author: String, app: String, to: String },
-    /// A service that runs to its end, or at given times, runs once now.
+    /// Runs a batch or scheduled service once, now.
     Run { change: ChangeId, author: String, app: String, service: String },
-    /// Says what becomes of a rollout; `None` for the service: of the only one there is.
+    /// Gives a command to a rollout. If `service` is `None`, it applies to the app's only rollout.
     Rollout { change: ChangeId, author: String, app: String, service: Option<String>, word: OrderWord },
-    /// Opens the storm gate, here and at every peer that can be reached.
+    /// Overrides the mass-failure guard on this peer and on every reachable peer.
     Unfreeze,
-    /// A machine is a member no more; `force`: though it lives. `last`: its key was stolen, and nothing counts that it
-    /// wrote with a number above this.
+    /// Removes a machine from the cluster. `force` allows this while it is alive. For a stolen key, `last` is the last
+    /// valid sequence number.
     Depart { peer: PeerId, force: bool, last: Option<u64> },
-    /// This machine takes no more work and hands over what it has; or takes work again.
+    /// Starts or ends a drain. A draining machine accepts no tasks and hands over those that it has.
     Drain { on: bool },
-    /// Has tasks moved that run, each by its app's steward.
+    /// Moves running tasks, each through its app's steward.
     Relocate(Vec<Relocation>),
-    /// Ends a task of this machine, which its steward has started anew, here or elsewhere.
+    /// Stops a task on this machine, so that its steward starts it again here or elsewhere.
     Restart(ClaimId),
-    /// This machine goes down: ends every task of it, and has it take no other before its next start.
+    /// Prepares for a shutdown: stops all tasks on this machine, and accepts no others until the next start.
     ShutDown,
-    /// Makes an invitation; `secret` was made by the driver.
+    /// Creates an invitation. The driver generates the secret and passes its hash.
     Invite { invitation: InvitationId, secret_hash: [u8; 32], uses: u32, ttl_ms: u64 },
-    /// A newcomer shows an invitation at `hello`.
+    /// Admits a joining machine that presented an invitation in `hello`.
     Admit { key: PeerId, cluster: ClusterId, invitation: InvitationId, secret_hash: [u8; 32] },
-    /// The machine has an image, or has it no more. `brought`: a person brought it in just now, so that from now on its
-    /// name means this one; what a task needed and fetched changes no name's meaning.
-    /// `layers`: what begins the digests of its packed layers.
+    /// Reports that the machine has an image, or no longer has it.
+    ///
+    /// `brought` is true if a user has just imported it, which makes its name resolve to this digest. A pull for a task
+    /// does not change how a name resolves. `layers` holds the start of each compressed layer's digest.
     Image { name: String, digest: String, bytes: u64, layers: Vec<u64>, present: bool, brought: bool },
-    /// Makes a named volume on this machine, unless it is there.
+    /// Creates a named volume on this machine, unless it exists.
     VolumeMake { name: String },
-    /// Removes a named volume of this machine that nothing uses; `force`: though an app names it.
+    /// Removes an unused named volume from this machine. `force` allows this even if an app refers to it.
     VolumeRemove { id: VolumeId, force: bool },
-    /// Gives up a volume whose machine is down.
+    /// Releases a volume whose machine is down.
     VolumeRelease { name: String },
-    /// A secret, sealed or removed; `anew`: it only lies under another key now.
+    /// Stores an encrypted secret, or its removal. `anew` is true if it was only re-encrypted with another key.
     Secret { secret: Secret, anew: bool },
-    /// A key of secrets, sealed to some; a new one has no stamp yet.
+    /// Stores a key, encrypted for some peers. A new key has no timestamp yet.
     Seal(Seal),
-    /// What this machine is: told at start, before anything else, and whenever it changes.
+    /// Describes this machine. It must be the first request after startup, and is repeated whenever the description
+    /// changes.
     Describe(Description),
-    /// "I shall be back by then" (wall clock, ms), said on the way out; answered when it is durable
-    /// and sent.
+    /// Announces a restart that will finish by `until`, in ms since the Unix epoch. The reply follows once the
+    /// announcement is durable and sent.
     Restarting { until: u64 },
 }
 
-/// A task that is to run on another machine.
+/// A request to move a task to another machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relocation {
     pub app: AppId,
-    /// The claim that it runs under now.
+    /// The task's current claim.
     pub claim: ClaimId,
     pub to: PeerId,
 }
 
-/// What the driver knows of its machine.
+/// The driver's description of its machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
     pub name: String,
     pub addresses: Vec<String>,
     pub labels: std::collections::BTreeMap<String, String>,
     pub capacity: Resources,
-    /// As [`crate::model::Machine::allows`].
+    /// See [`crate::model::Machine::allows`].
     pub allows: Vec<String>,
     pub version: String,
     pub executor: Executor,
-    /// Of whose addresses its tasks get theirs; `None`: they use the machine's network.
+    /// The range for task addresses. `None` if tasks use the host network.
     pub network: Option<Range>,
 }
 

@@ -1,4 +1,46 @@
-//! What a peer believes, decides and says.
+//! The deterministic core of Rialto, a container scheduler without a master.
+//!
+//! Every machine runs a *peer*. All peers replicate the *ledger*, a set of signed records. An app's desired state is a
+//! *document*, a CRDT whose changes are records. For each app, one peer acts as the *steward*: it compares the document
+//! with the running tasks and auctions the missing ones. Machines *bid* with capacity that they have reserved, and each
+//! winner writes a *claim*, its durable commitment to run the task.
+//!
+//! # Main types
+//!
+//! A [`Brain`] holds the state and the logic of one peer. It performs no I/O, reads no clock, and takes all randomness
+//! from the seed in its [`Config`]. A *driver* passes each [`Event`] to [`Brain::handle`] and performs the returned
+//! [`Effect`]s in order:
+//!
+//! ```text
+//! messages, timers, requests,                      messages, disk writes, replies,
+//! disk and container results  -> Brain::handle ->  container starts and stops
+//!         (Event)                                           (Effect)
+//! ```
+//!
+//! The daemon and the simulator are both drivers, so the simulator tests the code that ships. The same events always
+//! produce the same effects; `clippy.toml` bans the standard library APIs that would break this. [`Brain::view`] gives
+//! read-only access for the API and DNS.
+//!
+//! # Layers
+//!
+//! A module imports only modules that come before it in this table. `tests/layers.rs` enforces the order.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`base`] | Identifiers, time, CBOR and copy-on-write collections |
+//! | [`model`] | Apps, tasks, machines and resources, with their validation |
+//! | [`placement`] | Scoring, spreading, preemption and rebalancing |
+//! | [`ledger`] | Replicated records, documents and their index |
+//! | [`wire`] | Messages between peers |
+//! | [`membership`] | Failure detection and the mass-failure guard |
+//! | [`market`] | Auctions and bids |
+//! | [`steward`] | Reconciliation, rolling updates and schedules |
+//! | [`lease`] | Leases for tasks that must not run twice |
+//! | [`event`], [`effect`] | The inputs and outputs of a brain |
+//! | [`api`] | The types of the HTTP API |
+//! | [`brain`] | The state machine that connects all of the above |
+//! | [`view`] | Read-only queries on a brain |
+//! | [`compose`] | The parser for Compose app files |
 
 pub mod api;
 pub mod base;

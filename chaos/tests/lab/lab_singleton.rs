@@ -144,7 +144,7 @@ fn timed_a_strict_singleton_never_runs_twice() {
     println!("gaps of {:?} ms", intervals.windows(2).map(|pair| pair[1].1 - pair[0].2).collect::<Vec<_>>());
 
     let refused = lab.machine(0).cli(&["scale", "shop.db=2"]).unwrap();
-    assert!(refused.code != 0 && refused.stderr.contains("strict singleton is one task"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("strict singleton can have only one replica"), "{refused:?}");
 
     // Without a quorum the task stops, stays pending, and reports the reason.
     let others: Vec<usize> = voters(&lab).into_iter().filter(|at| *at != fifth).collect();

@@ -1,17 +1,17 @@
-//! A vector that copies share: cut into chunks, and a chunk is copied when it is written to.
+//! A copy-on-write vector that is split into chunks, so that a write copies only one chunk.
 //!
-//! A peer in a process of its own has no use for that. Where thousands are simulated in one, nearly
-//! all of what each believes of the others is the same, and is held once.
+//! This helps only the simulator. It runs thousands of peers in one process, and their views of the cluster are almost
+//! identical, so they can share most chunks.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-/// The elements of a chunk: what is copied where one of them changes.
+/// The number of elements per chunk, which is the unit of copying.
 const WIDTH: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Chunks<T> {
-    /// All but the last have [`WIDTH`] elements.
+    /// Every chunk except the last has [`WIDTH`] elements.
     chunks: Vec<Arc<[T]>>,
     len: usize,
 }
@@ -42,11 +42,11 @@ impl<T: Clone> Chunks<T> {
     }
 }
 
-/// What can be found to be held twice.
+/// A value that can be deduplicated.
 pub trait Alike: Clone {
-    /// It is held once.
+    /// Whether both values point to the same allocation.
     fn is_same(&self, other: &Self) -> bool;
-    /// It may be held twice, and says the same.
+    /// Whether both values are equal, even if they are separate allocations.
     fn is_alike(&self, other: &Self) -> bool;
 }
 
@@ -77,7 +77,7 @@ impl<T: Alike> Alike for Option<T> {
 }
 
 impl<T: Alike> Chunks<T> {
-    /// What is alike in both is held once from now on.
+    /// Replaces the chunks and elements that equal those of `other` with shared references to them.
     pub fn share(&mut self, other: &Self) {
         for (mine, theirs) in self.chunks.iter_mut().zip(&other.chunks) {
             if Arc::ptr_eq(mine, theirs) || mine.len() != theirs.len() {
@@ -98,7 +98,7 @@ impl<T: Alike> Chunks<T> {
 }
 
 impl<T> Chunks<Arc<T>> {
-    /// Whether an element is held elsewhere, too, so that it is copied when it is written to.
+    /// Whether an element has other owners, so that a write would copy it.
     pub fn is_shared(&self, at: usize) -> bool {
         let chunk = &self.chunks[at / WIDTH];
         Arc::strong_count(chunk) > 1 || Arc::strong_count(&chunk[at % WIDTH]) > 1
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_shares_all_but_what_was_written_to() {
+    fn a_clone_shares_every_chunk_that_was_not_written() {
         let of = |n: u32| Arc::new(n);
         let mut one: Chunks<Arc<u32>> = (0..40).map(of).collect();
         one.push(of(40));
@@ -150,7 +150,7 @@ mod tests {
         };
         assert_eq!(shared(&one, &other), [true, false, true]);
         other.share(&one);
-        assert_eq!(shared(&one, &other), [true, false, true], "what differs is not taken over");
+        assert_eq!(shared(&one, &other), [true, false, true], "differing elements are kept");
         assert!(*other[20] == 7 && Arc::ptr_eq(&other[21], &one[21]));
         other[20] = of(20);
         other.share(&one);

@@ -3,30 +3,30 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The most bytes of one message; a longer one is refused before it is read.
+/// The maximum size of a message, in bytes. [`decode`] rejects longer input without parsing it.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// CBOR of any value of ours.
+/// Encodes a value as CBOR.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    cbor4ii::serde::to_vec(Vec::new(), value).expect("our types have no map keys or lengths that CBOR lacks")
+    cbor4ii::serde::to_vec(Vec::new(), value).expect("protocol types are always representable in CBOR")
 }
 
-/// As [`encode`], to a writer that does not fail.
+/// Like [`encode`], but writes to `writer`, which must not fail.
 pub fn encode_to<T: Serialize>(writer: &mut impl std::io::Write, value: &T) {
     let written = cbor4ii::serde::to_writer(writer, value);
-    debug_assert!(written.is_ok(), "our types have no map keys or lengths that CBOR lacks: {written:?}");
+    debug_assert!(written.is_ok(), "protocol types are always representable in CBOR: {written:?}");
 }
 
-/// Why bytes are no value of ours.
+/// An error from [`decode`].
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("not the CBOR that was expected: {0}")]
+    #[error("invalid CBOR: {0}")]
     Cbor(String),
-    #[error("{0} bytes where at most {1} are allowed")]
+    #[error("message is {0} bytes long; the limit is {1}")]
     TooLong(usize, usize),
 }
 
-/// Reads what [`encode`] wrote. Fields that are not known are passed over.
+/// Decodes a value that [`encode`] wrote. Unknown fields are ignored.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(DecodeError::TooLong(bytes.len(), MESSAGE_BYTES_MAX));

@@ -1,16 +1,15 @@
-//! Identities. Each is a newtype, so that none can stand in for another.
+//! Identifier types and rendezvous hashing. Each identifier is a separate type, so they cannot be mixed up.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A peer's identity: its ed25519 public key, 32 bytes. It is made together with the data
-/// folder and lost together with it.
+/// A peer's identity: its 32-byte ed25519 public key. The key is created with the data directory and is lost with it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PeerId(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
-/// By their bytes, sixteen at a time and without a call: it is what every map of peers does.
+/// Compares the bytes as two 128-bit integers. This avoids a `memcmp` call in every lookup of a map keyed by peer.
 impl Ord for PeerId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
@@ -27,7 +26,7 @@ impl PartialOrd for PeerId {
 }
 
 impl PeerId {
-    /// The peer's place on the rendezvous ring.
+    /// The peer's position on the rendezvous ring.
     pub fn ring(&self) -> u64 {
         ring(&self.0)
     }
@@ -37,7 +36,7 @@ impl PeerId {
         hex(&self.0)
     }
 
-    /// Reads what [`PeerId::hex`] wrote.
+    /// Parses the output of [`PeerId::hex`].
     pub fn from_hex(text: &str) -> Option<Self> {
         unhex(text)?.try_into().ok().map(Self)
     }
@@ -55,7 +54,7 @@ impl fmt::Debug for PeerId {
     }
 }
 
-/// A peer's dense index in one peer's memory; never on a wire or a disk.
+/// A dense index for a peer. It is local to one process and is never sent or stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PeerIx(pub u32);
 
@@ -78,7 +77,7 @@ macro_rules! bytes16 {
                 hex(&self.0)
             }
 
-            /// Reads what `hex` wrote.
+            /// Parses the output of `hex`.
             pub fn from_hex(text: &str) -> Option<Self> {
                 unhex(text)?.try_into().ok().map(Self)
             }
@@ -99,36 +98,36 @@ macro_rules! bytes16 {
 }
 
 bytes16! {
-    /// A cluster: the hash of its founder's key and a nonce (see [`ClusterId::of_founder`]).
+    /// Identifies a cluster: the hash of its founder's key and a nonce (see [`ClusterId::of_founder`]).
     ClusterId
 }
 bytes16! {
-    /// A change to a document, named by the client that asks for it: asking twice is harmless.
+    /// Identifies a change to a document. The client chooses it, which makes retries idempotent.
     ChangeId
 }
 bytes16! {
-    /// One claim, and so one container. Never used again.
+    /// Identifies a claim and its container. It is never reused.
     ClaimId
 }
 bytes16! {
-    /// One machine's bid in one auction.
+    /// Identifies one machine's bid in one auction.
     BidId
 }
 bytes16! {
-    /// One volume on one machine. Never used again.
+    /// Identifies one volume on one machine. It is never reused.
     VolumeId
 }
 bytes16! {
-    /// A key under which secrets are kept.
+    /// Identifies a key that encrypts secrets.
     KeyId
 }
 bytes16! {
-    /// An invitation to join; its secret is known to the inviter alone.
+    /// Identifies an invitation to join. Only the inviting peer can check the invitation's secret.
     InvitationId
 }
 
 impl ClusterId {
-    /// The cluster that `founder` founds with `nonce`. Anybody can check a founder's claim to be one.
+    /// The ID of the cluster that `founder` creates with `nonce`. Any peer can use this to verify the founder.
     pub fn of_founder(founder: &PeerId, nonce: &[u8; 16]) -> Self {
         let mut hash = blake3::Hasher::new_derive_key("rialto cluster id 1");
         hash.update(&founder.0);
@@ -139,41 +138,41 @@ impl ClusterId {
     }
 }
 
-/// An app: one document. Removing an app ends its generation; creating it again starts the next.
+/// Identifies an app and its document. Removing an app ends its generation; deploying it again starts the next.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AppId {
-    /// `default`, until namespaces are the users' to make.
+    /// Always `default`: users cannot create namespaces yet.
     pub namespace: String,
     /// The app's name, a DNS label.
     pub name: String,
-    /// Counts from 1; that of a single run is drawn, and large.
+    /// Counts from 1. A single run has a large pseudo-random generation instead.
     pub generation: u32,
 }
 
-/// Generations from here on begin with one that was drawn. A single run is forgotten whole, and nobody knows any more which
-/// generations its name has had: so each has one that never comes again.
+/// The lowest pseudo-random generation. A single run is garbage-collected completely, so no peer remembers which
+/// generations its name has used. Each run therefore gets a generation that will not recur.
 const DRAWN: u32 = 1 << 20;
 
 impl AppId {
-    /// The generation of a single run: whoever hears the same request again comes to the same.
+    /// Derives the generation of a single run from its change ID, so that a retried request gets the same generation.
     pub fn draw_generation(change: &ChangeId) -> u32 {
         let [a, b, c, d, ..] = *blake3::hash(&change.0).as_bytes();
         DRAWN + (u32::from_le_bytes([a, b, c, d]) >> 1)
     }
 
-    /// Whether no other app ever has this name and generation, though nobody remembers this one.
+    /// Whether the generation is pseudo-random, and so stays unique after the app is garbage-collected.
     pub fn is_drawn(&self) -> bool {
         self.generation >= DRAWN
     }
 
-    /// Reads what [`fmt::Display`] wrote.
+    /// Parses the [`fmt::Display`] form.
     pub fn from_text(text: &str) -> Option<Self> {
         let (path, generation) = text.rsplit_once('#')?;
         let (namespace, name) = path.split_once('/')?;
         Some(Self { namespace: namespace.into(), name: name.into(), generation: generation.parse().ok()? })
     }
 
-    /// The app's place on the rendezvous ring.
+    /// The app's position on the rendezvous ring.
     pub fn ring(&self) -> u64 {
         let mut hash = blake3::Hasher::new();
         hash.update(self.namespace.as_bytes());
@@ -196,12 +195,12 @@ impl fmt::Debug for AppId {
     }
 }
 
-/// A task: one slot of one service of one generation of an app.
+/// Identifies a task: one slot of one service of one generation of an app.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TaskId {
     pub app: AppId,
     pub service: String,
-    /// `1`, `2`, … for replicas; an index of an array; the instant of a cron run.
+    /// The replica number (`1`, `2`, …), the index in a job array, or the scheduled time of a cron run.
     pub slot: String,
 }
 
@@ -232,13 +231,13 @@ fn ring(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(first)
 }
 
-/// Lower-case hexadecimal.
+/// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
-/// Reads hexadecimal of either case; `None` where it is anything else.
+/// Decodes hexadecimal of either case. Returns `None` for any other input.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     if !digits.len().is_multiple_of(2) {
@@ -253,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hexadecimal_reads_back() {
+    fn hexadecimal_round_trips() {
         let peer = PeerId([0xa7; 32]);
         assert_eq!(PeerId::from_hex(&peer.hex()), Some(peer));
         for bad in ["", "abc", "zz", "é1"] {
@@ -276,6 +275,6 @@ mod tests {
                 assert_eq!(before, after);
             }
         }
-        assert!((800..1200).contains(&moved), "a tenth of the keys belongs to each: {moved}");
+        assert!((800..1200).contains(&moved), "each node owns about a tenth of the keys: {moved}");
     }
 }

@@ -1,67 +1,67 @@
-//! Switches that nothing but the simulator throws: bugs that are planted in a brain, each to be
-//! caught by one of the simulator's invariants, and the speech of other versions.
+//! Switches that only the simulator enables.
 //!
-//! A brain has none of them unless [`crate::Brain::plant`] is called, and no driver calls it.
+//! Most switches inject a bug into a brain, to prove that one of the simulator's invariants catches it. Two imitate
+//! other protocol versions. All are off unless [`crate::Brain::plant`] is called, which the daemon never does.
 
-/// One switch.
+/// A bug to inject, or a protocol version to imitate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plant {
-    /// No bug: the peer speaks as a later version might, with fields and kinds that are not known.
+    /// Not a bug: the peer imitates a later version, and sends unknown fields and kinds.
     LaterVersion,
-    /// Nor is this one: the peer says that it speaks the earliest protocol that others get along with.
+    /// Not a bug: the peer advertises the oldest supported protocol version.
     EarlierVersion,
-    /// A change is answered before it is durable anywhere.
+    /// A change is acknowledged before it is durable anywhere.
     AnswerEarly,
-    /// A peer that starts uses the number of its last record again.
+    /// A restarted peer reuses the sequence number of its last record.
     RewriteOnRestart,
-    /// The room of a claim is free as soon as its stop is ordered.
+    /// A claim's resources are released as soon as its stop is requested.
     FreeRoomEarly,
-    /// A claim is said to have ended as soon as its stop is ordered.
+    /// A claim is reported as ended as soon as its stop is requested.
     EndEarly,
-    /// Of two live claims of one task both stay.
+    /// Two live claims for one task are both kept.
     KeepDuplicates,
-    /// When a peer starts, claims that have ended are said to run.
+    /// A restarted peer reports ended claims as running.
     ReviveEnded,
-    /// Finished claims are dropped at once, and outcomes are not looked at.
+    /// Finished claims are dropped immediately, and outcomes are ignored.
     ForgetFinished,
-    /// A frame after a gap moves `complete` as if it joined.
+    /// A frame after a gap advances `complete` as if it were contiguous.
     JumpGaps,
-    /// Records of kinds that are not known are passed over.
+    /// Records of unknown kinds are dropped.
     DropUnknown,
-    /// A message counts whoever signed it.
+    /// Messages are accepted without a valid signature.
     TrustUnverified,
-    /// Free room is offered to what waits from its end.
+    /// Free capacity is offered to the queue in reverse order.
     JumpTheQueue,
-    /// The tasks of a gang start as they are claimed.
+    /// Each task of a gang starts as soon as it is claimed.
     StartHalfGangs,
-    /// A steward that sees no majority of the members places nothing.
+    /// A steward places nothing unless it sees a majority of the members.
     NeedMajority,
-    /// Of two machines with one subnet both keep it.
+    /// Two machines that chose the same subnet both keep it.
     KeepSubnet,
-    /// What another says to be complete is held for complete.
+    /// Another peer's statement that a range of records is complete is trusted without proof.
     TrustThrough,
-    /// Ledgers are compared by their numbers, and not by what they hold.
+    /// Ledgers are compared by sequence numbers only, not by contents.
     NumbersAlone,
-    /// A claim ends on the word of whoever says so.
+    /// Any peer can stop a claim.
     AnyoneStops,
-    /// Where volumes lie is forgotten when tasks are placed.
+    /// Placement ignores the location of volumes.
     ForgetVolumes,
-    /// A task starts without what it needs of the lock group.
+    /// A task starts without the lease or lock that it needs.
     StartUnleased,
-    /// A service starts whatever it waits for.
+    /// A service starts without waiting for its dependencies.
     JumpGates,
-    /// A changed service's tasks are all ended at once.
+    /// A rollout stops all tasks of the service at once.
     RollAllAtOnce,
-    /// A changed service waits for a word after its first task, though nobody asked it to.
+    /// A rollout waits for promotion after its first task, although no canary is configured.
     HoldChanges,
-    /// What ran twice at one instant is not written down.
+    /// Duplicate runs for one scheduled time are not logged.
     HushOverlaps,
-    /// Instants that come while there is no steward are never run.
+    /// Scheduled times that pass while the app has no steward are never run.
     ForgetInstants,
-    /// That an app was removed is forgotten with the rest of it.
+    /// Garbage collection also deletes the record of an app's removal.
     ForgetRemovals,
-    /// What is answered when it is durable is answered at once, too.
+    /// A request that is answered once it is durable is also answered immediately.
     AnswerTwice,
-    /// However much an owner writes, it is taken.
+    /// Write budgets are not enforced.
     IgnoreBudgets,
 }

@@ -1,4 +1,10 @@
 //! Building blocks that depend on nothing else in this crate.
+//!
+//! - [`ids`]: identifier types and rendezvous hashing.
+//! - [`time`]: the current time as an input value, and RFC 3339 formatting.
+//! - [`codec`]: CBOR encoding.
+//! - [`table`] and `chunks`: copy-on-write collections that simulated peers share.
+//! - [`injected_bug`]: switches that test the simulator's invariants.
 
 pub(crate) mod chunks;
 pub mod codec;

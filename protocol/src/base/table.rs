@@ -1,5 +1,4 @@
-//! A map in the order of its keys whose copies share what is equal (see [`crate::base::chunks`]): the keys
-//! as a whole, the values by a few neighbours.
+//! An ordered copy-on-write map. Clones share their key set as a whole, and their values in small chunks.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -9,16 +8,16 @@ use crate::base::chunks::{Alike, Chunks};
 
 #[derive(Clone, Debug)]
 pub struct Table<K, V> {
-    /// The row of each key. A row may be empty although its key stands here (see [`Table::like`]).
+    /// Maps each key to its row. A key's row may be empty (see [`Table::like`]).
     index: Arc<Index<K>>,
     rows: Chunks<Option<V>>,
-    /// Rows that no key has.
+    /// Rows that are assigned to no key.
     free: Vec<u32>,
-    /// Rows that are not empty.
+    /// The number of non-empty rows.
     len: usize,
 }
 
-/// Where keys stand. Copies that come to have the same new key share what becomes of the index by it.
+/// Maps keys to rows. Clones that insert the same new key go on sharing one index, through `next`.
 #[derive(Debug)]
 struct Index<K> {
     rows: BTreeMap<K, u32>,
@@ -26,7 +25,7 @@ struct Index<K> {
 }
 
 impl<K: Ord + Clone> Index<K> {
-    /// A key has this row from now on.
+    /// Assigns row `at` to `key`.
     fn add(this: &mut Arc<Self>, key: &K, at: u32) {
         if let Some(alone) = Arc::get_mut(this) {
             alone.next.take();
@@ -41,7 +40,7 @@ impl<K: Ord + Clone> Index<K> {
         let mut rows = this.rows.clone();
         rows.insert(key.clone(), at);
         let next = Arc::new(Self { rows, next: OnceLock::new() });
-        // The first says what is next; whoever has another key then goes its own way.
+        // Only the first insertion is cached. A clone that inserts a different key gets its own index.
         this.next.get_or_init(|| (key.clone(), at, Arc::downgrade(&next)));
         *this = next;
     }
@@ -87,7 +86,7 @@ impl<K: Ord, V> Table<K, V> {
         self.get(key).is_some()
     }
 
-    /// In the order of the keys.
+    /// Iterates in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
         self.range(..)
     }
@@ -106,7 +105,7 @@ impl<K: Ord, V> Table<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Table<K, V> {
-    /// An empty table that is about to have the keys of another.
+    /// Creates an empty table that shares the key index of `other`, for a table that will get the same keys.
     pub fn like<W>(other: &Table<K, W>) -> Self {
         let rows = (0..other.rows.len()).map(|_| None).collect();
         Self { index: other.index.clone(), rows, free: other.free.clone(), len: 0 }
@@ -114,7 +113,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let at = *self.index.rows.get(key)? as usize;
-        // Nothing is copied in vain.
+        // Check first, so that a miss does not copy the chunk.
         self.rows[at].as_ref()?;
         self.rows[at].as_mut()
     }
@@ -126,7 +125,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         before
     }
 
-    /// What stands under a key, or what is made for it now.
+    /// Returns the value for `key`, inserting `new()` if there is none.
     pub fn entry(&mut self, key: &K, new: impl FnOnce() -> V) -> &mut V {
         let at = self.row(key);
         let row = &mut self.rows[at];
@@ -145,7 +144,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         removed
     }
 
-    /// The row of a key, which is given one where it has none.
+    /// Returns the row for `key`, assigning one if necessary.
     fn row(&mut self, key: &K) -> usize {
         if let Some(at) = self.index.rows.get(key) {
             return *at as usize;
@@ -160,7 +159,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
 }
 
 impl<K: Ord + Clone, V: Alike> Table<K, V> {
-    /// What is alike in both tables is held once from now on: the keys as a whole, and where those are, the values.
+    /// Shares memory with `other`: the key index if the key sets are equal, and in that case also the equal values.
     pub fn share(&mut self, other: &Self) {
         if !Arc::ptr_eq(&self.index, &other.index) {
             if !self.index.rows.keys().eq(other.index.rows.keys()) {
@@ -181,7 +180,7 @@ impl<K: Ord, V> std::ops::Index<&K> for Table<K, V> {
     type Output = V;
 
     fn index(&self, key: &K) -> &V {
-        self.get(key).expect("the key is there")
+        self.get(key).expect("the key is in the table")
     }
 }
 
@@ -191,9 +190,10 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever is done to it, a table holds what a map would, in the same order; and sharing changes nothing.
+        /// A table behaves like a `BTreeMap` under any sequence of operations, and sharing does not change its
+        /// contents.
         #[test]
-        fn a_table_is_a_map(steps in prop::collection::vec((0u8..4, 0u8..40, any::<u16>().prop_map(Arc::new)), 0..200)) {
+        fn a_table_behaves_like_a_map(steps in prop::collection::vec((0u8..4, 0u8..40, any::<u16>().prop_map(Arc::new)), 0..200)) {
             let mut tables = [Table::default(), Table::default()];
             let mut maps = [BTreeMap::new(), BTreeMap::new()];
             for (what, key, value) in steps {

@@ -1,16 +1,17 @@
-//! Moments for people: RFC 3339 in UTC, from milliseconds since 1970. The brain has no clock and no
-//! time zones, so this is all it needs.
+//! The current time as an input value, and RFC 3339 formatting in UTC. The brain never reads a clock itself.
 
-/// The time, as the driver reads it.
+/// The current time, as read by the driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Now {
-    /// A monotonic clock, ms; its zero means nothing.
+    /// A monotonic clock, in milliseconds from an arbitrary origin.
     pub ms: u64,
-    /// The wall clock, ms since 1970: stamps and ages only.
+    /// The wall clock, in milliseconds since the Unix epoch. It is used only for timestamps and ages.
     pub wall: u64,
 }
 
-/// `2026-11-22T07:14:01.250Z`. Every row of a list has several: they are written digit by digit.
+/// Formats milliseconds since the Unix epoch as `2026-11-22T07:14:01.250Z`.
+///
+/// The digits are written directly for speed, because every row of a list has several timestamps.
 pub fn rfc3339(wall_ms: u64) -> String {
     let (days, ms) = (wall_ms / 86_400_000, wall_ms % 86_400_000);
     let (year, month, day) = civil(days as i64);
@@ -43,7 +44,7 @@ mod tests {
     use super::rfc3339;
 
     #[test]
-    fn moments_read_as_people_write_them() {
+    fn timestamps_are_formatted_as_rfc_3339() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),

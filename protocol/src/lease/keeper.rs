@@ -1,57 +1,58 @@
-//! The keeper of one task's lease.
+//! The state machine that acquires, renews and releases one task's lease.
 
 use super::{Answer, Ask, Need, RENEW_MS, RETRY_MS, TTL_SECONDS, Word, lease_of, until};
 use crate::base::ids::ClaimId;
 use crate::model::singleton::Guard;
 
-/// A lease with less of its time left than this is renewed before anything is started under it, ms.
+/// The minimum remaining lease time for starting a task, in ms. A shorter lease is renewed first.
 const START_MS_MIN: u64 = 5_000;
-/// A lease that nobody needs is given up for so long, ms: then it has ended by itself.
+/// How long to keep trying to revoke an unneeded lease, in ms. After that it has expired anyway.
 const RELEASE_MS: u64 = TTL_SECONDS as u64 * 1000;
 
-/// What is to be done.
+/// An action that the driver must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Act {
-    /// Ask the group; an earlier question without an answer is given up.
+    /// Send a request to the lock group, abandoning any unanswered one.
     Ask(Ask),
-    /// The task may run until then, and not longer: by the clock that the keeper is told the time of, ms.
+    /// The task may run until this time and no longer, in ms on the clock that drives the renewer.
     Until(u64),
-    /// Tell whoever runs the task.
+    /// Report to the component that runs the task.
     Say(Word),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Nothing is had yet.
+    /// Nothing has been acquired yet.
     Fresh,
-    /// The task runs already: its lease has to be the one that it was started under.
+    /// The task is already running, so its lease must be the one under which it started.
     Adopted,
-    /// There is a lease, and no place.
+    /// The lease exists but is not in the lock's queue.
     Leased,
-    /// There is a place, and others may be before it.
+    /// The lease is in the queue, possibly behind others.
     Queued,
     Held,
-    /// The task is gone: the lease is given up.
+    /// The task is gone, and the lease is being revoked.
     Leaving,
     Over,
 }
 
-/// Decides what the group is asked for one task. One question is on its way at a time; each has an answer, or a failure.
+/// Decides which requests to send to the lock group for one task. One request is in flight at a time, and each gets a
+/// response or an error.
 #[derive(Debug)]
 pub struct Keeper {
     need: Need,
     lease: i64,
     phase: Phase,
-    /// What was asked, and when.
+    /// The request in flight, and when it was sent.
     asked: Option<(Ask, u64)>,
-    /// Nothing is asked before.
+    /// The earliest time for the next request.
     again_ms: u64,
     renew_ms: u64,
     until_ms: u64,
     token: i64,
-    /// Until when the lease is worth giving up.
+    /// The time until which revoking the lease is worthwhile.
     leave_ms: u64,
-    /// What was said last of the waiting.
+    /// The last reported reason for waiting.
     said: Option<String>,
 }
 
@@ -72,12 +73,12 @@ impl Keeper {
         }
     }
 
-    /// Nothing more will come of it.
+    /// Whether the renewer has finished.
     pub fn is_over(&self) -> bool {
         self.phase == Phase::Over
     }
 
-    /// When [`Keeper::turn`] is due; `None`: only after an answer.
+    /// When [`LeaseRenewer::turn`] is next due. `None` if only a response can make progress.
     pub fn next_deadline(&self) -> Option<u64> {
         let end = (self.phase == Phase::Held).then_some(self.until_ms);
         let next = match (&self.asked, self.phase) {
@@ -89,14 +90,14 @@ impl Keeper {
         end.into_iter().chain(next).min()
     }
 
-    /// Time has passed.
+    /// Advances the time and returns the actions that are due.
     pub fn turn(&mut self, now_ms: u64) -> Vec<Act> {
         let mut acts = Vec::new();
         self.go_on(now_ms, &mut acts);
         acts
     }
 
-    /// The task is gone, or never started.
+    /// Releases the lease, because the task has ended or never started.
     pub fn release(&mut self, now_ms: u64) -> Vec<Act> {
         let mut acts = Vec::new();
         if !matches!(self.phase, Phase::Leaving | Phase::Over) {
@@ -108,7 +109,7 @@ impl Keeper {
         acts
     }
 
-    /// What the group said to the question that is on its way; or why it said nothing.
+    /// Handles the response to the request in flight, or the error that occurred instead.
     pub fn answered(&mut self, now_ms: u64, answer: Result<Answer, String>) -> Vec<Act> {
         let mut acts = Vec::new();
         let Some((ask, sent_ms)) = self.asked.take() else { return acts };
@@ -134,10 +135,10 @@ impl Keeper {
                     _ => {}
                 }
             }
-            // A question before this one was heard, and its answer was not.
+            // An earlier request succeeded, but its response was lost.
             (Ask::Grant { .. }, Answer::Exists) => (self.phase, self.renew_ms) = (Phase::Leased, 0),
             (Ask::Renew { .. } | Ask::Enqueue { .. } | Ask::Await { .. }, Answer::Gone) => match self.phase {
-                Phase::Held | Phase::Adopted => self.lose(now_ms, "it ended, or was broken", acts),
+                Phase::Held | Phase::Adopted => self.lose(now_ms, "it expired or was revoked", acts),
                 _ => self.phase = Phase::Fresh,
             },
             (Ask::Enqueue { .. }, Answer::Placed { token }) => {
@@ -147,7 +148,9 @@ impl Keeper {
                         self.phase = Phase::Held;
                         acts.push(Act::Until(self.until_ms));
                     }
-                    (Phase::Adopted, _) => self.lose(now_ms, "it had ended, and others may have had one since", acts),
+                    (Phase::Adopted, _) => {
+                        self.lose(now_ms, "it had expired, and another task may have held the lock since", acts)
+                    }
                     _ => self.phase = Phase::Queued,
                 }
             }
@@ -168,7 +171,7 @@ impl Keeper {
             }
             (..) => {
                 self.again_ms = now_ms + RETRY_MS;
-                self.waits("it answered what was not asked".into(), acts);
+                self.waits("the lock group sent an unexpected response".into(), acts);
             }
         }
     }
@@ -176,7 +179,7 @@ impl Keeper {
     fn go_on(&mut self, now_ms: u64, acts: &mut Vec<Act>) {
         match self.phase {
             Phase::Held if self.until_ms <= now_ms => self.lose(now_ms, "it could not be renewed", acts),
-            // It may have ended meanwhile, and its place with it.
+            // The lease may have expired, and its place in the queue with it.
             Phase::Leased | Phase::Queued if self.until_ms <= now_ms && self.asked.is_none() => self.renew_ms = 0,
             Phase::Leaving if self.leave_ms <= now_ms => self.phase = Phase::Over,
             _ => {}
@@ -211,7 +214,7 @@ impl Keeper {
         acts.push(Act::Say(Word::Lost(why.into())));
     }
 
-    /// Says why it waits, where that is news.
+    /// Reports the reason for waiting if it has changed.
     fn waits(&mut self, why: String, acts: &mut Vec<Act>) {
         let is_waiting = matches!(self.phase, Phase::Fresh | Phase::Leased | Phase::Queued);
         if is_waiting && self.said.as_ref() != Some(&why) {
@@ -240,7 +243,7 @@ mod tests {
         acts.iter().find_map(|act| if let Act::Ask(ask) = act { Some(ask) } else { None })
     }
 
-    /// A keeper that holds its lease since 0, with token 7.
+    /// A renewer that has held its lease since time 0, with token 7.
     fn held() -> Keeper {
         let mut keeper = keeper(None);
         assert!(matches!(asks(&keeper.turn(0)), Some(Ask::Grant { .. })));
@@ -253,13 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_reckoned_from_when_the_renewal_was_sent() {
+    fn expiry_is_measured_from_when_the_renewal_was_sent() {
         let mut keeper = held();
         assert_eq!(keeper.next_deadline(), Some(2_500));
         assert!(matches!(asks(&keeper.turn(2_600)), Some(Ask::Renew { .. })));
         assert_eq!(keeper.answered(5_000, Ok(Answer::Lives)), [Act::Until(until(2_600))]);
         assert_eq!(keeper.next_deadline(), Some(5_100));
-        // Its group is away, and it tries until its time is over.
+        // The lock group is unreachable, and the renewer retries until the lease expires.
         keeper.turn(5_100);
         let mut now = 5_200;
         while now < until(2_600) {
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_is_lost_at_once_and_is_not_made_anew() {
+    fn an_expired_lease_is_lost_immediately_and_not_recreated() {
         let mut keeper = held();
         keeper.turn(2_500);
         let acts = keeper.answered(2_510, Ok(Answer::Gone));
@@ -280,10 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_runs_goes_on_under_its_own_lease_alone() {
+    fn a_running_task_continues_only_under_its_original_lease() {
         for (token, goes_on) in [(7, true), (8, false)] {
             let mut keeper = keeper(Some(7));
-            assert!(matches!(asks(&keeper.turn(100)), Some(Ask::Renew { .. })), "it grants none");
+            assert!(matches!(asks(&keeper.turn(100)), Some(Ask::Renew { .. })), "it requests no new lease");
             assert!(matches!(asks(&keeper.answered(110, Ok(Answer::Lives))), Some(Ask::Enqueue { .. })));
             let acts = keeper.answered(120, Ok(Answer::Placed { token }));
             assert_eq!(acts[0], Act::Until(if goes_on { until(100) } else { 120 }));
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_keeps_its_lease_and_says_for_whom() {
+    fn a_waiter_renews_its_lease_and_reports_the_holder() {
         let mut keeper = keeper(None);
         keeper.turn(0);
         keeper.answered(1, Ok(Answer::Lives));
@@ -308,11 +311,11 @@ mod tests {
         assert!(matches!(asks(&acts), Some(Ask::Renew { .. })));
         assert!(matches!(asks(&keeper.answered(2_501, Ok(Answer::Lives))), Some(Ask::Await { .. })));
         assert!(asks(&keeper.answered(5_000, behind())).is_some_and(|ask| matches!(ask, Ask::Renew { .. })));
-        // Its turn came while too little of the lease was left: it is renewed first.
+        // It reaches the front with too little lease time left, so it renews first.
         keeper.answered(6_000, Ok(Answer::Lives));
         let acts = keeper.answered(10_000, Ok(Answer::First));
         assert!(matches!(asks(&acts), Some(Ask::Renew { .. })) && acts.len() == 1, "{acts:?}");
-        // Nobody needs it any more.
+        // The lease is no longer needed.
         assert!(matches!(asks(&keeper.release(10_100)), Some(Ask::Revoke { .. })));
         keeper.answered(10_200, Err("lost".into()));
         assert!(matches!(asks(&keeper.turn(10_500)), Some(Ask::Revoke { .. })));
@@ -321,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_had_once() {
+    fn a_run_is_claimed_once() {
         for (answer, word) in [
             (Answer::Mine { token: 3 }, Word::Granted { token: 3 }),
             (Answer::Taken { by: "m2".into() }, Word::Spent("m2".into())),
@@ -336,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stop_comes_in_time() {
+    fn signals_are_sent_before_the_lease_expires() {
         assert_eq!((term_at(10_000, 10_000), kill_at(10_000), term_at(10_000, 0)), (7_700, 9_700, 9_700));
         assert_eq!(lease_of(&ClaimId([1; 16])), lease_of(&ClaimId([1; 16])));
     }

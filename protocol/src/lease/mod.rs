@@ -1,10 +1,12 @@
-//! Leases of tasks: what a machine asks of the lock group before it starts a task that must not run twice, and until when
-//! the task may run.
+//! Task leases: what a machine must obtain from the lock group before it starts a task that must not run twice, and how
+//! long that task may run.
 //!
-//! The [`Keeper`] of a task decides what is asked when, and what follows from the answers; whoever drives it carries
-//! questions to the group and says what time it is. The end of a lease is reckoned from when its renewal was *sent*, by a
-//! clock that counts while the machine sleeps, less what clocks may differ by; whoever holds the task is told of each new
-//! end, and ends the task by then whatever becomes of the keeper.
+//! A task's [`LeaseRenewer`] decides which requests to send and interprets the responses. Its driver sends the requests
+//! and supplies the time.
+//!
+//! A lease's expiry is measured from when its renewal was *sent*, on a clock that keeps running during suspend, minus a
+//! margin for clock drift. The component that runs the task receives each new expiry. It stops the task by then, even
+//! if the renewer has failed.
 
 mod keeper;
 
@@ -17,55 +19,56 @@ use crate::model::schedule::slot_of;
 use crate::model::singleton::Guard;
 use crate::steward::array;
 
-/// A task's lease, seconds: so long after its machine has died another may have it.
+/// The lifetime of a task's lease, in seconds. Another machine can acquire it this long after its holder fails.
 pub const TTL_SECONDS: i64 = 10;
-/// It is renewed so often, ms.
+/// The renewal interval, in ms.
 pub const RENEW_MS: u64 = 2_500;
-/// What could not be asked is asked again after this, ms.
+/// The delay before a failed request is retried, in ms.
 pub const RETRY_MS: u64 = 250;
-/// Of a lease so much counts, in hundredths: two clocks, each of which is up to 1 % wrong, differ by little more than 2 %.
+/// The percentage of a lease's lifetime that is relied on. Two clocks that each drift by up to 1 % differ by just over
+/// 2 %.
 const SURE_PERCENT: u64 = 97;
-/// SIGKILL comes so long before the end, ms: the kernel needs a moment to end a container.
+/// The time between SIGKILL and the lease's expiry, in ms. The kernel needs a moment to end a container.
 pub const KILL_MS: u64 = 300;
-/// The stop signal comes at most so long before that, ms.
+/// The maximum time between the stop signal and SIGKILL, in ms.
 pub const TERM_MS_MAX: u64 = 2_000;
-/// How far behind the newest run of a schedule one may be that is run exactly once, ms: what the group remembers.
+/// How far behind a schedule's newest run the lock group remembers exactly-once runs, in ms.
 const REMEMBERED_MS: u64 = 86_400_000;
 
-/// Until when a lease is sure to be its owner's that was asked for at this time.
+/// The time until which a lease is certainly valid, given when its request was sent.
 pub fn until(sent_ms: u64) -> u64 {
     sent_ms + TTL_SECONDS as u64 * 1000 * SURE_PERCENT / 100
 }
 
-/// When a task whose lease is sure until then is to get SIGKILL.
+/// When to send SIGKILL to a task whose lease is valid until `until_ms`.
 pub fn kill_at(until_ms: u64) -> u64 {
     until_ms.saturating_sub(KILL_MS)
 }
 
-/// When it is to get its stop signal.
+/// When to send the stop signal to such a task.
 pub fn term_at(until_ms: u64, grace_ms: u64) -> u64 {
     kill_at(until_ms).saturating_sub(grace_ms.min(TERM_MS_MAX))
 }
 
-/// What a task needs of the group.
+/// The guarantee that a task needs from the lock group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Need {
     pub guard: Guard,
-    /// Of a lease: its service. Of a run: its service in this generation of its app.
+    /// The lock name: the service for a lease, or the service and the app's generation for a run.
     pub name: String,
-    /// What is done once.
+    /// The run that must happen only once.
     pub run: String,
-    /// Runs before this one are not remembered any more.
+    /// The oldest run that the lock group must remember.
     pub floor: Option<String>,
-    /// Who asks: the claim, and its machine for people.
+    /// The requester: the claim's ID, and its machine's name for display.
     pub holder: String,
-    /// It runs already, with this token: it has a lease, and none that was made later counts.
+    /// The fencing token of a task that is already running. Only the lease with this token is then valid.
     pub fence: Option<u64>,
 }
 
 impl Need {
-    /// What the claim of a task needs. A lease is one for all generations of an app: what is left of an earlier one is
-    /// still to be waited for.
+    /// The requirement for a task's claim. All generations of an app share one lease, so a new generation waits for the
+    /// tasks of the previous one.
     pub fn of(guard: Guard, task: &TaskId, claim: &ClaimId, machine: &str, fence: Option<u64>) -> Self {
         let AppId { namespace, name, generation } = &task.app;
         let service = &task.service;
@@ -84,27 +87,27 @@ impl Need {
     }
 }
 
-/// The lease of a claim: always the same one, so that nobody has to remember it.
+/// The lease ID of a claim. It is derived from the claim's ID, so it need not be stored.
 pub fn lease_of(claim: &ClaimId) -> i64 {
     let mut first = [0; 8];
     first.copy_from_slice(&blake3::hash(&claim.0).as_bytes()[..8]);
     ((u64::from_be_bytes(first) >> 1) as i64).max(1)
 }
 
-/// What is heard of a lease by whoever runs the task.
+/// A report about a lease to the component that runs the task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// It may start, with this token.
+    /// The task may start, with this fencing token.
     Granted { token: u64 },
-    /// It has to wait, for people.
+    /// The task must wait. The text is a reason for users.
     Waits(String),
-    /// It must run no longer.
+    /// The lease is lost, and the task must stop.
     Lost(String),
-    /// Somebody else has the run.
+    /// Another holder has already claimed the run.
     Spent(String),
 }
 
-/// What the lock group is asked. The same question twice is harmless.
+/// A request to the lock group. All requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ask {
@@ -115,13 +118,13 @@ pub enum Ask {
     Renew {
         lease: i64,
     },
-    /// A place in the queue of a name, or the one that the lease has there already.
+    /// Joins a lock's queue, or returns the position that the lease already has there.
     Enqueue {
         name: String,
         lease: i64,
         holder: String,
     },
-    /// Whether nobody is before a place; answered when nobody is, and after so long in any case.
+    /// Waits until the token is first in the queue, for at most `wait_ms`.
     Await {
         name: String,
         lease: i64,
@@ -131,7 +134,7 @@ pub enum Ask {
     Revoke {
         lease: i64,
     },
-    /// A run, once.
+    /// Claims an exactly-once run.
     Claim {
         name: String,
         run: String,
@@ -140,25 +143,25 @@ pub enum Ask {
     },
 }
 
-/// What it answers.
+/// A response from the lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// The lease is granted, or renewed, for its whole time.
+    /// The lease was granted or renewed for its full lifetime.
     Lives,
-    /// It had been granted before; for how long yet is not said.
+    /// The lease already exists. Its remaining time is unknown.
     Exists,
-    /// There is no such lease, or no such place any more.
+    /// The lease or the queue position no longer exists.
     Gone,
     Placed {
         token: i64,
     },
     First,
-    /// Somebody is before it.
+    /// Another holder is ahead in the queue.
     Behind {
         holder: String,
     },
-    /// The run is the asker's, or has been.
+    /// The requester has claimed the run, now or earlier.
     Mine {
         token: i64,
     },

@@ -1,33 +1,35 @@
-//! How much of one owner's writing a peer takes. Everybody keeps the same account of everybody, so
-//! that what a mad owner writes beyond it goes no further than its neighbours, while the news of the
-//! others go on.
+//! Write budgets, which limit how much data a peer accepts from each owner.
 //!
-//! The rate is a bucket of bytes: an honest burst (a peer that claims two thousand tasks in a second
-//! writes some six megabytes) passes at once, and what is more has to wait for the bucket to fill
-//! again. The size is what an owner's live records take in all.
+//! Every peer enforces the same budget for every owner. The excess writes of a faulty owner therefore stop at its
+//! neighbours, while other owners' updates keep flowing.
+//!
+//! The write rate is limited by a token bucket of bytes. The bucket is large enough for a legitimate burst: a peer that
+//! claims two thousand tasks in a second writes about six megabytes. A second limit applies to the total size of an
+//! owner's live records.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::PeerId;
 
-/// What an owner that was quiet may write at once, bytes.
+/// The size of the token bucket, in bytes.
 pub const BURST_BYTES: u64 = 32 << 20;
-/// What it may go on writing, bytes a second.
+/// The refill rate of the token bucket, in bytes per second.
 pub const RATE_BYTES: u64 = 1 << 20;
-/// What its live records may take in all, bytes.
+/// The maximum total size of one owner's live records, in bytes.
 pub const HELD_BYTES_MAX: u64 = 256 << 20;
-/// An owner that holds so much takes no changes of people's any more, bytes: the rest is for what it has to say itself.
+/// The total size at which an owner stops accepting changes from users, in bytes. The remainder is reserved for its own
+/// records.
 pub const CHANGED_BYTES_MAX: u64 = HELD_BYTES_MAX / 8 * 7;
-/// What a record costs beside its own bytes.
+/// The overhead charged for each record, in bytes.
 const RECORD_BYTES: u64 = 128;
-/// Accounts that are full again are dropped when there are more than this, and twice as many as were left last time.
+/// Full buckets are pruned when there are more accounts than this and more than twice as many as the last pruning left.
 const ACCOUNTS_FEW: usize = 32;
 
-/// What every owner has left.
+/// The remaining budget of every owner.
 #[derive(Debug, Default)]
 pub struct Budgets {
     accounts: BTreeMap<PeerId, Account>,
-    /// How many were left when they were looked through last.
+    /// The number of accounts after the last pruning.
     kept: usize,
 }
 
@@ -35,7 +37,7 @@ pub struct Budgets {
 struct Account {
     left: u64,
     at_ms: u64,
-    /// Messages that were refused since the account was last full.
+    /// The number of messages rejected since the bucket was last full.
     refused: u64,
 }
 
@@ -51,15 +53,18 @@ impl Account {
 }
 
 impl Budgets {
-    /// Takes `bytes` of `records` records off what an owner has left; `false` where that is too much,
-    /// and then nothing is taken. `in_all`: what its live records would take with them; 0 where they take no more than before.
+    /// Charges an owner for `records` records of `bytes` bytes in total. Returns `false` if they exceed its budget and
+    /// must be rejected.
+    ///
+    /// `in_all` is the size that the owner's live records would have with them, or 0 if that size would not grow.
     pub fn spend(&mut self, now_ms: u64, owner: &PeerId, bytes: usize, records: usize, in_all: u64) -> bool {
         let cost = bytes as u64 + records as u64 * RECORD_BYTES;
         let account = self.accounts.entry(*owner).or_insert(Account { left: BURST_BYTES, at_ms: now_ms, refused: 0 });
         *account = account.now(now_ms);
         let is_small = in_all <= HELD_BYTES_MAX;
         let granted = cost <= account.left && is_small;
-        // Who holds too much has spent what it tried to write: it is seen to be refused, and not asked for more at once.
+        // An owner over the size limit is still charged. That marks it as rejected and stops peers from pulling from it
+        // again immediately.
         if granted || !is_small {
             account.left = account.left.saturating_sub(cost);
         }
@@ -73,14 +78,14 @@ impl Budgets {
         granted
     }
 
-    /// Whether an owner was refused something and has not been quiet since for long enough to write
-    /// so much again: nothing is asked for that would be refused.
+    /// Whether an owner was recently rejected and its bucket is still almost empty. Peers do not pull records that they
+    /// would reject.
     pub fn is_spent(&self, now_ms: u64, owner: &PeerId) -> bool {
         let account = self.accounts.get(owner).map(|account| account.now(now_ms));
         account.is_some_and(|account| account.refused > 0 && account.left < BURST_BYTES / 16)
     }
 
-    /// The owners that were refused something lately, and how often.
+    /// The owners that were recently rejected, with the number of rejections.
     pub fn refused(&self, now_ms: u64) -> impl Iterator<Item = (PeerId, u64)> {
         let lately = move |account: &Account| account.refused > 0 && !account.now(now_ms).is_full();
         self.accounts
@@ -98,9 +103,9 @@ mod tests {
     const OWNER: PeerId = PeerId([1; 32]);
 
     proptest! {
-        /// Whatever an owner writes and when, no more is taken than the burst and the rate allow.
+        /// For any pattern of writes, the accepted bytes stay within the burst and the rate.
         #[test]
-        fn no_more_is_taken_than_allowed(writes in prop::collection::vec((0u64..2_000, 0usize..4 << 20), 1..200)) {
+        fn accepted_bytes_stay_within_the_budget(writes in prop::collection::vec((0u64..2_000, 0usize..4 << 20), 1..200)) {
             let (mut budgets, mut now_ms, mut taken) = (Budgets::default(), 0, 0);
             for (pause, bytes) in writes {
                 now_ms += pause;
@@ -113,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn an_honest_burst_passes_and_a_flood_does_not() {
+    fn a_legitimate_burst_passes_and_a_flood_does_not() {
         let mut budgets = Budgets::default();
         // Two thousand claims, each accepted, starting, running and ended within a second.
         for write in 0..8_000 {
@@ -125,8 +130,8 @@ mod tests {
         }
         assert!(refused > 5_000 && budgets.is_spent(11_000, &OWNER));
         assert_eq!(budgets.refused(11_000).collect::<Vec<_>>(), [(OWNER, refused)]);
-        assert!(budgets.spend(11_000, &PeerId([2; 32]), 700, 1, 0), "others' news go on");
-        assert!(!budgets.is_spent(20_000, &OWNER), "and so does the owner, once it has been quiet");
-        assert!(!budgets.spend(100_000, &OWNER, 700, 1, HELD_BYTES_MAX + 1), "but for what it holds in all");
+        assert!(budgets.spend(11_000, &PeerId([2; 32]), 700, 1, 0), "other owners are not affected");
+        assert!(!budgets.is_spent(20_000, &OWNER), "the owner recovers after a quiet period");
+        assert!(!budgets.spend(100_000, &OWNER, 700, 1, HELD_BYTES_MAX + 1), "the size limit still applies");
     }
 }

@@ -1,15 +1,15 @@
-//! Hashes over ranges of the ring: two ledgers find out where they differ with a few hundred bytes.
+//! Range hashes over the ring, which let two ledgers locate their differences in a few hundred bytes.
 //!
-//! Each owner stands in the range of its place on the ring, and a range's hash is the sum modulo two
-//! of its owners' numbers, mixed. Any power of two of ranges can be had of the finest.
+//! Each owner belongs to the range that contains its ring position. A range's hash is the XOR of its owners' mixed
+//! checksums. The hashes for any power-of-two number of ranges can be derived from the finest ones.
 
 use std::ops::RangeInclusive;
 
 use crate::base::ids::rendezvous;
 
-/// The finest ranges.
+/// The number of ranges at the finest resolution.
 const RANGES: usize = 256;
-/// As many owners as there should be in a range.
+/// The target number of owners per range.
 const OWNERS: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -22,13 +22,13 @@ impl Default for Sums {
 }
 
 impl Sums {
-    /// An owner's number is another now; 0 is none.
+    /// Updates the hash for an owner whose checksum changed. A checksum of 0 means that the owner has no records.
     pub fn moved(&mut self, ring: u64, before: u64, after: u64) {
         let mixed = |number: u64| if number == 0 { 0 } else { rendezvous(ring, number) };
         self.0[(ring >> (64 - RANGES.ilog2())) as usize] ^= mixed(before) ^ mixed(after);
     }
 
-    /// The sums of as many ranges as so many owners want.
+    /// The hashes at the resolution that suits this number of owners.
     pub fn of(&self, owners: usize) -> Vec<u64> {
         self.coarse((owners / OWNERS).next_power_of_two().min(RANGES))
     }
@@ -37,7 +37,7 @@ impl Sums {
         self.0.chunks(RANGES / count).map(|some| some.iter().fold(0, |sum, one| sum ^ one)).collect()
     }
 
-    /// The ranges in which others' sums differ. Nothing differs from what is no power of two.
+    /// The ranges in which another peer's hashes differ. Empty if their number is not a valid resolution.
     pub fn differing(&self, theirs: &[u64]) -> Vec<u16> {
         if !theirs.len().is_power_of_two() || theirs.len() > RANGES {
             return Vec::new();
@@ -46,7 +46,7 @@ impl Sums {
         pairs.enumerate().filter(|(_, (mine, theirs))| mine != *theirs).map(|(at, _)| at as u16).collect()
     }
 
-    /// The places on the ring that a range of so many takes.
+    /// The ring positions in range number `range` out of `of`.
     pub fn range(range: u16, of: u16) -> Option<RangeInclusive<u64>> {
         if !of.is_power_of_two() || usize::from(of) > RANGES || range >= of {
             return None;
@@ -71,7 +71,7 @@ mod tests {
                 assert_eq!(*places.start(), next);
                 next = places.end().wrapping_add(1);
             }
-            assert_eq!(next, 0, "the last ends where the ring does");
+            assert_eq!(next, 0, "the last range ends at the end of the ring");
         }
         assert!(Sums::range(2, 2).is_none() && Sums::range(0, 3).is_none() && Sums::range(0, 0).is_none());
     }

@@ -1,7 +1,10 @@
-//! Documents: what people want, one Automerge document per app. The library stays behind this file and its folder.
+//! Documents: the desired state of each app, as one Automerge CRDT document. No code outside this module uses
+//! Automerge.
 //!
-//! A document begins with a genesis change that everyone computes from its name, so that nobody's
-//! first edit hides another's. Its changes travel as records of the peers at which they were made.
+//! Every peer derives a document's genesis change from the app ID, so concurrent first edits merge instead of
+//! overwriting each other. Each later change is replicated as a record of the peer that made it.
+//!
+//! The submodule `edit` turns an [`Edit`] into operations, and `conflicts` reports concurrent edits.
 
 mod conflicts;
 mod edit;
@@ -25,96 +28,100 @@ use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::{AppSpec, Asked, Outcome, RolloutOrder, ServiceSpec};
 
-/// The value of a `change` record; its key is the client's id for the change.
+/// The value of a `change` record. Its key is the ID that the client chose for the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeValue {
     pub app: AppId,
-    /// Automerge's own bytes.
+    /// The change in Automerge's binary format.
     #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
-    /// Who asked for it: an identity of the API, or `steward`.
+    /// The API identity that requested the change, or `steward`.
     pub author: String,
-    /// A few words for the history.
+    /// A short description for the history.
     pub summary: String,
 }
 
-/// Maps beside the services: what a steward or a person notes there says nothing of what is to run.
+/// The maps next to `services`, called notes. Stewards and users write to them without changing the specification.
 const NOTES: [&str; 4] = ["outcomes", "cursors", "runs", "orders"];
-/// The most runs of one service that somebody asked for and that are remembered.
+/// The maximum number of requested runs that are kept per service.
 pub const RUNS_MAX: usize = 1_000;
-/// How many states back an earlier one is looked for.
+/// The maximum number of earlier states to search.
 const EARLIER_MAX: usize = 200;
-/// Changes from this size on are deflated, bytes: smaller ones are many, and gain too little for the time it takes.
+/// The size from which changes are compressed, in bytes. Smaller changes are frequent, and gain too little for the time
+/// that it takes.
 const DEFLATED_FROM: usize = 1 << 10;
 
-/// What a change says that deletes its document.
+/// The commit message of a change that deletes its document.
 const END: &str = "end";
 
-/// What people hear where the services do not read.
+/// The conflict that is reported when the merged services are invalid.
 const UNSOUND: &str =
     "what was changed last, perhaps in two places at once, does not go together: an earlier state counts";
 
-/// Finished work by service and slot.
+/// The outcomes of finished tasks, by service and slot.
 pub type Outcomes = BTreeMap<String, BTreeMap<String, Outcome>>;
 
-/// Who edits documents: a peer, from one of its starts to the next. Automerge numbers what each of them does, and takes
-/// nothing under a number that it has seen. A peer whose disk was put back gives its numbers out once more: as the same
-/// hand it would make changes that some take and others refuse, for ever.
+/// The Automerge actor ID of a peer for one process run.
+///
+/// Automerge numbers each actor's changes and rejects a number that it has already seen. A peer whose disk was restored
+/// from a backup reuses numbers. With a fixed actor ID, some peers would accept its changes and others would reject
+/// them forever.
 #[derive(Clone, Copy, Debug)]
 pub struct Hand([u8; 16]);
 
 impl Hand {
-    /// `start`: another number each time that the peer starts.
+    /// `start` must differ each time the peer starts.
     pub fn new(peer: &PeerId, start: u64) -> Self {
         let hash = blake3::Hasher::new().update(&peer.0).update(&start.to_le_bytes()).finalize();
         Self(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 }
 
-/// One app's document and what it reads as.
+/// One app's document and its decoded contents.
 #[derive(Clone, Debug)]
 pub struct Document {
     pub app: AppId,
-    /// What its services are; where they do not read, what they were: the same at all peers.
+    /// The services. If the merged state is invalid, this is the latest valid one, which is the same on all peers.
     pub spec: Arc<AppSpec>,
     pub deleted: bool,
-    /// Finished work by service and slot: the highest attempt of the newest revision seen.
+    /// The outcomes of finished tasks, by service and slot: the highest attempt of the newest revision seen.
     pub outcomes: Outcomes,
-    /// By service, wall clock, ms: everything that was due until then is settled.
+    /// By service, the time up to which every scheduled run is settled, in ms since the Unix epoch.
     pub cursors: BTreeMap<String, u64>,
-    /// By service, the runs that somebody asked for.
+    /// The runs that users requested, by service.
     pub runs: BTreeMap<String, BTreeMap<String, Asked>>,
-    /// By service, what somebody said last of its rollout.
+    /// The latest rollout command, by service.
     pub orders: BTreeMap<String, RolloutOrder>,
-    /// By service, [`ServiceSpec::revision`].
+    /// The [`ServiceSpec::revision`] of each service.
     pub revisions: Arc<BTreeMap<String, u64>>,
-    /// What several people changed at the same time without knowing of each other, one sentence each: all see the same
-    /// of it, and the rest is not hidden.
+    /// Unresolved conflicts between concurrent edits, one sentence each. All peers choose the same winner, and these
+    /// messages expose the values that lost.
     pub conflicts: Vec<String>,
-    /// Changes that were lost with the app: nobody who removed it knew of them.
+    /// Changes that were concurrent with the removal of the app, and were lost with it.
     pub lost: BTreeSet<Arc<[u8]>>,
-    /// Its services do not read, as where changes that were made at once do not go together.
+    /// Whether the services are invalid, for example because concurrent changes are incompatible.
     is_unsound: bool,
-    /// Changes applied, in order; with the genesis they are the document.
+    /// The applied changes, in order. Together with the genesis they make up the document.
     changes: Vec<Arc<[u8]>>,
-    /// Changes that wait for one they depend on, with their bytes as they came.
+    /// Changes that wait for a dependency, with their bytes as received.
     waiting: Vec<(Change, Arc<[u8]>)>,
-    /// The hashes of both.
+    /// The hashes of the applied and the waiting changes.
     held: BTreeSet<[u8; 32]>,
-    /// Not kept for long: an open document is twenty times its bytes.
+    /// The loaded Automerge document. It is closed soon after use, because it takes twenty times the size of its
+    /// changes.
     open: Option<Automerge>,
 }
 
-/// Why a change was not taken.
+/// The reason why a change was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    #[error("not a change: {0}")]
+    #[error("cannot parse the change: {0}")]
     Unreadable(String),
-    #[error("the document does not take it: {0}")]
+    #[error("cannot apply the change: {0}")]
     Inapplicable(String),
 }
 
-/// Documents of the same changes say the same.
+/// Documents with the same changes have the same contents.
 impl PartialEq for Document {
     fn eq(&self, other: &Self) -> bool {
         self.app == other.app && self.held == other.held && self.waiting == other.waiting
@@ -122,7 +129,7 @@ impl PartialEq for Document {
 }
 
 impl Document {
-    /// The empty document that everyone computes from the name.
+    /// Creates the empty document of an app, which is identical on every peer.
     pub fn new(app: AppId) -> Self {
         Self {
             app,
@@ -143,8 +150,8 @@ impl Document {
         }
     }
 
-    /// What is left of a deleted document when some of its changes are forgotten: that it is deleted, whatever the rest
-    /// would say.
+    /// A placeholder for a deleted document whose changes are partly garbage-collected. It stays deleted regardless of
+    /// the remaining changes.
     pub fn remains(app: AppId) -> Self {
         Self { deleted: true, ..Self::new(app) }
     }
@@ -154,33 +161,33 @@ impl Document {
         Change::from_bytes(change.to_vec()).is_ok_and(|change| deletes(&change))
     }
 
-    /// Whether anybody ever edited it.
+    /// Whether no change has been applied.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
-    /// Whether some change waits for another.
+    /// Whether any change is waiting for a dependency.
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Makes an edit: the bytes of the change, or `None` where the document reads so already.
+    /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
     pub fn edit(&mut self, hand: Hand, edit: &Edit) -> Option<Vec<u8>> {
         let mut doc = self.take_open();
         let is_torn = self.is_unsound && self.heads(&doc).next().is_some_and(|last| read_at(&doc, &last).is_some());
         doc.set_actor(ActorId::from(hand.0));
         let before = doc.get_heads();
         let mut transaction =
-            doc.transaction_log_patches(PatchLog::active()).expect("a new log belongs to any document");
+            doc.transaction_log_patches(PatchLog::active()).expect("a new patch log is valid for any document");
         let is_part = matches!(edit, Edit::Replicas { .. } | Edit::Restart { .. } | Edit::Back { .. });
-        // Who changes a part means it in the whole that is shown. Where the last change alone does not read, a later version
-        // wrote it, and it is not undone by this one.
+        // A partial edit refers to the specification that users see, so write that one first. If the last change is
+        // invalid on its own, a later version wrote it, and this version must not undo it.
         let shown = (is_part && is_torn).then(|| Edit::Spec(AppSpec::clone(&self.spec)));
         let mut result = shown.iter().chain([edit]).try_for_each(|edit| {
             write(&mut transaction, edit)?;
             conflicts::mark(&mut transaction, edit, &self.spec)
         });
-        // What was said of a change is not said of the next, though that may bring the same about.
+        // A rollout command does not carry over to the next rollout, even one to the same revision.
         let begins_anew = |name: &&String| match edit {
             Edit::Spec(spec) | Edit::Again(spec) => {
                 spec.services.get(*name).map(ServiceSpec::revision) != self.revisions.get(*name).copied()
@@ -199,11 +206,11 @@ impl Document {
             true => change.raw_bytes().to_vec(),
             false => change.bytes().into_owned(),
         });
-        debug_assert!(result.is_ok(), "our own edits fit our own documents: {result:?}");
+        debug_assert!(result.is_ok(), "a local edit always applies: {result:?}");
         if let Some(bytes) = &bytes {
             self.held.insert(*blake3::hash(bytes).as_bytes());
             self.changes.push(bytes.as_slice().into());
-            // An edit knows of all that is here: it may settle a conflict, and makes none.
+            // A local edit depends on every known change, so it can resolve a conflict but cannot create one.
             self.read(&doc, &before, &mut log);
             if self.is_unsound || !self.conflicts.is_empty() {
                 self.read_conflicts(&doc);
@@ -213,8 +220,8 @@ impl Document {
         bytes
     }
 
-    /// Takes a change of anybody's; `true` where the document reads differently afterwards. A
-    /// change that depends on one that is missing waits.
+    /// Applies a change from any peer and returns whether the document changed. A change with a missing dependency is
+    /// queued.
     pub fn apply(&mut self, given: &[u8]) -> Result<bool, DocumentError> {
         let hash = *blake3::hash(given).as_bytes();
         if self.held.contains(&hash) {
@@ -228,14 +235,14 @@ impl Document {
         let (was_deleted, is_end) = (self.deleted, deletes(&change));
         self.held.insert(hash);
         let mut doc = self.take_open();
-        // What waited before waits for this one, or for others.
+        // Queued changes are blocked by this change or by others, so only this one can be ready.
         let mut next = is_ready(&doc, &change).then_some(self.waiting.len());
         self.waiting.push((change, given.into()));
         let before = doc.get_heads();
         let (mut moved, mut matters, mut log) = (false, false, PatchLog::active());
         while let Some(at) = next {
             let (change, bytes) = self.waiting.remove(at);
-            // What loses against another value changes no value: only the conflict tells of it.
+            // A change that loses a conflict alters no value, so it produces no patch. Only the conflict list shows it.
             let may_matter = !self.conflicts.is_empty() || change.deps() != doc.get_heads();
             let looked_at = (may_matter && !matters).then(|| change.clone());
             if let Err(error) = doc.apply_changes_log_patches([change], &mut log) {
@@ -255,13 +262,13 @@ impl Document {
             self.read_conflicts(&doc);
         }
         self.open = Some(doc);
-        // Whatever else is missing, and may be forgotten: it is deleted.
+        // A deletion takes effect immediately, because its dependencies may have been garbage-collected.
         self.deleted |= is_end;
         Ok(moved || self.deleted != was_deleted)
     }
 
-    /// The first change of all, which is new in every part: it is applied together with the genesis, for to apply a change
-    /// costs much more than what it says.
+    /// Applies the first change together with the genesis. Each apply call has a high fixed cost, and every field is
+    /// new anyway.
     fn begin(&mut self, change: Change, given: &[u8]) -> Result<bool, DocumentError> {
         let is_end = deletes(&change);
         let (doc, applied) = self.opened([change]);
@@ -279,8 +286,8 @@ impl Document {
         Ok(true)
     }
 
-    /// What the document read as once this change was made, as whoever made it saw it; `None` where it is none of this
-    /// document's changes.
+    /// The specification right after this change, as its author saw it. `None` if the change is not part of this
+    /// document.
     pub fn spec_at(&mut self, change: &[u8]) -> Option<AppSpec> {
         if !self.changes.iter().any(|held| **held == *change) {
             return None;
@@ -292,13 +299,13 @@ impl Document {
         spec_of(&then?)
     }
 
-    /// The place of a change in the history: it rises from each change to those that build on it. `None`: it does not
-    /// read.
+    /// The position of a change in the history, which is greater than that of its dependencies. `None` if the bytes
+    /// cannot be parsed.
     pub fn place(change: &[u8]) -> Option<u64> {
         Change::from_bytes(change.to_vec()).ok().map(|change| change.start_op().get())
     }
 
-    /// Lets the open document go: it is rebuilt from its changes when it is needed.
+    /// Frees the loaded Automerge document. It is rebuilt from the changes when it is next needed.
     pub fn close(&mut self) {
         self.open = None;
     }
@@ -307,26 +314,26 @@ impl Document {
         self.open.take().unwrap_or_else(|| {
             let changes = self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok());
             let (doc, applied) = self.opened(changes);
-            debug_assert!(applied.is_ok(), "what was applied once applies again: {applied:?}");
+            debug_assert!(applied.is_ok(), "changes that applied once apply again: {applied:?}");
             doc
         })
     }
 
-    /// A document of these changes and the genesis, all applied together.
+    /// Builds a document from the genesis and these changes in one call.
     fn opened(&self, changes: impl IntoIterator<Item = Change>) -> (Automerge, Result<(), AutomergeError>) {
-        // Nothing is written under this name; the library would draw one by chance.
+        // This actor never writes. Without it, Automerge would generate a random one.
         let mut doc = Automerge::new().with_actor(ActorId::from([0; 16]));
         let changes: Vec<Change> = std::iter::once(genesis(&self.app)).chain(changes).collect();
         let applied = doc.apply_changes(changes);
         (doc, applied)
     }
 
-    /// What a service was when it had this revision, by the last changes that are known.
+    /// The specification of a service at this revision, searching recent changes only.
     pub fn service_at(&mut self, service: &str, revision: u64) -> Option<ServiceSpec> {
         self.earlier(service, |then| then.revision() == revision)
     }
 
-    /// The last revision of a service that is not this one, by the last changes that are known.
+    /// The latest revision of a service that differs from `revision`, searching recent changes only.
     pub fn revision_before(&mut self, service: &str, revision: u64) -> Option<u64> {
         self.earlier(service, |then| then.revision() != revision).map(|then| then.revision())
     }
@@ -338,7 +345,8 @@ impl Document {
         found
     }
 
-    /// What it read as after each change of its services, and before it, the latest first: in one order at all peers.
+    /// The specifications before and after each change to the services, newest first. The order is the same on all
+    /// peers.
     fn states(&self, doc: &Automerge) -> impl Iterator<Item = AppSpec> {
         self.heads(doc).filter_map(move |heads| read_at(doc, &heads))
     }
@@ -348,27 +356,28 @@ impl Document {
         let changes = self.changes.iter().filter_map(|bytes| Change::from_bytes(bytes.to_vec()).ok());
         let mut changes: Vec<Change> = changes.collect();
         changes.sort_by_cached_key(|change| Reverse((change.start_op(), change.hash())));
-        // Steward's notes are many, and none of them changed a service.
+        // Skip the stewards' notes, which are numerous and change no service.
         let changes = changes.into_iter().filter(move |change| !notes_only(change, &notes));
-        // What changes that were made at once add up to is the state before the next one, and after none of them.
+        // The merge of concurrent changes appears only as the state before the next change, so include the dependencies
+        // too.
         let heads = changes.flat_map(|change| [vec![change.hash()], change.deps().to_vec()]);
         let mut seen = BTreeSet::new();
         heads.filter(move |heads| seen.insert(heads.clone())).take(EARLIER_MAX)
     }
 
-    /// The typed reading of what changed since `before`, by the log of it: to compare two states takes longer the more
-    /// ever happened to the app.
+    /// Updates the decoded fields from the patches since `before`. Comparing two states instead would get slower as the
+    /// history grows.
     fn read(&mut self, doc: &Automerge, before: &[ChangeHash], log: &mut PatchLog) {
         let (mut spec_moved, mut notes_moved) = (false, false);
         for patch in doc.make_patches(log) {
             match map_of(&patch) {
                 Some("deleted") => self.read_deleted(doc),
-                // Batches of outcomes are many, and each comes once: what was read of the others stays.
+                // Outcome batches are numerous and write-once, so decode only the new one.
                 Some(map) if NOTES.contains(&map) => notes_moved |= !self.read_batch(doc, before, &patch),
                 _ => spec_moved = true,
             }
         }
-        // What does not read moves nothing that can be seen, and yet counts for what is read instead.
+        // While the services are invalid, a change without visible patches can still alter the fallback state.
         if spec_moved || self.is_unsound {
             self.read_spec(doc);
         }
@@ -378,12 +387,12 @@ impl Document {
     }
 
     fn read_deleted(&mut self, doc: &Automerge) {
-        // What is deleted stays so.
+        // Deletion is permanent.
         self.deleted |=
             matches!(doc.get(ROOT, "deleted"), Ok(Some((Value::Scalar(v), _))) if *v == ScalarValue::Boolean(true));
     }
 
-    /// Takes in a batch of outcomes that was not there before; `false`: the patch is of something else.
+    /// Decodes a new batch of outcomes. Returns `false` if the patch is anything else.
     fn read_batch(&mut self, doc: &Automerge, before: &[ChangeHash], patch: &Patch) -> bool {
         let [(_, Prop::Map(map))] = &patch.path[..] else { return false };
         let PatchAction::PutMap { key, value: (Value::Scalar(value), _), .. } = &patch.action else { return false };
@@ -415,7 +424,7 @@ impl Document {
         let (mut outcomes, mut cursors) = (Outcomes::new(), BTreeMap::new());
         let (mut runs, mut orders) = (BTreeMap::<_, BTreeMap<String, Asked>>::new(), BTreeMap::new());
         each(doc, "outcomes", |service, _, value| add_batch(&mut outcomes, &service, value.as_str()));
-        // Of what several stewards hold for settled each is right: none forgets what another knows.
+        // Every steward's cursor is valid, so take the maximum.
         each(doc, "cursors", |service, _, value| {
             let cursor = cursors.entry(service).or_insert(0u64);
             *cursor = value.as_u64().unwrap_or(0).max(*cursor);
@@ -434,7 +443,7 @@ impl Document {
     }
 }
 
-/// Adds what a batch says of a service's slots: of each the highest attempt counts, in whatever order batches come.
+/// Merges a batch of a service's outcomes. The highest attempt of each slot wins, regardless of the order of batches.
 fn add_batch(outcomes: &mut Outcomes, service: &str, batch: Option<&str>) {
     let read = batch.and_then(|text| serde_json::from_str::<Vec<Outcome>>(text).ok());
     let slots = outcomes.entry(service.to_string()).or_default();
@@ -445,23 +454,23 @@ fn add_batch(outcomes: &mut Outcomes, service: &str, batch: Option<&str>) {
     }
 }
 
-/// Whether a change deletes its document: so it says, whatever it builds on. What it does cannot be read before everything
-/// is there that it builds on.
+/// Whether a change deletes its document. This reads the commit message, because the operations cannot be interpreted
+/// until all dependencies are present.
 fn deletes(change: &Change) -> bool {
     change.message().is_some_and(|message| message == END)
 }
 
-/// The ids of maps beside the services.
+/// The object IDs of these top-level maps.
 fn ids_of(doc: &Automerge, maps: &[&str]) -> BTreeSet<String> {
     maps.iter().filter_map(|key| Some(doc.get(ROOT, *key).ok()??.1.to_string())).collect()
 }
 
-/// Whether a change edits nothing but the maps of notes, which are named by their ids.
+/// Whether a change edits only the maps with these object IDs.
 fn notes_only(change: &Change, notes: &BTreeSet<String>) -> bool {
     change.decode().operations.iter().all(|operation| notes.contains(&operation.obj.to_string()))
 }
 
-/// The field of the root that a patch is of, or is in.
+/// The top-level field that a patch affects.
 fn map_of(patch: &Patch) -> Option<&str> {
     match (patch.path.first(), &patch.action) {
         (Some((_, Prop::Map(key))), _) | (None, PatchAction::PutMap { key, .. }) => Some(key),
@@ -469,7 +478,7 @@ fn map_of(patch: &Patch) -> Option<&str> {
     }
 }
 
-/// Every note of one kind: its service, the rest of its key, and what it says.
+/// Calls `take` for each note in a map, with its service, the rest of its key, and its value.
 fn each(doc: &Automerge, map: &str, mut take: impl FnMut(String, &str, &Value<'_>)) {
     let Ok(Some((Value::Object(ObjType::Map), notes))) = doc.get(ROOT, map) else { return };
     for note in doc.map_range(&notes, ..) {
@@ -480,12 +489,12 @@ fn each(doc: &Automerge, map: &str, mut take: impl FnMut(String, &str, &Value<'_
     }
 }
 
-/// What a document read as when these changes were its last.
+/// The specification at the given heads.
 fn read_at(doc: &Automerge, heads: &[ChangeHash]) -> Option<AppSpec> {
     spec_of(&doc.fork_at(heads).ok()?)
 }
 
-/// The typed reading, if it reads.
+/// Decodes the specification. `None` if it is invalid.
 fn spec_of(doc: &Automerge) -> Option<AppSpec> {
     let kept = |key: &str| key != "deleted" && !NOTES.contains(&key);
     let fields = doc.map_range(ROOT, ..).filter(|field| kept(&field.key));
@@ -493,7 +502,8 @@ fn spec_of(doc: &Automerge) -> Option<AppSpec> {
     serde_json::from_value(Json::Object(fields.collect())).ok().filter(is_bounded)
 }
 
-/// Whether an app asks for no more than a file may: nobody here would write such a change, but a member might.
+/// Whether an app is within the limits of an app file. This peer never writes a change that exceeds them, but another
+/// member might.
 fn is_bounded(spec: &AppSpec) -> bool {
     let tasks: u64 = spec.services.values().map(|service| u64::from(service.replicas)).sum();
     let is_sound = |service: &ServiceSpec| service.placement_fault().is_none();
@@ -504,8 +514,9 @@ fn is_ready(doc: &Automerge, change: &Change) -> bool {
     change.deps().iter().all(|dep| doc.get_change_meta_by_hash(dep).is_some())
 }
 
-/// The first change of every document, the same everywhere: the maps that edits fill. It is put together rather than
-/// made by edits, which would cost several times as much, for each app at each peer.
+/// The first change of a document, which creates the top-level maps and is identical on every peer.
+///
+/// It is assembled directly. Producing it through edits would cost several times as much, for each app on each peer.
 fn genesis(app: &AppId) -> Change {
     let actor = ActorId::from(&blake3::hash(format!("rialto genesis 1 {app}").as_bytes()).as_bytes()[..16]);
     let make = |map: &&str| legacy::Op {
@@ -529,7 +540,7 @@ fn genesis(app: &AppId) -> Change {
     })
 }
 
-/// `object`: its id, where it is one.
+/// Converts a value to JSON. `object` returns its ID if the value is an object.
 fn json_of<R: ReadDoc>(doc: &R, value: &ValueRef<'_>, object: impl FnOnce() -> ObjId) -> Json {
     match value {
         ValueRef::Object(shape) => to_json(doc, &object(), *shape),
@@ -547,7 +558,7 @@ fn to_json<R: ReadDoc>(doc: &R, object: &ObjId, shape: ObjType) -> Json {
         let items = doc.list_range(object, ..);
         return Json::Array(items.map(|item| json_of(doc, &item.value, || item.id())).collect());
     }
-    // A field that is null was taken out.
+    // A null field is one that was removed.
     let fields = doc.map_range(object, ..).filter(|field| field.value != ValueRef::Scalar(ScalarValueRef::Null));
     Json::Object(fields.map(|field| (field.key.to_string(), json_of(doc, &field.value, || field.id()))).collect())
 }

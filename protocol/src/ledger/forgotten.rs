@@ -1,12 +1,12 @@
-//! Which of its changes an owner has forgotten, by its own word.
+//! Purge markers, by which an owner declares which of its changes it has garbage-collected.
 //!
-//! A document is made of changes of many peers and cannot be read without one of them, so a change dies on nobody's word but
-//! its owner's. Were that a tombstone for each, they would be as many as the changes were, and whoever forgot them
-//! would take the changes back from a peer that was away. So an owner says it in few words that stay for ever: of so
-//! many numbers in a row, which changes are left.
+//! A document consists of changes from many peers and cannot be decoded if one is missing, so only a change's owner may
+//! delete it. Tombstones do not help: there would be one per change, and once they were collected, a returning peer
+//! would restore the changes. Instead, an owner writes a few permanent records. Each covers a span of sequence numbers
+//! and lists the changes in it that remain.
 //!
-//! A peer whose disk was put back from a copy gives numbers again that it gave before. The changes that it makes then are
-//! younger than what was forgotten, and the words say how old that is.
+//! A peer whose disk was restored from a backup reuses sequence numbers. Its new changes are younger than the purged
+//! ones, so each marker also has a time limit.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -16,19 +16,19 @@ use serde::{Deserialize, Serialize};
 use super::owner::Owner;
 use super::record::{Kind, Record, RecordKey};
 
-/// So many numbers of an owner are spoken of in one record: were all of them changes that are left, it would still be no
-/// larger than a record may be.
+/// The number of sequence numbers that one marker covers. A marker fits into a record even if all of them are remaining
+/// changes.
 const SPAN: u64 = 16_384;
 
-/// The value of a `forgotten` record; its key is the place of these numbers among all.
+/// The value of a `forgotten` record. Its key is the index of its span of sequence numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forgotten {
-    /// Of the owner's changes among these numbers, up to this one,
+    /// The marker applies to changes in its span up to this sequence number.
     pub through: u64,
-    /// and made until then, wall clock of the owner, ms,
+    /// The marker applies to changes made up to this time, by the owner's clock, in ms since the Unix epoch.
     #[serde(default = "always")]
     pub until: u64,
-    /// only those at these places are left.
+    /// The offsets in the span of the changes that remain. All others to which the marker applies are purged.
     pub kept: BTreeSet<u16>,
 }
 
@@ -37,13 +37,13 @@ fn always() -> u64 {
 }
 
 impl Forgotten {
-    /// The record that speaks of a number.
+    /// The key of the marker whose span contains `seq`.
     pub fn key(seq: u64) -> RecordKey {
         RecordKey { kind: Kind::FORGOTTEN, id: (seq / SPAN).to_string().into() }
     }
 
-    /// What an owner has to say that forgets these of its changes, each in a record. `going`: all that it has forgotten and
-    /// that are held yet.
+    /// The markers that an owner must write to purge the changes in `forgotten`. `going` lists all changes that it has
+    /// purged but still stores.
     pub fn words(owner: &Owner, forgotten: &BTreeSet<u64>, going: &BTreeSet<u64>) -> Vec<(RecordKey, Self)> {
         let spans: BTreeSet<u64> = forgotten.iter().map(|seq| seq / SPAN).collect();
         let word = |span: u64| {
@@ -61,18 +61,18 @@ impl Forgotten {
         spans.into_iter().map(word).collect()
     }
 
-    /// Whether a change, whose number is among those that are spoken of, is forgotten.
+    /// Whether the marker purges a change in its span.
     pub fn covers(&self, change: &Record) -> bool {
         change.seq <= self.through && change.stamp <= self.until && !self.kept.contains(&place(change.seq))
     }
 
-    /// The numbers that the record of this key speaks of, if it is one.
+    /// The span of the marker with this key. `None` if it is not the key of a marker.
     pub(super) fn span(key: &RecordKey) -> Option<RangeInclusive<u64>> {
         if key.kind != Kind::FORGOTTEN {
             return None;
         }
         let first = key.id.parse::<u64>().ok()?.checked_mul(SPAN)?;
-        // Each span has one key, however a number may be written.
+        // Accept only the canonical spelling of the number, so that each span has one key.
         (Self::key(first) == *key).then(|| first..=first.saturating_add(SPAN - 1))
     }
 }
@@ -95,7 +95,7 @@ mod tests {
 
     const OWNER: PeerId = PeerId([1; 32]);
 
-    /// An owner that makes a change for each `None`, and else forgets those of its changes that have these numbers.
+    /// An owner that writes a change for each `None`, and otherwise purges its changes with the given sequence numbers.
     fn written(writes: &[Option<BTreeSet<u64>>]) -> (Ledger, Vec<Frame>) {
         let (mut ledger, mut frames) = (Ledger::default(), Vec::new());
         for (at, write) in writes.iter().enumerate() {
@@ -106,7 +106,7 @@ mod tests {
                 None => (RecordKey { kind: Kind::CHANGE, id: at.to_string().into() }, vec![7; 100]),
             };
             let seq = at as u64 + 1;
-            // A clock may go back.
+            // The clock may go backwards.
             let frame = frame(seq, seq * 37 % 11, key, value);
             ledger.take_frame(&frame);
             frames.push(frame);
@@ -127,10 +127,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever of it was heard, and in whatever order: one exchange, and the same is held; and who has heard less
-        /// brings nothing back.
+        /// After receiving any frames in any order, one exchange makes the ledgers equal. A stale peer does not restore
+        /// purged changes.
         #[test]
-        fn what_is_forgotten_goes_everywhere_and_stays_away(
+        fn purges_propagate_and_are_permanent(
             writes in prop::collection::vec(prop::option::weighted(0.3, prop::collection::btree_set(1u64..40, 1..8)), 1..40),
             heard in prop::collection::vec(any::<prop::sample::Index>(), 0..40),
         ) {
@@ -142,7 +142,7 @@ mod tests {
             prop_assert_eq!(source.sums(), other.sums());
             tell(&away, &mut source, 0);
             prop_assert_eq!(source.sums(), other.sums());
-            // A disk gives back what it holds in any order.
+            // The store returns records in any order.
             let mut restored = Ledger::default();
             restored.restore_owner(OWNER, writes.len() as u64, 0);
             let both = [&away, &source].into_iter().filter_map(|ledger| ledger.owner(&OWNER));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_holds_too_much_frees_more_than_it_says() {
+    fn a_marker_frees_more_bytes_than_it_takes() {
         let (ledger, frames) = written(&[None, None, None, Some([1, 3].into())]);
         let mut other = Ledger::default();
         frames[..3].iter().for_each(|frame| drop(other.take_frame(frame)));
@@ -162,9 +162,9 @@ mod tests {
         let left = ledger.owner(&OWNER).unwrap().changes(0, 9);
         assert_eq!(left.map(|one| one.record.seq).collect::<Vec<_>>(), [2]);
     }
-    /// A disk was put back, and number 2 given again, to a change that was made after the other was forgotten.
+    /// After a disk restore, sequence number 2 is reused for a change that was made after the original was purged.
     #[test]
-    fn a_younger_change_under_the_number_of_a_forgotten_one_stays() {
+    fn a_newer_change_that_reuses_a_purged_number_is_kept() {
         let (_, frames) = written(&[None, None, Some([1, 2].into())]);
         let younger = frame(2, 99, RecordKey { kind: Kind::CHANGE, id: "younger".into() }, vec![1]);
         for order in [[&frames[0], &younger, &frames[2]], [&frames[0], &frames[2], &younger]] {

@@ -1,9 +1,9 @@
-//! What is worked out once and then shared by everybody who holds the same thing.
+//! A cache cell for a derived value, which all holders of the containing struct share.
 
 use std::sync::OnceLock;
 
-/// A value that follows from its neighbours in the same struct. It is no part of what the struct
-/// says: equality passes over it, and a copy, which may be changed, works it out anew.
+/// A lazily computed value that derives from the other fields of its struct. Equality ignores it. A clone starts empty,
+/// because the cloned struct may be modified.
 #[derive(Debug)]
 pub(crate) struct Memo<T>(OnceLock<T>);
 
@@ -12,7 +12,7 @@ impl<T> Memo<T> {
         Self(OnceLock::from(value))
     }
 
-    /// What was worked out, if that was done.
+    /// The value, if it has been computed.
     pub fn known(&self) -> Option<&T> {
         self.0.get()
     }

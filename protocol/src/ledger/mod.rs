@@ -1,4 +1,17 @@
-//! What is replicated, and how it spreads.
+//! The ledger: the state that every peer replicates.
+//!
+//! The ledger is a map of signed records. Each record has one *owner*, the only peer that writes it, and a sequence
+//! number that counts the owner's writes.
+//!
+//! - [`record`]: records, frames and their Merkle proofs.
+//! - [`replica`] and [`owner`]: this peer's copy of the ledger, and its part for one owner.
+//! - [`sync`] and `digest`: the summaries that anti-entropy compares.
+//! - [`document`]: each app's desired state, a CRDT whose changes are records.
+//! - [`index`]: the records decoded and arranged for lookup.
+//! - [`purge`]: garbage collection of changes.
+//! - [`budget`]: limits on each owner's writes.
+//! - [`store_op`]: writes to the on-disk store.
+//! - [`clock_report`]: signed reports that are gossiped but not stored.
 
 pub mod budget;
 mod digest;

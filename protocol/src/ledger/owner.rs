@@ -1,4 +1,4 @@
-//! What a peer holds of one owner: live records and tombstones, and how much of them is whole.
+//! The part of the ledger that belongs to one owner: its live records and tombstones, and how complete they are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -12,34 +12,34 @@ use crate::base::ids::{PeerId, rendezvous};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::{Records, Stand};
 
-/// What is held of one owner.
+/// This peer's copy of one owner's records.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Owner {
     pub id: PeerId,
     pub(super) ring: u64,
     pub complete: u64,
     pub floor: u64,
-    /// Its records are taken: an admission was read.
+    /// Whether the owner's admission is known, so that its records are accepted.
     pub admitted: bool,
-    /// The last number that counts: of a stolen key nothing above it is held.
+    /// For a stolen key, the last valid sequence number. Records above it are rejected.
     pub last: Option<u64>,
-    /// What the records take, roughly.
+    /// The approximate total size of the records.
     pub bytes: u64,
     pub(super) live: BTreeMap<RecordKey, Arc<Stored>>,
     pub(super) by_seq: BTreeMap<Place, Arc<Stored>>,
-    /// A sum over the numbers of the records with a value, mixed.
+    /// A checksum over the sequence numbers of the records that have a value.
     held: u64,
-    /// Lists in several parts, as far as each has come, by who tells them.
+    /// The multi-part listings in progress, by responder.
     listings: BTreeMap<PeerId, Listing>,
-    /// What is held and this peer, in its list, does not hold.
+    /// The records that are stored here but were missing from this responder's listing.
     doubted: Option<(PeerId, BTreeSet<Place>)>,
 }
 
-/// Where a record stands among its owner's: its number, and the beginning of its signature. An owner whose disk was put
-/// back may have given a number twice before it heard of that, and both records were believed.
+/// The position of a record among its owner's: its sequence number and the start of its signature. An owner whose disk
+/// was restored from a backup may reuse a number before it notices, and both records are then valid.
 pub(super) type Place = (u64, u64);
 
-/// Where a record stands.
+/// The position of a record.
 fn place(one: &Stored) -> Place {
     (one.record.seq, one.proof.signature.head())
 }
@@ -48,46 +48,47 @@ fn is_change(one: &Stored) -> bool {
     one.record.key.kind == Kind::CHANGE
 }
 
-/// Whether a record can be dead without a word of its owner that is held. A change dies on that alone ([`Forgotten`]), and
-/// that word, and who is a member and who no more, are never taken back: whoever lists them no more has never had them, was
-/// lied to, or lies.
+/// Whether a record can be deleted without a stored statement from its owner.
+///
+/// Only a [`PurgeMarker`] deletes a change. Purge markers, admissions and departures are permanent. A peer that omits
+/// one of these from a listing never had it, was misled, or is lying.
 fn may_die(one: &Stored) -> bool {
     !matches!(one.record.key.kind, Kind::CHANGE | Kind::FORGOTTEN | Kind::ADMISSION | Kind::DEPARTURE)
 }
 
-/// Whether a record says that a change, which is older, is forgotten.
+/// Whether `word` is a purge marker that covers the older record `change`.
 fn forgets(word: &Stored, change: &Stored) -> bool {
     let is_older = change.record.seq < word.record.seq;
     is_older && matches!(word.reading(), Reading::Forgotten(word) if word.covers(&change.record))
 }
 
-/// Every place above one number and up to another.
+/// The positions with a sequence number in `above + 1 ..= through`.
 pub(super) fn places(above: u64, through: u64) -> RangeInclusive<Place> {
     (above.saturating_add(1), 0)..=(through, u64::MAX)
 }
 
-/// What a peer lists as everything that it holds of an owner.
+/// A responder's listing of all records that it has for an owner.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Listing {
     through: u64,
     places: BTreeSet<Place>,
 }
 
-/// The most lists of one owner that are under way; some may never end, for who told them is gone.
+/// The maximum number of listings in progress per owner. A listing never finishes if its responder disappears.
 const LISTINGS_MAX: usize = 16;
 
-/// Who answered a pull.
+/// The peer that responded to a pull.
 #[derive(Clone, Copy, Debug)]
 pub struct Teller {
     pub peer: PeerId,
-    /// There is nobody else to be asked.
+    /// Whether there is no other peer to ask.
     pub sole: bool,
-    /// Everything is believed: a bug of the simulator's.
+    /// Trusts the response completely. This is a bug that the simulator injects.
     pub blindly: bool,
 }
 
 impl Owner {
-    /// A peer of which nothing is held yet.
+    /// Creates an owner without records.
     pub(super) fn new(id: PeerId) -> Self {
         Self {
             id,
@@ -110,17 +111,17 @@ impl Owner {
         self.live.values()
     }
 
-    /// How many records and tombstones are held.
+    /// The number of records and tombstones.
     pub fn len(&self) -> usize {
         self.live.len()
     }
 
-    /// Whether nothing is held.
+    /// Whether there are no records or tombstones.
     pub fn is_empty(&self) -> bool {
         self.live.is_empty()
     }
 
-    /// A hash over the numbers beyond `complete` that are held: between them others are missing.
+    /// A hash over the stored sequence numbers above `complete`, where gaps remain.
     pub fn loose(&self) -> u64 {
         if self.top() == self.complete {
             return 0;
@@ -129,39 +130,40 @@ impl Owner {
         beyond.fold(0, |sum, one| sum ^ one)
     }
 
-    /// What is held beyond `complete`.
+    /// The records above `complete`.
     fn beyond(&self) -> impl Iterator<Item = (&Place, &Arc<Stored>)> {
         self.by_seq.range(places(self.complete, u64::MAX))
     }
 
-    /// Whether a record of this number is held.
+    /// Whether a record with this sequence number is stored.
     pub(super) fn holds(&self, seq: u64) -> bool {
         self.by_seq.range((seq, 0)..=(seq, u64::MAX)).next().is_some()
     }
 
-    /// What of this owner a digest tells.
+    /// This owner's entry in a digest.
     pub fn stand(&self) -> Stand {
         Stand { complete: self.complete, loose: self.loose(), held: self.held }
     }
 
-    /// The same in one number; 0 is nothing.
+    /// The digest entry as one checksum, which is 0 for an owner without records.
     pub(super) fn sum(&self) -> u64 {
         self.complete ^ self.loose() ^ self.held
     }
 
-    /// What is not held up to this number is dead: a tombstone was held and forgotten, or that is agreed upon.
+    /// Raises the floor: missing records up to `seq` are deleted. This follows from a collected tombstone or from
+    /// agreement between peers.
     pub(super) fn bury(&mut self, seq: u64) {
         self.floor = self.floor.max(seq);
     }
 
-    /// A record with a value came or went: its part of the sum.
+    /// A record's contribution to the checksum. Tombstones contribute nothing.
     fn part(&self, one: &Stored) -> u64 {
         let (seq, head) = place(one);
         if one.record.value.is_some() { rendezvous(!self.ring ^ head, seq) } else { 0 }
     }
 
-    /// What is held beyond `complete`, in as many parts as `bytes` allow: nobody may ever fill the gap, if the owner
-    /// is gone.
+    /// The records above `complete`, in as many parts as `bytes` allows. They are sent despite the gap, because the gap
+    /// may never be filled if the owner is gone.
     pub(super) fn answer_loose(&self, bytes: &mut usize) -> Vec<Records> {
         let (after, through) = (self.complete, self.complete);
         let mut parts: Vec<Records> = Vec::new();
@@ -186,18 +188,18 @@ impl Owner {
             let this = one.record.size() + 64 + 33 * one.proof.path.len();
             size += this;
             *bytes = bytes.saturating_sub(this);
-            parts.last_mut().expect("one was pushed").records.push(one.clone());
+            parts.last_mut().expect("a part was just pushed").records.push(one.clone());
         }
         parts
     }
 
-    /// Whether the owner has said that it has forgotten this change.
+    /// Whether the record is a change that the owner has purged.
     pub(super) fn is_forgotten(&self, one: &Stored) -> bool {
         one.record.key.kind == Kind::CHANGE
             && self.live.get(&Forgotten::key(one.record.seq)).is_some_and(|word| forgets(word, one))
     }
 
-    /// What the owner has said last of its changes around this number.
+    /// The owner's latest purge marker for the span that contains `seq`.
     pub(super) fn forgotten(&self, seq: u64) -> Option<&Forgotten> {
         match self.live.get(&Forgotten::key(seq))?.reading() {
             Reading::Forgotten(word) => Some(word),
@@ -205,30 +207,30 @@ impl Owner {
         }
     }
 
-    /// The changes that are held, from one number to another.
+    /// The stored changes with a sequence number in `from..=through`.
     pub fn changes(&self, from: u64, through: u64) -> impl Iterator<Item = &Arc<Stored>> {
         self.by_seq.range((from, 0)..=(through, u64::MAX)).map(|(_, one)| one).filter(|one| is_change(one))
     }
 
-    /// The changes that are held and that this record says are forgotten.
+    /// The stored changes that this record purges.
     fn forgotten_by(&self, word: &Stored) -> Vec<Place> {
         let Some(span) = Forgotten::span(&word.record.key) else { return Vec::new() };
         let held = self.by_seq.range((*span.start(), 0)..=(*span.end(), u64::MAX));
         held.filter(|(_, one)| is_change(one) && forgets(word, one)).map(|(at, _)| *at).collect()
     }
 
-    /// How many bytes less are held once this record is.
+    /// The number of bytes that storing this record would free.
     pub fn frees(&self, one: &Stored) -> u64 {
         let forgotten = self.forgotten_by(one).into_iter().filter_map(|at| self.by_seq.get(&at));
         self.bytes_of(&one.record.key) + forgotten.map(|one| one.record.size() as u64).sum::<u64>()
     }
 
-    /// What a record that is held now says is forgotten goes.
+    /// Removes and returns the changes that a newly stored record purges.
     pub(super) fn heed(&mut self, word: &Stored) -> Vec<Arc<Stored>> {
         self.forgotten_by(word).into_iter().filter_map(|at| self.remove(at)).collect()
     }
 
-    /// Heeds everything that has come. What is forgotten by it is no news.
+    /// Applies all newly received purge markers. The changes that they purge are not reported as new.
     fn heed_news(&mut self, taken: &mut Taken) {
         let gone: Vec<Arc<Stored>> = taken.news.iter().flat_map(|one| self.heed(one)).collect();
         if !gone.is_empty() {
@@ -237,7 +239,7 @@ impl Owner {
         }
     }
 
-    /// Takes one record that came alone: `complete` moves only where it is the next.
+    /// Merges a single record. `complete` advances only if it is the next one.
     pub(super) fn take_alone(&mut self, stored: &Arc<Stored>) -> Taken {
         let seq = stored.record.seq;
         let mut taken = Taken::default();
@@ -251,33 +253,33 @@ impl Owner {
         taken
     }
 
-    /// Whether a record under this key is held, and says something.
+    /// Whether this key has a record with a value.
     pub fn holds_key(&self, key: &RecordKey) -> bool {
         self.live.get(key).is_some_and(|one| one.record.value.is_some())
     }
 
-    /// What the record under a key takes, if one is held.
+    /// The size of the record with this key, or 0 if there is none.
     pub fn bytes_of(&self, key: &RecordKey) -> u64 {
         self.live.get(key).map_or(0, |held| held.record.size() as u64)
     }
 
-    /// Where the record under a key stands, if one is held.
+    /// The position of the record with this key.
     pub(super) fn at(&self, key: &RecordKey) -> Option<Place> {
         self.live.get(key).map(|one| place(one))
     }
 
-    /// How many records above a number are held.
+    /// The number of stored records above a sequence number.
     pub fn above(&self, after: u64) -> usize {
         self.by_seq.range(places(after, u64::MAX)).count()
     }
 
-    /// The highest number that was ever seen of this owner.
+    /// The highest sequence number seen from this owner.
     pub fn top(&self) -> u64 {
         self.by_seq.last_key_value().map_or(0, |((seq, _), _)| *seq).max(self.complete)
     }
 
-    /// The highest number that a signature proves: the owner's under a record, or that under the order by which nothing
-    /// above a number counts.
+    /// The highest sequence number that a signature proves: the owner's on a record, or that on the departure that sets
+    /// `last`.
     pub(super) fn proven(&self) -> u64 {
         self.top().max(self.last.filter(|last| *last < u64::MAX).unwrap_or(0))
     }
@@ -286,19 +288,20 @@ impl Owner {
         StoreOp::Owner { owner: self.id, complete: self.complete, floor: self.floor }
     }
 
-    /// Whether there is something up to `number` that counts and is not held.
+    /// Whether a valid write up to `number` may be missing.
     pub fn lacks(&self, number: u64) -> bool {
         self.complete < self.bounded(number)
     }
 
-    /// Whether a record of this number would be new.
+    /// Whether a record with this sequence number would be new.
     pub fn is_new(&self, seq: u64) -> bool {
         seq > self.complete && seq == self.bounded(seq) && !self.holds(seq)
     }
 
-    /// Whether a record that came by a pull is to be held: it is new, or something that should be here and is not. What
-    /// may be dead, its tombstone forgotten, is not, unless its owner itself says that it lives: whoever else said
-    /// that it is dead may have lied, or have been lied to.
+    /// Whether to store a pulled record, because it is new or fills a hole.
+    ///
+    /// A record that may have been deleted, its tombstone since collected, is accepted only from its owner. The owner
+    /// overrides the peers that reported the deletion, which may have lied or been misled.
     pub fn wants(&self, one: &Stored, by_owner: bool) -> bool {
         let seq = one.record.seq;
         let is_known_dead = !by_owner && seq <= self.complete && seq <= self.floor && may_die(one);
@@ -308,12 +311,12 @@ impl Owner {
             && self.live.get(&one.record.key).is_none_or(|held| place(held) < place(one))
     }
 
-    /// A number, or the last that counts.
+    /// `seq`, capped at the last valid sequence number.
     pub(super) fn bounded(&self, seq: u64) -> u64 {
         seq.min(self.last.unwrap_or(u64::MAX))
     }
 
-    /// Holds a record unless a later version of its key is held; `true` where it is news.
+    /// Stores a record unless a later version of its key is stored. Returns whether it was new.
     pub(super) fn put(&mut self, stored: Arc<Stored>) -> bool {
         let seq = stored.record.seq;
         if self.bounded(seq) < seq || self.is_forgotten(&stored) {
@@ -349,7 +352,7 @@ impl Owner {
         doomed.into_iter().filter_map(|at| self.remove(at)).collect()
     }
 
-    /// Takes a pushed frame.
+    /// Merges a pushed frame.
     pub(super) fn take_frame(&mut self, frame: &Frame) -> Taken {
         let before = self.complete;
         let mut taken = Taken::default();
@@ -367,9 +370,11 @@ impl Owner {
         taken
     }
 
-    /// Takes an answer to a pull. Its records prove themselves. That they are all is believed up to the highest number
-    /// that any signature proves, for what is missing shows with the next peer that holds it ([`Stand::held`]). That what
-    /// is not listed is dead is believed of the owner, and else of two.
+    /// Merges a response to a pull.
+    ///
+    /// Its records carry their own proofs, but nothing proves that it is complete. Completeness is trusted only up to
+    /// the highest signed sequence number, and an omission shows up in the next exchange with a peer that has the
+    /// record ([`OwnerDigest::held`]). Unlisted records are deleted only if the owner, or two other peers, omit them.
     pub(super) fn take_records(&mut self, answer: &Records, teller: Teller) -> Taken {
         let mut taken = Taken::default();
         let (owner, after) = (self.id, answer.after);
@@ -397,8 +402,8 @@ impl Owner {
         taken
     }
 
-    /// One part of a list; `false` where it does not join what came before. Whoever was asked again before its list had
-    /// ended begins anew, and both go on: their parts overlap.
+    /// Adds one part of a listing. Returns `false` if it leaves a gap. Parts may overlap, because a responder that is
+    /// queried again starts a second listing before the first has ended.
     fn takes_list(&mut self, part: &Records, by: PeerId) -> bool {
         if part.after > self.listings.get(&by).map_or(0, |listing| listing.through) {
             return false;
@@ -412,7 +417,7 @@ impl Owner {
         true
     }
 
-    /// A list is whole: what it does not name up to its floor is dead, if it may be believed.
+    /// Finishes a listing. If it can be trusted, the records up to its floor that it omits are deleted.
     fn end_list(&mut self, floor: u64, teller: Teller) -> Vec<Arc<Stored>> {
         let listed = self.listings.remove(&teller.peer).map(|listing| listing.places).unwrap_or_default();
         let held = self.by_seq.range(..=(floor, u64::MAX)).filter(|(_, one)| may_die(one));

@@ -1,9 +1,9 @@
-//! Records, the frames they travel in, and the proof that each keeps of its owner's hand.
+//! Records, the signed frames that carry them, and the proof of authorship that each record keeps.
 //!
-//! An owner signs a frame once: the signature covers its key, the number before the first record
-//! and the root of a Merkle tree over the records' hashes (RFC 6962 shape, blake3). Each stored
-//! record keeps that number, its path and the signature, so that anyone can prove any record of
-//! anyone, also of the departed. Signatures are made and checked outside the brain.
+//! An owner signs each frame once. The signature covers the owner's key, the sequence number before the first record,
+//! and the root of a Merkle tree over the record hashes (RFC 6962 structure, with blake3). A stored record keeps that
+//! number, its Merkle path and the signature. Any peer can therefore prove any record, even after its owner has
+//! departed. Signatures are created and verified outside the brain.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,16 +18,17 @@ use crate::base::codec;
 use crate::base::ids::PeerId;
 use crate::ledger::store_op::StoreOp;
 
-/// The most bytes of records in one frame.
+/// The maximum total size of the records in one frame, in bytes.
 pub const FRAME_BYTES_MAX: usize = 16 << 10;
-/// The most bytes of one record.
+/// The maximum size of one record, in bytes.
 pub const VALUE_BYTES_MAX: usize = 256 << 10;
-/// What a record takes beside its value and its key's text, roughly, in bytes.
+/// The approximate overhead of a record beyond its value and key text, in bytes.
 pub const RECORD_BYTES: usize = 64;
-/// The most records in one frame.
+/// The maximum number of records in one frame.
 pub const FRAME_RECORDS_MAX: usize = 256;
 
-/// What a record is about. Numbers are wire and disk format; unknown ones are kept and forwarded.
+/// The type of a record. The numbers are part of the wire and disk formats. Records of unknown kinds are stored and
+/// forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Kind(pub u8);
@@ -49,7 +50,7 @@ impl Kind {
     pub const SEAL: Kind = Kind(23);
     pub const FORGOTTEN: Kind = Kind(31);
 
-    /// The kind's name; `unknown` for one of a later version.
+    /// The name of the kind, or `unknown` for a kind from a later version.
     pub fn name(self) -> &'static str {
         match self {
             Kind::MACHINE => "machine",
@@ -72,30 +73,30 @@ impl Kind {
     }
 }
 
-/// The name of a record among its owner's: a key has one live version.
+/// Identifies a record among its owner's records. Each key has one live version.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct RecordKey {
     pub kind: Kind,
     pub id: Arc<str>,
 }
 
-/// One version of one record, whole.
+/// One version of a record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
     pub owner: PeerId,
     pub key: RecordKey,
-    /// The owner's count of writes: it alone orders versions.
+    /// The sequence number, which counts the owner's writes. It alone determines the order of versions.
     pub seq: u64,
-    /// The owner's wall clock, ms: serves ages and people, orders nothing.
+    /// The owner's wall clock, in ms. It is used for ages and for display, never for ordering.
     pub stamp: u64,
-    /// The schema of `value`.
+    /// The schema version of `value`.
     pub schema: u16,
-    /// CBOR; `None` is a tombstone.
+    /// The value as CBOR. `None` is a tombstone.
     #[serde(with = "serde_bytes")]
     pub value: Option<Vec<u8>>,
 }
 
-/// The present schema of every kind's value.
+/// The current schema version of all record values.
 pub const SCHEMA: u16 = 1;
 
 /// A blake3 hash.
@@ -107,14 +108,14 @@ pub struct Hash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 pub struct Signature(#[serde(with = "serde_bytes")] pub [u8; 64]);
 
 impl Signature {
-    /// Its beginning: enough to tell it from any other of one owner.
+    /// The first eight bytes, which suffice to distinguish the signatures of one owner.
     pub fn head(&self) -> u64 {
-        u64::from_le_bytes(self.0[..8].try_into().expect("a signature is longer"))
+        u64::from_le_bytes(self.0[..8].try_into().expect("the slice has eight bytes"))
     }
 }
 
 impl Record {
-    /// The hash that stands for this record in its frame's tree.
+    /// The record's leaf hash in the Merkle tree of its frame.
     pub fn hash(&self) -> Hash {
         let mut hash = blake3::Hasher::new();
         hash.update(&[0]);
@@ -122,34 +123,34 @@ impl Record {
         Hash(*hash.finalize().as_bytes())
     }
 
-    /// Roughly what the record takes on the wire, in bytes.
+    /// The approximate size of the record on the wire, in bytes.
     pub fn size(&self) -> usize {
         self.value.as_ref().map_or(0, Vec::len) + self.key.id.len() + RECORD_BYTES
     }
 }
 
-/// What a record needs to be proved alone.
+/// The data needed to verify a record without its frame.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proof {
-    /// The number before the first record of the frame.
+    /// The sequence number before the first record of the frame.
     pub prev: u64,
-    /// Siblings from the leaf to the root; `true`: the sibling stands on the left.
+    /// The sibling hashes from the leaf to the root. `true` means that the sibling is on the left.
     pub path: Vec<(bool, Hash)>,
     pub signature: Signature,
 }
 
-/// A record with its proof: what a ledger holds and a peer hands on.
+/// A record with its proof, as ledgers store and forward it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stored {
     pub record: Arc<Record>,
     pub proof: Proof,
-    /// What the value says, once it was read.
+    /// The decoded value, once it has been decoded.
     #[serde(skip)]
     reading: Memo<Reading>,
-    /// What an app's document becomes by it, where peers in one process share that.
+    /// The document that results from this change, shared between peers in one process.
     #[serde(skip)]
     pub(crate) edition: Memo<Edition>,
-    /// The same of its owner's account.
+    /// The owner's account that results from this claim, shared in the same way.
     #[serde(skip)]
     pub(crate) posting: Memo<Posting>,
 }
@@ -166,17 +167,17 @@ impl Stored {
         Self { record, proof, reading: Memo::default(), edition: Memo::default(), posting: Memo::default() }
     }
 
-    /// Takes it off the disk.
+    /// The operation that deletes this record from the store.
     pub fn deletion(&self) -> StoreOp {
         StoreOp::Delete { owner: self.record.owner, key: self.record.key.clone() }
     }
 
-    /// What the value says, read once however many ask.
+    /// The decoded value. It is decoded once and cached.
     pub fn reading(&self) -> &Reading {
         self.reading.get(|| Reading::of(&self.record))
     }
 
-    /// What the owner must have signed for this record to be its own.
+    /// The hash that the owner must have signed for this record to be authentic.
     pub fn signed(&self) -> [u8; 32] {
         let mut root = self.record.hash();
         for (left, sibling) in &self.proof.path {
@@ -186,13 +187,13 @@ impl Stored {
     }
 }
 
-/// One place in a frame.
+/// One entry of a frame.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Entry {
     /// The record itself.
     Whole(Arc<Record>),
-    /// A record too large for a frame: its hash; it is asked for over a stream.
+    /// The hash of a record that is too large for a frame. The record is fetched separately over a stream.
     Apart(Hash),
 }
 
@@ -200,7 +201,7 @@ pub enum Entry {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Frame {
     pub owner: PeerId,
-    /// The number before the first record: the entries are `prev + 1`, `prev + 2`, …
+    /// The sequence number before the first record. The entries have the numbers `prev + 1`, `prev + 2`, …
     pub prev: u64,
     pub entries: Vec<Entry>,
     pub signature: Signature,
@@ -208,18 +209,18 @@ pub struct Frame {
     leaves: Memo<Vec<Hash>>,
     #[serde(skip)]
     stored: Memo<Vec<Arc<Stored>>>,
-    /// What taking it makes of what is held of its owner.
+    /// The cached result of merging this frame into its owner's records.
     #[serde(skip)]
     pub(super) step: Memo<Step>,
 }
 
 impl Frame {
-    /// The number of the last record.
+    /// The sequence number of the last record.
     pub fn last(&self) -> u64 {
         self.prev.saturating_add(self.entries.len() as u64)
     }
 
-    /// Whether it says that somebody lives, or does not, or is a member no more.
+    /// Whether the frame affects membership: it contains a machine record, a suspicion or a departure.
     pub fn tells_of_life(&self) -> bool {
         let tells = |record: &Record| match record.key.kind {
             Kind::MACHINE | Kind::DEPARTURE => true,
@@ -229,7 +230,7 @@ impl Frame {
         self.entries.iter().any(|entry| matches!(entry, Entry::Whole(record) if tells(record)))
     }
 
-    /// What the owner must have signed.
+    /// The hash that the owner must have signed.
     pub fn signed(&self) -> [u8; 32] {
         to_sign(&self.owner, self.prev, &root(self.leaves()))
     }
@@ -238,7 +239,7 @@ impl Frame {
         self.leaves.get(|| self.entries.iter().map(Entry::hash).collect())
     }
 
-    /// Whether the frame hangs together: bounds, one owner, numbers in order.
+    /// Whether the frame is well formed: within the limits, from one owner, and consecutively numbered.
     pub fn is_sound(&self) -> bool {
         let numbered = |(n, entry): (usize, &Entry)| match entry {
             Entry::Whole(record) => record.owner == self.owner && record.seq == self.prev + 1 + n as u64,
@@ -249,7 +250,7 @@ impl Frame {
             && self.entries.iter().enumerate().all(numbered)
     }
 
-    /// Each record that is here whole, with its proof; made once, and shared by all who hold this frame.
+    /// The inline records with their proofs. They are computed once and shared by all holders of the frame.
     pub fn stored(&self) -> &[Arc<Stored>] {
         self.stored.get(|| {
             let whole = |(entry, path): (&Entry, _)| match entry {
@@ -263,12 +264,12 @@ impl Frame {
         })
     }
 
-    /// How many of its records travel apart.
+    /// The number of records that are sent separately.
     pub fn apart(&self) -> usize {
         self.entries.iter().filter(|entry| matches!(entry, Entry::Apart(_))).count()
     }
 
-    /// Roughly what the frame's records take, in bytes.
+    /// The approximate size of the frame's records, in bytes.
     pub fn size(&self) -> usize {
         let size = |entry: &Entry| if let Entry::Whole(record) = entry { record.size() } else { 64 };
         self.entries.iter().map(size).sum()
@@ -284,8 +285,7 @@ impl Entry {
     }
 }
 
-/// Cuts consecutive records into frames that keep the bounds, yet without signatures; with each
-/// frame come the proofs of all its records, those that stand apart included.
+/// An unsigned frame: consecutive records of one owner that fit the frame limits.
 #[derive(Clone, Debug)]
 pub struct Draft {
     pub owner: PeerId,
@@ -294,7 +294,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Cuts `records`, which follow `prev` without a gap.
+    /// Splits `records` into drafts. Their sequence numbers must follow `prev` without a gap.
     pub fn cut(owner: PeerId, prev: u64, records: Vec<Arc<Record>>) -> Vec<Draft> {
         let mut drafts: Vec<Draft> = Vec::new();
         let mut size = 0;
@@ -308,17 +308,17 @@ impl Draft {
                 size = 0;
             }
             size += record.size();
-            drafts.last_mut().expect("one was pushed").records.push(record);
+            drafts.last_mut().expect("a draft was just pushed").records.push(record);
         }
         drafts
     }
 
-    /// What is to be signed.
+    /// The hash to sign.
     pub fn to_sign(&self) -> [u8; 32] {
         to_sign(&self.owner, self.prev, &root(&self.leaves()))
     }
 
-    /// The frame for the wire, and every record as it is stored.
+    /// Attaches the signature. Returns the frame to send and every record with its proof, including oversized ones.
     pub fn seal(self, signature: Signature) -> (Frame, Vec<Arc<Stored>>) {
         let leaves = self.leaves();
         let paths = paths(&leaves);
@@ -369,7 +369,7 @@ fn branch(left: &Hash, right: &Hash) -> Hash {
     Hash(*hash.finalize().as_bytes())
 }
 
-/// The root of the tree; a last leaf without a sibling rises as it is.
+/// The Merkle root. A last node without a sibling moves up unchanged.
 fn root(leaves: &[Hash]) -> Hash {
     let mut level = leaves.to_vec();
     while level.len() > 1 {
@@ -408,7 +408,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_record_of_a_frame_is_proved_alone(sizes in prop::collection::vec(0usize..20_000, 1..40), prev in 0u64..1000) {
+        fn every_record_of_a_frame_can_be_verified_alone(sizes in prop::collection::vec(0usize..20_000, 1..40), prev in 0u64..1000) {
             let records: Vec<_> = sizes.iter().enumerate().map(|(n, size)| record(prev + 1 + n as u64, *size)).collect();
             let drafts = Draft::cut(PeerId([1; 32]), prev, records.clone());
             let mut seen = Vec::new();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_record_proves_nothing() {
+    fn a_modified_record_fails_verification() {
         let draft = Draft { owner: PeerId([1; 32]), prev: 0, records: (1..=5).map(|n| record(n, 10)).collect() };
         let signed = draft.to_sign();
         let (_, stored) = draft.seal(Signature([0; 64]));

@@ -1,12 +1,14 @@
-//! The replicated map: what this peer holds of every owner, and how much of it is whole.
+//! This peer's replica of the ledger: the records of every owner, and how complete they are.
 //!
-//! Per owner a peer keeps *complete through w*: it holds every write up to w, or a later write of
-//! the same key. `floor` is the highest number of anything forgotten.
+//! For each owner, `complete` is the sequence number up to which the peer has every write, or a later write of the same
+//! key. `floor` is the highest sequence number of a garbage-collected record.
 //!
-//! Records prove themselves, completeness does not: whoever answers a pull could leave something out, or say that it
-//! holds what it does not. So nobody's word reaches further than the highest number that a signature proves; two that
-//! are complete through the same number and hold different things exchange everything, and what is missing comes; and
-//! what is said to be dead goes on the word of its owner, or of two.
+//! Records carry proofs, but completeness cannot be proved: a responder could omit records or overstate what it has.
+//! Three rules limit the damage:
+//!
+//! - Completeness is trusted only up to the highest sequence number that a signature proves.
+//! - Two peers with the same `complete` but different contents exchange all records, which fills any holes.
+//! - A record is deleted without a tombstone only if its owner or two other peers omit it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +21,12 @@ use crate::base::ids::{PeerId, PeerIx};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::{Mark, Records, Stand};
 
-/// The most bytes of records in one answer to a pull.
+/// The maximum size of the records in one part of a pull response, in bytes.
 pub const ANSWER_BYTES_MAX: usize = 128 << 10;
-/// The most bytes of records sent in one anti-entropy exchange, over all owners.
+/// The maximum size of the records sent in one anti-entropy exchange over all owners, in bytes.
 pub const EXCHANGE_BYTES_MAX: usize = 2 << 20;
 
-/// The ledger of one peer. What two ledgers in one process hold alike, one of them a copy of the
-/// other, they hold once, until either changes it.
+/// One peer's copy of the ledger. Clones in one process share each owner's records until one of them changes those.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     owners: Chunks<Arc<Owner>>,
@@ -34,20 +35,20 @@ pub struct Ledger {
     sums: Sums,
 }
 
-/// What became of records that came in.
+/// The result of merging received records.
 #[derive(Debug, Default)]
 pub struct Taken {
-    /// The records that are news, in the order of their numbers.
+    /// The new records, in sequence order.
     pub news: Vec<Arc<Stored>>,
-    /// What is held no more, and no later version of it either.
+    /// The records that were removed without being replaced by a later version.
     pub dropped: Vec<Arc<Stored>>,
-    /// Something before or within is missing: ask for everything after `complete`.
+    /// Whether earlier records are missing. The caller should pull everything after `complete`.
     pub gap: bool,
-    /// What is held here may be dead: another is to be asked.
+    /// Whether stored records may have been deleted. The caller should ask another peer to confirm.
     pub doubt: bool,
 }
 
-/// What a frame makes of what is held of its owner.
+/// The cached result of merging a frame into one owner's records.
 #[derive(Debug)]
 pub(super) struct Step {
     before: Arc<Owner>,
@@ -58,7 +59,7 @@ pub(super) struct Step {
 }
 
 impl Ledger {
-    /// What both ledgers hold alike they hold once from now on.
+    /// Shares the memory of the owners that are equal in both ledgers.
     pub(crate) fn share(&mut self, other: &Self) {
         if !Arc::ptr_eq(&self.index, &other.index) {
             if self.index != other.index {
@@ -69,7 +70,7 @@ impl Ledger {
         self.owners.share(&other.owners);
     }
 
-    /// The index of a peer, new or known.
+    /// Returns the index of a peer, adding the peer if it is new.
     pub fn intern(&mut self, id: PeerId) -> PeerIx {
         if let Some(ix) = self.index.get(&id) {
             return *ix;
@@ -82,17 +83,17 @@ impl Ledger {
         ix
     }
 
-    /// What is held of a peer, if anything.
+    /// The records of a peer, if it is known.
     pub fn owner(&self, id: &PeerId) -> Option<&Owner> {
         self.index.get(id).map(|ix| self.owners[ix.at()].as_ref())
     }
 
-    /// What is held of the peer at this place on the ring, if anything.
+    /// The records of the peer at this ring position, if it is known.
     pub fn owner_at(&self, ring: u64) -> Option<&Owner> {
         self.rings.get(&ring).map(|(_, ix)| self.owners[ix.at()].as_ref())
     }
 
-    /// The peer at this place on the ring.
+    /// The peer at this ring position.
     pub fn peer_at(&self, ring: u64) -> Option<(&PeerId, PeerIx)> {
         self.rings.get(&ring).map(|(id, ix)| (id, *ix))
     }
@@ -102,7 +103,7 @@ impl Ledger {
         self.index.get(id).copied()
     }
 
-    /// Everything that is held, owner by owner.
+    /// All owners.
     pub fn owners(&self) -> impl Iterator<Item = &Owner> {
         self.owners.iter().map(Arc::as_ref)
     }
@@ -112,7 +113,7 @@ impl Ledger {
         self.owners.len()
     }
 
-    /// Changes what is held of an owner; the sums follow.
+    /// Modifies an owner and updates the range hashes.
     fn change<T>(&mut self, id: &PeerId, change: impl FnOnce(&mut Owner) -> T) -> T {
         let ix = self.intern(*id);
         let owner = Arc::make_mut(&mut self.owners[ix.at()]);
@@ -125,22 +126,23 @@ impl Ledger {
         changed
     }
 
-    /// From now on the peer's records are taken; `true` where they were not before.
+    /// Starts accepting a peer's records. Returns `false` if it was already admitted.
     pub fn admit(&mut self, id: PeerId) -> bool {
         !self.is_admitted(&id) && self.change(&id, |owner| !std::mem::replace(&mut owner.admitted, true))
     }
 
-    /// Whether the peer's records are taken.
+    /// Whether a peer's records are accepted.
     pub fn is_admitted(&self, id: &PeerId) -> bool {
         self.owner(id).is_some_and(|owner| owner.admitted)
     }
 
-    /// The live version of a record; a tombstone counts.
+    /// The live version of a record, which may be a tombstone.
     pub fn get(&self, id: &PeerId, key: &RecordKey) -> Option<&Arc<Stored>> {
         self.owner(id)?.live.get(key)
     }
 
-    /// Takes back what a disk remembered. What of it is forgotten is given back: the disk was not told in time.
+    /// Loads a record from the store. Returns the purged changes that the store still had, which the caller should
+    /// delete.
     pub fn restore(&mut self, stored: Arc<Stored>) -> Vec<Arc<Stored>> {
         self.change(&stored.record.owner.clone(), |owner| {
             if owner.is_forgotten(&stored) {
@@ -151,17 +153,17 @@ impl Ledger {
         })
     }
 
-    /// Takes back an owner's two numbers.
+    /// Loads an owner's `complete` and `floor` from the store.
     pub fn restore_owner(&mut self, id: PeerId, complete: u64, floor: u64) {
         self.change(&id, |owner| (owner.complete, owner.floor) = (complete, floor));
     }
 
-    /// Of its own records a peer holds all.
+    /// Marks this peer's own records as complete up to `last`.
     pub fn restore_own(&mut self, me: PeerId, last: u64) {
         self.change(&me, |owner| owner.complete = owner.complete.max(last));
     }
 
-    /// Takes own records that are signed and durable now; what is forgotten by them.
+    /// Adds this peer's own records once they are signed and durable. Returns the changes that they purge.
     pub fn take_own(&mut self, stored: &[Arc<Stored>]) -> Vec<Arc<Stored>> {
         let take = |one: &Arc<Stored>| {
             self.change(&one.record.owner, |owner| {
@@ -173,8 +175,8 @@ impl Ledger {
         stored.iter().flat_map(take).collect()
     }
 
-    /// Of a departed peer nothing above `last` counts, and nothing of it is held; what is held no more. All who know of
-    /// the departure come to hold the same.
+    /// Invalidates a departed peer's records above `last`, and returns those that were removed. All peers that know of
+    /// the departure converge on the same records.
     pub fn cut(&mut self, id: &PeerId, last: u64) -> Vec<Arc<Stored>> {
         if self.owner(id).is_some_and(|owner| owner.last.is_some_and(|held| held <= last)) {
             return Vec::new();
@@ -187,7 +189,7 @@ impl Ledger {
         })
     }
 
-    /// Whether a frame holds anything new: asked before its signature is checked.
+    /// Whether a frame contains anything new. Callers check this before they verify the signature.
     pub fn is_news(&self, frame: &Frame) -> bool {
         self.owner(&frame.owner).is_none_or(|owner| {
             let last = frame.last().min(owner.last.unwrap_or(u64::MAX));
@@ -197,7 +199,7 @@ impl Ledger {
         })
     }
 
-    /// Whether an answer to a pull holds anything new, or says that what is held is more than it seemed.
+    /// Whether a pull response contains new records or new information about completeness.
     pub fn is_news_in(&self, answer: &Records) -> bool {
         self.owner(&answer.owner).is_none_or(|owner| {
             let proven = answer.records.iter().map(|one| one.record.seq).fold(owner.proven(), u64::max);
@@ -207,8 +209,8 @@ impl Ledger {
         })
     }
 
-    /// Takes a pushed frame of an admitted owner. Where others in this process held the same before, what follows is
-    /// worked out, and held, once.
+    /// Merges a pushed frame from an admitted owner. Peers in one process that start from the same state compute and
+    /// store the result once.
     pub fn take_frame(&mut self, frame: &Frame) -> Taken {
         let at = self.intern(frame.owner).at();
         if let Some(step) = frame.step.known().filter(|step| Arc::ptr_eq(&step.before, &self.owners[at])) {
@@ -226,23 +228,25 @@ impl Ledger {
         taken
     }
 
-    /// Takes an answer to a pull. Only a part that joins what is held moves `complete`.
+    /// Merges a pull response. `complete` advances only if the response leaves no gap.
     pub fn take_records(&mut self, answer: &Records, teller: Teller) -> Taken {
         self.change(&answer.owner, |owner| owner.take_records(answer, teller))
     }
 
-    /// Takes one record that came alone.
+    /// Merges a single record.
     pub fn take_alone(&mut self, stored: &Arc<Stored>) -> Taken {
         self.change(&stored.record.owner, |owner| owner.take_alone(stored))
     }
 
-    /// Answers a pull: everything above `after`, in as many parts as `bytes` allow. Who is below the floor is given a
-    /// list of everything, from the beginning, or `on` from where an earlier answer ended.
+    /// Responds to a pull with everything above `after`, in as many parts as `bytes` allows.
+    ///
+    /// A requester below the floor gets a full listing. It starts from the beginning, or continues from `after` if `on`
+    /// is set.
     pub fn answer(&self, id: &PeerId, after: u64, on: bool, bytes: &mut usize) -> Vec<Records> {
         self.answer_in(id, after, on, bytes, ANSWER_BYTES_MAX)
     }
 
-    /// The same, in parts of so many bytes.
+    /// Like [`Self::answer`], with parts of about `part_max` bytes.
     fn answer_in(&self, id: &PeerId, after: u64, on: bool, bytes: &mut usize, part_max: usize) -> Vec<Records> {
         let Some(owner) = self.owner(id).filter(|owner| owner.top() > after) else { return Vec::new() };
         let replaces_below = if on || after < owner.floor { owner.floor } else { 0 };
@@ -272,37 +276,38 @@ impl Ledger {
         parts
     }
 
-    /// Hashes over what [`Ledger::digest`] tells, by ranges of the ring: two peers with the same hold the
-    /// same. About one hash for sixteen owners.
+    /// The range hashes over the entries of [`Ledger::digest`], about one per sixteen owners. Peers with equal hashes
+    /// have equal records.
     pub fn sums(&self) -> Vec<u64> {
         self.sums.of(self.owners.len())
     }
 
-    /// The ranges in which another's sums differ from these, of so many.
+    /// The ranges in which another peer's hashes differ from these.
     pub fn differing(&self, theirs: &[u64]) -> Vec<u16> {
         self.sums.differing(theirs)
     }
 
-    /// Every owner in these ranges of `of`, and what is held of it.
+    /// The digest entry of every owner in these ranges. `of` is the total number of ranges.
     pub fn digest(&self, ranges: &[u16], of: u16) -> Vec<(PeerId, Stand)> {
         let all = ranges.iter().filter_map(|range| Sums::range(*range, of)).flat_map(|range| self.rings.range(range));
         let held = all.map(|(_, (_, ix))| &self.owners[ix.at()]).filter(|owner| owner.top() > 0);
         held.map(|owner| (owner.id, owner.stand())).collect()
     }
 
-    /// What is held of a peer, for it to see whether it wrote that.
+    /// The latest stored write of a peer, so that the peer can check that it made that write.
     pub fn mark(&self, id: &PeerId) -> Mark {
         let Some(owner) = self.owner(id) else { return Mark::default() };
         let last = owner.by_seq.last_key_value();
         last.map_or(Mark { seq: owner.complete, head: 0 }, |((seq, head), _)| Mark { seq: *seq, head: *head })
     }
 
-    /// Whether this is the last number that is known of a peer: nothing else proves it, so its tombstone stays.
+    /// Whether `seq` is a peer's highest known sequence number. A tombstone with that number is kept, because nothing
+    /// else proves the number.
     pub fn is_last(&self, id: &PeerId, seq: u64) -> bool {
         self.owner(id).is_some_and(|owner| owner.top() == seq)
     }
 
-    /// Forgets a tombstone: only its number stays, in the floor.
+    /// Garbage-collects a tombstone and raises the floor to its sequence number.
     pub fn forget(&mut self, id: &PeerId, key: &RecordKey, seq: u64) -> Vec<StoreOp> {
         let dead = |one: &Arc<Stored>| one.record.seq == seq && one.record.value.is_none();
         let held = self.owner(id).filter(|owner| owner.live.get(key).is_some_and(dead));
@@ -317,7 +322,7 @@ impl Ledger {
         })
     }
 
-    /// The owner's two numbers, for the disk.
+    /// The operation that stores an owner's `complete` and `floor`.
     pub fn numbers(&self, id: &PeerId) -> Option<StoreOp> {
         self.owner(id).map(Owner::numbers)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::record::{RecordKey, Stored};
 use crate::base::ids::PeerId;
 
-/// One change to what a peer holds of others.
+/// One write to the store, for other owners' records or for local state.
 #[derive(Clone, Debug)]
 pub enum StoreOp {
     Put(Arc<Stored>),
@@ -13,7 +13,7 @@ pub enum StoreOp {
         owner: PeerId,
         key: RecordKey,
     },
-    /// Everything through `complete` is held; everything forgotten lies at or below `floor`.
+    /// An owner's progress: all writes up to `complete` are stored, and all collected records are at or below `floor`.
     Owner {
         owner: PeerId,
         complete: u64,
@@ -22,7 +22,8 @@ pub enum StoreOp {
     Local(Local),
 }
 
-/// What a brain keeps on disk for itself alone: not in the ledger, never sent. `None` deletes.
+/// A private key-value entry that a brain keeps on disk. It is not in the ledger and is never sent. A `value` of `None`
+/// deletes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {
     pub key: String,

@@ -7,39 +7,41 @@ use serde::{Deserialize, Serialize};
 use super::record::Stored;
 use crate::base::ids::PeerId;
 
-/// One write of an owner: its number, and the beginning of the signature that it stands under. 0: not known.
+/// Identifies one write of an owner by its sequence number and the start of its signature. A `head` of 0 means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub seq: u64,
     pub head: u64,
 }
 
-/// What is held of one owner, in short.
+/// A summary of the records that a peer has for one owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stand {
-    /// The number that it is complete through.
+    /// The sequence number up to which the records are complete.
     pub complete: u64,
-    /// A hash over the numbers beyond it that are held all the same; 0: none are.
+    /// A hash over the stored sequence numbers above `complete`, or 0 if there are none.
     pub loose: u64,
-    /// A hash over the numbers of all records with a value. Two that are complete through the same number and hold the
-    /// same beyond it hold the same; if not, one of them was told that it held everything, and does not.
+    /// A hash over the sequence numbers of all records with a value. If two peers agree on the other fields but not on
+    /// this one, one of them was wrongly told that its records were complete.
     pub held: u64,
 }
 
-/// Every live record and tombstone of one owner with a number in `after + 1 ..= through`. The records prove themselves;
-/// that these are all nobody signs, and it is believed with care (see [`crate::ledger::replica`]).
+/// One part of a pull response: every live record and tombstone of one owner with a sequence number in `after + 1 ..=
+/// through`.
+///
+/// The records carry proofs. Their completeness is unsigned and only partly trusted (see [`crate::ledger::replica`]).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Records {
     pub owner: PeerId,
     pub after: u64,
     pub through: u64,
-    /// Not 0: the asker was below the owner's floor, which this is, and of the numbers in the
-    /// range it keeps only these records.
+    /// If not 0, the owner's floor, which the requester was below. The requester should then keep only the listed
+    /// records in this range.
     pub replaces_below: u64,
-    /// Beside those in the range there may be some beyond `through`, between which others are missing.
+    /// The records in the range. There may also be records above `through`, with gaps between them.
     pub records: Vec<Arc<Stored>>,
-    /// There are more after `through`.
+    /// Whether there are more records after `through`.
     pub more: bool,
-    /// They do not follow by themselves: the exchange was long enough, and the rest is to be asked for.
+    /// Whether the exchange reached its size limit, so that the requester must pull the rest.
     pub cut: bool,
 }

@@ -1,4 +1,4 @@
-//! Signed vitals: the periodic report that a peer gossips in addition to its records.
+//! Signed clock reports, which a peer gossips periodically in addition to its records.
 
 use std::sync::LazyLock;
 
@@ -10,19 +10,21 @@ use crate::base::codec::{decode, encode};
 use crate::base::ids::PeerId;
 use crate::model::Vitals;
 
-/// Vitals with their owner's signature. It covers the bytes as the owner wrote them, and these are handed on: a
-/// field that only a later version knows is neither lost on the way nor makes the signature wrong.
+/// A clock report with its owner's signature.
+///
+/// The signature covers the original bytes, and peers forward those bytes. A field from a later version is therefore
+/// preserved and does not invalidate the signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Written", into = "Written")]
 pub struct SignedVitals {
     pub owner: PeerId,
-    /// What this version reads in the bytes.
+    /// The report as this version decodes it.
     pub vitals: Vitals,
     bytes: Vec<u8>,
     pub signature: Signature,
 }
 
-/// Signed vitals on the wire.
+/// The wire format of a signed clock report.
 #[derive(Serialize, Deserialize)]
 struct Written {
     owner: PeerId,
@@ -31,8 +33,8 @@ struct Written {
     signature: Signature,
 }
 
-/// What does not read is older than any vitals, and spoils none that come with it: an earlier version hands on in good
-/// faith what it passed over.
+/// A report that cannot be decoded becomes the default, which is older than any real report. It must not fail the whole
+/// batch, because an earlier version may have forwarded it in good faith.
 impl From<Written> for SignedVitals {
     fn from(Written { owner, vitals: bytes, signature }: Written) -> Self {
         Self { owner, vitals: decode(&bytes).unwrap_or_default(), bytes, signature }
@@ -46,18 +48,18 @@ impl From<SignedVitals> for Written {
 }
 
 impl SignedVitals {
-    /// Own vitals, signed as [`vitals_to_sign`] says.
+    /// Wraps this peer's own report with its signature over [`clock_report_to_sign`].
     pub fn new(owner: PeerId, vitals: Vitals, signature: Signature) -> Self {
         Self { owner, bytes: encode(&vitals), vitals, signature }
     }
 
-    /// What the owner must have signed.
+    /// The hash that the owner must have signed.
     pub fn signed(&self) -> [u8; 32] {
         bytes_to_sign(&self.owner, &self.bytes)
     }
 }
 
-/// What a peer signs to vouch for its vitals.
+/// The hash that a peer signs to authenticate its clock report.
 pub fn vitals_to_sign(owner: &PeerId, vitals: &Vitals) -> [u8; 32] {
     bytes_to_sign(owner, &encode(vitals))
 }
@@ -76,7 +78,7 @@ mod tests {
 
     use super::*;
 
-    /// Vitals as a later version writes them.
+    /// A clock report as a later version might write it.
     #[derive(Serialize)]
     struct LaterVitals {
         mood: &'static str,
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn vitals_pass_through_an_older_version_as_they_were_signed() {
+    fn a_report_passes_through_an_older_version_unchanged() {
         let numbers = [("started", 1), ("counter", 2), ("at", 3), ("load_millis", 4)].into();
         let later = LaterVitals { mood: "good", vitals: numbers, used: Default::default(), images: vec![] };
         let (owner, bytes, signature) = (PeerId([1; 32]), encode(&later), Signature([2; 64]));
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn vitals_that_do_not_read_spoil_no_others() {
+    fn an_undecodable_report_does_not_affect_others() {
         let good = Vitals { started: 1, counter: 2, ..Vitals::default() };
         let written = |vitals| Written { owner: PeerId([1; 32]), vitals, signature: Signature([2; 64]) };
         let sent = encode(&vec![written(encode(&"nonsense")), written(encode(&good))]);

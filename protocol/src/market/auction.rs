@@ -1,4 +1,4 @@
-//! The steward's side of a bid: whom to ask, and who gets it.
+//! The steward's side of an auction: choosing the machines to ask, and awarding slots to bids.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,61 +12,64 @@ use crate::placement::score::{Ask, Room, place};
 use crate::placement::spread::Crowd;
 use crate::wire::market::{Award, Bid, DeclineReason, Slot, Solicit};
 
-/// How long a steward waits for bids, ms.
+/// How long a steward waits for bids, in ms.
 pub const BIDS_MS: u64 = 150;
-/// So long after an auction began others are still asked, ms: room that was offered unasked is not kept for longer.
+/// The time after the start of an auction at which no further round begins, in ms. Unsolicited offers do not stay
+/// reserved for longer.
 const LAST_ROUND_MS: u64 = 2 * BIDS_MS;
-/// Where enough bids are in, the others have as long again as these took, and at least this, ms.
+/// The minimum extra wait for slow bidders once there are enough bids, in ms. The wait is otherwise as long as those
+/// bids took.
 const LATE_MS: u64 = 10;
-/// An award that was not answered is sent again after this, ms.
+/// The time after which an unacknowledged award is sent again, in ms.
 pub const AWARD_RETRY_MS: u64 = 400;
-/// How many bids are wanted, at least.
+/// The minimum number of bids to seek.
 pub const WANTED: usize = 8;
-/// The same for tasks on GPUs: the more places there are to choose from, the less is stranded.
+/// The minimum number of bids to seek for GPU tasks. More choice means less fragmentation.
 pub const WANTED_GPUS: usize = 16;
-/// How many bids are wanted, at most.
+/// The maximum number of bids to seek.
 pub const WANTED_MAX: usize = 32;
-/// How many machines are asked in one auction, those included that are asked because others offered too little.
+/// The maximum number of machines asked over all rounds of one auction.
 pub const ASKED_MAX: usize = 64;
-/// How many machines are asked for a gang.
+/// The maximum number of machines asked for a gang.
 pub const GANG_ASKED_MAX: usize = 2_048;
-/// Of how many machines that would do it is worked out what the task would strand there.
+/// The number of eligible machines for which the fragmentation cost is computed.
 pub const WEIGHED: usize = 128;
 
-/// A call for bids that is not decided yet.
+/// An auction that is not decided yet.
 #[derive(Clone, Debug)]
 pub struct Auction {
     pub app: AppId,
     pub service: String,
     pub revision: u64,
-    /// What is to run, where it is not what the app wants now: a change of it rests, and a task comes back as it was.
+    /// The specification to run, if it is not the current one. While a rollout is paused, a lost task is restored at
+    /// its old revision.
     pub former: Option<Arc<ServiceSpec>>,
     pub slots: Vec<Slot>,
     pub solicit: Arc<Solicit>,
-    /// How many bids are wanted.
+    /// The number of bids to seek.
     pub wanted: usize,
     pub asked: BTreeSet<PeerId>,
-    /// Whom to ask where these offer too little.
+    /// The machines to ask next if the bids are insufficient.
     pub next: VecDeque<PeerId>,
     pub bids: BTreeMap<PeerId, Bid>,
     pub declines: BTreeMap<PeerId, DeclineReason>,
-    /// Who was too slow for an earlier round.
+    /// The machines that did not respond in time in an earlier round.
     pub late: BTreeSet<PeerId>,
     pub begun_ms: u64,
-    /// When the last were asked.
+    /// When the latest round began.
     pub round_ms: u64,
     pub deadline_ms: u64,
-    /// A single run without GPUs: nothing is gained by hearing everybody.
+    /// Whether this is a single run without GPUs, which gains nothing from waiting for every response.
     pub alone: bool,
-    /// No machine seems to have room, and those are asked where others would have to leave theirs.
+    /// Whether no machine seems to have free capacity, so that the auction asks machines that could preempt tasks.
     pub over_others: bool,
-    /// What runs is to be moved: where it does not fit, nothing waits for room.
+    /// Whether the auction moves running tasks. Tasks that do not fit are then not queued.
     pub moves: bool,
 }
 
 impl Auction {
-    /// Whether a decision now would be as good as one at the deadline: everybody has answered, or,
-    /// for a single run, half have and one of them could start at once.
+    /// Whether deciding now is as good as deciding at the deadline. That is so if all machines have responded. For a
+    /// single run it is enough that half have, and one can start immediately.
     pub fn is_ripe(&self) -> bool {
         let answers = self.bids.len() + self.declines.len();
         let ready = self.bids.values().any(|bid| bid.count as usize >= self.slots.len() && bid.start_estimate_ms == 0);
@@ -75,8 +78,8 @@ impl Auction {
         (self.alone && ready && 2 * answers >= self.asked.len()) || all()
     }
 
-    /// Somebody has answered: the decision need not wait for what would not change it, nor for long for who is slower than
-    /// most.
+    /// Shortens the deadline after a response, if further responses cannot change the decision or only stragglers
+    /// remain.
     pub fn close_early(&mut self, now_ms: u64) {
         if self.is_ripe() {
             self.deadline_ms = now_ms;
@@ -86,16 +89,18 @@ impl Auction {
         }
     }
 
-    /// Whether most have answered, and each task could start at once on a machine of its own.
+    /// Whether most machines have responded, and each task could start immediately on a separate machine.
     fn has_enough(&self) -> bool {
         let answers = self.bids.len() + self.declines.len();
         let good = self.bids.values().filter(|bid| bid.count > 0 && bid.cost.is_none() && bid.start_estimate_ms == 0);
         2 * answers > self.asked.len() && good.count() >= self.slots.len()
     }
 
-    /// What was offered is too little where not each task has room on a machine of its own, or not all of a gang or of a
-    /// single run have any, or where a task on GPUs has few places to choose from: whom to ask besides, before anything has
-    /// to end or to wait. Who has not answered by now may still do so, and is not waited for.
+    /// Starts another round if the bids are insufficient, and returns the additional machines to ask.
+    ///
+    /// This comes before preempting or queueing. Bids are insufficient if the tasks cannot each get a separate machine,
+    /// if a gang or single run does not fit completely, or if a GPU task has too few options. Machines from earlier
+    /// rounds may still respond, but the auction no longer waits for them.
     pub fn next_round(&mut self, now_ms: u64) -> Vec<PeerId> {
         let fits = |bid: &&Bid| bid.count > 0 && (self.over_others || bid.cost.is_none());
         let room = || self.bids.values().filter(fits).map(|bid| bid.count as usize);
@@ -115,15 +120,15 @@ impl Auction {
         others
     }
 
-    /// Whether nobody has to leave for it yet: some room is free, or may be where nobody was asked, and what finds none is
-    /// asked for again soon. A gang needs all of its room at once.
+    /// Whether to avoid preemption for now, because some capacity is free or some machines were not asked. Unplaced
+    /// tasks are auctioned again soon. A gang is exempt, because it needs all its capacity at once.
     pub fn spares_others(&self) -> bool {
         let is_free = |bid: &Bid| bid.count > 0 && bid.cost.is_none();
         let may_find_room = !self.next.is_empty() || self.bids.values().any(is_free);
         may_find_room && !self.over_others && !self.solicit.gang
     }
 
-    /// On how many machines there has to be room at least: GPUs are packed only where there is a choice.
+    /// The minimum number of machines that must have capacity. Packing GPUs requires a choice.
     fn choices(&self) -> usize {
         if Ask::of(&self.solicit.need).wants_gpus() { self.wanted.div_ceil(2) } else { 1 }
     }
@@ -133,7 +138,7 @@ impl Auction {
     }
 }
 
-/// An award whose claims are not seen yet: its slots are not given to anybody else.
+/// An award whose claims are not in the ledger yet. Its slots are not auctioned again.
 #[derive(Clone, Debug)]
 pub struct Outstanding {
     pub app: AppId,
@@ -141,31 +146,31 @@ pub struct Outstanding {
     pub machine: PeerId,
     pub award: Arc<Award>,
     pub again_ms: u64,
-    /// The claims, once the machine has acknowledged.
+    /// The claims, once the machine has acknowledged the award.
     pub claims: Option<Vec<(String, ClaimId)>>,
 }
 
-/// A machine that could be asked.
+/// A machine that could be asked for a bid.
 #[derive(Clone, Debug)]
 pub struct Candidate {
     pub peer: PeerId,
-    /// Copies of the need that fit by the ledger's view.
+    /// The number of copies that fit, according to the ledger.
     pub fits: u32,
-    /// How crowded it and its surroundings are with tasks of the service: see [`super::crowd::Crowd::at`].
+    /// The service's task counts in its failure domains and on the machine: see [`SpreadCounts::at`].
     pub crowd: Vec<u32>,
-    /// Thousandths of its scarcest resource that are free.
+    /// The free share of its scarcest resource, in thousandths.
     pub free: u64,
-    /// It has GPUs: what a task strands there counts.
+    /// Whether it has GPUs, so that fragmentation matters.
     pub gpus: bool,
     /// Whether it has the image.
     pub image: bool,
-    /// The last choice: its vitals are old.
+    /// Whether its clock report is old, which makes it a last choice.
     pub stale: bool,
 }
 
 impl Candidate {
-    /// A machine of this capacity, of which so much is used by the ledger's view. Whether it has tasks of
-    /// the service, the image and news of late is the caller's to say.
+    /// Creates a candidate from a machine's capacity and its usage in the ledger. The caller must set `crowd`, `image`
+    /// and `stale`.
     pub fn of(peer: PeerId, capacity: &Resources, used: &Resources, need: &Resources, count: u32) -> Self {
         let fits = capacity.copies(used, need, count);
         let gpus = capacity.has_gpus();
@@ -174,13 +179,13 @@ impl Candidate {
 }
 
 impl Candidate {
-    /// The best machines to ask first.
+    /// The sort key, with the best machines first.
     fn order(&self) -> (bool, bool, &[u32], bool, u64, PeerId) {
         (self.fits == 0, self.stale, &self.crowd, !self.image, u64::MAX - self.free, self.peer)
     }
 }
 
-/// What one more task of this need would strand on a machine with GPUs, by what was read.
+/// Returns a function that estimates from the ledger the fragmentation cost of one more such task on a GPU machine.
 pub fn cost_by(readings: &Readings, need: &Resources, mix: &Mix) -> impl Fn(&PeerId) -> i64 {
     let ask = Ask::of(need);
     move |peer| {
@@ -190,14 +195,14 @@ pub fn cost_by(readings: &Readings, need: &Resources, mix: &Mix) -> impl Fn(&Pee
     }
 }
 
-/// How many bids are wanted for so many copies of a need.
+/// The number of bids to seek for `count` copies of `need`.
 pub fn wanted(count: u32, need: &Resources) -> usize {
     let least = if Ask::of(need).wants_gpus() { WANTED_GPUS } else { WANTED };
     (count as usize / 4).clamp(least, WANTED_MAX)
 }
 
-/// How many bids are wanted where all copies have to be placed, or none: of as many machines as would hold them twice by
-/// the ledger's view.
+/// The number of bids to seek for an all-or-nothing placement: enough machines to fit the copies twice, according to
+/// the ledger.
 pub fn wanted_for_all(candidates: &[Candidate], count: u32, need: &Resources) -> usize {
     let mut room: Vec<u32> = candidates.iter().map(|candidate| candidate.fits).collect();
     room.sort_unstable();
@@ -210,14 +215,14 @@ pub fn wanted_for_all(candidates: &[Candidate], count: u32, need: &Resources) ->
     needed.count().clamp(wanted(count, need), GANG_ASKED_MAX)
 }
 
-/// Chooses whom to ask, in this order: `wanted` machines at first, and as many again where these offer too little.
-/// `cost` tells what the task would strand on a machine with GPUs, by the ledger's view; `draw` gives
-/// random numbers.
+/// Chooses the machines to ask, in order. Each round asks the next `wanted` of them.
 ///
-/// The view lags behind what others place, and all would ask the same machines if they trusted it. So
-/// chance has a hand. Without GPUs a sample of those with most room is asked; with GPUs, where tasks are to be
-/// packed, a sample that favours the better ones and leaves none out. Machines that are full by the view
-/// are asked only to make up the number: room may be free again.
+/// `cost` estimates the fragmentation cost on a GPU machine from the ledger, and `draw` returns random numbers.
+///
+/// The ledger lags behind other stewards' placements, so stewards that trusted it fully would all ask the same
+/// machines. The choice is therefore randomized. Without GPUs, it samples the machines with the most free capacity.
+/// With GPUs, where tasks are packed, it favours better machines but excludes none. Machines that appear full are asked
+/// only to make up the number, since they may have capacity again.
 pub fn choose(
     candidates: Vec<Candidate>,
     wanted: usize,
@@ -228,8 +233,8 @@ pub fn choose(
     if packs { packing(candidates, wanted, cost, draw) } else { spreading(candidates, wanted, draw) }
 }
 
-/// A sample among the best `4 × wanted`, best first by spread, image and room; then any of the rest, for the best may all
-/// decline for what only they know.
+/// Samples the best `4 × wanted` machines by spread, image and free capacity. A random selection of the rest follows,
+/// because the best may all decline for reasons that only they know.
 fn spreading(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl FnMut() -> u64) -> Vec<PeerId> {
     candidates.sort_by(|a, b| a.order().cmp(&b.order()));
     let fit = candidates.iter().filter(|candidate| candidate.fits > 0 && !candidate.stale).count();
@@ -247,14 +252,14 @@ fn spreading(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl FnMut
         let at = (draw() % candidates.len() as u64) as usize;
         others.push(candidates.remove(at));
     }
-    // What was drawn last among the others stood longest.
+    // The machines removed last survived the sampling longest, so they come first.
     let others = others.into_iter().rev().filter(|other| other.fits > 0);
     let chosen = candidates.into_iter().chain(others).chain(rest);
     chosen.take(ASKED_MAX.max(wanted)).map(|candidate| candidate.peer).collect()
 }
 
-/// Of [`WEIGHED`] machines at random the better ones more often: the place in their order is the square of
-/// an even draw.
+/// Ranks [`SCORED_MAX`] random machines and samples them with a bias towards the best: each pick's position is the
+/// square of a uniform draw.
 fn packing(
     mut candidates: Vec<Candidate>,
     wanted: usize,
@@ -281,8 +286,10 @@ fn packing(
     order
 }
 
-/// Gives slots to bidders: where nothing has to end for it before where something has, then where fewest tasks of the
-/// service are, over labels and machines, unless they are packed, then by score. Slots beyond all bids stay out.
+/// Assigns slots to bids.
+///
+/// Bids without preemption come first. Next come the labels and machines with the fewest tasks of the service, unless
+/// the tasks are packed. The start estimate and the score break ties. Slots that exceed all bids stay unassigned.
 pub fn decide<'a>(
     slots: &[Slot],
     bids: &BTreeMap<PeerId, Bid>,
@@ -295,8 +302,8 @@ pub fn decide<'a>(
         (bid.cost, crowd.at(peer, labels(peer)), bid.start_estimate_ms, Reverse(bid.score), *peer)
     };
     let mut awards: BTreeMap<PeerId, (BidId, Vec<Slot>)> = BTreeMap::new();
-    // The least first; what a slot changes is put back with its new key. Over labels one slot changes the keys of
-    // others too: a key that was too good when its turn comes goes back.
+    // A priority queue with lazy updates. Assigning a slot changes the keys of all machines in its failure domain, so
+    // an entry whose key is out of date when it is popped is reinserted.
     let open = bids.iter().filter(|(_, bid)| bid.count > 0);
     let mut order: BTreeMap<_, &Bid> = open.map(|(peer, bid)| (key(&crowd, peer, bid), bid)).collect();
     for slot in slots {
@@ -321,7 +328,7 @@ pub fn decide<'a>(
     awards
 }
 
-/// The reasons of those who declined, most frequent first: `2 × full: memory_bytes`.
+/// Summarizes the decline reasons, most frequent first, as in `2 × full: memory_bytes`.
 pub fn summary(declines: &BTreeMap<PeerId, DeclineReason>) -> Vec<String> {
     let mut counts: BTreeMap<&DeclineReason, u32> = BTreeMap::new();
     for reason in declines.values() {
@@ -332,7 +339,7 @@ pub fn summary(declines: &BTreeMap<PeerId, DeclineReason>) -> Vec<String> {
     counts.into_iter().take(8).map(|(reason, count)| format!("{count} × {reason}")).collect()
 }
 
-/// Thousandths of the scarcest dimension that are free.
+/// The free share of the scarcest dimension, in thousandths.
 pub fn free_share(capacity: &Resources, used: &Resources) -> u64 {
     let share = |(name, all): (&String, &u64)| capacity.free(used, name).saturating_mul(1000) / (*all).max(1);
     capacity.0.iter().map(share).min().unwrap_or(0)
@@ -353,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_emptiest_all_decline_others_are_asked_too() {
+    fn other_machines_are_asked_after_the_emptiest() {
         let room = |free| {
             Candidate::of(PeerId([free; 32]), &Resources::of(1_000, 0), &Resources::default(), &Resources::of(1, 0), 1)
         };
@@ -387,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn slots_beyond_all_bids_stay_out() {
+    fn slots_that_exceed_all_bids_stay_unassigned() {
         let crowd = Crowd::of(&Placement::default(), &BTreeMap::new(), |_| None);
         let awards = decide(&slots(5), &BTreeMap::from([bid(1, 2, 0)]), crowd, |_| None);
         assert_eq!(awards.values().map(|(_, slots)| slots.len()).sum::<usize>(), 2);
     }
 
     #[test]
-    fn tasks_are_spread_over_labels_before_machines_and_room_goes_before_victims() {
+    fn labels_spread_before_machines_and_free_capacity_beats_preemption() {
         let zone = |n: u8| BTreeMap::from([("zone".to_string(), if n < 4 { "a" } else { "b" }.to_string())]);
         let labels: BTreeMap<PeerId, _> = (1..=4).map(|n| (PeerId([n; 32]), zone(n))).collect();
         let placement = Placement { spread: vec!["zone".into()], ..Placement::default() };
@@ -425,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_asked_at_most_once_and_in_a_small_cluster_everybody() {
+    fn each_machine_is_asked_at_most_once_and_a_small_cluster_completely() {
         for gpus in [false, true] {
             for seed in 1..50 {
                 let all = chosen(5, gpus, seed);
@@ -438,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn packing_favours_what_strands_less_and_leaves_none_out() {
+    fn packing_favours_low_fragmentation_and_excludes_no_machine() {
         let mut times = [0u32; 101];
         for seed in 0..2_000 {
             chosen(100, true, seed).iter().take(WANTED).for_each(|peer| times[usize::from(peer.0[0])] += 1);
@@ -449,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_fit_is_asked_last() {
+    fn full_machines_are_asked_last() {
         let mut all: Vec<Candidate> = (1..=20).map(|n| candidate(n, true)).collect();
         all.iter_mut().take(10).for_each(|full| full.fits = 0);
         let order = choose(all, WANTED, |_| 0, || 0);
@@ -458,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_not_heard_of_lately_is_the_last_choice_and_not_no_choice() {
+    fn stale_machines_are_asked_last_but_not_excluded() {
         for gpus in [false, true] {
             let mut all: Vec<Candidate> = (1..=20).map(|n| candidate(n, gpus)).collect();
             all.iter_mut().take(15).for_each(|silent| silent.stale = true);
@@ -468,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_asked_where_too_little_is_offered() {
+    fn another_round_starts_when_bids_are_insufficient() {
         let solicit = Solicit {
             auction: 1,
             app: crate::base::ids::AppId { namespace: "default".into(), name: "shop".into(), generation: 1 },
@@ -527,14 +534,14 @@ mod tests {
                 continue;
             }
             assert_eq!((auction.deadline_ms, auction.is_ripe()), (100 + BIDS_MS, false));
-            assert_eq!(auction.next_round(200), [], "nobody is left");
-            // Who was silent is not waited for.
+            assert_eq!(auction.next_round(200), [], "no machines are left to ask");
+            // The auction does not wait for machines that were silent in the first round.
             auction.bids.extend([bid(3, 1, 0), bid(4, 1, 0)]);
             assert!(auction.is_ripe());
         }
         assert!(!auction.is_ripe());
 
-        // Two that would do are most of three, and the last has a moment more: as long as they took, or a little.
+        // Two good bids of three are a majority. The third gets as long as they took, or the minimum wait.
         for (now_ms, deadline_ms) in [(2, 2 + LATE_MS), (40, 80), (100, BIDS_MS)] {
             let mut auction = Auction { asked: [1, 2, 3].map(|n| PeerId([n; 32])).into(), ..auction.clone() };
             auction.declines.clear();

@@ -1,6 +1,10 @@
-//! The machine's side of a bid: one account, kept by one thread. Room is reserved in memory before
-//! a bid leaves, a claim is durable before an award is acknowledged, and the room of a claim is
-//! free only when its container is gone.
+//! The machine's side of an auction: the single-threaded accounting of its resources.
+//!
+//! Three rules prevent overcommitment. Capacity is reserved in memory before a bid is sent. A claim is durable before
+//! its award is acknowledged. A claim's resources are released only when its container is gone.
+//!
+//! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, and `ports` allocates
+//! addresses and ports.
 
 mod capacity;
 mod claims;
@@ -22,34 +26,34 @@ use crate::placement::mix::Mix;
 use crate::placement::preemption::Cost;
 use crate::wire::market::{Bid, Decline, DeclineReason, Solicit};
 
-/// How long a reservation lives, ms.
+/// The lifetime of a reservation, in ms.
 pub const RESERVATION_MS: u64 = 3_000;
-/// How long one for a gang does, ms: all of them have to be found first.
+/// The lifetime of a reservation for a gang, in ms. It is longer because all members must be placed first.
 pub const GANG_RESERVATION_MS: u64 = 10_000;
-/// How long room is kept for work that was not asked for, ms.
+/// The lifetime of the reservation for an unsolicited offer, in ms.
 pub const OFFER_MS: u64 = 500;
-/// The most copies in one bid.
+/// The maximum number of copies in one bid.
 const COUNT_MAX: u32 = 4_096;
-/// The most reservations at once; a solicitation beyond them is declined.
+/// The maximum number of concurrent reservations. Further solicitations get no bid.
 pub const RESERVATIONS_MAX: usize = 1_024;
-/// The most solicitations that wait for reserved room.
+/// The maximum number of solicitations that wait for reserved capacity.
 pub const WAITING_MAX: usize = 256;
 
-/// Room set aside for one bid.
+/// The resources reserved for one bid.
 #[derive(Clone, Debug)]
 pub struct Reservation {
     pub steward: PeerId,
     pub auction: u64,
     pub app: AppId,
     pub service: String,
-    /// What each copy takes, GPUs aside.
+    /// The resources of each copy, excluding GPUs.
     pub need: Resources,
-    /// The GPUs that were chosen for each copy; empty where none are asked for.
+    /// The GPUs chosen for each copy. Empty if none are requested.
     pub gpus: Vec<Resources>,
-    /// The claims that have to end for each copy; empty where there is room.
+    /// The claims to preempt for each copy. Empty if there is free capacity.
     pub victims: Vec<Vec<ClaimId>>,
     pub cost: Option<Cost>,
-    /// What it takes of the room that is free.
+    /// The part of the reservation that comes from free capacity.
     pub held: Resources,
     pub count: u32,
     pub score: i64,
@@ -57,14 +61,14 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// What one copy takes, counted from 0.
+    /// The resources of the copy with this zero-based index.
     pub fn need_of(&self, copy: usize) -> Resources {
         let mut need = self.need.clone();
         self.gpus.get(copy).into_iter().for_each(|gpus| need.add(gpus));
         need
     }
 
-    /// What the first so many copies take.
+    /// The total resources of the first `copies` copies.
     fn need_of_all(&self, copies: usize) -> Resources {
         let mut all = Resources::default();
         (0..copies).for_each(|copy| all.add(&self.need_of(copy)));
@@ -72,66 +76,66 @@ impl Reservation {
     }
 }
 
-/// A solicitation that waits for room that is only reserved.
+/// A solicitation that waits for capacity that is reserved but not claimed.
 #[derive(Clone, Debug)]
 pub struct Waiting {
     pub steward: PeerId,
     pub solicit: Arc<Solicit>,
-    /// Declined when this has passed: monotonic, ms.
+    /// When the solicitation is declined, in monotonic ms.
     pub until_ms: u64,
 }
 
-/// What to answer a solicitation.
+/// The response to a solicitation.
 #[derive(Clone, Debug)]
 pub enum Answer {
     Bid(Bid),
     Decline(Decline),
-    /// Nothing yet: the room is reserved, not given away.
+    /// No response yet, because the capacity is reserved and may become free.
     Later,
 }
 
-/// The account of one machine.
+/// The resource accounting of one machine.
 #[derive(Debug, Default)]
 pub struct Bidder {
     pub capacity: Resources,
     /// The machine's name and labels, for constraints.
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// What it allows beyond the usual.
+    /// The extra permissions that the machine grants.
     pub allows: Vec<String>,
-    /// What the cluster's tasks typically need; only a machine with GPUs has use for it.
+    /// The cluster's workload mix. Only a machine with GPUs uses it.
     pub mix: Arc<Mix>,
-    /// Why this machine takes nothing, if it does not.
+    /// The reason, if this machine accepts no tasks.
     pub closed: Option<DeclineReason>,
-    /// Thousandths of a core that were in use of late, whoever uses them.
+    /// The recent CPU load from all processes, in thousandths of a core.
     pub load_millis: u64,
-    /// How long it has heard no other machine, ms; 0: it hears some, or there are none.
+    /// The time since the last contact with any other machine, in ms. 0 if it has contact or is the only machine.
     pub isolated_ms: u64,
     pub claims: BTreeMap<ClaimId, Mine>,
     by_bid: BTreeMap<BidId, Vec<(String, ClaimId)>>,
-    /// What live claims take, as if none took over the room of others;
+    /// The total resources of active claims, without accounting for preemption.
     used: Resources,
-    /// and what of that is counted twice.
+    /// The part of `used` that is counted twice, for a victim and its successor.
     shared: Resources,
     reserved: Resources,
-    /// Claims that wait for others to end, and claims that wait for their gang.
+    /// The claims that wait for their victims to end. `holds` lists those that wait for their gang.
     heirs: BTreeSet<ClaimId>,
     holds: BTreeSet<ClaimId>,
-    /// Claims that have not ended and may run for so long only.
+    /// The active claims that have a maximum run time.
     timed: BTreeSet<ClaimId>,
     reservations: BTreeMap<BidId, Reservation>,
-    /// Those of them that nobody asked for.
+    /// The reservations for unsolicited offers.
     offered: BTreeSet<BidId>,
-    /// Of whose addresses its tasks get theirs; `None`: they use the machine's network.
+    /// The subnet for task addresses. `None` if tasks use the host network.
     pub subnet: Option<Subnet>,
-    /// Addresses of live claims, and the one that was given last.
+    /// The addresses of active claims.
     addresses: BTreeSet<Ipv4Addr>,
     last_address: Option<Ipv4Addr>,
     waiting: VecDeque<Waiting>,
 }
 
 impl Bidder {
-    /// Takes over what the machine's own record says.
+    /// Updates the settings from the machine's own record.
     pub fn describe(&mut self, machine: &Machine) {
         self.capacity = machine.capacity.clone();
         self.name = machine.name.clone();
@@ -140,7 +144,7 @@ impl Bidder {
         self.allows = machine.allows.clone();
     }
 
-    /// What claims that have not ended take.
+    /// The total resources of active claims.
     pub fn used(&self) -> Cow<'_, Resources> {
         if self.shared.0.is_empty() {
             return Cow::Borrowed(&self.used);
@@ -150,19 +154,19 @@ impl Bidder {
         Cow::Owned(used)
     }
 
-    /// What is taken: by claims, and by reservations.
+    /// The total resources of claims and reservations.
     fn taken(&self) -> Resources {
         let mut taken = self.used().into_owned();
         taken.add(&self.reserved);
         taken
     }
 
-    /// Whether one copy fits now, beside what is reserved.
+    /// Whether one copy fits in addition to all claims and reservations.
     pub fn has_room(&self, need: &Resources) -> bool {
         self.capacity.copies(&self.taken(), need, 1) > 0
     }
 
-    /// Answers a solicitation; the same asked again gets the same bid. `bid` names a new bid.
+    /// Responds to a solicitation. A repeated solicitation gets the same bid. `bid` is the ID to use for a new bid.
     pub fn solicited(
         &mut self,
         now: Now,
@@ -211,7 +215,7 @@ impl Bidder {
         decline(DeclineReason::Full(self.capacity.lacks(&taken, &solicit.need).unwrap_or_default()))
     }
 
-    /// Keeps room for work that has not asked for it, shorter than for a bid.
+    /// Turns a reservation into that of an unsolicited offer, which expires sooner.
     pub fn keep_for_offer(&mut self, bid: &BidId, now_ms: u64) {
         if let Some(reservation) = self.reservations.get_mut(bid) {
             reservation.expires_ms = now_ms + OFFER_MS;
@@ -219,7 +223,7 @@ impl Bidder {
         }
     }
 
-    /// A steward needs its reservation no more; solicitations that can be looked at again.
+    /// Releases a reservation. Returns the waiting solicitations, which should be retried.
     pub fn released(&mut self, bid: &BidId) -> Vec<Waiting> {
         if self.reservations.remove(bid).is_none() {
             return Vec::new();
@@ -229,14 +233,15 @@ impl Bidder {
         self.look_again()
     }
 
-    /// Solicitations that waited, what goes first in front: whoever calls this asks [`Bidder::solicited`] for each again.
+    /// Takes the waiting solicitations in queue order. The caller must pass each to [`Bidder::solicited`] again.
     pub fn look_again(&mut self) -> Vec<Waiting> {
         let mut waiting: Vec<Waiting> = self.waiting.drain(..).collect();
         waiting.sort_by_key(|waiting| waiting.solicit.rank);
         waiting
     }
 
-    /// Lets what is overdue go: waiting solicitations with their refusals, and reservations; whether any of these did.
+    /// Expires reservations and waiting solicitations. Returns the declines to send, and whether any capacity was
+    /// released.
     pub fn expire(&mut self, now_ms: u64) -> (Vec<(PeerId, Decline)>, bool) {
         let before = self.reservations.len();
         self.reservations.retain(|_, reservation| reservation.expires_ms > now_ms);
@@ -261,7 +266,7 @@ impl Bidder {
         (late, freed)
     }
 
-    /// When something is overdue next.
+    /// The time of the next expiry.
     pub fn deadline(&self) -> Option<u64> {
         let reservations = self.reservations.values().map(|reservation| reservation.expires_ms).min();
         let waiting = self.waiting.iter().map(|waiting| waiting.until_ms).min();
@@ -269,12 +274,12 @@ impl Bidder {
         [reservations, waiting, held].into_iter().flatten().min()
     }
 
-    /// The reservation of a bid, while it lives.
+    /// The reservation of a bid, unless it has expired.
     pub fn reservation(&self, bid: &BidId) -> Option<&Reservation> {
         self.reservations.get(bid)
     }
 
-    /// The claims that a bid became.
+    /// The claims that were created from a bid.
     pub fn claims_of(&self, bid: &BidId) -> Option<&Vec<(String, ClaimId)>> {
         self.by_bid.get(bid)
     }
@@ -291,12 +296,12 @@ fn bid_of(reservation: &Reservation, bid: BidId, images: Images<'_>) -> Bid {
     Bid { auction, bid, count, score, start_estimate_ms, cost }
 }
 
-/// What a machine knows of the image that a solicitation names.
+/// The availability of the image that a solicitation names.
 #[derive(Clone, Copy, Debug)]
 pub struct Images<'a> {
-    /// It, or a machine that it knows, has the image.
+    /// Whether this machine or a known peer has the image.
     pub known: bool,
-    /// It has the image itself.
+    /// Whether this machine has the image.
     pub present: bool,
     pub name: &'a str,
 }

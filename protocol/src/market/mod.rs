@@ -1,5 +1,13 @@
-//! The market: a steward asks, machines reserve and bid, the steward awards, the winner claims.
-//! Gossip decides whom to ask; live bids decide who gets it.
+//! The market, which places tasks by auction.
+//!
+//! A steward solicits bids, machines reserve capacity and bid, the steward awards slots, and each winner writes claims.
+//! Gossiped state only selects the machines to ask; live bids decide the placement.
+//!
+//! - [`auction`]: the steward's side.
+//! - [`bidder`]: the machine's side.
+//! - [`reasons`]: why machines did not take a task.
+//!
+//! The messages are in [`crate::wire::market`], and the algorithms in [`crate::placement`].
 
 pub mod auction;
 pub mod bidder;

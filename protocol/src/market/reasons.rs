@@ -1,5 +1,5 @@
-//! Why a machine does not take a task: because the steward's filter passed it over, or by its own
-//! word. What decides says so in these words, and `rialto explain` repeats them.
+//! The reasons why a machine did not take a task: the steward filtered it out, or it declined. The scheduler records
+//! them and `rialto explain` shows them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,31 +7,32 @@ use super::auction::Auction;
 use crate::base::ids::PeerId;
 use crate::wire::market::DeclineReason;
 
-/// Why a steward does not ask a machine for a bid.
+/// The reason why a steward does not ask a machine for a bid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PassedOver {
-    /// It is down, or a member no more.
+    /// The machine is down or has departed.
     Down,
-    /// It is accused, and may still refute.
+    /// The machine is suspected of having failed.
     Suspect,
-    /// It has said that it will be back.
+    /// The machine has announced a restart.
     Restarting,
-    /// What its own record says is reason enough; it would decline with these words.
+    /// The machine's own record shows that it would decline for this reason.
     Unfit(DeclineReason),
 }
 
-/// What those machines said that were asked in an auction which left tasks without a place.
+/// The responses in an auction that left tasks unplaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answers {
     pub declines: BTreeMap<PeerId, DeclineReason>,
-    /// Those that bid, and for how many tasks: others of the service have got that room, or it was too little for a gang.
+    /// The bidders and their number of copies. That capacity went to other tasks of the service, or was too little for
+    /// a gang.
     pub bids: BTreeMap<PeerId, u32>,
-    /// Those that said nothing in time.
+    /// The machines that did not respond in time.
     pub silent: BTreeSet<PeerId>,
 }
 
 impl Answers {
-    /// The answers of an auction at its end. An auction bounds how many it asks, and with it these.
+    /// Collects the responses of a finished auction. Their number is bounded by the number of machines asked.
     pub fn of(auction: &Auction) -> Self {
         let has_answered = |peer: &&PeerId| auction.bids.contains_key(peer) || auction.declines.contains_key(peer);
         Self {

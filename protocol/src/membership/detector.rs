@@ -1,18 +1,18 @@
-//! When silence is an accusation, and when it is rather this peer's own doing.
+//! The failure detector: decides when a silent peer becomes suspect, and allows for this peer's own slowness.
 
 use super::{Membership, Order, State};
 use crate::base::time::Now;
 use crate::membership::peer::Accusation;
 
-/// The most that patience is ever multiplied by.
+/// The maximum multiplier for the heartbeat timeout.
 const MULTIPLIER_MAX: u64 = 8;
-/// The multiplier falls by one each time this has passed without a refutation, ms.
+/// The time without a refutation after which the multiplier falls by one, in ms.
 const RECOVERY_MS: u64 = 10_000;
 
-/// A peer that is down and linked has so long to refute what others wrote, ms.
+/// The time that a peer that is marked down but connected has to refute other peers' suspicions, in ms.
 const REMIND_MS: u64 = 10_000;
 
-/// How far this peer trusts its own ears: 1 is well, 8 is as bad as it gets (Lifeguard).
+/// The local health multiplier of Lifeguard, from 1 (healthy) to 8. It lengthens this peer's timeouts.
 #[derive(Debug)]
 pub(super) struct Health {
     multiplier: u64,
@@ -24,13 +24,13 @@ impl Health {
         Self { multiplier: 1, changed_ms: now_ms }
     }
 
-    /// What this peer held of another was wrong, or it was paused.
+    /// Raises the multiplier after a false suspicion or a pause.
     pub fn worsen(&mut self, now_ms: u64) {
         self.multiplier = MULTIPLIER_MAX.min(self.multiplier + 1);
         self.changed_ms = now_ms;
     }
 
-    /// Time heals; whether it has now.
+    /// Lowers the multiplier as time passes. Returns whether a recovery interval has elapsed.
     fn recover(&mut self, now_ms: u64) -> bool {
         let steps = now_ms.saturating_sub(self.changed_ms) / RECOVERY_MS;
         if steps > 0 {
@@ -42,9 +42,10 @@ impl Health {
 }
 
 impl Membership {
-    /// Every call comes through here: a peer that notices that it was not called for longer than it
-    /// asked for was paused, and what it missed is still in the sockets. Everybody gets a fresh
-    /// grace, and the accused their full time to refute.
+    /// Runs at the start of every call to detect a pause of this process.
+    ///
+    /// A call that is much later than requested means that heartbeats may still be unread in the sockets. All timeouts
+    /// then restart, and suspects get their full time to refute.
     pub(super) fn arrive(&mut self, now: Now) {
         let gap = now.ms.saturating_sub(self.last_ms);
         self.last_ms = now.ms.max(self.last_ms);
@@ -70,7 +71,7 @@ impl Membership {
         }
     }
 
-    /// When this peer accuses another if it hears nothing; `None`: it is accused already.
+    /// The time at which a watched peer becomes suspect if it stays silent. `None` if it is already suspected.
     pub(super) fn due(&self, at: u32, watched_since: u64) -> Option<u64> {
         let peer = &self.peers[at as usize];
         if peer.state != State::Alive || peer.standing().is_some() {
@@ -82,7 +83,7 @@ impl Membership {
         Some(peer.excused_until().max(silent_since + patience))
     }
 
-    /// Accuses those watched that were silent for too long.
+    /// Suspects the watched peers that have been silent for too long.
     pub(super) fn accuse(&mut self, now: Now) {
         debug_assert!(!self.watched.contains_key(&self.me));
         if now.ms < self.accuse_ms {
@@ -100,8 +101,8 @@ impl Membership {
         }
     }
 
-    /// Reckons when the next is to be accused, where that has changed. A word from one of them puts it off,
-    /// but that is found out when the time has come: there are many words, and they change nothing else.
+    /// Recomputes the next suspicion deadline if it was invalidated. Heartbeats postpone the deadline, but they are
+    /// frequent and change nothing else, so that is noticed only when it expires.
     pub(super) fn reckon(&mut self) {
         if self.accuse_ms == 0 {
             let due = self.watched.iter().filter_map(|(at, since)| self.due(*at, *since));
@@ -109,9 +110,8 @@ impl Membership {
         }
     }
 
-    /// Accuses those that are down here and yet have been heard for a while: they do not know of the
-    /// verdict, which may have gone with the peer that wrote it, and cannot refute what they cannot
-    /// read.
+    /// Repeats the suspicion of peers that are marked down but have been sending heartbeats for a while. They cannot
+    /// refute a suspicion that they have not seen, and the original may have been lost with its author.
     pub(super) fn remind(&mut self, now: Now) {
         for (at, since) in &self.linked {
             let peer = &mut self.peers[*at as usize];

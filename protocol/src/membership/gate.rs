@@ -1,10 +1,11 @@
-//! The storm gate: whether what is down is to be replaced.
+//! The mass-failure guard: decides whether the tasks of machines that are down may be replaced.
 //!
-//! A loss begins when a member goes down. The members that were not down then are its *reference*,
-//! which outlives a restart. A peer that sees less than half of
-//! the reference, or exactly half but not the lowest identity, may well be the one that is cut off:
-//! it holds back until half are back, for a time, or until a person decides. A loss is over when no
-//! more go down for a while; what goes down later is measured against those that are left.
+//! A *loss* begins when a member goes down. Its *reference set* is the members that were up just before, and it
+//! survives a restart. A peer may itself be partitioned away if it sees less than half of the reference set, or exactly
+//! half without the lowest ID. It then holds back replacements until half are visible again, a timeout expires, or a
+//! user overrides the guard.
+//!
+//! A loss ends when no further member goes down for a while. The next loss is measured against the members that remain.
 
 use std::collections::BTreeSet;
 
@@ -13,48 +14,49 @@ use serde::{Deserialize, Serialize};
 use super::{Loss, Tuning};
 use crate::base::ids::PeerId;
 
-/// A great loss is one of over a fifth of at least this many.
+/// A mass failure is the loss of over a fifth of a reference set that has at least this many members.
 const GREAT_FROM: u32 = 10;
 
-/// The storm gate is shut.
+/// The state of the guard while it holds back replacements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Members of the reference that are not down, this peer included.
+    /// The number of members of the reference set that are not down, including this peer.
     pub sees: u32,
-    /// Members of the reference: those that were not down when the loss began.
+    /// The size of the reference set: the members that were up when the loss began.
     pub of: u32,
-    /// Monotonic, ms; `None`: for ever.
+    /// The end of the hold, in monotonic ms. `None` holds indefinitely.
     pub until_ms: Option<u64>,
 }
 
-/// Many were lost: replacing is put off though the gate is open.
+/// The pacing of replacements after a mass failure, which delays them even without a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// First nobody more may go down for so long, ms; `None`: that is over, and one after another has its turn.
+    /// The required quiet period without further failures, in ms. `None` once it has passed and replacements are being
+    /// staggered.
     pub quiet_ms: Option<u64>,
-    /// When that is over at the earliest, or everybody has had its turn: monotonic, ms.
+    /// The earliest end of the quiet period, or the end of the staggering, in monotonic ms.
     pub until_ms: u64,
 }
 
-/// What survives a restart.
+/// The membership state that survives a restart.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Remembered {
-    /// The reference of a loss that was not over.
+    /// The reference set of an unfinished loss.
     #[serde(default)]
     pub reference: Option<BTreeSet<PeerId>>,
-    /// Those that were down, and the life they were accused in.
+    /// The members that were down, each with the suspected incarnation.
     #[serde(default)]
     pub down: Vec<(PeerId, u64)>,
 }
 
-/// What a peer sees of the reference.
+/// How much of the reference set this peer can see.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sight {
     pub sees: u32,
     pub of: u32,
-    /// Whether the lowest identity is among those seen.
+    /// Whether the member with the lowest ID is visible.
     pub lowest: bool,
-    /// How many went down within the last minute.
+    /// The number of members that went down within the last minute.
     pub lost_lately: u32,
 }
 
@@ -73,7 +75,7 @@ struct Storm {
     reference: BTreeSet<PeerId>,
     last_loss_ms: u64,
     sight: Sight,
-    /// Shut, and until when: `Some(None)` is for ever.
+    /// The end of the hold, if there is one. `Some(None)` holds indefinitely.
     shut: Option<Option<u64>>,
 }
 
@@ -84,13 +86,13 @@ pub(super) struct Gate {
     quiet_ms: u64,
     spread_ms: u64,
     storm: Option<Storm>,
-    /// After a great loss replacing begins at this time, and not for all at once.
+    /// After a mass failure, the time at which staggered replacement begins.
     paced_from: Option<u64>,
 }
 
 impl Gate {
-    /// With the reference of a loss that was not over when this peer went: a starting peer, which
-    /// sees nobody yet, holds back for the whole time again.
+    /// `reference` is the reference set of a loss that was unfinished at shutdown. A starting peer sees no other member
+    /// yet, so the full hold starts again.
     pub fn new(tuning: &Tuning, reference: Option<BTreeSet<PeerId>>, now_ms: u64) -> Self {
         Self {
             hold_ms: tuning.minority_hold_ms,
@@ -106,20 +108,20 @@ impl Gate {
         self.storm.as_ref().map(|storm| &storm.reference)
     }
 
-    /// Members went down; `before` are those that were not down until now.
+    /// Records that members went down. `before` returns the members that were up until now.
     pub fn lose(&mut self, now_ms: u64, before: impl FnOnce() -> BTreeSet<PeerId>) {
         let storm = self.storm.get_or_insert_with(|| Storm::new(before(), now_ms));
         storm.last_loss_ms = now_ms;
     }
 
-    /// Those that left, or drained before they went, are no loss.
+    /// Removes planned absences from the reference set: members that departed, or drained before they went down.
     pub fn plan(&mut self, planned: impl Fn(&PeerId) -> bool) {
         if let Some(storm) = &mut self.storm {
             storm.reference.retain(|id| !planned(id));
         }
     }
 
-    /// Shuts or opens according to what is seen of the reference.
+    /// Starts or ends the hold, depending on how much of the reference set is visible.
     pub fn review(&mut self, now_ms: u64, sight: Sight) {
         if let Some(storm) = &mut self.storm {
             storm.sight = sight;
@@ -144,7 +146,7 @@ impl Gate {
         }
     }
 
-    /// This peer was paused: time in which it could not have heard of anybody does not count.
+    /// Extends all deadlines by the length of a pause, during which this peer could receive nothing.
     pub fn slept(&mut self, gap_ms: u64) {
         if let Some(storm) = &mut self.storm {
             storm.last_loss_ms += gap_ms;
@@ -153,15 +155,15 @@ impl Gate {
         self.paced_from = self.paced_from.map(|from| from + gap_ms);
     }
 
-    /// A person has decided. After a great loss, what waits for quiet goes one after another from now on, and what does
-    /// so already goes at once.
+    /// Applies a user's override. After a mass failure, the first override skips the quiet period and the second skips
+    /// the staggering.
     pub fn open(&mut self, now_ms: u64) {
         self.storm = None;
         self.paced_from = self.paced_from.filter(|from| now_ms < *from).map(|_| now_ms);
     }
 
-    /// What becomes of the tasks of a member that is down for long enough; `ring` is its place, and
-    /// decides on its turn.
+    /// Decides whether the tasks of a member that has been down long enough are replaced now. Its ring position `ring`
+    /// determines its slot in the staggering.
     pub fn loss(&self, now_ms: u64, ring: u64) -> Loss {
         if let Some(held) = self.held(now_ms) {
             return Loss::Held { until_ms: held.until_ms };
@@ -189,7 +191,7 @@ impl Gate {
         (now_ms < pace.until_ms).then_some(pace)
     }
 
-    /// When to review although nothing has changed.
+    /// The time of the next review if nothing changes.
     pub fn deadline(&self) -> Option<u64> {
         let paced = self.paced_from.map(|from| from + self.spread_ms + 1);
         match &self.storm {
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_word_of_a_person_hastens_what_a_great_loss_puts_off() {
+    fn each_override_skips_one_stage_of_pacing() {
         let mut gate = Gate::new(&Tuning::default(), None, 0);
         gate.lose(1_000, BTreeSet::new);
         gate.review(1_000, Sight { sees: 9, of: 12, lowest: true, lost_lately: 3 });

@@ -1,4 +1,4 @@
-//! What follows from the news: who is suspect, who is down, and what the gate makes of it.
+//! Derives each member's state (alive, suspect, down or left) from the evidence, and updates the mass-failure guard.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use crate::base::ids::PeerId;
 use crate::base::time::Now;
 
 impl Membership {
-    /// How long the accused have to refute.
+    /// The time that a suspect has to refute.
     pub(super) fn refute_ms(&self) -> u64 {
         self.tuning.refute_ms + self.known as u64 / 10
     }
 
-    /// Somebody accused this peer, which is alive to read it.
+    /// Refutes a suspicion of this peer by requesting a higher incarnation.
     pub(super) fn refute(&mut self, life: u64) {
         let above = life.saturating_add(1);
         if life >= self.peers[self.me as usize].life && above > self.refuted {
@@ -23,13 +23,13 @@ impl Membership {
         }
     }
 
-    /// A peer shows a life, higher than before perhaps: what was held against the lives before is void.
+    /// Records a peer's incarnation. A higher one voids all suspicions of earlier incarnations.
     pub(super) fn raise(&mut self, now: Now, at: u32, life: u64) {
         let refute_ms = self.refute_ms();
         let peer = &mut self.peers[at as usize];
         if life > peer.life {
             peer.life = life;
-            // It lives, however the news came.
+            // A new incarnation is evidence of life, however it arrived.
             peer.heard_ms = now.ms;
             if peer.mine.is_some() && peer.refuted_soon(now.ms, refute_ms) {
                 peer.doubted(now.ms);
@@ -39,7 +39,7 @@ impl Membership {
         }
     }
 
-    /// Judges everybody of whom there is news or whose time is over.
+    /// Re-evaluates every member that has new evidence or an expired timer.
     pub(super) fn judge(&mut self, now: Now) {
         while let Some(alarm) = self.alarms.first().copied().filter(|alarm| alarm.0 <= now.ms) {
             self.alarms.remove(&alarm);
@@ -97,7 +97,7 @@ impl Membership {
         }
     }
 
-    /// Has the storm gate look again, where anything has changed for it.
+    /// Re-evaluates the mass-failure guard if its inputs have changed or its deadline has passed.
     pub(super) fn review(&mut self, now: Now) {
         if !self.gate_stale && self.gate.deadline().is_none_or(|ms| now.ms < ms) {
             return;
@@ -105,7 +105,7 @@ impl Membership {
         self.gate_stale = false;
         let reference_before = self.gate.reference().map_or(0, BTreeSet::len);
         let row = |id: &PeerId| self.index.get(id).map(|at| &self.peers[*at as usize]);
-        // One that drains and is there bears witness like any other; that it goes is no loss.
+        // A draining member counts while it is up, but its shutdown is not a loss.
         let planned = |peer: &Peer| peer.left_ms.is_some() || peer.draining && !peer.is_live();
         self.gate.plan(|id| row(id).is_some_and(planned));
         let lately = now.ms.saturating_sub(self.tuning.loss_ms);

@@ -1,6 +1,7 @@
-//! Which standing links are wanted: with one's observers, with those one observes, and with a few
-//! of those that are down, in turn. After a split each side holds the other for down, and only
-//! because somebody keeps trying do they find each other again.
+//! Chooses the peers to keep persistent links with: this peer's observers, the peers that it observes, and a rotating
+//! few that are down.
+//!
+//! After a partition each side has marked the other down. They reconnect only because some peers keep probing.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -9,20 +10,21 @@ use super::{Membership, Order};
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::time::Now;
 
-/// How many down members are tried at a time.
+/// The number of down members that are probed at a time.
 const PROBES: usize = 3;
-/// About so many try the same one: were all to, all would link with it when it returns, and tell it everything.
+/// The approximate number of peers that probe one down member. If all did, they would all connect and send it
+/// everything when it returns.
 const TRIED_BY: u64 = 10;
-/// A link with a down member is kept for so long, ms: time for it to hear of the verdict, to
-/// refute, and to be linked with its observers.
+/// How long a link to a down member is kept, in ms. The member needs this time to learn of the suspicion, refute it,
+/// and connect to its observers.
 const KEEP_MS: u64 = 30_000;
 
-/// The down members that are tried now.
+/// The down members that are being probed.
 #[derive(Debug)]
 pub(super) struct Probes {
-    /// Each with the time since which it is tried.
+    /// Each member, with the time at which its probe began.
     current: Vec<(u32, u64)>,
-    /// Goes round in the order of identities, from one's own: so all begin elsewhere.
+    /// The round-robin position in ID order. It starts at this peer's ID, so that each peer starts elsewhere.
     last: PeerId,
     turn_ms: u64,
 }
@@ -34,12 +36,12 @@ impl Probes {
 }
 
 impl Membership {
-    /// When other members are tried; `None`: nobody is down.
+    /// The time of the next probe rotation. `None` if no member is down.
     pub(super) fn probe_deadline(&self) -> Option<u64> {
         (!self.down.is_empty() || !self.probes.current.is_empty()).then_some(self.probes.turn_ms)
     }
 
-    /// Tells of the links that are wanted, if they have changed.
+    /// Emits the desired links if they have changed.
     pub(super) fn want_links(&mut self, now: Now) {
         if self.probe_deadline().is_some_and(|ms| ms <= now.ms) {
             self.turn(now);
@@ -56,7 +58,7 @@ impl Membership {
         }
     }
 
-    /// Keeps the probes that got through, for a while, and goes on to the next for the others.
+    /// Keeps the probes that connected for a while, and replaces the others with the next members.
     fn turn(&mut self, now: Now) {
         self.probes.turn_ms = now.ms + self.tuning.probe_ms;
         let mut current = std::mem::take(&mut self.probes.current);

@@ -1,31 +1,44 @@
-//! Who is there: observers, verdicts, and the storm gate.
+//! Membership: failure detection, and the decision whether a failed machine's tasks may be replaced.
 //!
-//! Every peer is watched by a few others, its *observers*: those of the members not down that weigh
-//! most for it in rendezvous hashing, so that everybody computes the same ones. Observer and observed
-//! keep a standing link, and heartbeats cross it both ways each second. Whichever end misses a few
-//! writes a *verdict* against the other's present *life*; the verdict spreads like any record. (Were
-//! it the observer alone, a peer that has lost all its observers would never learn of it, never draw
-//! others, and so stay an island: found where ninety of a hundred die.) A subject that lives hears of it
-//! over any of its links and raises its life, which makes the verdict void; one that does not is
-//! *down* a little later, everywhere. Then the observers of those that are left are drawn anew, and
-//! so the death of most of a cluster is found in a few rounds. (After SWIM, Das et al. 2002, the
-//! multiplier after Lifeguard, Dadgar et al. 2018, and the fixed observers after Rapid, Suresh et
-//! al. 2018.)
+//! # Failure detection
 //!
-//! Being down ends a machine's part in everything; whether its tasks are *lost* and are to be
-//! replaced is the storm gate's to say: a peer that suddenly sees less than half of those it saw
-//! suspects itself first.
+//! Each peer is watched by a few *observers*: the live members with the highest rendezvous weight for it. Every peer
+//! therefore computes the same observers. An observer and its subject keep a persistent link and exchange heartbeats
+//! every second.
 //!
-//! How it is used: tell everything that happens, then call [`Membership::tick`], and call that
-//! again at [`Membership::next_deadline`]. At start: `new` with what was remembered, then every
-//! `machine` record by [`Membership::upsert`], every verdict (one's own, too) by
-//! [`Membership::verdict`], every departure by [`Membership::depart`], then the first `tick`.
+//! Whichever end misses several heartbeats writes a *suspicion* (a `verdict` record) against the other's current
+//! *incarnation* (its `life`). Both ends must do this. Otherwise a peer that lost all its observers would never notice,
+//! never choose new ones, and stay isolated.
 //!
-//! One thing is asked of the mesh: a link that is wanted is dialled again within seconds for as long
-//! as it is wanted. Each member that is down is wanted by a few others at any time, and that is how
-//! the sides of a split find each other when it heals. Two peers may disagree for a while on who
-//! observes whom, and then only one of them wants the link: so heartbeats that come over no standing
-//! link of this peer's own are answered, one for one.
+//! The suspicion is gossiped like any record. A subject that is alive receives it over any link and refutes it by
+//! raising its incarnation. Otherwise every peer marks it *down* shortly afterwards. Observers are then reassigned, so
+//! even the failure of most of a cluster is detected in a few rounds.
+//!
+//! The design follows SWIM (Das et al. 2002), with the local health multiplier of Lifeguard (Dadgar et al. 2018) and
+//! the fixed observers of Rapid (Suresh et al. 2018).
+//!
+//! A machine that is down takes no further part in scheduling. The mass-failure guard decides whether its tasks are
+//! *lost* and must be replaced: a peer that suddenly sees less than half of the members first assumes that it is the
+//! one that is cut off.
+//!
+//! # Usage
+//!
+//! Report each input, then call [`Membership::tick`], and call it again at [`Membership::next_deadline`]. At startup,
+//! call [`Membership::new`] with the saved state. Then pass every `machine` record to [`Membership::upsert`], every
+//! suspicion (including this peer's) to [`Membership::verdict`] and every departure to [`Membership::depart`], before
+//! the first tick.
+//!
+//! The transport must redial a desired link within seconds, for as long as it is desired. A few peers always want a
+//! link to each down member, which reconnects the sides of a partition. Two peers may briefly disagree about who
+//! observes whom, so that only one wants the link. A heartbeat that arrives without a persistent link is therefore
+//! answered with one heartbeat.
+//!
+//! # Submodules
+//!
+//! - `detector`: heartbeat timeouts.
+//! - `peer` and `evaluate`: the evidence about each member, and the state that follows from it.
+//! - `observers` and `links`: who observes whom, and which links to keep.
+//! - `mass_failure`: the mass-failure guard.
 
 mod detector;
 mod gate;
@@ -49,28 +62,28 @@ use links::Probes;
 use observers::Draw;
 use peer::{Accusation, Peer};
 
-/// The numbers of the design. Durations are in milliseconds.
+/// The parameters of the membership protocol. Durations are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
     pub heartbeat_ms: u64,
-    /// An observer accuses after so many heartbeats without a word, times its multiplier.
+    /// The number of missed heartbeats, times the health multiplier, after which an observer suspects a peer.
     pub misses: u64,
-    /// How long the accused has to refute; a tenth of a millisecond more for each member.
+    /// The time that a suspect has to refute, plus 0.1 ms per member.
     pub refute_ms: u64,
-    /// How many observe each peer. Up to one more than this in all, everybody observes everybody.
+    /// The number of observers per peer. With at most one more member than this, every member observes every other.
     pub observers: usize,
-    /// How long a minority holds replacing back; `None`: for ever.
+    /// How long a minority holds back replacements. `None` holds indefinitely.
     pub minority_hold_ms: Option<u64>,
-    /// A loss goes on until so long after the last member that went down; and it is great when over
-    /// a fifth of ten or more go down within this time.
+    /// A loss ends this long after the last member went down. It is a mass failure if over a fifth of ten or more
+    /// members go down within this time.
     pub loss_ms: u64,
-    /// After a great loss replacing waits until nobody has gone down for so long,
+    /// After a mass failure, replacement waits until no member has gone down for this long.
     pub quiet_ms: u64,
-    /// and is then spread over so long.
+    /// After the quiet period, replacements are staggered over this time.
     pub spread_ms: u64,
-    /// The longest announced restart that is believed.
+    /// The longest announced restart that is honoured.
     pub restart_ms_max: u64,
-    /// Other down members are tried each time this has passed.
+    /// The interval at which probes rotate to other down members.
     pub probe_ms: u64,
 }
 
@@ -91,109 +104,110 @@ impl Default for Tuning {
     }
 }
 
-/// What a `machine` record says that matters here.
+/// The parts of a `machine` record that membership uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: PeerId,
-    /// Observers are spread over these, where they are named.
+    /// The rack, if known. Observers are spread over racks.
     pub rack: Option<String>,
     pub life: u64,
-    /// By its own clock, ms,
+    /// The end of an announced restart by the member's own clock, in ms.
     pub restarting_until: Option<u64>,
-    /// which shows this by now, as far as can be told.
+    /// An estimate of that clock's current value, in ms.
     pub wall: u64,
     pub draining: bool,
 }
 
-/// What a peer holds of another.
+/// The state of a member as this peer sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     Alive,
-    /// Accused, and it may still refute.
+    /// Suspected of having failed, with time left to refute.
     Suspect,
     Down,
-    /// It departed, or nothing is known of it.
+    /// Departed or unknown.
     Left,
 }
 
-/// What is to be done.
+/// An action that the caller must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Send a heartbeat, over the standing link.
+    /// Send a heartbeat over the persistent link.
     Heartbeat { to: PeerId, life: u64 },
-    /// Write a verdict against this life of the subject.
+    /// Write a suspicion of this incarnation of the subject.
     Accuse { subject: PeerId, life: u64 },
-    /// Delete one's own verdict against the subject: it is void.
+    /// Delete this peer's suspicion of the subject, which is now void.
     Withdraw { subject: PeerId },
-    /// Raise one's own life to at least this, in one's machine record, at once.
+    /// Immediately raise the incarnation in this peer's machine record to at least this value.
     Refute { life: u64 },
-    /// All the standing links that are wanted, sorted; they have changed.
+    /// The desired persistent links have changed. This is the complete, sorted list.
     Links(Vec<PeerId>),
-    /// A peer is in another state, or new.
+    /// A peer is new or has changed state.
     Changed { peer: PeerId, state: State },
-    /// This peer was paused for so long that others may have held it for down, and done what was its to do.
+    /// This peer was paused for so long that others may have marked it down and taken over its work.
     Slept,
-    /// Replacing is held back, or differently, or no more: see [`Membership::held`].
+    /// The hold on replacements began, changed or ended: see [`Membership::held`].
     Held(Option<Held>),
-    /// Keep these bytes on disk for [`Membership::new`], in place of the last.
+    /// Store these bytes for [`Membership::new`], replacing the previous ones.
     Remember(Vec<u8>),
 }
 
-/// Whether the tasks of a peer are lost and are to be replaced.
+/// Whether a peer's tasks are lost and must be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// The peer is not down.
     No,
-    /// Not before this (monotonic, ms); then ask again.
+    /// Not yet. Ask again at this time, in monotonic ms.
     Waits {
         until_ms: u64,
     },
-    /// The storm gate is shut; `None`: until others come back, or a person opens it.
+    /// The mass-failure guard holds back replacement. With `None`, it does so until members return or a user overrides
+    /// it.
     Held {
         until_ms: Option<u64>,
     },
     Lost,
 }
 
-/// One peer's belief about who is there. It knows no clock, no wire and no disk.
+/// One peer's view of the membership. It performs no I/O and reads no clock.
 #[derive(Debug)]
 pub struct Membership {
     tuning: Tuning,
     /// This peer's own index.
     me: u32,
     index: Arc<BTreeMap<PeerId, u32>>,
-    /// By dense index. Nobody is ever taken out.
+    /// Keyed by dense index. Entries are never removed.
     peers: Chunks<Peer>,
     draw: Draw,
-    /// To be judged at the next tick.
+    /// Members to re-evaluate at the next tick.
     touched: BTreeSet<u32>,
-    /// To be judged again at this time.
+    /// Members to re-evaluate at a given time.
     alarms: BTreeSet<(u64, u32)>,
-    /// Those that this peer observes or is observed by, and since when.
+    /// This peer's observers and the peers that it observes, each with the time when that began.
     watched: BTreeMap<u32, u64>,
-    /// The links that are up, and since when.
+    /// The links that are up, each with the time when it came up.
     linked: BTreeMap<u32, u64>,
-    /// Those who are to hear a heartbeat at once: over a link that has come up, or in answer.
+    /// Peers that get a heartbeat immediately, on a new link or as a reply.
     greet: BTreeSet<u32>,
-    /// The last [`Order::Links`], and whether another may be due.
+    /// The last [`Action::Links`]. `links_stale` is set when it may need an update.
     wanted: Vec<PeerId>,
     links_stale: bool,
     probes: Probes,
     health: Health,
-    /// When this peer last woke from a pause: silence before that is its own.
+    /// When this peer last resumed from a pause. Silence before then is not the other peers' fault.
     woke_ms: u64,
     last_ms: u64,
     beat_ms: u64,
-    /// Nobody is accused before this; 0: to be reckoned anew.
+    /// The earliest time of the next suspicion. 0 means that it must be recomputed.
     accuse_ms: u64,
-    /// The highest life that [`Order::Refute`] named.
+    /// The highest incarnation in any [`Action::Refute`] so far.
     refuted: u64,
     gate: Gate,
     gate_stale: bool,
     held: Option<Held>,
-    /// Those that are down, and the highest life they were accused in.
+    /// The members that are down, each with its highest suspected incarnation.
     down: BTreeMap<PeerId, u64>,
-    /// What an earlier run of this peer had in `down`, until their records are read.
+    /// The contents of `down` before the last restart, kept until each member's record is loaded.
     down_before: BTreeMap<PeerId, u64>,
     remember_stale: bool,
     known: usize,
@@ -202,13 +216,13 @@ pub struct Membership {
     orders: Vec<Order>,
 }
 
-/// A verdict against a life so far above the last that is known is none: nobody can have seen that life, and above the
-/// highest number there would be no other to refute it with.
+/// A suspicion is ignored if its incarnation is more than this above the last known one. No peer can have seen such an
+/// incarnation, and a suspicion of `u64::MAX` could never be refuted.
 const LIFE_LEAP_MAX: u64 = 1_000_000;
 
 impl Membership {
-    /// A peer that knows of itself alone. `remembered`: the bytes of the last [`Order::Remember`];
-    /// what does not read is passed over.
+    /// Creates a view that contains only this peer. `remembered` is the payload of the last [`Action::Remember`], and
+    /// is ignored if it cannot be decoded.
     pub fn new(me: PeerId, tuning: Tuning, remembered: Option<&[u8]>, now: Now) -> Self {
         let remembered: Remembered =
             remembered.and_then(|bytes| crate::base::codec::decode(bytes).ok()).unwrap_or_default();
@@ -249,12 +263,11 @@ impl Membership {
         new
     }
 
-    /// Another peer of the same members as this one knows, which has only just begun and heard of nobody yet: what
-    /// both hold alike is held once.
+    /// Creates the view of another, freshly started peer with the same members. The two views share memory.
     pub fn beside(&self, me: PeerId, tuning: Tuning, remembered: Option<&[u8]>, now: Now) -> Self {
         let mut new = Self::new(me, tuning, remembered, now);
         let Some(at) = self.index.get(&me) else { return new };
-        debug_assert!(self.touched.is_empty() && self.orders.is_empty(), "the other's turn is over");
+        debug_assert!(self.touched.is_empty() && self.orders.is_empty(), "the original has finished its tick");
         new.me = *at;
         (new.index, new.peers, new.draw) = (self.index.clone(), self.peers.clone(), self.draw.clone());
         (new.alarms, new.down) = (self.alarms.clone(), self.down.clone());
@@ -267,7 +280,7 @@ impl Membership {
         new
     }
 
-    /// A member's `machine` record was read, new or changed; this peer's own, too.
+    /// Reports a new or changed `machine` record, including this peer's own.
     pub fn upsert(&mut self, now: Now, member: Member) {
         self.arrive(now);
         let at = self.intern(member.id);
@@ -288,7 +301,7 @@ impl Membership {
             peer.since_ms = now.ms;
             self.known += 1;
             match self.down_before.remove(&member.id) {
-                // It was down before this peer was restarted: no loss of today.
+                // It was already down before this peer restarted, so it is not a new loss.
                 Some(life) if life >= member.life && at != self.me => {
                     peer.accused = Some(Accusation { life, seen_ms: now.ms });
                     peer.state = State::Down;
@@ -308,7 +321,7 @@ impl Membership {
         self.touched.insert(at);
     }
 
-    /// A departure was read: the peer is no member any more, and never will be again.
+    /// Reports a departure, which permanently removes the peer.
     pub fn depart(&mut self, now: Now, peer: &PeerId) {
         self.arrive(now);
         let at = self.intern(*peer);
@@ -316,7 +329,7 @@ impl Membership {
         self.touched.insert(at);
     }
 
-    /// The standing link to a peer is up, or lost.
+    /// Reports that the persistent link to a peer came up or went down.
     pub fn link(&mut self, now: Now, peer: &PeerId, up: bool) {
         self.arrive(now);
         let at = self.intern(*peer);
@@ -330,7 +343,7 @@ impl Membership {
         }
     }
 
-    /// A heartbeat came. Its life may be news before the record is.
+    /// Reports a heartbeat. It may carry a new incarnation before the record does.
     pub fn heard(&mut self, now: Now, from: &PeerId, life: u64) {
         self.arrive(now);
         let Some(&at) = self.index.get(from) else { return };
@@ -338,7 +351,7 @@ impl Membership {
             if self.peers[at as usize].heard(now.ms) {
                 self.accuse_ms = 0;
             }
-            // Not more than one a beat: two that no longer want each other soon fall silent.
+            // Reply at most once per interval, so that two peers that no longer want a link soon stop.
             let answer = &mut self.peers[at as usize].answered_ms;
             if !self.linked.contains_key(&at) && now.ms >= *answer + self.tuning.heartbeat_ms * 3 / 4 {
                 *answer = now.ms;
@@ -348,8 +361,7 @@ impl Membership {
         }
     }
 
-    /// A verdict was read: of whichever observer, one's own included, against whomever, oneself
-    /// included.
+    /// Reports a suspicion. This peer may be its observer or its subject.
     pub fn verdict(&mut self, now: Now, observer: &PeerId, subject: &PeerId, life: u64) {
         self.arrive(now);
         let at = self.intern(*subject);
@@ -372,7 +384,7 @@ impl Membership {
         }
     }
 
-    /// Whether a verdict is the first against the present life of its subject, another peer.
+    /// Whether this would be the first suspicion of another peer's current incarnation.
     pub fn is_charge(&self, subject: &PeerId, life: u64) -> bool {
         self.index.get(subject).is_some_and(|at| {
             let peer = &self.peers[*at as usize];
@@ -384,12 +396,12 @@ impl Membership {
         })
     }
 
-    /// Whether this life of a peer's makes void what stands against it.
+    /// Whether this incarnation refutes an open suspicion of the peer.
     pub fn is_relief(&self, peer: &PeerId, life: u64) -> bool {
         self.index.get(peer).is_some_and(|at| self.peers[*at as usize].standing().is_some_and(|it| it.life < life))
     }
 
-    /// Does what is due. To be called after each of the above and at [`Membership::next_deadline`].
+    /// Returns the actions that are due. Call it after reporting any input, and at [`Membership::next_deadline`].
     pub fn tick(&mut self, now: Now) -> Vec<Order> {
         self.arrive(now);
         self.accuse(now);
@@ -403,7 +415,7 @@ impl Membership {
         std::mem::take(&mut self.orders)
     }
 
-    /// When [`Membership::tick`] is due next: monotonic, ms.
+    /// When [`Membership::tick`] is next due, in monotonic ms.
     pub fn next_deadline(&self) -> u64 {
         if !self.touched.is_empty() || !self.orders.is_empty() || !self.greet.is_empty() {
             return self.last_ms;
@@ -413,43 +425,43 @@ impl Membership {
         others.fold(self.beat_ms.min(self.accuse_ms), u64::min)
     }
 
-    /// What this peer holds of another.
+    /// The state of a peer.
     pub fn state(&self, peer: &PeerId) -> State {
         self.index.get(peer).map_or(State::Left, |at| self.peers[*at as usize].state)
     }
 
-    /// Since when this peer holds another for what it does: monotonic, ms.
+    /// When a peer entered its current state, in monotonic ms.
     pub fn since(&self, peer: &PeerId) -> Option<u64> {
         self.index.get(peer).map(|at| self.peers[*at as usize].since_ms)
     }
 
-    /// What [`Order::Remember`] would keep now.
+    /// The payload that [`Action::Remember`] would have now.
     pub fn remembered(&self) -> Vec<u8> {
         let down = self.down.iter().map(|(id, life)| (*id, *life)).collect();
         crate::base::codec::encode(&Remembered { reference: self.gate.reference().cloned(), down })
     }
 
-    /// The highest life that a peer is known to have, by record or by heartbeat; 0 of one unknown.
+    /// The highest known incarnation of a peer, from its record or a heartbeat. 0 for an unknown peer.
     pub fn life(&self, peer: &PeerId) -> u64 {
         self.index.get(peer).map_or(0, |at| self.peers[*at as usize].life)
     }
 
-    /// The members that are alive or suspect, this peer included, in order.
+    /// The members that are alive or suspect, including this peer, in ID order.
     pub fn live(&self) -> impl Iterator<Item = PeerId> {
         self.index.iter().filter(|(_, at)| self.peers[**at as usize].is_live()).map(|(id, _)| *id)
     }
 
-    /// Whether two members are to keep a standing link with each other.
+    /// Whether two members should keep a persistent link to each other.
     pub fn are_linked(&self, one: &PeerId, other: &PeerId) -> bool {
         let at = |peer| self.index.get(peer).copied();
         at(one).zip(at(other)).is_some_and(|(one, other)| self.draw.is_between(one, other))
     }
 
-    /// One of those that are alive or suspect, but not this peer, as `draw` says.
+    /// Uses the random number `draw` to pick another member that is alive or suspect.
     pub fn random(&self, draw: u64) -> Option<PeerId> {
         let peers = self.peers.len() as u64;
         let able = |at: &u64| *at != u64::from(self.me) && self.peers[*at as usize].is_live();
-        // Where most are down, a few steps to the next one that is not.
+        // If the pick is down, step to the next member that is not.
         let at = (0..peers).map(|step| (draw % peers + step) % peers).find(able)?;
         Some(self.peers[at as usize].id)
     }
@@ -459,51 +471,52 @@ impl Membership {
         self.live
     }
 
-    /// The members, the down ones too; not the departed.
+    /// The number of members, including those that are down but not those that departed.
     pub fn known_count(&self) -> usize {
         self.known
     }
 
-    /// The same without those that have been down for so long, as far as this peer has seen, ms.
+    /// The number of members, excluding those that this peer has seen down for at least `down_ms`.
     pub fn expected_count(&self, now_ms: u64, down_ms: u64) -> usize {
         let is_gone = |peer: &&Peer| peer.state == State::Down && now_ms.saturating_sub(peer.since_ms) >= down_ms;
         self.known - self.peers.iter().filter(is_gone).count()
     }
 
-    /// Rises whenever [`Membership::live`] changes.
+    /// A counter that increases whenever [`Membership::live`] changes.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Whether tasks of `peer` that are lost `lost_after_ms` after its end are to be replaced.
+    /// Whether to replace the tasks of `peer` that count as lost `lost_after_ms` after it goes down.
     pub fn loss(&self, now: Now, peer: &PeerId, lost_after_ms: u64) -> Loss {
         let Some(&at) = self.index.get(peer) else { return Loss::No };
         let row = &self.peers[at as usize];
         if let Some(left_ms) = row.left_ms {
-            // A departure is an order, and no gate stands before it.
+            // A departure is an explicit decision, so the guard does not apply.
             let until_ms = left_ms.saturating_add(lost_after_ms);
             return if now.ms < until_ms { Loss::Waits { until_ms } } else { Loss::Lost };
         }
         if row.state != State::Down {
             return Loss::No;
         }
-        // One that has just woken may find in its sockets that the peer is back.
+        // After a pause, unread heartbeats may show that the peer is back.
         let awake_ms = self.woke_ms + 2 * self.tuning.heartbeat_ms;
         let until_ms = row.since_ms.saturating_add(lost_after_ms).max(awake_ms);
         if now.ms < until_ms { Loss::Waits { until_ms } } else { self.gate.loss(now.ms, row.ring) }
     }
 
-    /// What the storm gate holds back, if it is shut.
+    /// The hold on replacements, if the mass-failure guard is active.
     pub fn held(&self, now: Now) -> Option<Held> {
         self.gate.held(now.ms)
     }
 
-    /// How replacing is put off after a great loss, where the gate does not hold it back anyway.
+    /// The pacing of replacements after a mass failure. It applies once there is no hold.
     pub fn pace(&self, now: Now) -> Option<Pace> {
         self.gate.pace(now.ms)
     }
 
-    /// A person opens the storm gate: what is down is lost, and a new loss is reckoned from now.
+    /// Overrides the mass-failure guard at a user's request. Members that are down count as lost, and the next failure
+    /// starts a new loss.
     pub fn unfreeze(&mut self, now: Now) {
         self.arrive(now);
         self.gate.open(now.ms);
@@ -511,7 +524,7 @@ impl Membership {
         self.remember_stale = true;
     }
 
-    /// The dense index of a peer, which is given one when it is first named.
+    /// Returns the dense index of a peer, assigning one if the peer is new.
     fn intern(&mut self, id: PeerId) -> u32 {
         if let Some(at) = self.index.get(&id) {
             return *at;
@@ -524,14 +537,14 @@ impl Membership {
         at
     }
 
-    /// Draws observers anew where members have come or gone.
+    /// Reassigns observers after members have come or gone.
     fn redraw(&mut self, now: Now) {
         if self.draw.settle() {
             self.watch(now);
         }
     }
 
-    /// Finds out whom this peer observes, and who observes it.
+    /// Recomputes this peer's observers and the peers that it observes.
     fn watch(&mut self, now: Now) {
         let before = std::mem::take(&mut self.watched);
         let since = |at: u32| (at, before.get(&at).copied().unwrap_or(now.ms));
@@ -540,8 +553,8 @@ impl Membership {
         self.links_stale = true;
     }
 
-    /// Heartbeats: over every link each second; at once over one that has just come up, and to those
-    /// who sent one over a link that is only theirs.
+    /// Sends heartbeats: on every link once per interval, and immediately on a new link or in reply to a peer without a
+    /// link.
     fn beat(&mut self, now: Now) {
         let mut to = std::mem::take(&mut self.greet);
         if now.ms >= self.beat_ms {

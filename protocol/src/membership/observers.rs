@@ -1,30 +1,29 @@
-//! Who observes whom: for each member the few others that weigh most for it in rendezvous hashing,
-//! first one from each rack, then whoever weighs most.
+//! Assigns observers. Each member gets the members with the highest rendezvous weight for it, preferring distinct
+//! racks.
 //!
-//! Every member's observers are kept, for a peer must know whom *it* observes. A newcomer is
-//! offered to each list in constant time, since the best of a list and one more are the best of
-//! all; one that goes costs a new list only to the few that it observed. So a change costs one hash
-//! for each member, and never a look at all pairs.
+//! The lists of all members are kept, because a peer must know whom it observes. A joining member is merged into each
+//! list in constant time. When a member goes, only the lists that contained it are rebuilt. A change therefore costs
+//! one hash per member, not one per pair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::ids::rendezvous;
 
-/// The place in a list that nobody has.
+/// Marks an empty position in a list.
 const NOBODY: u32 = u32::MAX;
-/// The rack of those that name none: each of them stands alone.
+/// The rack of members that name none. Each counts as a rack of its own.
 const NO_RACK: u32 = 0;
 
-/// The observers of all, by dense index. What copies hold alike they hold once.
+/// The observers of every member, by dense index. Clones share memory until they change.
 #[derive(Clone, Debug)]
 pub(super) struct Draw {
     count: usize,
     racks: BTreeMap<String, u32>,
     rows: Arc<Vec<Row>>,
-    /// `count` places for each, heaviest first.
+    /// `count` positions per member, highest weight first.
     lists: Arc<Vec<u32>>,
-    /// Whose presence or rack has changed since the last [`Draw::settle`].
+    /// The members whose presence or rack has changed since the last [`ObserverTable::settle`].
     changed: BTreeSet<u32>,
     scratch: Vec<(u64, u32)>,
 }
@@ -34,11 +33,11 @@ struct Row {
     ring: u64,
     rack: u32,
     present: bool,
-    /// Whether it was present when the lists were last settled.
+    /// Whether the member was present when the lists were last updated.
     drawn: bool,
-    /// A newcomer must weigh more than this to matter.
+    /// The weight that a candidate must exceed to enter the list.
     floor: u64,
-    /// Its list lacks members, or has two of one rack: every newcomer may matter.
+    /// Whether the list is incomplete or has two members of one rack, so that any candidate may enter it.
     open: bool,
 }
 
@@ -54,7 +53,7 @@ impl Draw {
         }
     }
 
-    /// The next dense index, of one that is not present yet.
+    /// Adds a member at the next dense index. It is not present yet.
     pub fn push(&mut self, ring: u64) {
         Arc::make_mut(&mut self.rows).push(Row {
             ring,
@@ -91,7 +90,7 @@ impl Draw {
         }
     }
 
-    /// Draws anew what the changes since the last time touch; whether there were any.
+    /// Updates the lists that pending changes affect. Returns whether there were any changes.
     pub fn settle(&mut self) -> bool {
         let changed = std::mem::take(&mut self.changed);
         if changed.is_empty() {
@@ -117,12 +116,12 @@ impl Draw {
         true
     }
 
-    /// The observers of a member, heaviest first.
+    /// The observers of a member, highest weight first.
     pub fn observers(&self, of: u32) -> impl Iterator<Item = u32> {
         self.list(of).iter().copied().filter(|at| *at != NOBODY)
     }
 
-    /// Those that `by` observes.
+    /// The members that `by` observes.
     pub fn observed_by(&self, by: u32) -> impl Iterator<Item = u32> {
         let observed = move |of: &u32| self.rows[*of as usize].present && self.list(*of).contains(&by);
         (0..self.rows.len() as u32).filter(observed)
@@ -153,7 +152,7 @@ impl Draw {
         }
     }
 
-    /// Takes `at` into the list of `of` where it belongs there.
+    /// Inserts `at` into the list of `of` if it belongs there.
     fn offer(&mut self, of: u32, at: u32) {
         let subject = &self.rows[of as usize];
         let weigh = |at: u32| rendezvous(subject.ring, self.rows[at as usize].ring);
@@ -197,7 +196,7 @@ mod tests {
     use super::*;
     use crate::base::ids::PeerId;
 
-    /// The definition, without a short cut.
+    /// The observers by definition, computed from scratch.
     fn expected(draw: &Draw, of: u32) -> BTreeSet<u32> {
         let mut all: Vec<u32> =
             (0..draw.rows.len() as u32).filter(|at| *at != of && draw.rows[*at as usize].present).collect();
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_one_by_one_give_what_all_at_once_would() {
+    fn incremental_updates_match_a_full_computation() {
         for racks in [0u64, 1, 3, 5, 9] {
             let mut draw = Draw::new(5);
             let mut dice = racks;
@@ -252,7 +251,7 @@ mod tests {
         for of in 0..100 {
             let racks: BTreeSet<u32> = draw.observers(of).map(|at| draw.rows[at as usize].rack).collect();
             assert_eq!(racks.len(), 5);
-            assert!(draw.observed_by(of).count() <= 15, "nobody observes too many");
+            assert!(draw.observed_by(of).count() <= 15, "no member observes too many others");
         }
     }
 }

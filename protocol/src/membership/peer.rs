@@ -1,29 +1,29 @@
-//! One row: what is known of one peer, and how it is judged from that alone.
+//! The evidence about one member, and the state that follows from it.
 
 use super::State;
 use crate::base::ids::PeerId;
 
-/// The most that doubt about one link multiplies patience by, as a power of two.
+/// The maximum timeout multiplier for an unreliable link, as a power of two.
 const DOUBT_MAX: u32 = 3;
-/// Doubt about a link is over when heartbeats come over it so long after the last refutation, ms.
+/// A link is trusted again when a heartbeat arrives this long after the last refutation, in ms.
 const DOUBT_MS: u64 = 60_000;
-/// A life that heartbeats alone told of counts until so long after the last of them, ms. Its record may have been lost with
-/// the machine's disk, and whoever never heard of that life holds the machine for down.
+/// An incarnation that is known only from heartbeats expires this long after the last one, in ms. Its record may have
+/// been lost with the machine's disk, and peers that never saw it have marked the machine down.
 const HEARSAY_MS: u64 = 10_000;
 
-/// A verdict against the highest life that anybody accused.
+/// The suspicion of the highest incarnation that any peer has suspected.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accusation {
     pub life: u64,
-    /// When it was read here.
+    /// When this peer received it.
     pub seen_ms: u64,
 }
 
-/// A restart that the machine announced itself.
+/// A restart that the machine announced.
 #[derive(Clone, Copy, Debug)]
 struct Restart {
     until_wall: u64,
-    /// The same in monotonic time, and bounded.
+    /// The end of the restart in monotonic time, capped at the allowed maximum.
     ends_ms: u64,
 }
 
@@ -31,24 +31,24 @@ struct Restart {
 pub(super) struct Peer {
     pub id: PeerId,
     pub ring: u64,
-    /// The highest that it showed, in its machine record or in a heartbeat.
+    /// The highest incarnation seen in its machine record or a heartbeat.
     pub life: u64,
-    /// The highest in its machine record.
+    /// The highest incarnation seen in its machine record.
     pub recorded: u64,
     pub draining: bool,
-    /// Its machine record was read; before that it is only a name.
+    /// Whether its machine record has been seen.
     pub known: bool,
-    /// `Left` until a machine record was read.
+    /// `Left` until its machine record has been seen.
     pub state: State,
-    /// When it came to be in this state.
+    /// When it entered this state.
     pub since_ms: u64,
     pub left_ms: Option<u64>,
     pub accused: Option<Accusation>,
-    /// The life that this peer's own verdict accuses.
+    /// The incarnation that this peer itself suspects.
     pub mine: Option<u64>,
-    /// The last sign of life, a refutation included.
+    /// The time of the last sign of life, which may be a refutation.
     pub heard_ms: u64,
-    /// When its heartbeat over no link of ours was answered last.
+    /// When this peer last replied to one of its heartbeats without a persistent link.
     pub answered_ms: u64,
     restart: Option<Restart>,
     doubt: u32,
@@ -56,7 +56,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// A name and no more.
+    /// A peer of which only the ID is known.
     pub fn unknown(id: PeerId) -> Self {
         Self {
             id,
@@ -82,7 +82,7 @@ impl Peer {
         matches!(self.state, State::Alive | State::Suspect)
     }
 
-    /// A heartbeat came over the link; whether it ends doubt about that.
+    /// Records a heartbeat. Returns whether it restores trust in the link.
     pub fn heard(&mut self, now_ms: u64) -> bool {
         self.heard_ms = now_ms;
         let over = self.doubt > 0 && now_ms >= self.doubted_ms + DOUBT_MS;
@@ -92,24 +92,25 @@ impl Peer {
         over
     }
 
-    /// This peer's own verdict was refuted: perhaps only the link between the two is broken.
+    /// Records that this peer's own suspicion was refuted. The link between the two may be the only thing that is
+    /// broken.
     pub fn doubted(&mut self, now_ms: u64) {
         self.doubt = DOUBT_MAX.min(self.doubt + 1);
         self.doubted_ms = now_ms;
     }
 
-    /// What doubt multiplies patience by.
+    /// The timeout multiplier for this link.
     pub fn doubt(&self) -> u64 {
         1 << self.doubt
     }
 
-    /// Whether a higher life now means that the accusation was wrong, and not that the peer was
-    /// away and came back.
+    /// Whether a higher incarnation at this time shows that the suspicion was false, rather than that the peer has
+    /// returned.
     pub fn refuted_soon(&self, now_ms: u64, refute_ms: u64) -> bool {
         self.accused.is_some_and(|accused| now_ms < accused.seen_ms + 2 * refute_ms)
     }
 
-    /// Until when a life is believed that no record shows. One whose time is over is forgotten.
+    /// When an incarnation that no record confirms expires. An expired one is reverted.
     pub fn hearsay(&mut self, now_ms: u64) -> Option<u64> {
         let until_ms = self.heard_ms + HEARSAY_MS;
         if self.life > self.recorded && now_ms < until_ms {
@@ -119,12 +120,12 @@ impl Peer {
         None
     }
 
-    /// Takes note of an announced restart; the same announcement, read again, lasts no longer. `wall`: what the peer's clock
-    /// shows.
+    /// Records an announced restart. Receiving the same announcement again does not extend it. `wall` is the peer's
+    /// current clock.
     pub fn announced(&mut self, now_ms: u64, until_wall: Option<u64>, wall: u64, ms_max: u64) {
         let Some(until_wall) = until_wall else {
             if self.restart.take().is_some() {
-                // It is back, and has had no time to make itself heard.
+                // The peer is back but has had no time to send a heartbeat.
                 self.heard_ms = now_ms;
             }
             return;
@@ -135,17 +136,17 @@ impl Peer {
         }
     }
 
-    /// Nobody is accused before this.
+    /// The time before which the peer is not suspected.
     pub fn excused_until(&self) -> u64 {
         self.restart.map_or(0, |restart| restart.ends_ms)
     }
 
-    /// The accusation that stands against the present life, if one does.
+    /// The open suspicion of the current incarnation, if any.
     pub fn standing(&self) -> Option<Accusation> {
         self.accused.filter(|accused| accused.life >= self.life)
     }
 
-    /// The state that follows from what is known, and when to ask again.
+    /// The state that follows from the evidence, and when to re-evaluate it.
     pub fn judged(&self, now_ms: u64, refute_ms: u64) -> (State, Option<u64>) {
         if self.left_ms.is_some() {
             return (State::Left, None);
@@ -161,7 +162,7 @@ impl Peer {
         if now_ms < down_ms { (State::Suspect, Some(down_ms)) } else { (State::Down, None) }
     }
 
-    /// A peer is never down to itself.
+    /// The state of this peer itself, which is never down.
     pub fn judged_self(&self) -> (State, Option<u64>) {
         (if self.left_ms.is_some() { State::Left } else { State::Alive }, None)
     }

@@ -1,4 +1,4 @@
-//! What people want: an app and its services.
+//! The desired state of an app and its services.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,35 +15,38 @@ use super::schedule::Schedule;
 use super::singleton::Singleton;
 use crate::model::constraint::Constraint;
 
-/// The namespace of every app, until there are others.
+/// The namespace of every app. Other namespaces do not exist yet.
 pub const NAMESPACE: &str = "default";
-/// The author of what stewards write down: finished work, failed changes taken back, and the end of old runs.
+/// The author name on changes that a steward makes: recording finished work, rolling back failed rollouts, and removing
+/// old runs.
 pub const STEWARD: &str = "steward";
 
-/// What the history says of a service that is again what it was.
+/// The history summary for the rollback of a service. It is stored in change records and parsed by released clients, so
+/// the text must not change.
 pub(crate) fn rolled_back(service: &str) -> String {
     format!("roll {service} back")
 }
 
-/// How long after a machine was seen down a service's tasks are replaced, ms.
+/// The default delay between a machine being marked down and the replacement of a service's tasks, in ms.
 pub const SERVICE_LOST_AFTER_MS: u64 = 2_000;
-/// The same for batches, whose tasks are dearer to repeat.
+/// The same delay for batch tasks, which are more expensive to repeat.
 pub const BATCH_LOST_AFTER_MS: u64 = 30_000;
-/// So long a task that starts may take to fetch its image and to come up, ms.
+/// The time that a starting task has to pull its image and become ready, in ms.
 const START_MS: u64 = 120_000;
-/// What a service needs when its file says nothing: counted against the machine, not limited.
+/// The default CPU reservation of a service. It counts against the machine's capacity but is not enforced as a limit.
 pub const DEFAULT_CPU_MILLIS: u64 = 100;
-/// So long before a service's task is stopped nobody new is sent to it, ms: twice what the word takes to reach all.
+/// The default time between removing a task from load balancing and stopping it, in ms. It is twice the time that the
+/// update needs to reach every peer.
 pub const DRAIN_MS: u64 = 1_000;
-/// The memory side of [`DEFAULT_CPU_MILLIS`]: 64 MiB.
+/// The default memory reservation, 64 MiB. See [`DEFAULT_CPU_MILLIS`].
 pub const DEFAULT_MEMORY_BYTES: u64 = 64 << 20;
 
-/// An app as its document reads now.
+/// The current specification of an app, as decoded from its document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppSpec {
     #[serde(default)]
     pub services: BTreeMap<String, ServiceSpec>,
-    /// A single run (`rialto run`): forgotten an hour after it has finished.
+    /// Whether the app is a single run (`rialto run`), which is garbage-collected an hour after it finishes.
     #[serde(default)]
     pub single_run: bool,
 }
@@ -51,16 +54,16 @@ pub struct AppSpec {
 /// One service of an app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
-    /// `host`, the name of an imported image, `web` or `web:1`, or an image of a registry,
-    /// `HOST[:PORT]/NAME[:TAG][@DIGEST]`.
+    /// `host`, the name of an imported image (`web`, `web:1`), or a registry reference
+    /// (`HOST[:PORT]/NAME[:TAG][@DIGEST]`).
     pub image: String,
-    /// The manifest that the name meant when the app was deployed, or the index of several. `None` where neither a machine
-    /// nor a registry could tell it then: the first task that runs says which it is.
+    /// The digest of the manifest or image index that the name resolved to at deploy time. `None` if no machine or
+    /// registry could resolve it; the first task that runs then determines it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_digest: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub pull: PullPolicy,
-    /// Replaces the image's own command where it is not empty.
+    /// Overrides the image's command unless it is empty.
     #[serde(default)]
     pub command: Vec<String>,
     #[serde(default)]
@@ -71,73 +74,75 @@ pub struct ServiceSpec {
     pub restart: Restart,
     #[serde(default)]
     pub ports: Vec<PortSpec>,
-    /// `deploy.resources.reservations`: what a machine sets aside.
+    /// `deploy.resources.reservations`: the resources that a machine reserves for each task.
     #[serde(default)]
     pub reservations: Resources,
-    /// `deploy.resources.limits`: what the kernel enforces; `cpu_millis`, `memory_bytes`, `pids`.
+    /// `deploy.resources.limits`: the limits that the kernel enforces (`cpu_millis`, `memory_bytes`, `pids`).
     #[serde(default)]
     pub limits: Resources,
-    /// `deploy.placement.constraints`: which machines will do.
+    /// `deploy.placement.constraints`: the conditions that a machine must meet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<Constraint>,
-    /// Beside whom its tasks may be, and over what they are spread.
+    /// Spread and anti-affinity rules.
     #[serde(default, skip_serializing_if = "Placement::is_any")]
     pub placement: Placement,
-    /// What becomes of a task whose machine was lost.
+    /// The policy for a task whose machine is lost.
     #[serde(default)]
     pub on_lost: OnLost,
-    /// How long after its machine was seen down a task is replaced, ms; 2 s, of a batch 30 s, where none is given.
+    /// The delay between a machine being marked down and the replacement of its tasks, in ms. Default: 2 s, or 30 s for
+    /// a batch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_after_ms: Option<u64>,
-    /// Which copy of a task stays when a partition heals.
+    /// Which copy of a task is kept when a partition heals.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on_heal: OnHeal,
-    /// Its tasks end on a machine that has heard no other for so long, ms; `None`: they go on.
+    /// Stops the tasks on a machine that has had no contact with any other for this long, in ms. `None` keeps them
+    /// running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_when_isolated_ms: Option<u64>,
-    /// Higher goes first; ten more may take the room of what runs.
+    /// Higher priorities are placed first. A task can preempt tasks whose priority is at least ten lower.
     #[serde(default)]
     pub priority: i32,
-    /// All tasks start together, or none does.
+    /// Gang scheduling: either all tasks start together or none starts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gang: bool,
-    /// How its containers are made, where they are not as every other.
+    /// Container options.
     #[serde(default, skip_serializing_if = "Container::is_usual")]
     pub container: Container,
-    /// Milliseconds between SIGTERM and SIGKILL; 10 s where none is given.
+    /// The time between SIGTERM and SIGKILL, in ms. Default: 10 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
-    /// A network of each task's own, or the machine's.
+    /// Whether each task has its own network namespace or uses the host's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub network_mode: NetworkMode,
-    /// Networks that it shares with services of other apps.
+    /// Networks that the service shares with services of other apps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<String>,
-    /// Its virtual address: given when it is deployed, and kept.
+    /// The service's virtual IP address. It is assigned at the first deploy and then stays the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
-    /// Before a task is stopped nobody new is sent to it for so long, ms; 1 s where none is given.
+    /// The time between removing a task from load balancing and stopping it, in ms. Default: 1 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_ms: Option<u64>,
-    /// How often its tasks were asked to start anew (`rialto restart`): a number that only grows.
+    /// The number of restarts requested with `rialto restart`. It never decreases.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
-    /// So many tasks, or one on each machine.
+    /// Whether the service has a fixed number of replicas or one task per machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mode: Mode,
-    /// Of work that runs to its end: how.
+    /// Options for a service that runs to completion.
     #[serde(default, skip_serializing_if = "Batch::is_usual")]
     pub batch: Batch,
-    /// It runs at these times, and `replicas` is the number of tasks of each run.
+    /// A cron schedule. With a schedule, `replicas` is the number of tasks per run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// What has to be true of other services before its tasks are started.
+    /// Conditions that other services must meet before this service's tasks start.
     #[serde(default, skip_serializing_if = "Dependencies::is_empty")]
     pub depends_on: Dependencies,
-    /// How it is changed while it runs.
+    /// The rolling update policy.
     #[serde(default, skip_serializing_if = "RolloutPolicy::is_usual")]
     pub rollout: RolloutPolicy,
-    /// Whether two of its tasks may ever run at once.
+    /// Whether two tasks of the service may ever run at the same time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub singleton: Singleton,
 }
@@ -146,53 +151,53 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// When a task that has ended is started again.
+/// The restart policy: when a task that has exited is started again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
-    /// Never: the service is a batch, and an ended task is finished work.
+    /// Never. The service is a batch, and a task that exits is finished.
     No,
-    /// After every end. A service of a cluster is kept up unless its file says otherwise.
+    /// After every exit. This is the default, so services are kept running unless the app file sets another policy.
     #[default]
     Always,
-    /// After an end with a code other than 0.
+    /// After an exit with a non-zero code.
     OnFailure,
-    /// As `always`: stopping a service scales it to 0.
+    /// The same as `always`, because stopping a service scales it to 0.
     UnlessStopped,
 }
 
-/// When a registry is asked for an image.
+/// When an image is pulled from its registry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PullPolicy {
-    /// For what no machine has.
+    /// Only if no machine has the image.
     #[default]
     Missing,
-    /// At each deploy for what its name means, too.
+    /// As `Missing`, and every deploy also resolves the name at the registry.
     Always,
     Never,
 }
 
-/// What becomes of a task whose machine was lost.
+/// The policy for a task whose machine is lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnLost {
-    /// It is started again elsewhere, however often.
+    /// Start the task on another machine, any number of times.
     #[default]
     Replace,
-    /// At most this often; then the task is finished as lost (`rialto run --retries N`).
+    /// Retry at most this many times, then finish the task as lost (`rialto run --retries N`).
     Retry(u32),
 }
 
 /// One entry of `ports:`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortSpec {
-    /// The number in the file; 0 for the port that a service without `ports` gets.
+    /// The container port from the app file. It is 0 for the implicit port of a service without `ports`.
     pub container: u16,
-    /// The fixed host port; `None`: one from 20000–29999 is chosen by the machine, and is that machine's alone.
+    /// The fixed host port. If `None`, the machine picks one from 20000–29999, which is open on that machine only.
     #[serde(default)]
     pub host: Option<u16>,
-    /// Where a fixed one listens.
+    /// Whether a fixed host port is published on every machine or only on the task's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mode: PortMode,
     /// `tcp` or `udp`.
@@ -202,8 +207,8 @@ pub struct PortSpec {
 }
 
 impl ServiceSpec {
-    /// What a machine sets aside for one task: reservations, else limits, else the default; and
-    /// the fixed host ports.
+    /// The resources that a machine reserves for one task, including fixed host ports. CPU and memory come from the
+    /// reservations, else from the limits, else from the defaults.
     pub fn need(&self) -> Resources {
         let amount = |name: &str, default: u64| {
             [&self.reservations, &self.limits].into_iter().map(|r| r.get(name)).find(|a| *a > 0).unwrap_or(default)
@@ -217,18 +222,18 @@ impl ServiceSpec {
         need
     }
 
-    /// Whether a port is its machine's alone: no two tasks there can have it.
+    /// Whether a port is exclusive on its machine, so that no two tasks there can use it.
     pub fn takes(&self, port: &PortSpec) -> bool {
         self.network_mode == NetworkMode::Host || port.mode == PortMode::Host
     }
 
-    /// The ports of its own that are published on every machine: number, protocol, and the task's own.
+    /// The service's ingress ports, which are published on every machine, as (host port, protocol, container port).
     pub fn ingress(&self) -> impl Iterator<Item = (u16, &str, u16)> {
         let open = self.ports.iter().filter(|port| !self.takes(port));
         open.filter_map(|port| Some((port.host?, port.protocol.as_str(), port.container)))
     }
 
-    /// Milliseconds in which nobody new is sent to a task that is about to be stopped.
+    /// The time between removing a task from load balancing and stopping it, in ms.
     pub fn drain_ms(&self) -> u64 {
         match self.network_mode {
             NetworkMode::Task if !self.is_batch() => self.drain_ms.unwrap_or(DRAIN_MS),
@@ -236,8 +241,10 @@ impl ServiceSpec {
         }
     }
 
-    /// The revision of what runs: two specs that differ only in the number of replicas, the times, the order, and the
-    /// policies for images, ends, losses, places and changes share it, and a change of those restarts nothing.
+    /// A hash of the fields that affect a running container.
+    ///
+    /// It excludes the replica count, the schedule, dependencies, and the pull, restart, loss, placement and rollout
+    /// policies. Changing only those restarts no task.
     pub fn revision(&self) -> u64 {
         let running = ServiceSpec {
             replicas: 0,
@@ -264,7 +271,7 @@ impl ServiceSpec {
         u64::from_le_bytes(first)
     }
 
-    /// Whether an ended task of this service is finished work.
+    /// Whether a task that exits with this code is finished, rather than due for a restart.
     pub fn finishes(&self, exit_code: Option<i32>) -> bool {
         match self.restart {
             Restart::No => self.batch.retries.is_none() || exit_code == Some(0),
@@ -273,51 +280,55 @@ impl ServiceSpec {
         }
     }
 
-    /// A batch runs to completion; its lost tasks are repeated later than a service's.
+    /// Whether the service runs to completion. Lost batch tasks are replaced later than those of a long-running
+    /// service.
     pub fn is_batch(&self) -> bool {
         matches!(self.restart, Restart::No | Restart::OnFailure)
     }
 
-    /// How many tasks one run of it has.
+    /// The number of tasks in one run.
     pub fn run_size(&self) -> u32 {
         self.replicas.max(1)
     }
 
-    /// Milliseconds between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL, in ms.
     pub fn grace_ms(&self) -> u64 {
         self.stop_grace_ms.unwrap_or(10_000)
     }
 
-    /// Whether a second copy of a task may run for a while beside the first.
+    /// Whether two copies of one task may briefly run at the same time.
     pub fn may_overlap(&self) -> bool {
         !self.is_batch() && !self.gang && self.guard().is_none() && !self.container.mounts.has_named()
     }
 
-    /// How long a task that starts has to become ready, ms. One that is to follow another, and is not, has failed to.
+    /// The time that a starting task has to become ready, in ms. A replacement that misses this deadline has failed.
     pub fn start_deadline_ms(&self) -> u64 {
         let start_period_ms = self.container.health.as_ref().and_then(|health| health.start_period_ms);
         START_MS.saturating_add(start_period_ms.unwrap_or(0))
     }
 
-    /// How long after its machine was seen down a task is replaced, ms.
+    /// The delay between a machine being marked down and the replacement of its tasks, in ms.
     pub fn lost_after_ms(&self) -> u64 {
         let usual = if self.is_batch() { BATCH_LOST_AFTER_MS } else { SERVICE_LOST_AFTER_MS };
         self.lost_after_ms.unwrap_or(usual)
     }
 
-    /// What is wrong with how it wants to be placed: the field, and what to say.
+    /// Validates the placement and scheduling options. Returns the invalid field and an error message.
     pub fn placement_fault(&self) -> Option<(&'static str, String)> {
         if self.priority.unsigned_abs() > PRIORITY_MAX.unsigned_abs() {
             return Some((
                 "priority",
-                format!("{} is no priority from -{PRIORITY_MAX} to {PRIORITY_MAX}", self.priority),
+                format!("priority {} is out of range: use -{PRIORITY_MAX} to {PRIORITY_MAX}", self.priority),
             ));
         }
         if self.gang && self.replicas > GANG_MAX {
-            return Some(("gang", format!("a gang has at most {GANG_MAX} tasks")));
+            return Some(("gang", format!("a gang can have at most {GANG_MAX} tasks")));
         }
         if self.gang && self.container.mounts.has_named() {
-            return Some(("gang", "tasks with a named volume cannot be a gang: the first makes the volume".into()));
+            return Some((
+                "gang",
+                "a gang cannot use a named volume, because the first task must create the volume".into(),
+            ));
         }
         for (field, ms) in [
             ("lost_after_ms", self.lost_after_ms),
@@ -325,13 +336,13 @@ impl ServiceSpec {
             ("drain_ms", self.drain_ms),
         ] {
             if ms.is_some_and(|ms| ms > TIME_MS_MAX) {
-                return Some((field, "more than thirty days".into()));
+                return Some((field, "the duration cannot exceed 30 days".into()));
             }
         }
         self.kind_fault().or_else(|| self.placement.fault())
     }
 
-    /// What is wrong with when and how often it runs, and how it is changed: the field, and what to say.
+    /// Validates the batch, schedule and rollout options. Returns the invalid field and an error message.
     fn kind_fault(&self) -> Option<(&'static str, String)> {
         let kept_up = !matches!(self.restart, Restart::No | Restart::OnFailure);
         let faults = [
@@ -345,46 +356,49 @@ impl ServiceSpec {
         let wrong = |field, message: &str| Some((field, message.to_string()));
         match &self.schedule {
             Some(_) if kept_up => {
-                return wrong("schedule", "what runs at given times runs to its end: write restart: no or on-failure");
+                return wrong(
+                    "schedule",
+                    "a scheduled service must run to completion: set restart: no or on-failure",
+                );
             }
-            Some(_) if self.gang => return wrong("gang", "the tasks of a schedule do not start together"),
+            Some(_) if self.gang => return wrong("gang", "a scheduled service cannot be a gang"),
             Some(_) if self.mode == Mode::Global => {
-                return wrong("schedule", "what runs at given times does not run on each machine");
+                return wrong("schedule", "a scheduled service cannot use global mode");
             }
             _ => {}
         }
         if self.mode == Mode::Global && self.gang {
-            return wrong("gang", "a service on each machine is no gang");
+            return wrong("gang", "a global service cannot be a gang");
         }
         if kept_up && !self.batch.is_usual() {
             return wrong(
                 "batch",
-                "parallelism, retries and deadline are for work that ends: restart: no or on-failure",
+                "parallelism, retries and deadline apply only to batch jobs: set restart: no or on-failure",
             );
         }
         None
     }
 }
 
-/// A service that waits for what never comes.
+/// A dependency that can never be satisfied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DependencyFault {
     pub service: String,
-    /// What it waits for.
+    /// The service that it depends on.
     pub on: String,
-    /// What to say of it.
+    /// The error message.
     pub message: String,
 }
 
 impl AppSpec {
-    /// What is wrong with what its services wait for.
+    /// Finds a dependency on a missing or scheduled service, or a dependency cycle.
     pub fn dependency_fault(&self) -> Option<DependencyFault> {
         for (name, service) in &self.services {
             for other in service.depends_on.keys() {
                 let said = match self.services.get(other) {
-                    None => format!("{name} depends on {other}, and there is no such service"),
+                    None => format!("{name} depends on {other}, but there is no such service"),
                     Some(other_spec) if other_spec.schedule.is_some() => {
-                        format!("{name} depends on {other}, which runs at given times and is never done")
+                        format!("{name} cannot depend on {other}, because a scheduled service never completes")
                     }
                     Some(_) => continue,
                 };
@@ -393,20 +407,20 @@ impl AppSpec {
         }
         let names: Vec<&str> = self.services.keys().map(String::as_str).collect();
         let circle = cycle(|name| self.services.get(name).map(|service| &service.depends_on), &names)?;
-        let message = format!("services wait for each other in a circle: {}", circle.join(" → "));
-        // A circle ends where it began.
+        let message = format!("dependency cycle: {}", circle.join(" → "));
+        // A cycle repeats its first service at the end, so it has at least two entries.
         Some(DependencyFault { service: circle[0].clone(), on: circle[1].clone(), message })
     }
 }
 
-/// Whether `name` can be an app's, a service's or a machine's name: a DNS label (RFC 1123).
+/// Whether `name` is a DNS label (RFC 1123), as the names of apps, services and machines must be.
 pub fn is_dns_label(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     (1..=63).contains(&name.len()) && name.chars().all(inner) && !name.starts_with('-') && !name.ends_with('-')
 }
 
-/// The registry that an image's name begins with, `HOST[:PORT]`: its first word where that has a dot or a port or is
-/// `localhost`, and more words follow. Docker's rule, without its default.
+/// The registry (`HOST[:PORT]`) in an image name. As in Docker, this is the first of several path components if it
+/// contains a dot or a port or is `localhost`. Unlike in Docker, there is no default registry.
 pub fn registry_of(image: &str) -> Option<&str> {
     let (first, _) = image.split_once('/')?;
     (first == "localhost" || first.contains(['.', ':'])).then_some(first)
@@ -441,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn scaling_is_no_new_revision() {
+    fn scaling_keeps_the_revision() {
         let one = ServiceSpec { image: "host".into(), replicas: 1, ..Default::default() };
         let two = ServiceSpec { replicas: 2, ..one.clone() };
         let other = ServiceSpec { image: "web".into(), ..one.clone() };

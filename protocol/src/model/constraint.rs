@@ -1,6 +1,6 @@
-//! Which machines a task may run on: `node.labels.disk == ssd`, `node.hostname != m1`.
+//! Placement constraints, such as `node.labels.disk == ssd` or `node.hostname != m1`.
 //!
-//! The words are Compose's and Swarm's, with one addition: a value may name several, `a|b`.
+//! The syntax is that of Compose and Swarm, with one addition: a value can list alternatives, as in `a|b`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,33 +8,33 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The label by which a machine tells the model of its GPUs.
+/// The machine label that holds the GPU model.
 pub const GPU_MODEL: &str = "gpu_spec";
-/// The most values of one constraint.
+/// The maximum number of values in one constraint.
 pub const VALUES_MAX: usize = 32;
-/// The longest constraint, in bytes.
+/// The maximum length of a constraint, in bytes.
 const LENGTH_MAX: usize = 512;
 const LABELS: &str = "node.labels.";
 const NAME: &str = "node.hostname";
 
-/// What a machine must or must not be.
+/// A condition on a machine's name or on one of its labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraint {
-    /// The machine's label; its name where there is none.
+    /// The label to compare. `None` compares the machine's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Whether one of the values is wanted, or none of them.
+    /// `true` if one of the values must match, `false` if none may match.
     pub equal: bool,
     pub values: Vec<String>,
 }
 
 impl Constraint {
-    /// The models of GPU that a task can use.
+    /// A constraint that requires one of these GPU models.
     pub fn gpu_model(models: impl IntoIterator<Item = String>) -> Self {
         Self { label: Some(GPU_MODEL.into()), equal: true, values: models.into_iter().collect() }
     }
 
-    /// Whether a machine of this name and these labels will do. A label that is missing equals nothing.
+    /// Whether a machine with this name and these labels meets the constraint. A missing label matches no value.
     pub fn allows(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let value = match &self.label {
             Some(label) => labels.get(label).map(String::as_str),
@@ -59,16 +59,16 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// Why a text is no constraint.
+/// An error from parsing a [`Constraint`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConstraintError {
-    #[error("a constraint is written as node.labels.disk == ssd, or with !=")]
+    #[error("a constraint needs == or !=, as in node.labels.disk == ssd")]
     NoComparison,
-    #[error("'{0}' cannot be compared: write node.labels.NAME or node.hostname")]
+    #[error("unknown constraint key '{0}': use node.labels.NAME or node.hostname")]
     UnknownKey(String),
     #[error("a value is missing after the comparison")]
     NoValue,
-    #[error("a constraint of more than {LENGTH_MAX} characters or {VALUES_MAX} values")]
+    #[error("a constraint cannot exceed {LENGTH_MAX} characters or {VALUES_MAX} values")]
     TooLong,
 }
 
@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_what_it_writes() {
+    fn constraints_round_trip() {
         for text in ["node.labels.disk == ssd", "node.hostname != m1|m2"] {
             assert_eq!(text.parse::<Constraint>().unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_none_is_refused_with_the_reason() {
+    fn invalid_constraints_are_rejected_with_the_reason() {
         for (text, error) in [
             ("", ConstraintError::NoComparison),
             ("node.labels.disk = ssd", ConstraintError::NoComparison),

@@ -1,5 +1,4 @@
-//! How the container of a task is made, beside what runs in it: what Compose has words for, and
-//! what a machine must allow for it.
+//! Container options from the Compose file, their validation, and the permissions that they require from a machine.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use super::health::HealthCheck;
 use super::volume::Mounts;
 
-/// The most entries of each list here.
+/// The maximum length of each list of options.
 pub const OPTIONS_MAX: usize = 64;
-/// The longest profile of system calls, bytes of JSON.
+/// The maximum size of a seccomp profile, in bytes of JSON.
 pub const SECCOMP_BYTES_MAX: usize = 64 << 10;
-/// The longest path, user or other single value, bytes.
+/// The maximum length of a path, user name or other single value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4096;
 
-/// Rights that every service may add: Docker's own set, and what touches nothing but the task.
-/// All others are the machine's to allow.
+/// Capabilities that any service may add: Docker's default set, and those that affect only the task itself. A machine
+/// must explicitly allow any other.
 const FREE_CAPABILITIES: [&str; 17] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -36,7 +35,7 @@ const FREE_CAPABILITIES: [&str; 17] = [
     "SYS_CHROOT",
     "SYS_NICE",
 ];
-/// All capabilities of Linux, in the order of their numbers.
+/// All Linux capabilities, in numeric order.
 pub const CAPABILITIES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -80,7 +79,7 @@ pub const CAPABILITIES: [&str; 41] = [
     "BPF",
     "CHECKPOINT_RESTORE",
 ];
-/// The limits of `ulimits`.
+/// The valid names in `ulimits`.
 pub const ULIMITS: [&str; 16] = [
     "as",
     "core",
@@ -100,115 +99,115 @@ pub const ULIMITS: [&str; 16] = [
     "stack",
 ];
 
-/// What a service asks of its containers. Nothing of it, and they are as every other.
+/// The container options of a service. The default value describes a standard container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Container {
-    /// Replaces the image's entrypoint, and with it the image's command unless it is empty.
+    /// Overrides the image's entrypoint. Unless it is empty, it also discards the image's command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entrypoint: Option<Vec<String>>,
-    /// Absolute.
+    /// An absolute path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
-    /// `USER[:GROUP]`, names of the image or numbers.
+    /// `USER[:GROUP]`, as names defined in the image or as numeric IDs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Groups besides, names of the image or numbers.
+    /// Supplementary groups, as names defined in the image or as numeric IDs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub group_add: Vec<String>,
-    /// Its standard input stays open for who attaches.
+    /// Keeps standard input open for clients that attach.
     #[serde(skip_serializing_if = "is_default")]
     pub stdin_open: bool,
-    /// Its streams are a terminal.
+    /// Allocates a terminal.
     #[serde(skip_serializing_if = "is_default")]
     pub tty: bool,
-    /// Nothing but `tmpfs` and volumes can be written to.
+    /// Makes the root file system read-only. Only `tmpfs` mounts and volumes are writable.
     #[serde(skip_serializing_if = "is_default")]
     pub read_only: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tmpfs: Vec<Tmpfs>,
-    /// Of [`CAPABILITIES`], or `ALL`.
+    /// Names from [`CAPABILITIES`], or `ALL`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cap_add: Vec<String>,
-    /// Of [`CAPABILITIES`], or `ALL`; what is added is added after.
+    /// Names from [`CAPABILITIES`], or `ALL`. It is applied before `cap_add`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cap_drop: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub seccomp: Seccomp,
-    /// Its programs may gain rights by setuid files: `security_opt: no-new-privileges:false`.
+    /// Lets programs gain privileges through setuid files (`security_opt: no-new-privileges:false`).
     #[serde(skip_serializing_if = "is_default")]
     pub gains_privileges: bool,
-    /// By names of [`ULIMITS`].
+    /// Keyed by names from [`ULIMITS`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, Ulimit>,
-    /// Only those that are the task's own: see [`sysctl_fault`].
+    /// Namespaced kernel parameters only: see [`sysctl_fault`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sysctls: BTreeMap<String, String>,
-    /// Of `/dev/shm`; 64 MiB where nothing is said.
+    /// The size of `/dev/shm`. Default: 64 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shm_bytes: Option<u64>,
-    /// A small init is the first process: it reaps what is orphaned and hands signals on.
+    /// Runs a small init as PID 1, which reaps orphans and forwards signals.
     #[serde(skip_serializing_if = "is_default")]
     pub init: bool,
-    /// Every right that the machine's root has.
+    /// Grants all privileges of root on the host.
     #[serde(skip_serializing_if = "is_default")]
     pub privileged: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceFile>,
-    /// `SIGQUIT`, `QUIT` or a number; else the image's, else SIGTERM.
+    /// A name (`SIGQUIT`, `QUIT`) or a number. Default: the image's stop signal, else SIGTERM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// Run in the container before the stop signal; the grace is for both.
+    /// A command to run in the container before the stop signal. The grace period covers both.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pre_stop: Option<Vec<String>>,
-    /// Volumes, folders of the machine, configs and secrets.
+    /// Volumes, bind mounts, configs and secrets.
     #[serde(skip_serializing_if = "Mounts::is_none")]
     pub mounts: Mounts,
-    /// What of the image's own check is replaced.
+    /// Overrides for the image's health check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,
 }
 
-/// A file system in memory.
+/// An in-memory file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tmpfs {
-    /// Absolute.
+    /// An absolute path.
     pub path: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// Permissions; 1777 where nothing is said.
+    /// The permission bits. Default: 1777.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<u32>,
 }
 
-/// Which system calls a task may make.
+/// The seccomp filter, which limits the system calls of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Seccomp {
-    /// What ordinary programs use.
+    /// The default profile, which allows the calls that ordinary programs use.
     #[default]
     Default,
-    /// All.
+    /// No filter.
     Unconfined,
-    /// A file that the client reads, beside the app file; never sent.
+    /// A profile file, relative to the app file. The client reads it; this variant is never sent.
     File(String),
-    /// JSON, as OCI or Docker write it; `open`: what it does not name is allowed.
+    /// A profile in OCI or Docker JSON format. `open` is true if it allows the calls that it does not list.
     Profile { json: String, open: bool },
 }
 
-/// A limit of `setrlimit`; `u64::MAX` is none.
+/// A `setrlimit` limit. `u64::MAX` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ulimit {
     pub soft: u64,
     pub hard: u64,
 }
 
-/// A device of the machine in a container.
+/// A host device that is made available in a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceFile {
     pub host: String,
     pub container: String,
-    /// Of `r`, `w` and `m`.
+    /// A combination of `r`, `w` and `m`.
     pub access: String,
 }
 
@@ -217,16 +216,16 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Container {
-    /// Whether nothing is asked for.
+    /// Whether every option has its default value.
     pub fn is_usual(&self) -> bool {
         *self == Container::default()
     }
 
-    /// What a machine must allow, in the words of its setting `allow`.
+    /// The permissions that a machine must grant, in the syntax of its `allow` setting.
     pub fn asks(&self) -> Vec<String> {
         let mut asks = Vec::new();
         if self.privileged {
-            // Whoever may do everything needs no other leave.
+            // `privileged` implies every other permission.
             return vec!["privileged".into()];
         }
         let all = self.cap_add.iter().any(|name| name == "ALL");
@@ -241,28 +240,28 @@ impl Container {
         asks
     }
 
-    /// What is wrong with it: the field, and what to say.
+    /// Validates the options. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(String, String)> {
         let fault = |field: &str, message: String| Some((field.to_string(), message));
         let long = |text: &str| text.len() > VALUE_BYTES_MAX || text.contains('\0');
         let lists = [self.group_add.len(), self.tmpfs.len(), self.cap_add.len(), self.cap_drop.len()];
         if lists.into_iter().chain([self.sysctls.len(), self.devices.len()]).any(|length| length > OPTIONS_MAX) {
-            return fault("", format!("a list of more than {OPTIONS_MAX} entries"));
+            return fault("", format!("a list cannot have more than {OPTIONS_MAX} entries"));
         }
         for (field, value) in
             [("user", &self.user), ("working_dir", &self.working_dir), ("stop_signal", &self.stop_signal)]
         {
             if value.as_deref().is_some_and(long) {
-                return fault(field, "the value is too long, or holds a NUL".into());
+                return fault(field, "the value is too long or contains a NUL byte".into());
             }
         }
         for (field, words) in [("entrypoint", &self.entrypoint), ("pre_stop", &self.pre_stop)] {
             if words.iter().flatten().any(|word| word.contains('\0')) {
-                return fault(field, "a word of a command cannot hold a NUL".into());
+                return fault(field, "a command argument cannot contain a NUL byte".into());
             }
         }
         if self.working_dir.as_deref().is_some_and(|path| path_fault(path).is_some()) {
-            return fault("working_dir", "a working folder is an absolute path without '..'".into());
+            return fault("working_dir", "the working directory must be an absolute path without '..'".into());
         }
         for tmpfs in &self.tmpfs {
             if let Some(message) = path_fault(&tmpfs.path) {
@@ -271,26 +270,33 @@ impl Container {
         }
         for name in self.cap_add.iter().chain(&self.cap_drop) {
             if name != "ALL" && !CAPABILITIES.contains(&name.as_str()) {
-                return fault("cap_add", format!("'{name}' is no capability"));
+                return fault("cap_add", format!("unknown capability '{name}'"));
             }
         }
         match &self.seccomp {
-            Seccomp::File(name) => return fault("security_opt", format!("the profile {name} was not sent along")),
+            Seccomp::File(name) => {
+                return fault("security_opt", format!("the client did not send the contents of seccomp profile {name}"));
+            }
             Seccomp::Profile { json, open } => match is_open(json) {
                 Ok(is_open) if is_open == *open => {}
-                Ok(_) => return fault("security_opt", "the profile is not what it is said to be".into()),
+                Ok(_) => {
+                    return fault(
+                        "security_opt",
+                        "the 'open' flag does not match the seccomp profile's default action".into(),
+                    );
+                }
                 Err(message) => return fault("security_opt", message),
             },
             Seccomp::Default | Seccomp::Unconfined => {}
         }
         for (name, limit) in &self.ulimits {
             if !ULIMITS.contains(&name.as_str()) || limit.soft > limit.hard {
-                return fault("ulimits", format!("{name}: no such limit, or its soft value is above the hard one"));
+                return fault("ulimits", format!("{name}: unknown limit, or the soft limit exceeds the hard limit"));
             }
         }
         for (name, value) in &self.sysctls {
             if long(value) {
-                return fault("sysctls", format!("{name}: the value is too long, or holds a NUL"));
+                return fault("sysctls", format!("{name}: the value is too long or contains a NUL byte"));
             }
             if let Some(message) = sysctl_fault(name) {
                 return fault("sysctls", message);
@@ -299,7 +305,7 @@ impl Container {
         for device in &self.devices {
             let wrong = path_fault(&device.host).or_else(|| path_fault(&device.container));
             if wrong.is_some() || device.access.is_empty() || device.access.contains(|c| !"rwm".contains(c)) {
-                return fault("devices", format!("{} is no device: write /dev/A:/dev/B:rwm", device.host));
+                return fault("devices", format!("invalid device {}: use the form /dev/A:/dev/B:rwm", device.host));
             }
         }
         let health = self.health.as_ref().and_then(HealthCheck::fault).map(|message| ("health".into(), message));
@@ -308,22 +314,22 @@ impl Container {
 }
 
 impl Seccomp {
-    /// A profile that was read from a file.
+    /// Creates a profile from the contents of a file.
     ///
     /// # Errors
     ///
-    /// A sentence that says why it is none.
+    /// Returns a message if the text is too long or is not a seccomp profile.
     pub fn profile(json: String) -> Result<Self, String> {
         is_open(&json).map(|open| Seccomp::Profile { json, open })
     }
 
-    /// Whether what it does not name is allowed: as good as no profile.
+    /// Whether unlisted system calls are allowed, which is treated like having no profile.
     fn is_open(&self) -> bool {
         matches!(self, Seccomp::Unconfined | Seccomp::Profile { open: true, .. })
     }
 }
 
-/// Reads a profile so far as to know whether it allows what it does not name.
+/// Parses just enough of a profile to tell whether it allows unlisted system calls.
 fn is_open(json: &str) -> Result<bool, String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -331,14 +337,16 @@ fn is_open(json: &str) -> Result<bool, String> {
         default_action: String,
     }
     if json.len() > SECCOMP_BYTES_MAX {
-        return Err(format!("a profile of more than {} KiB", SECCOMP_BYTES_MAX >> 10));
+        return Err(format!("a seccomp profile cannot exceed {} KiB", SECCOMP_BYTES_MAX >> 10));
     }
-    let read: Profile = serde_json::from_str(json).map_err(|error| format!("this is no seccomp profile: {error}"))?;
+    let read: Profile = serde_json::from_str(json).map_err(|error| format!("invalid seccomp profile: {error}"))?;
     Ok(matches!(read.default_action.as_str(), "SCMP_ACT_ALLOW" | "SCMP_ACT_LOG"))
 }
 
-/// The first thing asked for that a machine does not allow. `privileged` allows everything; an entry that ends in `*`
-/// allows what begins like it, and a folder that may be written to may be read.
+/// Returns the first requested permission that a machine does not grant.
+///
+/// `privileged` grants everything. An entry that ends in `*` matches by prefix. A writable bind mount implies the
+/// read-only one.
 pub fn unallowed<'a>(asks: &'a [String], allows: &[String]) -> Option<&'a str> {
     let allowed = |ask: &str| {
         allows.iter().any(|one| match one.strip_suffix('*') {
@@ -350,7 +358,7 @@ pub fn unallowed<'a>(asks: &'a [String], allows: &[String]) -> Option<&'a str> {
     asks.iter().map(String::as_str).find(|ask| !allowed(ask))
 }
 
-/// Why a kernel setting cannot be a task's own; none where it can.
+/// Returns an error message unless the kernel parameter is namespaced, and so can be set per task.
 pub fn sysctl_fault(name: &str) -> Option<String> {
     const OWN: [&str; 6] = [
         "kernel.msgmax",
@@ -363,16 +371,21 @@ pub fn sysctl_fault(name: &str) -> Option<String> {
     let own =
         OWN.contains(&name) || ["kernel.shm", "fs.mqueue.", "net."].iter().any(|beginning| name.starts_with(beginning));
     let sound = name.len() <= 128 && !name.contains("..") && !name.contains(['/', '\0', ' ']) && !name.ends_with('.');
-    (!own || !sound).then(|| format!("{name} is a setting of the whole machine: only kernel.msg*, kernel.sem, kernel.shm*, fs.mqueue.* and net.* are a task's own"))
+    (!own || !sound).then(|| {
+        format!(
+            "{name} affects the whole machine: a task can set only kernel.msg*, kernel.sem, kernel.shm*, fs.mqueue.* \
+         and net.*"
+        )
+    })
 }
 
-/// Why a path is none inside of a container; none where it is one.
+/// Returns an error message unless `path` is a valid absolute path in a container.
 pub fn path_fault(path: &str) -> Option<String> {
     let sound = path.starts_with('/')
         && path.len() <= VALUE_BYTES_MAX
         && !path.contains('\0')
         && !path.split('/').any(|part| part == "..");
-    (!sound).then(|| format!("'{path}' is no absolute path without '..'"))
+    (!sound).then(|| format!("'{path}' must be an absolute path without '..'"))
 }
 
 #[cfg(test)]
@@ -380,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_machine_must_allow_is_named() {
+    fn options_list_the_permissions_that_they_require() {
         let words = |list: &[&str]| list.iter().map(|word| word.to_string()).collect::<Vec<_>>();
         let asks = |change: fn(&mut Container)| {
             let mut container = Container::default();
@@ -420,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_tasks_own_settings_can_be_set() {
+    fn only_namespaced_sysctls_can_be_set() {
         for own in ["kernel.msgmax", "kernel.shmmax", "fs.mqueue.msg_max", "net.core.somaxconn"] {
             assert_eq!(sysctl_fault(own), None, "{own}");
         }

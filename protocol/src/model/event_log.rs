@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::PeerId;
 
-/// The most events of one app that one peer keeps.
+/// The maximum number of events that one peer keeps for one app.
 pub const EVENTS_MAX: u64 = 100;
 
-/// The value of an `event` record; its key is the app and the place in the ring.
+/// The value of an `event` record. Its key is the app and the position in the owner's ring buffer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Happening {
     pub app: String,
-    /// Counts this owner's events of the app, from 1.
+    /// The sequence number among this owner's events for the app, from 1.
     pub number: u64,
-    /// The time by the clocks of most of the owner's neighbours, ms.
+    /// The time according to the majority of the owner's neighbours, in ms since the Unix epoch.
     pub at: u64,
     pub what: String,
     pub subject: String,
     pub text: String,
 }
 
-/// By app, everything that is known to have happened to it: by owner and place in its ring.
+/// All known events, by app name, then by owner and position in the owner's ring buffer.
 pub(crate) type Happenings = BTreeMap<String, BTreeMap<(PeerId, u64), Arc<Happening>>>;

@@ -1,28 +1,28 @@
-//! Whether a running task is fit to be asked.
+//! Health checks and the health status of running tasks.
 
 use serde::{Deserialize, Serialize};
 
-/// What its health check says of a running task.
+/// The health status of a running task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Health {
-    /// It has no check: to run is all that is asked of it.
+    /// The task has no health check.
     #[default]
     None,
-    /// No check has succeeded yet, and it may still take its time.
+    /// No check has succeeded yet, and the task is still within its allowed start time.
     Starting,
     Healthy,
-    /// As many checks in a row have failed as its service allows.
+    /// The configured number of consecutive checks have failed.
     Unhealthy,
 }
 
 impl Health {
-    /// Whether names and addresses may lead to it without doubt.
+    /// Whether the task is known to be fit to receive traffic.
     pub fn serves(self) -> bool {
         matches!(self, Health::None | Health::Healthy)
     }
 
-    /// The word that people read; none where there is no check.
+    /// The status as shown to users. `None` if there is no check.
     pub fn word(self) -> Option<&'static str> {
         match self {
             Health::None => None,
@@ -33,85 +33,88 @@ impl Health {
     }
 }
 
-/// How a task is looked after. What is `None` is as the image says, and else as Compose has it.
+/// A health check. A field that is `None` takes its value from the image, or else the Compose default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HealthCheck {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub test: Option<HealthTest>,
-    /// Between the end of one check and the next; 30 s.
+    /// The time between the end of one check and the start of the next. Default: 30 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interval_ms: Option<u64>,
-    /// A check that takes longer has failed; 30 s.
+    /// The time after which a check fails. Default: 30 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// So many failures in a row, and the task is unhealthy; 3.
+    /// The number of consecutive failures that make the task unhealthy. Default: 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
-    /// After the start failures do not count for so long, until a check has succeeded; 0.
+    /// The time after the start during which failures are ignored, until a check succeeds. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_period_ms: Option<u64>,
-    /// Between checks during that time; 5 s.
+    /// The time between checks during the start period. Default: 5 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_interval_ms: Option<u64>,
 }
 
-/// What is tried.
+/// The probe that a health check runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthTest {
-    /// Nothing, though the image may say how.
+    /// Disables the check, including one defined by the image.
     Nothing,
-    /// A program in the container ends with 0.
+    /// Runs a program in the container and expects exit code 0.
     Command(Vec<String>),
-    /// A line for the container's `/bin/sh` ends with 0.
+    /// Runs a command line with the container's `/bin/sh` and expects exit code 0.
     Shell(String),
-    /// `GET` of this path at this port of the task is answered by a status from 200 to 399.
+    /// Sends `GET` to this port and path of the task and expects a status from 200 to 399.
     Http { port: u16, path: String },
-    /// This port of the task takes a connection.
+    /// Opens a connection to this port of the task.
     Tcp { port: u16 },
 }
 
 impl HealthCheck {
-    /// A time between checks, or of one, may not be longer: a day, ms.
+    /// The maximum for each duration of a check: one day, in ms.
     const TIME_MS_MAX: u64 = 86_400_000;
-    /// More retries than this are a mistake.
+    /// The maximum for `retries`.
     const RETRIES_MAX: u32 = 1_000;
 
-    /// What is wrong with it.
+    /// Returns an error message if the check is invalid.
     pub fn fault(&self) -> Option<String> {
         let times = [self.interval_ms, self.timeout_ms, self.start_period_ms, self.start_interval_ms];
         if times.into_iter().flatten().any(|ms| ms > Self::TIME_MS_MAX) {
-            return Some("a time of a health check is longer than a day".into());
+            return Some("a health check duration cannot exceed one day".into());
         }
         if self.retries.is_some_and(|retries| retries == 0 || retries > Self::RETRIES_MAX) {
-            return Some(format!("retries are 1 to {}", Self::RETRIES_MAX));
+            return Some(format!("retries must be between 1 and {}", Self::RETRIES_MAX));
         }
         match &self.test {
             Some(HealthTest::Command(words)) if words.first().is_none_or(String::is_empty) => {
-                Some("a health check's command has no program".into())
+                Some("the health check command is empty".into())
             }
             Some(HealthTest::Command(words)) if words.iter().any(|word| word.contains('\0')) => {
-                Some("a word of a command cannot hold a NUL".into())
+                Some("a command argument cannot contain a NUL byte".into())
             }
-            Some(HealthTest::Shell(line)) if line.contains('\0') => Some("a command cannot hold a NUL".into()),
-            Some(HealthTest::Http { port: 0, .. } | HealthTest::Tcp { port: 0 }) => Some("0 is no port".into()),
+            Some(HealthTest::Shell(line)) if line.contains('\0') => Some("a command cannot contain a NUL byte".into()),
+            Some(HealthTest::Http { port: 0, .. } | HealthTest::Tcp { port: 0 }) => {
+                Some("the health check port cannot be 0".into())
+            }
             Some(HealthTest::Http { path, .. })
                 if !path.starts_with('/') || path.contains(|c: char| c.is_control() || c == ' ') =>
             {
-                Some("a health check's path begins with '/' and has no spaces".into())
+                Some("the health check path must start with '/' and contain no spaces".into())
             }
             _ => None,
         }
     }
 
-    /// Reads `http://:PORT/PATH` or `tcp://:PORT`.
+    /// Parses `http://:PORT/PATH` or `tcp://:PORT`.
     ///
     /// # Errors
     ///
-    /// A sentence that says what is expected.
+    /// Returns a message that shows the expected forms.
     pub fn address(text: &str) -> Result<HealthTest, String> {
-        let wrong = || format!("'{text}' is no address to check: write http://:8080/healthz or tcp://:5432");
+        let wrong =
+            || format!("invalid health check address '{text}': use the form http://:8080/healthz or tcp://:5432");
         let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(wrong);
         if let Some(port_text) = text.strip_prefix("tcp://:") {
             return Ok(HealthTest::Tcp { port: port(port_text)? });

@@ -1,4 +1,4 @@
-//! What kind of work a service is: kept up or run to its end, so many times or once on each machine, and after what.
+//! Kinds of workload: replicated or global services, batch jobs, and the dependencies between services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,71 +10,71 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Where the tasks of a service are: `deploy.mode`.
+/// `deploy.mode`: how the number and location of a service's tasks are determined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// So many, wherever there is room.
+    /// A fixed number of tasks, on any machines with capacity.
     #[default]
     Replicated,
-    /// One on each machine that meets the constraints, new machines included.
+    /// One task on each machine that meets the constraints, including machines that join later.
     Global,
 }
 
-/// How work that runs to its end is run: `x-rialto` of a batch.
+/// The `x-rialto` options of a batch job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// At most so many of its tasks at once; 0: all.
+    /// The maximum number of tasks that run at once. 0 means no limit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub parallelism: u32,
-    /// A task that ends badly is started again so often; `None`: as `restart` says.
+    /// The number of times that a failed task is retried. If `None`, the `restart` policy decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
-    /// An attempt that runs for longer has failed, ms.
+    /// The time after which a running attempt fails, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
 }
 
 impl Batch {
-    /// Whether nothing is said.
+    /// Whether every option has its default value.
     pub fn is_usual(&self) -> bool {
         *self == Batch::default()
     }
 
-    /// What is wrong with it.
+    /// Returns an error message if the options are invalid.
     pub fn fault(&self) -> Option<String> {
         match self.deadline_ms {
-            Some(0) => Some("a deadline of 0 lets nothing run".into()),
-            Some(ms) if ms > TIME_MS_MAX => Some("a deadline is at most thirty days".into()),
+            Some(0) => Some("the deadline must be greater than 0".into()),
+            Some(ms) if ms > TIME_MS_MAX => Some("the deadline cannot exceed 30 days".into()),
             _ => None,
         }
     }
 }
 
-/// A run that somebody asked for. It stays as large as it was when it was asked for.
+/// A run that a user requested. Its size is fixed at the time of the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Asked {
-    /// Wall clock, ms.
+    /// The time of the request, in ms since the Unix epoch.
     pub at: u64,
-    /// How many tasks it has.
+    /// The number of tasks.
     pub size: u32,
 }
 
-/// What has to be true of another service before a task of this one is started for the first time.
+/// The state that a dependency must reach before a dependent task starts for the first time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// All its tasks have been started.
     #[default]
     ServiceStarted,
-    /// All its tasks run, and are healthy where that is checked.
+    /// All its tasks are running, and are healthy if they have a health check.
     ServiceHealthy,
-    /// All its tasks have ended with code 0.
+    /// All its tasks have exited with code 0.
     ServiceCompletedSuccessfully,
 }
 
 impl Condition {
-    /// Every one, by the word that files use.
+    /// Every condition, with its name in app files.
     pub const ALL: [(&str, Condition); 3] = [
         ("service_started", Condition::ServiceStarted),
         ("service_healthy", Condition::ServiceHealthy),
@@ -82,15 +82,14 @@ impl Condition {
     ];
 }
 
-/// What a service waits for: by service, the condition.
+/// The dependencies of a service: the required condition, by service name.
 pub type Dependencies = BTreeMap<String, Condition>;
 
-/// The services of an app that wait for each other in a circle, in order, the first again at the end. `None`: there is
-/// no circle.
+/// Finds a dependency cycle. Returns its services in order, with the first repeated at the end.
 pub fn cycle<'a>(depends_on: impl Fn(&str) -> Option<&'a Dependencies>, services: &[&'a str]) -> Option<Vec<String>> {
     let mut cleared: BTreeSet<&str> = BTreeSet::new();
     for start in services {
-        // The way from the start to where the walk stands, each with those that are still to be followed.
+        // An iterative depth-first search. This is the current path, with the edges still to follow from each node.
         let mut way: Vec<(&str, Vec<&str>)> = Vec::new();
         let mut next = Some(*start);
         loop {
@@ -122,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_circle_is_found_with_its_path() {
+    fn a_cycle_is_found_with_its_path() {
         let graph = |edges: &[(&str, &str)]| {
             let mut all: BTreeMap<String, Dependencies> = BTreeMap::new();
             for (from, to) in edges {
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_chain_takes_no_stack() {
+    fn a_long_chain_does_not_overflow_the_stack() {
         let name = |n: u32| format!("s{n}");
         let all: BTreeMap<String, Dependencies> =
             (0..50_000).map(|n| (name(n), Dependencies::from([(name(n + 1), Condition::default())]))).collect();

@@ -1,4 +1,4 @@
-//! What a machine says of itself.
+//! The information that a machine publishes about itself.
 
 use std::collections::BTreeMap;
 
@@ -7,65 +7,68 @@ use serde::{Deserialize, Serialize};
 use super::network::TaskNetwork;
 use super::resources::Resources;
 
-/// The value of a `machine` record, written by the machine alone.
+/// The value of a `machine` record. Only the machine itself writes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     pub name: String,
-    /// `IP:PORT`: those that were configured, else those of its own interfaces; never what another says of it.
+    /// Addresses as `IP:PORT`: the configured ones, else those of its interfaces. Addresses observed by other peers are
+    /// never used.
     pub addresses: Vec<String>,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     pub capacity: Resources,
-    /// What tasks may have here beyond the usual: `privileged`, `cap=NET_ADMIN`, `device=/dev/fuse`,
-    /// `seccomp=unconfined`; one that ends in `*` stands for all that begin so.
+    /// Extra permissions that tasks may have here, such as `privileged`, `cap=NET_ADMIN`, `device=/dev/fuse` or
+    /// `seccomp=unconfined`. An entry that ends in `*` matches by prefix.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allows: Vec<String>,
-    /// The highest version of the protocol that it speaks.
+    /// The highest protocol version that the machine supports.
     pub protocol: u32,
-    /// The version of its program.
+    /// The version of the daemon.
     pub version: String,
-    /// Raised by the machine to refute an accusation.
+    /// The incarnation number. The machine raises it to refute a suspicion.
     pub life: u64,
-    /// Wall clock, ms, at which this life began: serves ages.
+    /// The start of this incarnation, in ms since the Unix epoch. It is used only to compute ages.
     pub life_since: u64,
     #[serde(default)]
     pub draining: bool,
-    /// It drains only because it went down in good order: its next start ends that.
+    /// Whether the machine is draining only because it shut down gracefully. The next start clears the drain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub switched_off: bool,
-    /// It announced a restart: nobody accuses it before this wall-clock time, ms.
+    /// The end of an announced restart, in ms since the Unix epoch. No peer suspects the machine before then.
     #[serde(default)]
     pub restarting_until: Option<u64>,
     pub executor: Executor,
-    /// Of its tasks; without one they use the machine's.
+    /// The task network. If `None`, tasks use the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<TaskNetwork>,
 }
 
-/// Whether a machine can run anything.
+/// The executor that runs a machine's tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Executor {
     Container,
     Null,
-    /// It offers no room, for this reason.
+    /// The machine cannot run tasks, for the given reason, and offers no capacity.
     None(String),
 }
 
-/// What changes too often to be a record: that a machine is there, and what its clock shows. Never persisted, spread by
-/// gossip, the newest by (`started`, `counter`) wins.
+/// A periodic report that a machine is up and of its clock, called `vitals` on the wire.
 ///
-/// What is free and which images are where all know by records, and how busy a machine is it weighs itself when it bids. The
-/// fields for that are sent empty, for earlier versions want them.
+/// It changes too often to be a record, so it is gossiped and never stored. The highest (`started`, `counter`) wins.
+///
+/// `used`, `load_millis` and `images` are sent empty, because earlier versions require the fields. Records already
+/// carry usage and image locations, and a machine accounts for its own load when it bids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vitals {
-    /// Wall clock, ms, at which the process started; more where the clock was put back before.
+    /// The start time of the process, in ms since the Unix epoch. It is higher than that if the clock was set back.
     pub started: u64,
-    /// Rises with each vitals of this start.
+    /// Increases with each report of this process.
     pub counter: u64,
-    /// Wall clock, ms, when these were made.
+    /// The time of the report, in ms since the Unix epoch.
     pub at: u64,
-    /// How far that is ahead of what most neighbours' clocks show, ms; `None`: by too little to be told.
+    /// How far the clock is ahead of the majority of its neighbours, in ms. `None` if the offset is too small to
+    /// measure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ahead_ms: Option<i64>,
     #[serde(default)]

@@ -1,4 +1,10 @@
-//! The plain nouns: what an app, a task, a machine and their resources are.
+//! The data model: plain types and their validation.
+//!
+//! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
+//!   [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
+//! - Actual state: [`machine`], [`task`] and [`event_log`].
+//! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
+//! - Queue order: [`rank`].
 
 pub mod app;
 pub mod constraint;

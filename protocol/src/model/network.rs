@@ -1,7 +1,7 @@
-//! Addresses of tasks and of services: IPv4, from one range of the cluster.
+//! IPv4 addresses for tasks and services, allocated from one cluster-wide range.
 //!
-//! The lower half of the range is cut into subnets, one for each machine, of which its tasks have their addresses.
-//! The upper half are the virtual addresses of services.
+//! The lower half of the range is divided into one subnet per machine, for task addresses. The upper half holds the
+//! virtual addresses of services.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -9,42 +9,42 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The length of a machine's subnet: 1,022 addresses, the machine's own included.
+/// The prefix length of a machine's subnet. It has 1,022 addresses, including the machine's own.
 pub const SUBNET_BITS: u32 = 22;
 const SUBNET_SIZE: u32 = 1 << (32 - SUBNET_BITS);
-/// A range has room for two machines at least.
+/// The longest prefix that leaves subnets for two machines.
 const PREFIX_MAX: u8 = 20;
 const PREFIX_MIN: u8 = 6;
 
-/// The addresses of a cluster's tasks and services: `10.208.0.0/12`.
+/// The address range for a cluster's tasks and services, such as `10.208.0.0/12`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     base: u32,
     prefix: u8,
 }
 
-/// One machine's part of the range, by its first address.
+/// One machine's subnet, identified by its first address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subnet(u32);
 
-/// What a machine says of the network of its tasks.
+/// The task network settings that a machine publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskNetwork {
-    /// As it is configured there.
+    /// The range that is configured on the machine.
     pub range: Range,
-    /// Its own part; none while it has found none.
+    /// The machine's subnet. `None` until it has found a free one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subnet: Option<Subnet>,
 }
 
-/// How the tasks of a service reach others: `network_mode`.
+/// `network_mode`: the network that a service's tasks use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkMode {
-    /// Each in a network of its own, with an address of its own.
+    /// Each task has its own network namespace and address.
     #[default]
     Task,
-    /// By their machine's network, on ports of the machine.
+    /// Tasks use the network and the ports of the host.
     Host,
 }
 
@@ -52,55 +52,55 @@ pub enum NetworkMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PortMode {
-    /// On every machine, and reaches a task anywhere.
+    /// On every machine, forwarding to a task on any machine.
     #[default]
     Ingress,
-    /// Only where a task runs.
+    /// Only on machines that run a task.
     Host,
 }
 
 impl Range {
-    /// What a cluster uses unless it is told otherwise: 512 machines, and half a million services.
+    /// The default range, which fits 512 machines and half a million services.
     pub const DEFAULT: Range = Range { base: u32::from_be_bytes([10, 208, 0, 0]), prefix: 12 };
 
-    /// How many machines have room.
+    /// The number of subnets, which limits the number of machines.
     pub fn subnets(&self) -> u32 {
         1 << (SUBNET_BITS - u32::from(self.prefix) - 1)
     }
 
-    /// The subnet of this number, counted from 0 and around.
+    /// The subnet with this index, modulo the number of subnets.
     pub fn subnet(&self, number: u64) -> Subnet {
         let number = (number % u64::from(self.subnets())) as u32;
         Subnet(self.base + number * SUBNET_SIZE)
     }
 
-    /// Whether this is one of its subnets.
+    /// Whether `subnet` is one of the range's subnets.
     pub fn has(&self, subnet: Subnet) -> bool {
         subnet.0.is_multiple_of(SUBNET_SIZE) && (self.base..self.services_base()).contains(&subnet.0)
     }
 
-    /// Whether an address is a task's, a service's or a machine's own in it.
+    /// Whether the range contains the address, be it that of a task, a service or a machine.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         address.to_bits() & self.mask() == self.base
     }
 
-    /// The addresses of tasks: an address and the length of its prefix.
+    /// The task half of the range, as (address, prefix length).
     pub fn tasks(&self) -> (Ipv4Addr, u8) {
         (Ipv4Addr::from_bits(self.base), self.prefix + 1)
     }
 
-    /// The virtual addresses of services, in the same form.
+    /// The service half of the range, as (address, prefix length).
     pub fn services(&self) -> (Ipv4Addr, u8) {
         (Ipv4Addr::from_bits(self.services_base()), self.prefix + 1)
     }
 
-    /// The virtual address of this number, counted from 0 and around; never the first or the last of the half.
+    /// The virtual address with this index, modulo their number. It is never the first or last address of the half.
     pub fn service(&self, number: u64) -> Ipv4Addr {
         let count = (1u64 << (32 - u32::from(self.prefix) - 1)) - 2;
         Ipv4Addr::from_bits(self.services_base() + 1 + (number % count) as u32)
     }
 
-    /// Whether an address is a virtual one.
+    /// Whether the address is in the service half of the range.
     pub fn is_service(&self, address: Ipv4Addr) -> bool {
         self.contains(address) && address.to_bits() >= self.services_base()
     }
@@ -130,43 +130,46 @@ impl FromStr for Range {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no range of IPv4 addresses, such as {}", Range::DEFAULT);
+        let wrong = || format!("{text:?} is not an IPv4 range in CIDR notation, such as {}", Range::DEFAULT);
         let (base, prefix) = text.split_once('/').ok_or_else(wrong)?;
         let base: Ipv4Addr = base.parse().map_err(|_| wrong())?;
         let prefix: u8 = prefix.parse().map_err(|_| wrong())?;
         if !(PREFIX_MIN..=PREFIX_MAX).contains(&prefix) {
-            return Err(format!("{text:?}: the prefix of a range is from {PREFIX_MIN} to {PREFIX_MAX}"));
+            return Err(format!("{text:?}: the prefix length must be between {PREFIX_MIN} and {PREFIX_MAX}"));
         }
         let range = Self { base: base.to_bits(), prefix };
         if range.base & range.mask() != range.base {
-            return Err(format!("{text:?} does not begin at {}", Ipv4Addr::from_bits(range.base & range.mask())));
+            return Err(format!(
+                "{text:?} has host bits set: the range must start at {}",
+                Ipv4Addr::from_bits(range.base & range.mask())
+            ));
         }
         Ok(range)
     }
 }
 
 impl Subnet {
-    /// The subnet that an address lies in.
+    /// The subnet that contains the address.
     pub fn of(address: Ipv4Addr) -> Self {
         Self(address.to_bits() & !(SUBNET_SIZE - 1))
     }
 
-    /// Its first address: the machine's own end of tunnels.
+    /// The first address, which the machine uses as its tunnel endpoint.
     pub fn base(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.0)
     }
 
-    /// The machine's own address towards its tasks.
+    /// The machine's address as the gateway of its tasks.
     pub fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.0 + 1)
     }
 
-    /// Whether an address lies in it.
+    /// Whether the subnet contains the address.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         Self::of(address) == *self
     }
 
-    /// The addresses that tasks can have, those after `last` first.
+    /// All task addresses, starting after `last` and wrapping around.
     pub fn tasks_after(&self, last: Option<Ipv4Addr>) -> impl Iterator<Item = Ipv4Addr> + use<> {
         let count = Self::tasks() as u32;
         let base = self.0;
@@ -174,7 +177,7 @@ impl Subnet {
         (0..count).map(move |n| Ipv4Addr::from_bits(base + 2 + (begin + n) % count))
     }
 
-    /// How many tasks have room.
+    /// The number of task addresses in a subnet.
     pub fn tasks() -> usize {
         SUBNET_SIZE as usize - 3
     }
@@ -192,7 +195,7 @@ impl FromStr for Subnet {
     fn from_str(text: &str) -> Result<Self, String> {
         let base = text.strip_suffix(&format!("/{SUBNET_BITS}")).and_then(|base| base.parse().ok());
         let subnet = base.map(Subnet::of).filter(|subnet| Some(subnet.base()) == base);
-        subnet.ok_or_else(|| format!("{text:?} is no subnet"))
+        subnet.ok_or_else(|| format!("{text:?} is not a valid subnet"))
     }
 }
 
@@ -219,7 +222,7 @@ mod tests {
     use crate::base::codec::{decode, encode};
 
     #[test]
-    fn a_range_is_machines_below_and_services_above() {
+    fn a_range_has_machines_in_the_lower_half_and_services_in_the_upper() {
         let range = Range::DEFAULT;
         assert_eq!((range.to_string().as_str(), range.subnets()), ("10.208.0.0/12", 512));
         let (first, last) = (range.subnet(0), range.subnet(511));
@@ -234,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_tasks_go_around() {
+    fn task_addresses_wrap_around() {
         let subnet = Range::DEFAULT.subnet(3);
         let all: Vec<Ipv4Addr> = subnet.tasks_after(None).collect();
         assert_eq!(all.len(), Subnet::tasks());
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_is_refused() {
+    fn invalid_ranges_are_rejected() {
         for bad in ["", "10.0.0.0", "10.0.0.0/24", "10.0.0.0/3", "10.1.0.0/12", "x/12", "10.0.0.0/x"] {
             assert!(bad.parse::<Range>().is_err(), "{bad}");
         }
@@ -253,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back() {
+    fn a_record_round_trips() {
         let network = TaskNetwork { range: Range::DEFAULT, subnet: Some(Range::DEFAULT.subnet(9)) };
         assert_eq!(decode::<TaskNetwork>(&encode(&network)).unwrap(), network);
         let address = Some(Ipv4Addr::new(10, 208, 0, 2));

@@ -1,31 +1,32 @@
-//! Where the tasks of a service may be, beside whom, and what happens to them when machines are cut off.
+//! The placement options of a service: spread, anti-affinity, and behaviour after a partition.
 
 use serde::{Deserialize, Serialize};
 
 use super::app::is_dns_label;
 
-/// The most entries of each list here.
+/// The maximum length of each list in a [`Placement`].
 pub const ENTRIES_MAX: usize = 32;
-/// The longest name of a label, in bytes.
+/// The maximum length of a label name, in bytes.
 const LABEL_MAX: usize = 128;
-/// The longest time that can be asked for: thirty days, ms.
+/// The maximum for any configured duration: 30 days, in ms.
 pub const TIME_MS_MAX: u64 = 30 * 86_400_000;
-/// Priorities lie between this and its negative.
+/// The maximum absolute value of a priority.
 pub const PRIORITY_MAX: i32 = 1_000_000;
-/// The most tasks of a gang.
+/// The maximum number of tasks in a gang.
 pub const GANG_MAX: u32 = 2_048;
 
-/// Where the tasks of a service may be, beside the machines that its constraints leave.
+/// Rules for distributing a service's tasks over the machines that meet its constraints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Labels of machines over whose values the tasks are spread evenly, the first before the second:
-    /// `deploy.placement.preferences`.
+    /// `deploy.placement.preferences`: machine labels over whose values the tasks are spread evenly. Earlier labels
+    /// take precedence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spread: Vec<String>,
-    /// The most tasks on one machine; 0: any number.
+    /// The maximum number of tasks per machine. 0 means no limit.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_per_machine: u32,
-    /// Services whose tasks are never on the same machine: `db` of the same app, `shop/db` of another.
+    /// Anti-affinity: services whose tasks never share a machine with this one's. `db` is in the same app; `shop/db` is
+    /// in another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart_from: Vec<String>,
 }
@@ -35,25 +36,25 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Placement {
-    /// Whether nothing is asked for.
+    /// Whether no rule is set.
     pub fn is_any(&self) -> bool {
         *self == Placement::default()
     }
 
-    /// What is wrong with it: the field, and what to say.
+    /// Validates the rules. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(&'static str, String)> {
         if self.spread.len() > ENTRIES_MAX || self.apart_from.len() > ENTRIES_MAX {
-            return Some(("placement", format!("a list of more than {ENTRIES_MAX} entries")));
+            return Some(("placement", format!("a list cannot have more than {ENTRIES_MAX} entries")));
         }
         if let Some(label) = self.spread.iter().find(|label| label.is_empty() || label.len() > LABEL_MAX) {
-            return Some(("placement.spread", format!("'{label}' cannot be the name of a label")));
+            return Some(("placement.spread", format!("'{label}' is not a valid label name")));
         }
         let wrong = self.apart_from.iter().find(|other| Other::read("self", other).is_none())?;
         Some(("placement.apart_from", format!("'{wrong}' is neither SERVICE nor APP/SERVICE")))
     }
 }
 
-/// A service, perhaps of another app of the same namespace.
+/// A reference to a service of any app in the same namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Other {
     pub app: String,
@@ -61,7 +62,7 @@ pub struct Other {
 }
 
 impl Other {
-    /// Reads `SERVICE` or `APP/SERVICE` as an app of this name writes it; `None` where it is neither.
+    /// Parses `SERVICE`, which is relative to `app`, or `APP/SERVICE`. Returns `None` for any other text.
     pub fn read(app: &str, text: &str) -> Option<Self> {
         let (app, service) = text.split_once('/').unwrap_or((app, text));
         let sound = is_dns_label(app) && is_dns_label(service);
@@ -75,7 +76,7 @@ impl std::fmt::Display for Other {
     }
 }
 
-/// Which of two copies of a task stays when a partition heals.
+/// Which of two copies of a task is kept when a partition heals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnHeal {
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_service_is_of_the_same_app_unless_it_says_so() {
+    fn a_service_reference_defaults_to_the_same_app() {
         let read = |text| Other::read("shop", text).map(|other| other.to_string());
         assert_eq!(read("db").as_deref(), Some("shop/db"));
         assert_eq!(read("bank/db").as_deref(), Some("bank/db"));
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_named() {
+    fn validation_names_the_invalid_field() {
         let placement = Placement { apart_from: vec!["db".into(), "no such".into()], ..Placement::default() };
         assert_eq!(placement.fault().unwrap().0, "placement.apart_from");
         let placement = Placement { spread: vec![String::new()], ..Placement::default() };

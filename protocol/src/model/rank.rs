@@ -1,22 +1,22 @@
-//! The order in which what waits gets room: by priority, which waiting raises a little, and then by age.
+//! The order of the queue of pending tasks: by priority, which rises slightly with waiting time, then by age.
 
 use std::cmp::{Ordering, Reverse};
 
 use serde::{Deserialize, Serialize};
 
-/// Waiting so long raises a rank by one, ms,
+/// The waiting time that raises a rank by one level, in ms.
 const AGEING_MS: u64 = 300_000;
-/// at most so often: never as far as priorities that may preempt one another lie apart.
+/// The maximum number of levels gained by waiting. It is below the priority difference that allows preemption.
 const AGED_MAX: u64 = 9;
 
-/// A place among what waits: the least goes first.
+/// A position in the queue. The smallest rank is served first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rank {
-    /// The priority, raised by the time that it waits.
+    /// The priority plus the levels gained by waiting.
     pub level: i32,
-    /// Wall clock, ms: since when it waits.
+    /// When the wait began, in ms since the Unix epoch.
     pub since: u64,
-    /// How long it ran before it had to leave its room, ms: that makes it older, and raises nothing.
+    /// How long the task ran before it was displaced, in ms. This counts as age but does not raise the level.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ran_ms: u64,
 }
@@ -26,7 +26,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Rank {
-    /// The rank of work of this priority that has waited since then.
+    /// The rank of work that has this priority and has waited since `since`.
     pub fn of(priority: i32, since: u64, now_wall: u64) -> Self {
         let aged = (now_wall.saturating_sub(since) / AGEING_MS).min(AGED_MAX);
         Self { level: priority.saturating_add(aged as i32), since, ran_ms: 0 }
@@ -51,15 +51,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn priority_goes_first_then_age_and_age_never_preempts() {
+    fn priority_comes_before_age_and_age_never_preempts() {
         let now = 10_000_000;
         let rank = |priority, minutes: u64| Rank::of(priority, now - minutes * 60_000, now);
         assert!(rank(10, 0) < rank(0, 60));
         assert!(rank(0, 2) < rank(0, 1));
-        assert!(rank(0, 11) < rank(1, 0), "two rises overtake one step");
+        assert!(rank(0, 11) < rank(1, 0), "two levels from waiting outrank one priority point");
         assert_eq!(rank(0, 160).level, 9);
         assert_eq!(Rank::of(0, now + 5, now).level, 0, "a clock that is ahead");
         let ran = Rank { ran_ms: 3_600_000, ..rank(0, 0) };
-        assert!(ran < rank(0, 4) && rank(1, 0) < ran, "what ran for an hour goes first among its like alone");
+        assert!(ran < rank(0, 4) && rank(1, 0) < ran, "run time breaks ties only within a level");
     }
 }

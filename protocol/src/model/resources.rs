@@ -1,43 +1,43 @@
-//! Resources: an open map of named dimensions. What a dimension means is the machine's affair;
-//! the market only compares and subtracts. Any other name than those below is a countable resource
-//! of a machine's own (`licence: 2`).
+//! Resources, as an open map of named dimensions.
 //!
-//! GPUs alone are asked for in one way and taken in another. A machine lists each of its own as a
-//! dimension, `gpu_milli:0: 1000`, in thousandths. A need asks for whole ones (`gpu: 2`, on one
-//! machine) or for a share of any single one (`gpu_milli: 250`). The machine *binds* what is asked to
-//! GPUs of its own when it reserves; reservations, claims and accounts carry the bound dimensions alone.
+//! The market only compares and subtracts amounts; each machine interprets them. Any name not defined here is a
+//! countable resource that a machine declares, such as `licence: 2`.
+//!
+//! GPUs are requested in one form and allocated in another. A machine lists each GPU as a dimension in thousandths,
+//! such as `gpu_milli:0: 1000`. A task requests whole GPUs on one machine (`gpu: 2`) or a share of a single GPU
+//! (`gpu_milli: 250`). The machine *binds* the request to specific GPUs when it makes a reservation. Reservations,
+//! claims and usage totals contain only bound dimensions.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Thousandths of a processor core.
+/// Thousandths of a CPU core.
 pub const CPU_MILLIS: &str = "cpu_millis";
 /// Bytes of memory.
 pub const MEMORY_BYTES: &str = "memory_bytes";
-/// Bytes of the disk that tasks write to. It is counted, and nobody is kept from writing more.
+/// Bytes of disk space for tasks. The amount is accounted but not enforced.
 pub const DISK_BYTES: &str = "disk_bytes";
-/// Every dimension that begins so is one host port: each machine has one of each, unlisted.
+/// The prefix of host port dimensions. Every machine implicitly has one unit of each port.
 pub const PORT_PREFIX: &str = "port:";
-/// Of a need: so many whole GPUs.
+/// In a request: a number of whole GPUs.
 pub const GPUS: &str = "gpu";
-/// Of a need: thousandths of one GPU, whichever it is.
+/// In a request: thousandths of any single GPU.
 pub const GPU_SHARE: &str = "gpu_milli";
-/// Every dimension that begins so is one GPU of a machine, in thousandths.
+/// The prefix of the dimensions that each represent one GPU of a machine, in thousandths.
 pub const GPU_PREFIX: &str = "gpu_milli:";
 /// A whole GPU, in thousandths.
 pub const GPU_WHOLE: u64 = 1000;
-/// The most GPUs of one machine that are looked at.
+/// The maximum number of GPUs per machine. Further GPUs are ignored.
 pub const GPUS_MAX: usize = 64;
 
-/// Amounts by dimension. A dimension that is not listed is zero, except a port, of which every
-/// machine has one.
+/// Amounts by dimension. An unlisted dimension is zero, except that every machine has one unit of each port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Resources(pub BTreeMap<String, u64>);
 
 impl Resources {
-    /// The two dimensions that every task needs.
+    /// Creates resources with the two dimensions that every task needs.
     pub fn of(cpu_millis: u64, memory_bytes: u64) -> Self {
         Self(BTreeMap::from([(CPU_MILLIS.into(), cpu_millis), (MEMORY_BYTES.into(), memory_bytes)]))
     }
@@ -57,7 +57,7 @@ impl Resources {
         self.0.insert(name.into(), amount);
     }
 
-    /// Adds `other` to this, never past the largest number.
+    /// Adds `other`, saturating on overflow.
     pub fn add(&mut self, other: &Resources) {
         for (name, amount) in &other.0 {
             let sum = self.0.entry(name.clone()).or_default();
@@ -65,7 +65,7 @@ impl Resources {
         }
     }
 
-    /// Takes `other` away; a dimension that reaches nothing disappears.
+    /// Subtracts `other` and removes the dimensions that reach zero.
     pub fn sub(&mut self, other: &Resources) {
         for (name, amount) in &other.0 {
             if let Some(left) = self.0.get_mut(name) {
@@ -77,13 +77,13 @@ impl Resources {
         }
     }
 
-    /// Of each dimension the lesser amount.
+    /// The minimum of each dimension.
     pub fn least(&self, other: &Resources) -> Resources {
         let both = self.0.iter().filter_map(|(name, amount)| Some((name.clone(), *amount.min(other.0.get(name)?))));
         Self(both.filter(|(_, amount)| *amount > 0).collect())
     }
 
-    /// Of each dimension the greater amount.
+    /// The maximum of each dimension.
     pub fn most(&self, other: &Resources) -> Resources {
         let mut most = self.clone();
         for (name, amount) in &other.0 {
@@ -93,14 +93,13 @@ impl Resources {
         most
     }
 
-    /// The first dimension in which `need` exceeds what a machine of this capacity has free when
-    /// `used` is taken; `None` where it fits.
+    /// The first dimension in which `need` exceeds this capacity minus `used`. `None` if it fits.
     pub fn lacks(&self, used: &Resources, need: &Resources) -> Option<String> {
         need.0.iter().find(|(name, amount)| self.free(used, name) < **amount).map(|(name, _)| name.clone())
     }
 
-    /// How many copies of `need` fit beside `used`, at most `most`. Where a need asks for whole GPUs and
-    /// for a share, it is at least as many as can be bound.
+    /// The number of copies of `need` that fit into this capacity minus `used`, up to `most`. For a request with both
+    /// whole GPUs and a share, the result is an upper bound.
     pub fn copies(&self, used: &Resources, need: &Resources, most: u32) -> u32 {
         let mut copies = most;
         for (name, amount) in need.0.iter().filter(|(_, amount)| **amount > 0) {
@@ -116,8 +115,8 @@ impl Resources {
         copies
     }
 
-    /// What is free of one dimension; of `gpu` the GPUs that are wholly free, of `gpu_milli` the largest
-    /// share of one.
+    /// The free amount of one dimension. For `gpu` this is the number of completely free GPUs, and for `gpu_milli` the
+    /// largest free share of one GPU.
     pub fn free(&self, used: &Resources, name: &str) -> u64 {
         let capacity = match name {
             GPUS => return self.gpus(used).filter(|(_, free)| *free >= GPU_WHOLE).count() as u64,
@@ -128,19 +127,19 @@ impl Resources {
         capacity.saturating_sub(used.get(name))
     }
 
-    /// The GPUs of a machine of this capacity by name, with the thousandths that are free beside `used`.
+    /// The GPUs in this capacity, by name, with the thousandths that `used` leaves free.
     pub fn gpus<'a>(&'a self, used: &'a Resources) -> impl Iterator<Item = (&'a str, u64)> {
         let listed = self.0.range::<str, _>((std::ops::Bound::Included(GPU_PREFIX), std::ops::Bound::Unbounded));
         let own = listed.take_while(|(name, _)| name.starts_with(GPU_PREFIX)).take(GPUS_MAX);
         own.map(|(name, all)| (name.as_str(), (*all).min(GPU_WHOLE).saturating_sub(used.get(name))))
     }
 
-    /// Whether a machine of this capacity has GPUs, or a bound need takes of one.
+    /// Whether a capacity includes GPUs, or a bound request uses one.
     pub fn has_gpus(&self) -> bool {
         self.gpus(&Resources::default()).next().is_some()
     }
 
-    /// This need without what it asks of GPUs.
+    /// This request without its unbound GPU dimensions.
     pub fn without_gpus(&self) -> Resources {
         let mut plain = self.clone();
         plain.0.retain(|name, _| name != GPUS && name != GPU_SHARE);
@@ -153,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits_is_decided_by_the_scarcest_dimension() {
+    fn the_scarcest_dimension_decides_how_many_copies_fit() {
         let capacity = Resources::of(2000, 1000);
         let need = Resources::of(100, 300);
         assert_eq!(capacity.copies(&Resources::default(), &need, 10), 3);
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_there_once_on_every_machine() {
+    fn every_machine_has_one_unit_of_each_port() {
         let capacity = Resources::of(2000, 1000);
         let mut need = Resources::of(1, 1);
         need.set(Resources::port(8080), 1);

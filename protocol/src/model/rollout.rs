@@ -1,55 +1,56 @@
-//! How a service is changed that runs: `deploy.update_config`, `deploy.rollback_config` and what Compose lacks of them.
+//! Rolling updates: the policy (`deploy.update_config`, `deploy.rollback_config` and Rialto's extensions), user
+//! commands, and progress.
 
 use serde::{Deserialize, Serialize};
 
 use super::placement::TIME_MS_MAX;
 
-/// A changed service that makes no headway for so long has failed to change, ms.
+/// The default time without progress after which a rollout fails, in ms.
 pub const PROGRESS_MS: u64 = 600_000;
-/// How long a new task is watched, ms: Swarm's own.
+/// The default time for which a new task is monitored, in ms. It equals Swarm's default.
 pub const MONITOR_MS: u64 = 5_000;
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// How a service is changed.
+/// The rolling update policy of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutPolicy {
-    /// `update_config`; `None`: one after the other, for as long as all others run.
+    /// `update_config`. If `None`, tasks are replaced one at a time while all others are running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Pace>,
-    /// `rollback_config`; `None`: as the update.
+    /// `rollback_config`. If `None`, the update settings apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<Pace>,
-    /// So many tasks are changed first, and the others when somebody says so; 0: no such pause.
+    /// The number of canary tasks. The rollout updates these first and then waits for promotion. 0 disables canaries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary: u32,
-    /// Milliseconds without headway after which it counts as failed; [`PROGRESS_MS`] where none is given.
+    /// The time without progress after which the rollout fails, in ms. Default: [`PROGRESS_MS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress_deadline_ms: Option<u64>,
 }
 
-/// One of `update_config` and `rollback_config`.
+/// The settings in `update_config` or `rollback_config`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pace {
-    /// How many tasks at once; 0: all.
+    /// The number of tasks to update at once. 0 means all.
     pub parallelism: u32,
-    /// Between one batch and the next, ms.
+    /// The delay between batches, in ms.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delay_ms: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub order: Sequence,
-    /// How long a new task is watched, ms.
+    /// The time for which a new task is monitored, in ms.
     pub monitor_ms: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure_action: FailureAction,
-    /// Millionths of the tasks that may fail while they are watched.
+    /// The share of tasks that may fail during monitoring, in parts per million.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_failure_ppm: u32,
 }
 
-/// Whether the old task ends before the new one starts.
+/// Whether the old task stops before the new one starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Sequence {
@@ -58,15 +59,15 @@ pub enum Sequence {
     StartFirst,
 }
 
-/// What becomes of a change too many of whose tasks fail.
+/// The action to take when too many tasks of a rollout fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureAction {
-    /// It stands still until somebody looks.
+    /// Pause until a user intervenes.
     #[default]
     Pause,
     Continue,
-    /// The last revision that ran well comes back.
+    /// Restore the last revision that worked.
     Rollback,
 }
 
@@ -84,19 +85,20 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Of a service whose file says nothing: what fails is started again, and the next waits until it runs.
+    /// The settings for a service without `update_config`. A failed task is restarted, and the next task waits until it
+    /// runs.
     pub fn unsaid() -> Self {
         Self { failure_action: FailureAction::Continue, ..Self::default() }
     }
 }
 
 impl RolloutPolicy {
-    /// Whether nothing is said.
+    /// Whether every option has its default value.
     pub fn is_usual(&self) -> bool {
         *self == RolloutPolicy::default()
     }
 
-    /// How it goes; `back`: to what ran before.
+    /// The settings for an update, or for a rollback if `back` is true.
     pub fn pace(&self, back: bool) -> Pace {
         let update = || self.update.clone().unwrap_or_else(Pace::unsaid);
         if !back {
@@ -104,7 +106,7 @@ impl RolloutPolicy {
         }
         let mut pace = self.rollback.clone().unwrap_or_else(update);
         if pace.failure_action == FailureAction::Rollback {
-            // There is nothing behind it to go back to.
+            // A rollback cannot itself be rolled back.
             pace.failure_action = FailureAction::Pause;
         }
         pace
@@ -114,33 +116,36 @@ impl RolloutPolicy {
         self.progress_deadline_ms.unwrap_or(PROGRESS_MS)
     }
 
-    /// What is wrong with it.
+    /// Returns an error message if the policy is invalid.
     pub fn fault(&self) -> Option<String> {
         let paces = [&self.update, &self.rollback];
         let times = paces.iter().filter_map(|pace| pace.as_ref()).flat_map(|pace| [pace.delay_ms, pace.monitor_ms]);
-        times.chain(self.progress_deadline_ms).any(|ms| ms > TIME_MS_MAX).then(|| "more than thirty days".into())
+        times
+            .chain(self.progress_deadline_ms)
+            .any(|ms| ms > TIME_MS_MAX)
+            .then(|| "the duration cannot exceed 30 days".into())
     }
 }
 
-/// What a person said of a rollout: it holds for the revision that it names.
+/// A command for a rollout. It applies only to the revision that it names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutOrder {
-    /// [`crate::model::ServiceSpec::revision`] that is being brought about.
+    /// The [`crate::model::ServiceSpec::revision`] that is being rolled out.
     pub revision: u64,
     pub word: OrderWord,
 }
 
-/// What to do about a rollout.
+/// A command that controls a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OrderWord {
-    /// It stands still.
+    /// Pause the rollout.
     Pause,
-    /// It goes on, whatever has failed so far.
+    /// Continue, ignoring the failures so far.
     Resume,
-    /// It goes on, beyond its canaries.
+    /// Continue past the canaries.
     Promote,
-    /// It is a way back to what ran before.
+    /// Marks the rollout as a rollback to the previous revision.
     Back,
 }
 
@@ -155,19 +160,19 @@ impl OrderWord {
     }
 }
 
-/// How a rollout stands.
+/// The phase of a rollout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     #[default]
     Going,
-    /// Its canaries run, and somebody is to say that the others follow.
+    /// The canaries are running, and the rollout waits for promotion.
     Canary,
-    /// Somebody has stopped it.
+    /// A user paused the rollout.
     Paused,
-    /// Too many of its tasks failed, or it made no headway: somebody is to look.
+    /// Too many tasks failed or the progress deadline passed. A user must intervene.
     Failed,
-    /// Too many failed, and what was before is brought back.
+    /// Too many tasks failed, and the previous revision is being restored.
     Reverting,
     Done,
 }
@@ -185,28 +190,29 @@ impl Phase {
     }
 }
 
-/// One service's rollout: carried by the stewardship record, from steward to steward.
+/// The progress of one service's rollout. It is stored in the stewardship record, so that a new steward can continue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The revision that most tasks had when it began; what a rollback brings back.
+    /// The revision that most tasks had at the start. A rollback restores it.
     pub from: u64,
     pub to: u64,
     pub phase: Phase,
-    /// When it began, by the clocks of the most, wall clock, ms; 0: not known.
+    /// The start time according to the majority of clocks, in ms since the Unix epoch. 0 if unknown.
     #[serde(default)]
     pub began: u64,
-    /// It brings back what was before.
+    /// Whether this rollout is a rollback.
     #[serde(default)]
     pub back: bool,
-    /// By which word it goes on beyond its canaries, or whatever has failed: a pause takes nothing of that back.
+    /// The command that let the rollout continue past its canaries or failures. A later pause does not revoke it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub word: Option<OrderWord>,
-    /// Slots that the new revision holds, of how many; and in how many it failed while it was watched.
+    /// The number of slots on the new revision, out of `total`. `failed` counts the slots where it failed during
+    /// monitoring.
     pub updated: u32,
     pub total: u32,
     pub failed: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Rises with each step: of what two stewards wrote the higher is the later.
+    /// Increases with each step. If two stewards wrote progress, the higher value is the newer one.
     pub turn: u64,
 }

@@ -1,5 +1,5 @@
-//! Secrets as the ledger holds them: sealed. Every admitted peer can open them, nobody else can, and the brain does not:
-//! it hands bytes around that mean nothing to it.
+//! Secrets as the ledger stores them: encrypted ("sealed"). Only admitted peers can decrypt them. The brain treats the
+//! ciphertext as opaque bytes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,29 +9,31 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{KeyId, PeerId};
 use crate::model::volume::{SECRET_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
 
-/// The most bytes of a sealed secret,
+/// The maximum size of an encrypted secret, in bytes.
 const SEALED_BYTES_MAX: usize = SECRET_BYTES_MAX + 256;
-/// and of a sealed key.
+/// The maximum size of an encrypted key, in bytes.
 const KEY_BYTES_MAX: usize = 256;
-/// To so many one peer seals a key: more would not fit into its record. The next who can open it seals it to the rest.
+/// The maximum number of recipients for which one peer encrypts a key, limited by the record size. The next peer that
+/// holds the key serves the rest.
 pub const SEALED_TO_MAX: usize = 1_500;
 
-/// The value of a `secret` record; its key is the name. Of several the one with the latest stamp counts, then that
-/// under the later key, then that of the higher owner.
+/// The value of a `secret` record. Its key is the secret's name.
+///
+/// Among several records for one name, the latest timestamp wins, then the newer key, then the higher owner ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     pub name: String,
-    /// Wall clock when a person set or removed it, ms; sealing it anew under another key changes nothing of that.
+    /// When a user set or removed the secret, in ms since the Unix epoch. Re-encryption does not change it.
     pub at: u64,
-    /// The key that it is sealed under.
+    /// The key that encrypts the secret.
     pub key: KeyId,
-    /// `None`: it was removed.
+    /// The ciphertext. `None` if the secret was removed.
     #[serde(with = "serde_bytes")]
     pub sealed: Option<Vec<u8>>,
 }
 
 impl Secret {
-    /// What is wrong with it, whoever tells of it.
+    /// Returns an error message if the record is invalid. Records from every peer are checked.
     pub fn fault(&self) -> Option<String> {
         let is_long = self.sealed.as_ref().is_some_and(|sealed| sealed.len() > SEALED_BYTES_MAX);
         let too_long = is_long.then(|| "the secret is too long".into());
@@ -39,72 +41,73 @@ impl Secret {
     }
 }
 
-/// The value of a `seal` record: a key, sealed to each of these peers. Its own key is the key's id.
+/// The value of a `seal` record: a key, encrypted separately for each listed peer. The record's key is the key's ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
     pub key: KeyId,
-    /// Wall clock when the key was made, ms: of several keys the latest is the one to seal under, then the highest.
+    /// When the key was created, in ms since the Unix epoch. The newest key is the current one; ties go to the highest
+    /// ID.
     pub at: u64,
     pub sealed: BTreeMap<PeerId, Sealed>,
 }
 
 impl Seal {
-    /// What is wrong with it, whoever tells of it.
+    /// Returns an error message if the record is invalid. Records from every peer are checked.
     pub fn fault(&self) -> Option<String> {
         let is_long = self.sealed.values().any(|sealed| sealed.0.len() > KEY_BYTES_MAX);
-        let too_long = is_long.then(|| "a sealed key is too long".into());
+        let too_long = is_long.then(|| "an encrypted key is too long".into());
         too_long.or_else(|| stamp_fault(self.at))
     }
 }
 
 fn stamp_fault(at: u64) -> Option<String> {
-    (at > STAMP_MS_MAX).then(|| "it is of a time later than any clock can say".into())
+    (at > STAMP_MS_MAX).then(|| "the timestamp is out of range".into())
 }
 
-/// A key as only one peer can open it.
+/// A key that is encrypted for one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Sealed(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
-/// What somebody who can open keys is to do for the others. Each field by itself; nothing: nothing is to be done.
+/// The key maintenance that a peer must perform for the cluster. The fields are independent of each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Duty {
-    /// A new key is to be made, sealed to all of these, and all secrets are to be sealed anew under it: a peer that has
-    /// departed can open the last one, or there is none and somebody has set a secret.
+    /// Create a new key, encrypt it for these peers, and re-encrypt all secrets with it. This is needed when a departed
+    /// peer knows the current key, or when the first secret is set.
     pub new_key: Option<Vec<PeerId>>,
-    /// The key that counts is to be sealed to these, too: they were admitted after it was made.
+    /// Also encrypt the current key for these peers, which were admitted after it was created.
     pub newcomers: Vec<PeerId>,
-    /// Secrets that lie under another key than the one that counts.
+    /// Secrets that must be re-encrypted with the current key.
     pub stale: Vec<Secret>,
 }
 
 impl Duty {
-    /// Whether nothing is to be done.
+    /// Whether there is nothing to do.
     pub fn is_none(&self) -> bool {
         *self == Duty::default()
     }
 }
 
-/// The names of secrets that open registries begin so, as no app's secret does.
+/// The name prefix of registry credentials. No app secret can have it.
 const LOGIN: &str = "@registry/";
-/// The most bytes of a registry's name.
+/// The maximum length of a registry name, in bytes.
 const REGISTRY_BYTES_MAX: usize = 255;
 
-/// Docker's own registry, as its images are named, and what else it is called.
+/// The name of Docker Hub in image references. Its aliases follow.
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_TOO: [&str; 3] = ["index.docker.io", "registry-1.docker.io", "registry.hub.docker.com"];
 
-/// The secret that opens a registry, `HOST[:PORT]`.
+/// The name of the secret that holds the credentials for a registry (`HOST[:PORT]`).
 pub fn login_name(registry: &str) -> String {
     format!("{LOGIN}{}", registry_asked(registry))
 }
 
-/// The name of a registry under which it is asked: of several names for one the one that images have.
+/// The canonical name of a registry, which is the one used in image references.
 pub fn registry_asked(registry: &str) -> &str {
     if DOCKER_HUB_TOO.contains(&registry) { DOCKER_HUB } else { registry }
 }
 
-/// Why nobody can log in at a registry for a whole cluster; `None`: somebody can.
+/// Returns an error message if the registry cannot have cluster-wide credentials.
 pub fn login_fault(registry: &str) -> Option<String> {
     let host = match registry.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((inside, _)) => inside,
@@ -113,17 +116,21 @@ pub fn login_fault(registry: &str) -> Option<String> {
     let is_loopback = host == "localhost"
         || host.ends_with(".localhost")
         || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback());
-    let message =
-        || format!("{registry} is another registry on each machine: what one has for its own users no other may");
+    let message = || {
+        format!(
+            "{registry} is a loopback address, which is a different registry on each machine, so it cannot have a \
+             cluster-wide login"
+        )
+    };
     registry_fault(registry).or_else(|| is_loopback.then(message))
 }
 
-/// The registry that a secret opens, if that is what it is for.
+/// The registry whose credentials this secret holds, if any.
 pub fn registry_of(name: &str) -> Option<&str> {
     name.strip_prefix(LOGIN)
 }
 
-/// What is wrong with a secret's name.
+/// Returns an error message if `name` is not a valid secret name.
 pub fn name_fault(name: &str) -> Option<String> {
     match registry_of(name) {
         Some(registry) => registry_fault(registry),
@@ -131,12 +138,12 @@ pub fn name_fault(name: &str) -> Option<String> {
     }
 }
 
-/// What is wrong with a registry's name; `None`: nothing.
+/// Returns an error message if `registry` is not a valid registry name.
 pub fn registry_fault(registry: &str) -> Option<String> {
     let is_known = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || ".-:[]".contains(c);
     let is_one = !registry.is_empty() && registry.len() <= REGISTRY_BYTES_MAX && registry.chars().all(is_known);
     (!is_one)
-        .then(|| format!("'{}' is no registry: write HOST or HOST:PORT", registry.chars().take(99).collect::<String>()))
+        .then(|| format!("invalid registry '{}': use HOST or HOST:PORT", registry.chars().take(99).collect::<String>()))
 }
 
 #[cfg(test)]
@@ -144,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_have_secrets_that_no_app_can_name() {
+    fn apps_cannot_name_registry_credentials() {
         assert_eq!(registry_of(&login_name("r.example:5000")), Some("r.example:5000"));
         assert!(whole_name_fault(&login_name("r.example")).is_some());
         for (name, is_one) in [
@@ -161,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_for_the_registry_that_is_asked_and_for_every_machine() {
+    fn a_login_uses_the_canonical_registry_name_and_rejects_loopback() {
         for name in ["docker.io", "index.docker.io", "registry-1.docker.io"] {
             assert_eq!(login_name(name), "@registry/docker.io");
         }
@@ -186,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_honest_peer_writes_is_not_believed() {
+    fn invalid_secret_records_are_rejected() {
         let secret =
             |name: &str, at, bytes| Secret { name: name.into(), at, key: KeyId([1; 16]), sealed: Some(vec![0; bytes]) };
         for (secret, is_sound) in [

@@ -1,16 +1,16 @@
-//! What must not happen twice: a service of which no two tasks ever run at once, and runs of a schedule that happen once.
+//! At-most-once guarantees: strict singleton services and exactly-once scheduled runs.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Mode, Restart, Sequence, ServiceSpec};
 
-/// What a task must have of the lock group before it starts.
+/// The guarantee that a task must obtain from the lock group before it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Guard {
-    /// A lease in its service's name, for as long as it runs.
+    /// A lease on the service's name, held while the task runs.
     Lease,
-    /// Its run's name, once and for all.
+    /// A permanent, exclusive claim on the run's name.
     Once,
 }
 
@@ -18,15 +18,15 @@ pub enum Guard {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Singleton {
-    /// As many run as are wanted; while the network is split perhaps more.
+    /// No guarantee. Extra copies may run during a network partition.
     #[default]
     No,
-    /// Never two at once, and none where the lock group cannot be asked.
+    /// At most one task runs at a time. None runs while the lock group is unreachable.
     Strict,
 }
 
 impl ServiceSpec {
-    /// What its tasks must have before they start.
+    /// The guarantee that the service's tasks must obtain before they start.
     pub fn guard(&self) -> Option<Guard> {
         let once = || self.schedule.as_ref().is_some_and(|schedule| schedule.exactly_once);
         match self.singleton {
@@ -35,39 +35,37 @@ impl ServiceSpec {
         }
     }
 
-    /// What does not go with being a singleton, or with running once: the field, and what to say. What edits that were
-    /// made at the same time add up to may still be so: then one runs, and the others wait.
+    /// Finds an option that conflicts with `singleton` or `exactly_once`. Returns the field and an error message.
+    ///
+    /// Concurrent edits can still merge into such a combination. In that case one task runs and the others wait.
     pub fn guard_fault(&self) -> Option<(&'static str, String)> {
         let wrong = |field, message: &str| Some((field, message.to_string()));
         match self.guard()? {
             Guard::Lease => {
                 if self.replicas > 1 {
-                    let message = format!("a strict singleton is one task, and {} are asked for", self.replicas);
+                    let message = format!("a strict singleton can have only one replica, not {}", self.replicas);
                     return Some(("replicas", message));
                 }
                 if self.mode == Mode::Global {
-                    return wrong("singleton", "a service on each machine is no singleton");
+                    return wrong("singleton", "a global service cannot be a singleton");
                 }
                 if self.gang {
-                    return wrong("gang", "a strict singleton is one task, and starts with no other");
+                    return wrong("gang", "a strict singleton cannot be a gang");
                 }
                 let paces = [&self.rollout.update, &self.rollout.rollback];
                 if paces.into_iter().flatten().any(|pace| pace.order == Sequence::StartFirst) {
-                    let message =
-                        "start-first runs two at once, which a strict singleton never does: write order: stop-first";
+                    let message = "a strict singleton cannot use start-first, which runs two tasks at once: set order: \
+                             stop-first";
                     return wrong("rollout", message);
                 }
                 if self.schedule.as_ref().is_some_and(|schedule| schedule.exactly_once) {
-                    let message =
-                        "exactly_once and a strict singleton do not go together: overlap: forbid keeps runs apart";
+                    let message = "a strict singleton cannot use exactly_once: use overlap: forbid to keep runs from \
+                             overlapping";
                     return wrong("schedule", message);
                 }
             }
             Guard::Once if self.restart == Restart::OnFailure || self.batch.retries.is_some() => {
-                return wrong(
-                    "schedule",
-                    "what runs exactly once is not tried again: leave out retries, and write restart: no",
-                );
+                return wrong("schedule", "an exactly_once run cannot be retried: remove retries and set restart: no");
             }
             Guard::Once => {}
         }
@@ -81,7 +79,7 @@ mod tests {
     use crate::model::{Pace, Schedule};
 
     #[test]
-    fn what_does_not_go_together_is_said() {
+    fn conflicting_options_are_reported() {
         let strict = || ServiceSpec { replicas: 1, singleton: Singleton::Strict, ..ServiceSpec::default() };
         let once = || ServiceSpec {
             schedule: Some(Schedule { cron: "@daily".into(), exactly_once: true, ..Schedule::default() }),
@@ -96,12 +94,12 @@ mod tests {
             (once(), None),
             (ServiceSpec { replicas: 2, ..ServiceSpec::default() }, None),
             (ServiceSpec { replicas: 0, ..strict() }, None),
-            (ServiceSpec { replicas: 2, ..strict() }, Some("one task, and 2 are asked for")),
-            (ServiceSpec { mode: Mode::Global, ..strict() }, Some("no singleton")),
-            (ServiceSpec { gang: true, ..strict() }, Some("starts with no other")),
-            (starts_first, Some("write order: stop-first")),
-            (ServiceSpec { singleton: Singleton::Strict, ..once() }, Some("do not go together")),
-            (ServiceSpec { restart: Restart::OnFailure, ..once() }, Some("is not tried again")),
+            (ServiceSpec { replicas: 2, ..strict() }, Some("only one replica, not 2")),
+            (ServiceSpec { mode: Mode::Global, ..strict() }, Some("cannot be a singleton")),
+            (ServiceSpec { gang: true, ..strict() }, Some("cannot be a gang")),
+            (starts_first, Some("set order: stop-first")),
+            (ServiceSpec { singleton: Singleton::Strict, ..once() }, Some("cannot use exactly_once")),
+            (ServiceSpec { restart: Restart::OnFailure, ..once() }, Some("cannot be retried")),
         ] {
             let found = spec.guard_fault().map(|(_, message)| message);
             match said {

@@ -1,4 +1,4 @@
-//! What runs: a claim, and what an executor is told to run.
+//! Claims, the task specifications that executors run, and the outcomes of finished tasks.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,8 +12,9 @@ use super::resources::Resources;
 use super::singleton::Guard;
 use crate::base::ids::{BidId, ClaimId, PeerId, TaskId, VolumeId};
 
-/// How a claim fares. A claim ends, and its room is free, only when its container is gone.
-/// "Lost" is a conclusion of others, never a state.
+/// The state of a claim. A claim ends, and releases its resources, only when its container is gone.
+///
+/// "Lost" is not a state. Other peers infer it when the claim's machine is down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClaimState {
@@ -30,12 +31,12 @@ pub enum ClaimState {
 }
 
 impl ClaimState {
-    /// Whether the container is gone for good.
+    /// Whether the container is permanently gone.
     pub fn has_ended(self) -> bool {
         self >= ClaimState::Exited
     }
 
-    /// The word that people read.
+    /// The state as shown to users.
     pub fn word(self) -> &'static str {
         match self {
             ClaimState::Accepted => "accepted",
@@ -60,156 +61,159 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub struct PortBinding {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The port on the machine's address; of every machine's, where it is `ingress`.
+    /// The host port. An `ingress` port is open on every machine.
     pub host: u16,
-    /// It listens on every machine, and not on this task's alone.
+    /// Whether the port is published on every machine, not only on the task's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ingress: bool,
-    /// The number in the app file, 0 where the file named none.
+    /// The container port from the app file, or 0 if the file has none.
     pub container: u16,
     /// `tcp` or `udp`.
     pub protocol: String,
 }
 
-/// The value of a `claim` record: a machine's durable promise to run one task, and how it fares.
-/// Only the machine writes it.
+/// The value of a `claim` record: a machine's durable commitment to run one task, and the task's status. Only that
+/// machine writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     pub id: ClaimId,
     pub task: TaskId,
-    /// 1 + the highest attempt in any claim of the task, as the steward saw it.
+    /// One more than the highest attempt that the steward had seen for the task.
     pub attempt: u32,
-    /// Of a run at its time, or that was asked for: how many tasks it has, whatever its service has by now; else 0.
+    /// For a scheduled or requested run, the number of tasks in that run, even if the service has changed since.
+    /// Otherwise 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub of: u32,
-    /// The bid that became this claim: an award that is sent again finds it.
+    /// The bid that became this claim. It lets the machine recognize a retransmitted award.
     pub bid: BidId,
-    /// [`crate::model::ServiceSpec::revision`] of what runs.
+    /// The [`crate::model::ServiceSpec::revision`] that the task runs.
     pub revision: u64,
     pub state: ClaimState,
-    /// The room that is taken until the claim has ended.
+    /// The resources that are allocated until the claim ends.
     pub need: Resources,
-    /// Of its service when it was awarded: work of a priority of ten more may take its room.
+    /// The service's priority at the time of the award. Work with a priority at least ten higher may preempt the claim.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
-    /// Claims of this machine whose room it takes over: it starts when they are gone.
+    /// Claims on this machine whose resources this one takes over. It starts after they have ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub takes_over: Vec<ClaimId>,
-    /// It is one of a gang, and starts when it is told that all the others are accepted.
+    /// Whether the task belongs to a gang. It then starts only when the steward reports that all members are accepted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gang: bool,
     #[serde(default)]
     pub ports: Vec<PortBinding>,
-    /// The task's own; `None`: it uses its machine's network.
+    /// The task's IP address. `None` if it uses the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
     /// The image's manifest digest, once it is known.
     #[serde(default)]
     pub image_digest: Option<String>,
-    /// Of a running task: what its check says.
+    /// The health status of a running task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub health: Health,
-    /// Wall clock, ms: not to be started before.
+    /// The earliest start time, in ms since the Unix epoch.
     #[serde(default)]
     pub not_before: Option<u64>,
-    /// What its task had of the lock group when it was started: the token of that. It may have run.
+    /// The fencing token that the lock group issued for the task's start. If it is set, the task may have run.
     #[serde(default)]
     pub fence: Option<u64>,
-    /// Wall clock of the owner, ms, at `accepted`. It never changes, and decides between duplicates.
+    /// When the owner accepted the claim, in ms since the Unix epoch. It never changes and breaks ties between
+    /// duplicates.
     pub accepted_at: u64,
-    /// Wall clock of the owner, ms.
+    /// By the owner's clock, in ms since the Unix epoch.
     #[serde(default)]
     pub started_at: Option<u64>,
-    /// Wall clock of the owner, ms.
+    /// By the owner's clock, in ms since the Unix epoch.
     #[serde(default)]
     pub ended_at: Option<u64>,
-    /// The exit code; 128 + n where signal n ended the task.
+    /// The exit code, or 128 + n if signal n ended the task.
     #[serde(default)]
     pub exit_code: Option<i32>,
     #[serde(default)]
     pub oom_killed: bool,
-    /// Why it failed or was stopped, for people.
+    /// A message for users that explains why the task failed or was stopped.
     #[serde(default)]
     pub reason: Option<String>,
 }
 
-/// What an executor is told to run. It stays on the machine: neither claims nor gossip carry it.
+/// The specification from which an executor runs a task. It stays on the machine and is not part of claims or gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     pub task: TaskId,
     pub attempt: u32,
     pub image: String,
-    /// The manifest that is to run, whatever the name means on this machine.
+    /// The manifest to run, regardless of what the image name resolves to on this machine.
     #[serde(default)]
     pub image_digest: Option<String>,
-    /// Machines that have the image, best first; empty for `host`.
+    /// Machines that have the image, best first. Empty for `host`.
     #[serde(default)]
     pub image_at: Vec<PeerId>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub pull: PullPolicy,
     #[serde(default)]
     pub command: Vec<String>,
-    /// Complete, `PORT` and the `RIALTO_…` variables included.
+    /// The complete environment, including `PORT` and the `RIALTO_…` variables.
     #[serde(default)]
     pub environment: BTreeMap<String, String>,
     #[serde(default)]
     pub limits: Resources,
-    /// How its container is made, where it is not as every other.
+    /// Container options.
     #[serde(default, skip_serializing_if = "Container::is_usual")]
     pub container: Container,
-    /// Milliseconds between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL, in ms.
     pub grace_ms: u64,
-    /// It ends when its machine has heard no other for so long, ms.
+    /// Stops the task when its machine has had no contact with any other for this long, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_when_isolated_ms: Option<u64>,
-    /// Of a network of its own; `None`: it uses its machine's.
+    /// The address in the task's own network namespace. `None` if it uses the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
-    /// Before it is stopped nobody is sent to it for so long, ms.
+    /// The time between removing the task from load balancing and stopping it, in ms.
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain_ms: u64,
-    /// The named volumes of its mounts, by their names in the cluster: this machine's own.
+    /// The local IDs of the named volumes that the task mounts, by cluster-wide name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, VolumeId>,
-    /// What its claim takes of the machine's devices: GPUs by number, and things that are counted.
+    /// The devices that the claim allocates: GPUs by index, and countable resources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub takes: BTreeMap<String, u64>,
-    /// TCP ports: without a check it is sent to when it listens there, as its machine sees it.
+    /// TCP ports for readiness. A task without a health check receives traffic once its machine sees it listening on
+    /// them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub listens: Vec<u16>,
-    /// It ends when it has run for so long, ms.
+    /// The maximum run time, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
-    /// What it must have of the lock group before it starts.
+    /// The guarantee that the task must obtain from the lock group before it starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<Guard>,
 }
 
-/// How a task finished: kept in the document, so that finished work is never run again.
+/// The result of a finished task. It is stored in the document, so that finished work never runs again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub slot: String,
-    /// Of the service when it ran: a changed service runs again.
+    /// The revision that ran. A new revision of the service runs again.
     pub revision: u64,
     pub attempt: u32,
-    /// `None`: it never ran, or its machine was lost.
+    /// `None` if the task never ran or its machine was lost.
     pub exit_code: Option<i32>,
-    /// Its machine was lost while it may have run.
+    /// Whether the machine was lost while the task may have been running.
     #[serde(default)]
     pub lost: bool,
     #[serde(default)]
     pub reason: Option<String>,
-    /// Wall clock of the machine, ms.
+    /// By the machine's clock, in ms since the Unix epoch.
     #[serde(default)]
     pub ended_at: Option<u64>,
-    /// The machine that ran it.
+    /// The machine that ran the task.
     #[serde(default)]
     pub machine: Option<PeerId>,
 }
 
 impl Outcome {
-    /// Of two that several stewards noted of one slot the greater counts: the later attempt, and of one attempt what
-    /// everybody chooses alike.
+    /// The sort key for outcomes that several stewards recorded for one slot. The greatest wins: the later attempt,
+    /// then deterministic tie-breakers.
     pub fn order(&self) -> impl Ord + '_ {
         let is_good = self.exit_code == Some(0);
         (self.attempt, self.revision, !self.lost, is_good, self.ended_at, self.machine, self.exit_code, &self.reason)

@@ -1,21 +1,22 @@
-//! What lies in a container beside its image: volumes, folders of the machine, and files that come with the app.
+//! Container mounts (volumes, bind mounts, configs and secrets) and the ledger records for volumes.
 //!
-//! A named volume lies on one machine, and its tasks run there and nowhere else. Its name is the cluster's:
-//! `shop/pgdata` is the app's own, `pgdata` one that apps share.
+//! A named volume is stored on one machine, and tasks that use it run only there. Volume names are cluster-wide:
+//! `shop/pgdata` belongs to the app `shop`, and `pgdata` is shared between apps.
 
 use serde::{Deserialize, Serialize};
 
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
 use crate::base::ids::{AppId, PeerId, VolumeId};
 
-/// The longest name of a volume, a config or a secret, without its app's, bytes.
+/// The maximum length of a volume, config or secret name without its app prefix, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;
-/// The longest config, bytes of text: it travels with its service.
+/// The maximum size of a config, in bytes. A config is stored inside its service's specification.
 pub const CONFIG_BYTES_MAX: usize = 64 << 10;
-/// The longest secret, bytes.
+/// The maximum size of a secret, in bytes.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 
-/// The latest stamp of a record of a volume or a secret, wall clock in ms, in the year 10889: sums of it do not overflow.
+/// The maximum timestamp in a volume or secret record, in ms. It falls in the year 10889 and keeps sums from
+/// overflowing.
 pub const STAMP_MS_MAX: u64 = 1 << 48;
 
 /// The mounts of a service's containers.
@@ -31,18 +32,18 @@ pub struct Mounts {
     pub files: Vec<FileMount>,
 }
 
-/// A name, and whose it is.
+/// The name of a volume, config or secret, with its scope.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Named {
-    /// The app's own: `APP/NAME` in the cluster.
+    /// Private to the app. Its cluster-wide name is `APP/NAME`.
     Own(String),
-    /// One that apps share. `external`: it has to be there before.
+    /// Shared between apps. If `external` is true, it must already exist.
     Shared { name: String, external: bool },
 }
 
 impl Named {
-    /// What the cluster calls it.
+    /// The cluster-wide name.
     pub fn of(&self, app: &str) -> String {
         match self {
             Named::Own(name) => format!("{app}/{name}"),
@@ -50,7 +51,7 @@ impl Named {
         }
     }
 
-    /// Whether it has to be there before.
+    /// Whether it must already exist.
     pub fn is_external(&self) -> bool {
         matches!(self, Named::Shared { external: true, .. })
     }
@@ -62,60 +63,60 @@ impl Named {
     }
 }
 
-/// A volume in a container.
+/// A volume mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMount {
-    /// Absolute, in the container.
+    /// The absolute path in the container.
     pub path: String,
-    /// `None`: it ends with the task.
+    /// `None` for an anonymous volume, which is removed with the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Named>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
-    /// It begins empty, whatever the image has at the path.
+    /// Starts the volume empty, without copying the image's files at that path.
     #[serde(default, skip_serializing_if = "is_default")]
     pub no_copy: bool,
 }
 
-/// A folder or file of the machine in a container: only where the machine allows it.
+/// A bind mount of a host directory or file. The machine must allow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
-    /// Absolute, on the machine.
+    /// The absolute path on the host.
     pub host: String,
-    /// Absolute, in the container.
+    /// The absolute path in the container.
     pub path: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
-    /// A folder is made where there is nothing.
+    /// Creates the host directory if it does not exist.
     #[serde(default, skip_serializing_if = "is_default")]
     pub create: bool,
 }
 
-/// A file of the app's in a container, read-only.
+/// A config or secret that is mounted as a read-only file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileMount {
-    /// Absolute, in the container.
+    /// The absolute path in the container.
     pub path: String,
     pub content: Content,
     #[serde(default, skip_serializing_if = "is_default")]
     pub uid: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub gid: u32,
-    /// Permissions.
+    /// The permission bits.
     pub mode: u32,
 }
 
-/// What a file holds.
+/// The source of a mounted file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Content {
-    /// A config.
+    /// The text of a config.
     Text(String),
-    /// A config in a file that the client reads, beside the app file; never sent.
+    /// A config file, relative to the app file. The client reads it; this variant is never sent.
     File(String),
-    /// A config in a variable that the client reads; never sent.
+    /// A config in an environment variable. The client reads it; this variant is never sent.
     Variable(String),
-    /// A secret or config that is kept sealed: whoever runs the task opens it.
+    /// An encrypted secret or config. The machine that runs the task decrypts it.
     Sealed(Named),
 }
 
@@ -124,33 +125,33 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Mounts {
-    /// Whether there are none.
+    /// Whether there are no mounts.
     pub fn is_none(&self) -> bool {
         *self == Mounts::default()
     }
 
-    /// The named volumes of a service of this app, as the cluster calls them, and whether each has to be there before.
+    /// The cluster-wide names of the named volumes, each with whether it must already exist.
     pub fn names<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = (String, bool)> + 'a {
         let named = self.volumes.iter().filter_map(|volume| volume.name.as_ref());
         named.map(|name| (name.of(&app.name), name.is_external()))
     }
 
-    /// Whether a volume has a name.
+    /// Whether any volume is named.
     pub fn has_named(&self) -> bool {
         self.volumes.iter().any(|volume| volume.name.is_some())
     }
 
-    /// What a machine must allow, in the words of its setting `allow`.
+    /// The permissions that a machine must grant, in the syntax of its `allow` setting.
     pub fn asks(&self) -> impl Iterator<Item = String> {
         let word = |bind: &Bind| format!("bind={}{}", bind.host, if bind.read_only { ":ro" } else { "" });
         self.binds.iter().map(word)
     }
 
-    /// What is wrong with them: the field, and what to say.
+    /// Validates the mounts. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(String, String)> {
         let fault = |field: &str, message: String| Some((field.to_string(), message));
         if [self.volumes.len(), self.binds.len(), self.files.len()].into_iter().any(|length| length > OPTIONS_MAX) {
-            return fault("volumes", format!("a list of more than {OPTIONS_MAX} entries"));
+            return fault("volumes", format!("a list cannot have more than {OPTIONS_MAX} entries"));
         }
         let volumes = self.volumes.iter().map(|volume| ("volumes", &volume.path));
         let binds = self.binds.iter().flat_map(|bind| [("volumes", &bind.host), ("volumes", &bind.path)]);
@@ -162,7 +163,7 @@ impl Mounts {
         }
         let mounted = self.volumes.iter().map(|volume| &volume.path).chain(self.binds.iter().map(|bind| &bind.path));
         if mounted.into_iter().any(|path| path.trim_matches('/').is_empty()) {
-            return fault("volumes", "nothing can be mounted over the whole container".into());
+            return fault("volumes", "cannot mount over the container's root directory".into());
         }
         for name in self.volumes.iter().filter_map(|volume| volume.name.as_ref()) {
             if let Some(message) = name_fault(name.name()) {
@@ -172,14 +173,14 @@ impl Mounts {
         for file in &self.files {
             let wrong = match &file.content {
                 Content::Text(text) if text.len() > CONFIG_BYTES_MAX => {
-                    Some(format!("a config of more than {} KiB", CONFIG_BYTES_MAX >> 10))
+                    Some(format!("a config cannot exceed {} KiB", CONFIG_BYTES_MAX >> 10))
                 }
                 Content::Text(_) => None,
-                Content::File(name) => Some(format!("the file {name} was not sent along")),
-                Content::Variable(name) => Some(format!("the variable {name} was not sent along")),
+                Content::File(name) => Some(format!("the client did not send the contents of file {name}")),
+                Content::Variable(name) => Some(format!("the client did not send the value of variable {name}")),
                 Content::Sealed(name) => name_fault(name.name()),
             };
-            if let Some(message) = wrong.or_else(|| (file.mode > 0o7777).then(|| "no such mode".into())) {
+            if let Some(message) = wrong.or_else(|| (file.mode > 0o7777).then(|| "invalid file mode".into())) {
                 return fault("secrets", message);
             }
         }
@@ -187,56 +188,58 @@ impl Mounts {
     }
 }
 
-/// Why a name can be none of a volume, config or secret; none where it can.
+/// Returns an error message if `name` is not a valid name for a volume, config or secret.
 pub fn name_fault(name: &str) -> Option<String> {
     let sound = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     let begins = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let is_one = begins && name.len() <= NAME_BYTES_MAX && name.chars().all(sound);
     let shown: String = name.chars().take(NAME_BYTES_MAX).collect();
     let most = NAME_BYTES_MAX.min(VALUE_BYTES_MAX);
-    (!is_one).then(|| format!("'{shown}' is no name: at most {most} letters, digits, dots, hyphens and underscores"))
+    (!is_one)
+        .then(|| format!("invalid name '{shown}': use at most {most} letters, digits, dots, hyphens and underscores"))
 }
 
-/// Why a name as the cluster calls it, `NAME` or `APP/NAME`, can be none; none where it can.
+/// Returns an error message if `name` is not a valid cluster-wide name, `NAME` or `APP/NAME`.
 pub fn whole_name_fault(name: &str) -> Option<String> {
     let parts: Vec<&str> = name.splitn(2, '/').collect();
     match parts[..] {
         [app, name] if super::app::is_dns_label(app) => name_fault(name),
         [name] => name_fault(name),
-        _ => Some(format!("'{}' is no name: write NAME or APP/NAME", name.chars().take(99).collect::<String>())),
+        _ => Some(format!("invalid name '{}': use NAME or APP/NAME", name.chars().take(99).collect::<String>())),
     }
 }
 
-/// The value of a `volume` record; its owner is the machine that holds the volume, its key the volume's id.
+/// The value of a `volume` record. Its owner is the machine that stores the volume, and its key is the volume's ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub id: VolumeId,
-    /// As the cluster calls it.
+    /// The cluster-wide name.
     pub name: String,
-    /// Wall clock of its machine, ms. Of two that were made under one name while the cluster was split the older
-    /// counts, then that of the lower owner: facts that never change.
+    /// The creation time by the machine's clock, in ms since the Unix epoch. If a partition produced two volumes with
+    /// one name, the older wins, then the one with the lower owner ID. Neither value ever changes.
     pub made_at: u64,
-    /// It counts no more: somebody has released it, or another of its name counts. Its data lies where it lay.
+    /// Whether the volume is out of use, because a user released it or another volume won its name. Its data stays on
+    /// disk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub given_up: bool,
 }
 
 impl Volume {
-    /// What is wrong with one that somebody else tells of.
+    /// Returns an error message if a record from another peer is invalid.
     pub fn fault(&self) -> Option<String> {
-        let late = (self.made_at > STAMP_MS_MAX).then(|| "made later than any clock can say".into());
+        let late = (self.made_at > STAMP_MS_MAX).then(|| "the creation time is out of range".into());
         whole_name_fault(&self.name).or(late)
     }
 }
 
-/// The value of a `release` record: somebody gives up a volume whose machine cannot be asked. The key is its id.
+/// The value of a `release` record, which releases a volume whose machine is unreachable. Its key is the volume's ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {
     pub id: VolumeId,
     pub name: String,
-    /// The machine that held it.
+    /// The machine that stores the volume.
     pub holder: PeerId,
-    /// Wall clock of whoever was asked, ms.
+    /// The time of the request by the clock of the peer that received it, in ms since the Unix epoch.
     pub at: u64,
 }
 
@@ -245,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_an_apps_or_everybodys() {
+    fn names_are_private_to_an_app_or_shared() {
         assert_eq!(Named::Own("data".into()).of("shop"), "shop/data");
         assert_eq!(Named::Shared { name: "data".into(), external: true }.of("shop"), "data");
         for (name, is_one) in [
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_that_no_honest_machine_tells_of_are_not_believed() {
+    fn invalid_volume_records_are_rejected() {
         let volume =
             |name: &str, made_at| Volume { id: VolumeId([1; 16]), name: name.into(), made_at, given_up: false };
         assert!(volume("shop/data", 1).fault().is_none() && volume("media", STAMP_MS_MAX).fault().is_none());
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_sent_along_is_refused() {
+    fn unresolved_files_and_invalid_mounts_are_rejected() {
         let file = |content| FileMount { path: "/x".into(), content, uid: 0, gid: 0, mode: 0o444 };
         let of = |content| Mounts { files: vec![file(content)], ..Mounts::default() }.fault().is_some();
         assert!(!of(Content::Text("a".into())));

@@ -1,36 +1,35 @@
-//! What a cluster's tasks typically need: the mix against which fragments are weighed.
+//! The workload mix: the distribution of typical task sizes, against which GPU fragmentation is measured.
 //!
-//! Only what asks for GPUs is counted, for only that can find a GPU stranded. A young cluster knows
-//! little of its tasks, so the mix begins with a guess: shares and whole GPUs in the sizes that people
-//! choose, each with half of the processors that the cluster has for every GPU. Ten tasks' worth of
-//! it; the guess fades as claims are read.
+//! Only tasks that request GPUs are counted, because only they are affected by stranded GPUs. A new cluster has seen
+//! few tasks, so the mix starts from a prior. The prior consists of common GPU shares and counts, each with half of the
+//! cluster's CPU per GPU. It weighs as much as ten tasks, so it fades as claims arrive.
 
 use std::collections::BTreeMap;
 
 use super::score::Ask;
 use crate::model::Resources;
 
-/// The most classes that are weighed, the most frequent first.
+/// The maximum number of task classes in a mix. The most frequent are kept.
 pub const CLASSES_MAX: usize = 64;
-/// The most classes that are counted; what is beyond them is not.
+/// The maximum number of task classes that are counted. Further classes are ignored.
 pub const COUNTED_MAX: usize = 1_024;
-/// How much one task weighs, beside the weights of [`GUESS`].
+/// The weight of one task, on the scale of [`PRIOR`].
 const TASK: u64 = 20;
-/// Whole GPUs, thousandths of one more, and the weight; [`TASK`] of them are one task.
+/// The prior, as (whole GPUs, thousandths of one more GPU, weight). A weight of [`TASK`] equals one task.
 const GUESS: [(u64, u64, u64); 7] =
     [(0, 250, 30), (0, 500, 30), (0, 750, 20), (1, 0, 80), (2, 0, 20), (4, 0, 10), (8, 0, 10)];
 
-/// How many tasks of each class there are; kept up as claims come and go.
+/// The number of tasks in each class, updated as claims start and end.
 #[derive(Clone, Debug, Default)]
 pub struct Needs {
     classes: BTreeMap<Ask, u64>,
-    /// Tasks that came or went since the mix was made.
+    /// The number of tasks added or removed since the mix was last computed.
     changes: u64,
     tasks: u64,
 }
 
 impl Needs {
-    /// Counts `count` tasks of this need, asked or bound.
+    /// Adds `count` tasks with this request, whether or not it is bound to specific GPUs.
     pub fn add(&mut self, need: &Resources, count: u64) {
         let ask = Ask::of(need);
         if count == 0 || !ask.wants_gpus() {
@@ -43,7 +42,7 @@ impl Needs {
         }
     }
 
-    /// Counts them no more.
+    /// Removes `count` tasks with this request.
     pub fn sub(&mut self, need: &Resources, count: u64) {
         let ask = Ask::of(need);
         if !ask.wants_gpus() {
@@ -59,19 +58,19 @@ impl Needs {
         self.changes += gone;
     }
 
-    /// Whether a mix that was made before would be another now by more than a few in a hundred.
+    /// Whether more than about 3 % of the tasks have changed since the mix was last computed.
     pub fn is_other(&self) -> bool {
         self.changes > self.tasks / 32
     }
 
-    /// The mix of a cluster that has so much, and of what it runs.
+    /// Computes the mix for a cluster with these totals.
     pub fn mix(&mut self, cluster: &Cluster) -> Mix {
         self.changes = 0;
         Mix::new(&self.classes, cluster)
     }
 }
 
-/// What the machines with GPUs have, in sum.
+/// The total resources of the machines that have GPUs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
     pub cpu_millis: u64,
@@ -80,7 +79,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Counts one machine, if it has GPUs.
+    /// Adds a machine if it has GPUs.
     pub fn add(&mut self, capacity: &Resources) {
         let gpus = capacity.gpus(&Resources::default()).count() as u64;
         if gpus > 0 {
@@ -92,13 +91,13 @@ impl Cluster {
     }
 }
 
-/// Typical needs and their weights.
+/// Typical task sizes and their weights.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mix {
     pub(super) classes: Vec<(Ask, u64)>,
     /// The sum of the weights.
     pub(super) weight: u64,
-    /// What the cluster has for each GPU.
+    /// The cluster's CPU per GPU. `memory_bytes` is its memory per GPU.
     pub(super) cpu_millis: u64,
     pub(super) memory_bytes: u64,
 }

@@ -1,4 +1,9 @@
 //! Placement algorithms: pure functions of machines, tasks and their resources.
+//!
+//! - [`score`] rates a machine by the GPU fragmentation that a task would cause, given the workload [`mix`].
+//! - [`spread`] counts a service's tasks per machine and failure domain.
+//! - [`preemption`] chooses the tasks to stop for work of a higher priority.
+//! - [`rebalance`] plans moves that even out the load.
 
 pub mod mix;
 pub mod preemption;

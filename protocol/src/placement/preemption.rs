@@ -1,32 +1,33 @@
-//! What a machine would end to make room for work of a higher priority.
+//! Preemption: chooses the tasks that a machine would stop to fit work of a higher priority.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::ClaimId;
 use crate::model::{Claim, Resources};
 
-/// Work may take the room of what is lower by at least this much: smaller differences only order the queue.
+/// The minimum priority difference that allows preemption. Smaller differences only order the queue.
 pub const PREEMPTS_BY: i32 = 10;
 
-/// What a bid ends that runs: less is better, and the first that differs decides.
+/// The cost of the preemptions that a bid requires. Costs compare field by field, and lower is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cost {
     /// The highest priority among the victims.
     pub priority: i32,
-    /// How many tasks end.
+    /// The number of victims.
     pub tasks: u32,
-    /// Milliseconds that they have run in all.
+    /// The total run time of the victims, in ms.
     pub ran_ms: u64,
 }
 
-/// Whether work of this priority may end the claim.
+/// Whether work of this priority may preempt the claim.
 pub fn is_prey(claim: &Claim, priority: i32) -> bool {
     i64::from(claim.priority) + i64::from(PREEMPTS_BY) <= i64::from(priority)
 }
 
-/// The claims that would have to end so that one copy of a need fits beside what is taken, and no more than have
-/// to: those of the lowest priority first, and of these the youngest, for least is lost with them.
-/// `None`: it fits not even then.
+/// Chooses a minimal set of claims to stop so that one copy of `need` fits.
+///
+/// It prefers the lowest priority, then the youngest claim, which loses the least work. Returns `None` if the task does
+/// not fit even after stopping every candidate.
 pub fn victims<'a>(
     capacity: &Resources,
     taken: &Resources,
@@ -48,7 +49,7 @@ pub fn victims<'a>(
     if !fits(&left) {
         return None;
     }
-    // The dearest first: is it needed at all?
+    // Drop the victims that turn out to be unnecessary, starting with the most expensive.
     for at in (0..chosen.len()).rev() {
         let mut without = left.clone();
         without.add(&chosen[at].need);
@@ -60,7 +61,7 @@ pub fn victims<'a>(
     Some(chosen)
 }
 
-/// What ending these claims costs.
+/// The cost of stopping these claims. `None` if there are none.
 pub fn cost<'a>(victims: impl Iterator<Item = &'a Claim>, now_wall: u64) -> Option<Cost> {
     let mut cost: Option<Cost> = None;
     for claim in victims {
@@ -73,7 +74,7 @@ pub fn cost<'a>(victims: impl Iterator<Item = &'a Claim>, now_wall: u64) -> Opti
     cost
 }
 
-/// The identities of claims.
+/// The IDs of these claims.
 pub fn names(claims: &[&Claim]) -> Vec<ClaimId> {
     claims.iter().map(|claim| claim.id).collect()
 }
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_and_youngest_go_and_no_more_than_have_to() {
+    fn victims_are_a_minimal_set_of_the_lowest_and_youngest() {
         let all = [claim(1, 0, 300), claim(2, 0, 300), claim(3, -5, 100), claim(4, 3, 300)];
         assert_eq!(chosen(&all, 100), Some(vec![3]));
         assert_eq!(chosen(&all, 300), Some(vec![2]), "the small one alone is not enough, and then not needed");
@@ -113,13 +114,13 @@ mod tests {
     }
 
     #[test]
-    fn ten_more_may_preempt_and_nine_may_not() {
+    fn preemption_needs_a_priority_difference_of_ten() {
         assert!(is_prey(&claim(1, 0, 1), 10) && !is_prey(&claim(1, 0, 1), 9));
         assert!(!is_prey(&claim(1, i32::MAX, 1), i32::MAX));
     }
 
     #[test]
-    fn the_dearest_victim_decides_before_their_number() {
+    fn victim_priority_outweighs_victim_count() {
         let cost = |claims: &[Claim]| cost(claims.iter(), 110).unwrap();
         assert!(cost(&[claim(1, 0, 1), claim(2, 0, 1)]) < cost(&[claim(3, 1, 1)]));
         assert_eq!(cost(&[claim(1, 0, 1), claim(2, -3, 1)]), Cost { priority: 0, tasks: 2, ran_ms: 200 });

@@ -1,9 +1,11 @@
-//! Moves that would even out the load, or join what is free of GPUs: `rialto rebalance`.
+//! Plans the moves for `rialto rebalance`, which even out the load and defragment GPUs.
 //!
-//! A task has a price on every machine, by the measure that bids go by: on one without GPUs the share of the scarcest
-//! dimension that is taken with it, on one with GPUs what it strands there (see [`super::score`]); and on either, what it
-//! costs to have several tasks of one service on one machine. A move pays what the task's price falls by. Moves are
-//! chosen one by one, the best first, each reckoned with those before it, until none pays more than it costs.
+//! A task has a price on each machine, by the same measure that bids use. Without GPUs, the price is the utilization of
+//! the scarcest dimension including the task. With GPUs, it is the fragmentation that the task causes (see
+//! [`super::score`]). Both add a penalty for other tasks of the same service on the machine.
+//!
+//! The gain of a move is the drop in the task's price. The planner greedily picks the best move, applies it, and
+//! repeats until no gain exceeds the cost of a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +15,22 @@ use crate::base::ids::{ClaimId, PeerId, TaskId};
 use crate::model::Resources;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES};
 
-/// The most moves of one plan.
+/// The maximum number of moves in one plan.
 pub const MOVES_MAX: usize = 100;
-/// What a move costs, in thousandths of a machine's scarcest dimension, or of a GPU: what is gained by less is not worth
-/// a restart.
+/// The cost of a move, in thousandths of a machine's scarcest dimension or of a GPU. A smaller gain is not worth a
+/// restart.
 pub const COST: i64 = 100;
-/// What another task of the same service on one machine costs, in the same thousandths.
+/// The penalty for each other task of the same service on a machine, in the same unit.
 const DOUBLED: i64 = 150;
-/// Of so many of the fullest machines tasks are looked at, and as many of the emptiest could have them.
+/// The number of fullest machines considered as sources, and of emptiest machines considered as destinations.
 const LOOKED_AT: usize = 12;
 
-/// A machine, and what is taken of it.
+/// The capacity and usage of one machine.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub capacity: Resources,
     pub used: Resources,
-    /// Tasks of each service that it has.
+    /// The number of tasks on the machine, by app and service.
     pub services: BTreeMap<(String, String), u32>,
 }
 
@@ -38,13 +40,13 @@ pub struct Movable {
     pub owner: PeerId,
     pub claim: ClaimId,
     pub task: TaskId,
-    /// What it asks for.
+    /// The resources that the task requests.
     pub need: Resources,
-    /// What it has: GPUs and ports that were chosen for it.
+    /// The resources allocated to the task, including its specific GPUs and ports.
     pub takes: Resources,
 }
 
-/// One move, and what it pays beyond its cost, in thousandths.
+/// One move. `pays` is its gain minus its cost, in thousandths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     pub claim: ClaimId,
@@ -54,10 +56,10 @@ pub struct Move {
     pub pays: i64,
 }
 
-/// How even a set of machines is, in thousandths.
+/// How evenly a set of machines is loaded, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evenness {
-    /// What is taken of the scarcest dimension of the fullest machine, and of the emptiest.
+    /// The utilization of the scarcest dimension on the fullest machine. `emptiest` is the same for the emptiest.
     pub fullest: u64,
     pub emptiest: u64,
     /// Thousandths of GPUs that typical tasks could not use.
@@ -65,13 +67,14 @@ pub struct Evenness {
 }
 
 impl Place {
-    /// Thousandths that are free of what all machines have, of the scarcest. What is counted otherwise, as a licence, is
-    /// there to be taken.
+    /// The free share of the scarcest of CPU, memory and disk, in thousandths. Countable resources such as licences are
+    /// meant to be used up, so they are left out.
     fn free(&self) -> u64 {
         [CPU_MILLIS, MEMORY_BYTES, DISK_BYTES].iter().filter_map(|name| self.share(name, 0)).min().unwrap_or(0)
     }
 
-    /// Thousandths that are free of one dimension when so much more is taken; `None`: it has nothing of it.
+    /// The free share of one dimension after allocating `more`, in thousandths. `None` if the machine lacks the
+    /// dimension.
     fn share(&self, name: &str, more: u64) -> Option<u64> {
         let all = self.capacity.get(name);
         let free = self.capacity.free(&self.used, name).saturating_sub(more);
@@ -83,7 +86,7 @@ impl Place {
     }
 }
 
-/// How even they are now.
+/// Measures how evenly the machines are loaded.
 pub fn evenness(places: &BTreeMap<PeerId, Place>, mix: &Mix) -> Evenness {
     let taken = |place: &Place| 1000 - place.free().min(1000);
     let gpus = places.values().filter(|place| place.capacity.has_gpus());
@@ -95,8 +98,8 @@ pub fn evenness(places: &BTreeMap<PeerId, Place>, mix: &Mix) -> Evenness {
     }
 }
 
-/// The moves that pay, in the order in which they are to be made. `places` is left as it will be after them. `may` tells
-/// whether a machine would be asked to take a task.
+/// Returns the worthwhile moves in execution order, and applies them to `places`. `may` decides whether a machine is
+/// eligible for a task.
 pub fn plan(
     places: &mut BTreeMap<PeerId, Place>,
     mut tasks: Vec<Movable>,
@@ -114,14 +117,14 @@ pub fn plan(
         let mut alike = BTreeSet::new();
         for (at, task) in tasks.iter().enumerate().filter(|(_, task)| fullest.contains(&task.owner)) {
             let home = &places[&task.owner];
-            // Without GPUs one task of a service on a machine is as good as another.
+            // Without GPUs, the tasks of one service on one machine are interchangeable.
             if !home.capacity.has_gpus() && !alike.insert((task.owner, &task.task.app, &task.task.service)) {
                 continue;
             }
             let Some(here) = price_here(home, task, mix) else { continue };
             for to in emptiest.iter().filter(|to| **to != task.owner) {
                 let place = &places[to];
-                // Thousandths of GPUs and of memory are no common currency.
+                // Prices of machines with and without GPUs are in different units.
                 if place.capacity.has_gpus() != home.capacity.has_gpus() || !may(task, to, place) {
                     continue;
                 }
@@ -133,7 +136,7 @@ pub fn plan(
             }
         }
         let Some((pays, at, to)) = best else { break };
-        // Nothing is moved twice.
+        // No task moves twice.
         let task = tasks.remove(at);
         if let Some(from) = places.get_mut(&task.owner) {
             leave(from, &task);
@@ -146,7 +149,7 @@ pub fn plan(
     moves
 }
 
-/// What the task costs where it is: as if it were placed there anew.
+/// The task's price on its current machine, computed as if it were being placed there now.
 fn price_here(place: &Place, task: &Movable, mix: &Mix) -> Option<i64> {
     let mut used = place.used.clone();
     used.sub(&task.takes);
@@ -154,7 +157,7 @@ fn price_here(place: &Place, task: &Movable, mix: &Mix) -> Option<i64> {
     price(&without, task, place.tasks_of(task).saturating_sub(1), mix)
 }
 
-/// What the task would cost on a machine that has so many others of its service; `None` where it does not fit.
+/// The task's price on a machine that runs `others` tasks of its service. `None` if it does not fit.
 fn price(place: &Place, task: &Movable, others: u32, mix: &Mix) -> Option<i64> {
     if place.capacity.copies(&place.used, &task.need, 1) == 0 {
         return None;
@@ -210,7 +213,7 @@ mod tests {
         (1..=count).map(|n| (peer(n), place.clone())).collect()
     }
 
-    /// A task that is at a machine, with all that it takes of it.
+    /// Places a task on a machine and returns it with the resources that it was allocated.
     fn put(places: &mut BTreeMap<PeerId, Place>, at: u8, service: &str, slot: u8, need: Resources) -> Movable {
         let app = AppId { namespace: "default".into(), name: "shop".into(), generation: 1 };
         let task = TaskId { app, service: service.into(), slot: slot.to_string() };
@@ -240,21 +243,21 @@ mod tests {
     }
 
     #[test]
-    fn what_pays_less_than_a_restart_stays() {
+    fn a_task_stays_if_the_gain_is_below_the_cost_of_a_restart() {
         let mut places = cluster(&Resources::of(4000, 4000), 2);
         let tasks = vec![
             put(&mut places, 1, "a", 1, Resources::of(100, 200)),
             put(&mut places, 1, "b", 2, Resources::of(100, 150)),
         ];
         assert_eq!(plan(&mut places, tasks.clone(), &Mix::default(), |_, _, _| true), []);
-        // Two of one service on one machine are worth more.
+        // Separating two tasks of one service gains more.
         let doubled = vec![tasks[0].clone(), put(&mut places, 1, "a", 3, Resources::of(100, 200))];
         let moves = plan(&mut places, doubled.clone(), &Mix::default(), |_, _, _| true);
         assert_eq!(moves.len(), 1, "{moves:?}");
     }
 
     #[test]
-    fn a_licence_that_is_taken_drives_nobody_away() {
+    fn a_used_up_licence_causes_no_move() {
         let mut capacity = Resources::of(4000, 4000);
         capacity.set("licence", 1);
         let mut places = cluster(&capacity, 2);
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_where_it_may_not_or_does_not_fit() {
+    fn tasks_move_only_to_eligible_machines_where_they_fit() {
         let mut places = cluster(&Resources::of(4000, 4000), 2);
         let tasks: Vec<Movable> = (0..3).map(|n| put(&mut places, 1, "a", n, Resources::of(100, 1200))).collect();
         assert_eq!(plan(&mut places.clone(), tasks.clone(), &Mix::default(), |_, _, _| false), []);
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_of_gpus_are_joined_so_that_a_whole_one_is_free() {
+    fn gpu_shares_are_packed_to_free_a_whole_gpu() {
         let mut capacity = Resources::of(16_000, 64_000);
         capacity.set("gpu_milli:0", 1000);
         let mut places = cluster(&capacity, 2);

@@ -1,32 +1,31 @@
-//! Where a task does the least harm: the expected fragmentation that it leaves behind.
+//! Scores a placement by the GPU fragmentation that it is expected to cause.
 //!
-//! A free thousandth of a GPU is a *fragment* to a task that could not use it: because the GPU has
-//! less left than the task needs, or because the machine lacks other GPUs, processors or memory for
-//! it. Weighed over the mix of typical tasks this tells how much of what is free is likely stranded;
-//! the best place for a task is where that grows least (fragmentation gradient descent: Weng et al.,
-//! "Beware of Fragmentation", USENIX ATC '23). Where the gradient tells places hardly apart, the one
-//! with less left over is taken, as best fit would.
+//! Free GPU capacity is a *fragment* to a task that cannot use it. Either the GPU has less left than the task needs, or
+//! the machine lacks the other GPUs, CPU or memory for it. Weighting fragments by the workload mix estimates how much
+//! free capacity is stranded. The best placement increases that estimate the least. This is fragmentation gradient
+//! descent (Weng et al., "Beware of Fragmentation", USENIX ATC '23). When the gradients are nearly equal, the placement
+//! that leaves less free wins, as in best fit.
 
 use super::mix::Mix;
 use crate::model::Resources;
 use crate::model::resources::{CPU_MILLIS, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, MEMORY_BYTES};
 
-/// What a GPU's worth of leftovers costs, beside a gradient in millionths of a GPU.
+/// The best-fit penalty for one GPU's worth of leftover resources, in millionths of a GPU.
 const LEFT_OVER: u64 = 3_750;
 
-/// What a task asks of a machine, as far as fragments go.
+/// The parts of a task's request that affect fragmentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ask {
     pub cpu_millis: u64,
     pub memory_bytes: u64,
-    /// GPUs that it has to itself.
+    /// The number of whole GPUs.
     pub whole: u64,
-    /// Thousandths of one more.
+    /// Thousandths of one more GPU.
     pub share: u64,
 }
 
 impl Ask {
-    /// Reads a need, whether it asks for GPUs or is bound to some.
+    /// Converts a request, whether or not it is bound to specific GPUs.
     pub fn of(need: &Resources) -> Self {
         let (mut whole, mut share) = (need.get(GPUS), need.get(GPU_SHARE));
         for (name, taken) in &need.0 {
@@ -46,32 +45,32 @@ impl Ask {
         self.whole > 0 || self.share > 0
     }
 
-    /// The least that a GPU must have free to be of any use to it.
+    /// The minimum free share that makes a GPU usable for this task.
     fn least(&self) -> u64 {
         if self.share > 0 { self.share } else { GPU_WHOLE }
     }
 }
 
-/// What is free of a machine with GPUs.
+/// The free resources of a machine with GPUs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Room {
     pub cpu_millis: u64,
     pub memory_bytes: u64,
-    /// Thousandths of each GPU.
+    /// The free thousandths of each GPU.
     pub gpus: Vec<u64>,
 }
 
-/// Where a task would go, and what that costs.
+/// The GPUs that a task would use on a machine, and the cost of that choice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// By the machine's GPUs, in order: thousandths that the task takes.
+    /// The allocation, as (index of the machine's GPU, thousandths).
     pub gpus: Vec<(usize, u64)>,
-    /// Millionths of a GPU, less is better: what is stranded, and a little for what is left over.
+    /// The added fragmentation plus a small best-fit penalty, in millionths of a GPU. Lower is better.
     pub cost: i64,
 }
 
 impl Room {
-    /// What a machine of this capacity has free beside `used`.
+    /// Computes `capacity` minus `used`.
     pub fn of(capacity: &Resources, used: &Resources) -> Self {
         Self {
             cpu_millis: capacity.free(used, CPU_MILLIS),
@@ -80,7 +79,7 @@ impl Room {
         }
     }
 
-    /// Takes what a placement takes.
+    /// Subtracts the resources of a placement.
     pub fn take(&mut self, ask: &Ask, placement: &Placement) {
         self.cpu_millis = self.cpu_millis.saturating_sub(ask.cpu_millis);
         self.memory_bytes = self.memory_bytes.saturating_sub(ask.memory_bytes);
@@ -104,12 +103,12 @@ impl Room {
         self.gpus.iter().filter(|free| **free < least).sum()
     }
 
-    /// What of the free GPUs is stranded, in thousandths, times the weight of the mix.
+    /// The stranded thousandths of GPUs, multiplied by the total weight of the mix.
     pub(super) fn fragments(&self, mix: &Mix) -> u64 {
         mix.classes.iter().map(|(ask, weight)| self.stranded(ask).saturating_mul(*weight)).sum()
     }
 
-    /// All that is left, in thousandths of a GPU and of what the cluster has beside each.
+    /// All free resources, in thousandths of a GPU. CPU and memory are converted at the cluster's ratio per GPU.
     fn left_over(&self, mix: &Mix) -> u64 {
         let share = |free: u64, each: u64| free.saturating_mul(1000) / each.max(1);
         let gpus: u64 = self.gpus.iter().sum();
@@ -118,7 +117,7 @@ impl Room {
     }
 }
 
-/// The best place for a task on one machine; `None` where it does not fit.
+/// The best placement for a task on one machine. `None` if it does not fit.
 pub fn place(room: &Room, ask: &Ask, mix: &Mix) -> Option<Placement> {
     if !room.holds(ask) {
         return None;
@@ -130,7 +129,7 @@ pub fn place(room: &Room, ask: &Ask, mix: &Mix) -> Option<Placement> {
     if ask.share == 0 {
         return Some(priced(room, ask, mix, before, whole));
     }
-    // Two GPUs with as much left are one place.
+    // GPUs with the same free share are equivalent, so only the first is tried.
     let mut seen: Vec<u64> = Vec::new();
     let mut best: Option<Placement> = None;
     for (gpu, free) in room.gpus.iter().enumerate() {
@@ -176,7 +175,7 @@ mod tests {
         need
     }
 
-    /// Of a cluster with 8 cores and 8 bytes for every GPU.
+    /// The mix of a cluster with 8 cores and 8 bytes per GPU.
     fn mix(asks: &[(Ask, u64)]) -> Mix {
         let mut needs = Needs::default();
         asks.iter().for_each(|(ask, count)| needs.add(&need(ask), *count));
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_whose_processors_would_run_out_before_its_gpus_is_the_worse_one() {
+    fn a_machine_that_would_run_out_of_cpu_before_gpus_scores_worse() {
         let mix = mix(&[(ask(8_000, 1, 0), 1_000)]);
         let greedy = ask(30_000, 1, 0);
         let tight = place(&room(32_000, &[1000; 4]), &greedy, &mix).unwrap();
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn bound_and_asked_needs_are_one_class() {
+    fn bound_and_unbound_requests_are_one_class() {
         let bound = |gpus: &[(&str, u64)]| {
             let mut bound = Resources::of(5, 6);
             gpus.iter().for_each(|(name, taken)| bound.set(*name, *taken));
@@ -246,14 +245,14 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn what_is_placed_is_what_was_asked_and_is_there(
+        fn a_placement_matches_the_request_and_fits(
             room in any_room(), ask in any_ask(), typical in proptest::collection::vec((any_ask(), 1..50u64), 0..80),
         ) {
             let mix = mix(&typical);
             let Some(placed) = place(&room, &ask, &mix) else {
                 let mut capacity = Resources::of(room.cpu_millis, room.memory_bytes);
                 room.gpus.iter().enumerate().for_each(|(n, free)| capacity.set(format!("{GPU_PREFIX}{n}"), *free));
-                // Shares beside whole ones are counted apart, so that more may seem to fit.
+                // Shares and whole GPUs are counted separately, so a request for both may seem to fit.
                 prop_assert!((ask.whole > 0 && ask.share > 0) || capacity.lacks(&Resources::default(), &need(&ask)).is_some());
                 return Ok(());
             };
@@ -271,7 +270,7 @@ mod tests {
         }
 
         #[test]
-        fn no_gpu_of_the_machine_is_a_better_place_for_a_share(room in any_room(), share in 1..1000u64, cpu in 0..9_000u64) {
+        fn a_share_goes_to_the_cheapest_gpu(room in any_room(), share in 1..1000u64, cpu in 0..9_000u64) {
             let mix = mix(&[(ask(4_000, 0, 300), 7), (ask(8_000, 2, 0), 5)]);
             let ask = Ask { memory_bytes: 0, ..ask(cpu, 0, share) };
             let Some(placed) = place(&room, &ask, &mix) else { return Ok(()) };
@@ -289,7 +288,7 @@ mod tests {
         }
 
         #[test]
-        fn what_came_and_went_is_as_if_it_had_never_been(typical in proptest::collection::vec((any_ask(), 1..50u64), 0..80)) {
+        fn removing_tasks_restores_the_mix(typical in proptest::collection::vec((any_ask(), 1..50u64), 0..80)) {
             let mut needs = Needs::default();
             typical.iter().for_each(|(ask, count)| needs.add(&need(ask), *count));
             typical.iter().for_each(|(ask, count)| needs.sub(&need(ask), *count));
@@ -297,7 +296,7 @@ mod tests {
         }
 
         #[test]
-        fn numbers_out_of_all_bounds_break_nothing(cpu in any::<u64>(), memory in any::<u64>(), whole in any::<u64>(), share in any::<u64>()) {
+        fn extreme_values_do_not_panic(cpu in any::<u64>(), memory in any::<u64>(), whole in any::<u64>(), share in any::<u64>()) {
             let ask = Ask { cpu_millis: cpu, memory_bytes: memory, whole, share };
             let mut needs = Needs::default();
             needs.add(&need(&ask), 3);

@@ -1,23 +1,23 @@
-//! How crowded a machine and its surroundings are with tasks of one service: what spreading goes by.
+//! Counts the tasks of one service per machine and per failure domain, so that placement can spread them.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::PeerId;
 use crate::model::Placement;
 
-/// Counts tasks of a service by the values of the labels that they are spread over, and by machine.
+/// The task counts of one service, by machine and by the values of its spread labels.
 #[derive(Clone, Debug, Default)]
 pub struct Crowd {
     spread: Vec<String>,
-    /// By the values of the first labels, as many as the key has.
+    /// Counts for each prefix of the spread labels' values.
     places: BTreeMap<Vec<String>, u32>,
     machines: BTreeMap<PeerId, u32>,
-    /// Tasks of the service keep no others of it away.
+    /// Disables spreading.
     packs: bool,
 }
 
 impl Crowd {
-    /// Reckons from how many tasks each machine has.
+    /// Builds the counts from the number of tasks on each machine.
     pub fn of<'a>(
         placement: &Placement,
         has: &BTreeMap<PeerId, u32>,
@@ -33,12 +33,12 @@ impl Crowd {
         crowd
     }
 
-    /// Of tasks that are not to be spread: how many are where does not count.
+    /// Counts for tasks that are not spread. Adding a task has no effect.
     pub fn packed() -> Self {
         Self { packs: true, ..Self::default() }
     }
 
-    /// One task more on a machine.
+    /// Adds one task on a machine.
     pub fn add(&mut self, peer: &PeerId, labels: &BTreeMap<String, String>) {
         if self.packs {
             return;
@@ -47,13 +47,13 @@ impl Crowd {
         self.count(labels, 1);
     }
 
-    /// A machine is less wanted than its tasks say; its surroundings are not.
+    /// Penalizes a machine by one task, without affecting its failure domains.
     pub fn shun(&mut self, peer: &PeerId) {
         *self.machines.entry(*peer).or_default() += 1;
     }
 
-    /// Less is better, and the first number that differs decides: tasks in its place by the first label, by the first two,
-    /// …, and on the machine itself.
+    /// The sort key of a machine, where lower is better. It lists the tasks that share the machine's first label value,
+    /// then its first two, and so on, and finally the tasks on the machine itself.
     pub fn at(&self, peer: &PeerId, labels: &BTreeMap<String, String>) -> Vec<u32> {
         let mut crowd: Vec<u32> =
             self.keys(labels).map(|place| self.places.get(&place).copied().unwrap_or(0)).collect();
@@ -67,7 +67,7 @@ impl Crowd {
         }
     }
 
-    /// A machine without a label stands with all others without it.
+    /// The failure domains of a machine. All machines that lack a label share one domain for it.
     fn keys(&self, labels: &BTreeMap<String, String>) -> impl Iterator<Item = Vec<String>> {
         let values: Vec<String> =
             self.spread.iter().map(|label| labels.get(label).cloned().unwrap_or_default()).collect();

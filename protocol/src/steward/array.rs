@@ -1,4 +1,4 @@
-//! Arrays: the tasks of one run of a service, by number, and how a task of a batch comes to its end.
+//! Job arrays: the slot names of a run's tasks, and when a batch task is finished.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::model::schedule::instant_of;
 use crate::model::{ClaimState, Restart, ServiceSpec};
 
-/// The names of the tasks of one run. `run`: its name; `None`: the one that a batch has by itself, whose tasks are
-/// `1`, `2` and so on.
+/// The slot names of one run. `run` is the run's name, or `None` for the service's own slots `1`, `2`, …
 pub fn slots(run: Option<&str>, size: u32) -> impl Iterator<Item = String> + use<'_> {
     (1..=size).map(move |index| match run {
         None => index.to_string(),
@@ -17,8 +16,8 @@ pub fn slots(run: Option<&str>, size: u32) -> impl Iterator<Item = String> + use
     })
 }
 
-/// The run that a task belongs to, where it is not the one that its service has by itself, and its number in it, from 1;
-/// 0: its name tells none.
+/// Splits a slot name into its run and its one-based index. The run is `None` for the service's own slots, and the
+/// index is 0 if the name has none.
 pub fn parts(slot: &str) -> (Option<&str>, u32) {
     if let Ok(index) = slot.parse::<u32>() {
         return (None, index);
@@ -27,28 +26,28 @@ pub fn parts(slot: &str) -> (Option<&str>, u32) {
     if is_run(run) { (Some(run), index.parse().unwrap_or(1)) } else { (None, 0) }
 }
 
-/// Whether a name is of a run at an instant, or of one that somebody asked for.
+/// Whether this is the name of a scheduled or a requested run.
 fn is_run(name: &str) -> bool {
     let asked = |name: &str| name.len() == 8 && name.bytes().skip(1).all(|byte| byte.is_ascii_hexdigit());
     instant_of(name).is_some() || (name.starts_with('r') && asked(name))
 }
 
-/// The name of a run that somebody asked for, by the change that says so.
+/// The name of a requested run, derived from the ID of the change that requests it.
 pub fn run_name(change: &ChangeId) -> String {
     format!("r{}", &change.hex()[..7])
 }
 
-/// The instant of the run of a schedule that a task belongs to.
+/// The scheduled time of the run that a slot belongs to.
 pub fn instant(slot: &str) -> Option<u64> {
     instant_of(parts(slot).0?)
 }
 
-/// Whether a slot is one of a service's own: of `1` to the number of its replicas.
+/// Whether a slot is one of the service's own, `1` to `replicas`.
 pub fn is_own(slot: &str, replicas: u32) -> bool {
     matches!(parts(slot), (None, index) if (1..=replicas).contains(&index))
 }
 
-/// The claim by which a batch's task is finished, if it is: one that ended well, or the last of those that may fail.
+/// The claim that finishes a batch task, if any: one that succeeded, or the last failure once no retries are left.
 pub fn last<'a>(spec: &ServiceSpec, entries: impl Iterator<Item = &'a ClaimEntry>) -> Option<&'a ClaimEntry> {
     let mut failed: BTreeMap<(u32, u64), &ClaimEntry> = BTreeMap::new();
     let mut live = false;
@@ -56,13 +55,13 @@ pub fn last<'a>(spec: &ServiceSpec, entries: impl Iterator<Item = &'a ClaimEntry
         let claim = &entry.claim;
         match claim.state {
             ClaimState::Exited if spec.finishes(claim.exit_code) => return Some(entry),
-            // What its machine lost hold of in the middle is no failure of its own: see `on_lost`.
+            // A task that its machine interrupted has not failed by its own fault. `on_lost` governs it.
             ClaimState::Failed if claim.started_at.is_some() => {}
             ClaimState::Exited | ClaimState::Failed => drop(failed.insert((claim.attempt, claim.accepted_at), entry)),
             state => live |= !state.has_ended(),
         }
     }
-    // What is tried once may fail once.
+    // With `restart: no` and no `retries`, the first failure is final.
     let most = spec.batch.retries.or((spec.restart == Restart::No).then_some(0))? as usize;
     (failed.len() > most && !live).then(|| failed.into_values().next_back()).flatten()
 }
@@ -72,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_tells_its_run_and_its_number() {
+    fn a_slot_name_encodes_its_run_and_index() {
         assert_eq!(slots(None, 2).collect::<Vec<_>>(), ["1", "2"]);
         assert_eq!(slots(Some("rb12cd34"), 1).collect::<Vec<_>>(), ["rb12cd34"]);
         assert_eq!(slots(Some("20260228t235907z"), 2).last().as_deref(), Some("20260228t235907z-2"));

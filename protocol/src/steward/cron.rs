@@ -1,9 +1,8 @@
-//! Schedules: which instants are to be run, which are passed over, and until when everything is settled.
+//! Cron schedules: decides which scheduled times to run, which to skip, and up to when all are settled.
 //!
-//! The task that runs at an instant is named for it, so that whoever starts it starts the same task. What has begun is
-//! told by claims; what was settled long ago by a cursor in the document, which passes an instant only when its run has
-//! ended as it should or a rule says that there is none. So nobody has to remember anything: a new steward reads from the
-//! ledger what the one before it knew.
+//! A run's slots are named after its scheduled time, so every steward starts the same tasks. Claims show which runs
+//! have started. A cursor in the document covers older runs; it passes a scheduled time only once that run has finished
+//! or a policy has skipped it. A new steward therefore needs nothing but the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,34 +14,35 @@ use crate::model::{CatchUp, Overlap, Schedule, ServiceSpec};
 
 use super::array;
 
-/// An instant that nobody could start anything at for so long was missed, ms: a new steward is there much sooner.
+/// A scheduled time is missed if no steward could start it for this long, in ms. Steward failover takes much less.
 pub const LATE_MS: u64 = 60_000;
-/// The most instants without a run that are looked at, at once.
+/// The maximum number of scheduled times without a run that one pass considers.
 const DUE_MAX: usize = 1_000;
-/// The most runs at once, where they may overlap.
+/// The maximum number of concurrent runs, if runs may overlap.
 const RUNS_MAX: usize = 100;
-/// The cursor is written when so many instants lie behind it,
+/// The cursor is written once it can advance past this many scheduled times.
 const SETTLED_MAX: usize = 500;
-/// or the oldest of them so long, ms: well before their claims may be forgotten.
+/// The cursor is also written once the oldest of those is this old, in ms. That is well before their claims may be
+/// garbage-collected.
 const SETTLED_MS: u64 = 30 * 60_000;
 
-/// A clock that goes on without a leap for so long is right, ms: claims are kept for longer.
+/// A clock that has not jumped for this long is trusted, in ms. Claims are kept for longer than this.
 const STEADY_MS: u64 = 10 * 60_000;
-/// A clock that is put forward or back by more than this has leapt, ms.
+/// A clock that moves forward or back by more than this has jumped, in ms.
 const LEAP_MS: u64 = 5_000;
 
-/// How long the wall clock has gone on without a leap. What a clock that is wrong for a moment says is settled would be so for
-/// good.
+/// Tracks how long the wall clock has run without a jump. A cursor that was written from a briefly wrong clock would be
+/// permanent.
 #[derive(Debug, Default)]
 pub struct Steady {
-    /// How far it was ahead of the monotonic clock when it was looked at last, ms.
+    /// The offset from the monotonic clock at the last check, in ms.
     ahead_ms: u64,
-    /// Monotonic, ms.
+    /// The time of the last jump, in monotonic ms.
     since_ms: Option<u64>,
 }
 
 impl Steady {
-    /// Looks at the clock, and says whether it can be relied on.
+    /// Samples the clock and returns whether it can be trusted.
     pub fn look(&mut self, now: Now) -> bool {
         let ahead_ms = now.wall.saturating_sub(now.ms);
         let has_leapt = std::mem::replace(&mut self.ahead_ms, ahead_ms).abs_diff(ahead_ms) > LEAP_MS;
@@ -52,41 +52,43 @@ impl Steady {
     }
 }
 
-/// What a schedule wants now.
+/// The actions that a schedule requires now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// Instants whose runs are to be brought to their end, the oldest first.
+    /// The scheduled times whose runs must be started or completed, oldest first.
     pub run: Vec<u64>,
-    /// Instants whose runs have to make room for a later one.
+    /// The scheduled times whose runs must stop for a later one.
     pub replaced: Vec<u64>,
-    /// The first that cannot be told yet, or has to wait for others to end.
+    /// The first scheduled time that is undecided or must wait for other runs to end.
     pub waits: Option<u64>,
-    /// Instants that nothing runs at, with the reason: the newest last.
+    /// The skipped scheduled times, each with the reason, oldest first.
     pub passed: Vec<(u64, &'static str)>,
-    /// Everything through here is settled: wall clock, ms.
+    /// The time up to which everything is settled, in ms since the Unix epoch.
     pub settled: u64,
-    /// Whether that is to be written down.
+    /// Whether to write `settled` to the document as the new cursor.
     pub write: bool,
-    /// When something is due next: wall clock, ms.
+    /// The next scheduled time, in ms since the Unix epoch.
     pub next: Option<u64>,
-    /// How many tasks those runs have that began with another number than their service has now.
+    /// The number of tasks that each started run began with, which may differ from the service's current number.
     sizes: BTreeMap<u64, u32>,
 }
 
 impl Due {
-    /// How many tasks the run of an instant has: what it began with, or what its service says now.
+    /// The number of tasks in a run: the number that it began with, else the service's current number.
     pub fn size(&self, instant: u64, spec: &ServiceSpec) -> u32 {
         self.sizes.get(&instant).copied().unwrap_or_else(|| spec.run_size())
     }
 
-    /// The names of the tasks of the run of an instant.
+    /// The slot names of the run at a scheduled time.
     pub fn slots(&self, instant: u64, spec: &ServiceSpec) -> Vec<String> {
         array::slots(Some(&slot_of(instant)), self.size(instant, spec)).collect()
     }
 }
 
-/// Looks at a schedule at a time of the wall clock that most machines show. `cursor`: everything through here is settled. `is_lost`: whether a
-/// machine is held for lost, so that nothing goes on there any more.
+/// Evaluates a schedule.
+///
+/// `now.wall` must be the time according to the majority of machines. Everything up to `cursor` is settled. `is_lost`
+/// returns whether a machine counts as lost, so that its tasks no longer run.
 pub fn due(
     now: Now,
     spec: &ServiceSpec,
@@ -100,21 +102,21 @@ pub fn due(
     let Some(instants) = schedule.instants() else { return due };
     let soon = wall.saturating_add(LATE_MS);
     let cursor = cursor.max(schedule.since);
-    // Clocks were ahead when it was written: nothing is known of what was due since.
+    // The cursor was written while clocks were ahead, so it says nothing about the times since.
     let is_ahead = cursor > soon;
     let cursor = if is_ahead { wall.saturating_sub(LATE_MS) } else { cursor };
-    // What began before the schedule was changed may go on still, and counts where runs may not overlap; so does what began
-    // while clocks were ahead.
+    // Runs from before a schedule change, or from when clocks were ahead, may still be active. They count for the
+    // overlap policy.
     let is_earlier = |(instant, run): &(u64, Run)| *instant > soon || *instant <= cursor && (!is_ahead || run.settled);
     let (earlier, begun): (BTreeMap<_, _>, BTreeMap<_, _>) =
         begun(now, spec, claims, is_lost).into_iter().partition(is_earlier);
     due.sizes = begun.iter().chain(&earlier).map(|(instant, run)| (*instant, run.size)).collect();
     if spec.replicas == 0 {
-        // It is suspended: what runs goes on to its end, and no instant counts.
+        // The schedule is suspended: active runs finish, and no new run starts.
         let open = begun.iter().filter(|(_, run)| !run.settled).map(|(instant, _)| *instant);
         due.run = open.collect();
         due.settled = due.run.first().map_or(wall, |first| first - 1).max(cursor);
-        // What would have been due meanwhile is not to be caught up with.
+        // Advance the cursor, so that the suspended period is not caught up later.
         let any = instants.after(cursor).is_some_and(|first| first <= due.settled);
         due.write = any && due.settled > cursor + SETTLED_MS;
         return due;
@@ -128,13 +130,13 @@ pub fn due(
     if schedule.catch_up == CatchUp::Last {
         fresh.extend(instants.through(late).filter(|last| *last > cursor && !begun.contains_key(last)));
     }
-    // A run that was missed counts where nothing was passed over without a word.
+    // Report the latest missed time, so that no run is skipped silently.
     let skipped = schedule.catch_up != CatchUp::All && instants.after(cursor).is_some_and(|first| first <= late);
     if skipped && let Some(last) = instants.through(late) {
         let ran = begun.contains_key(&last) || fresh.contains(&last);
         let before = if ran { instants.through(last - 1) } else { Some(last) };
         let missed = before.filter(|missed| *missed > cursor && !begun.contains_key(missed));
-        due.passed.extend(missed.map(|missed| (missed, "nobody could start it in time")));
+        due.passed.extend(missed.map(|missed| (missed, "no steward could start it in time")));
     }
     while fresh.len() < DUE_MAX
         && let Some(next) = instants.after(from)
@@ -153,7 +155,7 @@ pub fn due(
     sift(wall, schedule, &earlier, &begun, fresh, &mut due);
     let first_open = due.run.iter().chain(&due.replaced).chain(&due.waits).min().map(|first| first - 1);
     due.settled = first_open.unwrap_or(through).min(through).max(cursor);
-    // Where nothing was due there is nothing to write.
+    // Write the cursor only if it passes a scheduled time.
     let passed = due.passed.iter().map(|(instant, _)| *instant);
     let behind: BTreeSet<u64> = begun.keys().copied().chain(passed).filter(|one| *one <= due.settled).collect();
     let is_old = behind.first().is_some_and(|oldest| due.settled.saturating_sub(*oldest) >= SETTLED_MS);
@@ -161,7 +163,7 @@ pub fn due(
     due
 }
 
-/// Applies the rules for runs that overlap or come too late, the oldest first.
+/// Applies the overlap and deadline policies, oldest scheduled time first.
 fn sift(
     wall: u64,
     schedule: &Schedule,
@@ -179,7 +181,7 @@ fn sift(
         let live = earlier.iter().filter(|(instant, run)| run.live && is_old(**instant));
         due.replaced.extend(live.map(|(instant, _)| *instant));
     }
-    // Until when some earlier run went on; `MAX`: it does so still.
+    // The time until which an earlier run was active. `MAX` means that it still is.
     let until = |run: &Run| if run.live { u64::MAX } else { run.ended };
     let mut busy_until = earlier.values().map(until).max().unwrap_or(0);
     let mut undecided = false;
@@ -189,7 +191,7 @@ fn sift(
             match run {
                 Some(run) if run.live => due.replaced.push(instant),
                 Some(_) => {}
-                None => due.passed.push((instant, "a later run has taken its place")),
+                None => due.passed.push((instant, "a later run replaced it")),
             }
             continue;
         }
@@ -201,19 +203,19 @@ fn sift(
             busy_until = busy_until.max(if run.settled { run.ended } else { u64::MAX });
             continue;
         }
-        // Runs that may not overlap begin one after the other: whoever began a later one had passed this one over. So all say
-        // the same, though they heard of the end of the run before at times of their own.
+        // Runs that must not overlap start in order, so a later run proves that this one was skipped. All stewards then
+        // agree, although they learned of the previous run's end at different times.
         let was_passed =
             schedule.overlap == Overlap::Forbid && begun.keys().next_back().is_some_and(|last| *last > instant);
         let too_late = schedule.starting_deadline_ms.is_some_and(|most| wall.saturating_sub(instant) > most);
         if too_late {
             due.passed.push((instant, "it could not be started before its deadline"));
         } else if was_passed || schedule.overlap == Overlap::Forbid && busy_until > instant {
-            due.passed.push((instant, "the run before it went on"));
+            due.passed.push((instant, "the previous run was still active"));
         } else if open < RUNS_MAX && !undecided {
             due.run.push(instant);
             open += 1;
-            // What comes after it cannot be told before it has begun.
+            // Later scheduled times cannot be decided until this run has started.
             undecided = schedule.overlap == Overlap::Forbid;
         } else {
             due.waits.get_or_insert(instant);
@@ -221,19 +223,19 @@ fn sift(
     }
 }
 
-/// What is known of the run of an instant.
+/// The state of the run for one scheduled time.
 #[derive(Debug)]
 struct Run {
-    /// Nothing more is to be done for it.
+    /// Whether the run needs no further action.
     settled: bool,
     live: bool,
-    /// When the last of its tasks ended: wall clock, ms.
+    /// When its last task ended, in ms since the Unix epoch.
     ended: u64,
-    /// How many tasks it has.
+    /// The number of tasks.
     size: u32,
 }
 
-/// Every run that some claim tells of.
+/// Every run that has a claim.
 fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId) -> bool) -> BTreeMap<u64, Run> {
     let mut runs: BTreeMap<u64, Vec<&Vec<ClaimEntry>>> = BTreeMap::new();
     for (slot, entries) in claims {
@@ -246,14 +248,14 @@ fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId)
         let all = || tasks.iter().flat_map(|entries| entries.iter()).filter(stands);
         let live = all().any(|entry| !entry.claim.state.has_ended());
         let done = tasks.iter().all(|entries| array::last(spec, entries.iter().filter(stands)).is_some());
-        // As its first claim says: its service may have another number by now.
+        // Take the size from the first claim, because the service's number may have changed.
         let first = tasks
             .iter()
             .flat_map(|entries| entries.iter())
             .min_by_key(|entry| (entry.claim.attempt, entry.claim.accepted_at));
         let size = first.map(|entry| entry.claim.of).filter(|of| *of > 0).unwrap_or_else(|| spec.run_size());
         let whole = tasks.len() >= size as usize;
-        // What ended by a clock that was ahead has ended, at a time that nobody knows.
+        // A task that ended while its clock was ahead has ended at an unknown time.
         let soon = now.wall.saturating_add(LATE_MS);
         let ended = all().filter_map(|entry| entry.ended_at(now)).filter(|at| *at <= soon).max().unwrap_or(0);
         Run { settled: done && whole, live, ended, size }
@@ -261,7 +263,7 @@ fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId)
     runs.into_iter().map(|(instant, tasks)| (instant, of(tasks))).collect()
 }
 
-/// The identity of a run: the same for whoever starts it, and a key for what must not be done twice.
+/// The ID of a run. Every steward derives the same one, so it can serve as an idempotency key.
 pub fn run_id(app: &crate::base::ids::AppId, service: &str, run: &str) -> String {
     let name = format!("rialto run 1 {app}/{service}/{run}");
     crate::base::ids::hex(&blake3::hash(name.as_bytes()).as_bytes()[..16])
@@ -277,7 +279,7 @@ mod tests {
     use crate::model::{Claim, ClaimState, Restart};
 
     const DAY_MS: u64 = 86_400_000;
-    /// So long nobody follows a steward that has died.
+    /// The time without a steward after one has failed.
     const GAP_MS: u64 = 20_000;
 
     fn spec(cron: &str, catch_up: CatchUp, overlap: Overlap) -> (ServiceSpec, Schedule) {
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missed_is_skipped_caught_up_by_one_or_by_all() {
+    fn missed_times_follow_the_catch_up_policy() {
         let minute = 60_000;
         for (catch_up, run) in [
             (CatchUp::Skip, vec![]),
@@ -326,7 +328,7 @@ mod tests {
             let (spec, schedule) = spec("* * * * *", catch_up, Overlap::Allow);
             let wall = 9 * minute + LATE_MS - 1;
             let late = due(at(wall + 1), &spec, &schedule, 1, &Slots::new(), |_| false);
-            // At exactly a minute the tenth is due, and nobody is late for it.
+            // The tenth run is due exactly now, so it is not late.
             let all: Vec<u64> = run.iter().copied().chain([10 * minute]).collect();
             assert_eq!(late.run, all, "{catch_up:?}");
             assert_eq!(late.next, Some(11 * minute));
@@ -334,25 +336,25 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_while_clocks_were_ahead_keeps_nothing_from_running() {
+    fn state_written_while_clocks_were_ahead_blocks_no_run() {
         let (minute, ahead) = (60_000, 2 * 3_600_000);
         for (since, cursor) in [(ahead, 0), (1, ahead)] {
             let (spec, schedule) = spec("* * * * *", CatchUp::All, Overlap::Allow);
             let schedule = Schedule { since, ..schedule };
             let run = |wall, held: &Slots| due(at(wall), &spec, &schedule, cursor, held, |_| false).run;
             assert_eq!(run(10 * minute, &Slots::new()), [10 * minute], "{since} {cursor}");
-            // It is known to have run for as long as the instant counts.
+            // The run is remembered for as long as its scheduled time is considered.
             let ran = claims(&[(10 * minute, 10 * minute, Some(10 * minute + 200))]);
             assert_eq!(run(10 * minute + 30_000, &ran), [0; 0]);
             assert_eq!(run(11 * minute, &ran), [11 * minute]);
         }
-        // A run of several tasks is brought to its end, however long it takes.
+        // A started run is completed, however long it takes.
         let (spec_of_two, schedule) = spec("* * * * *", CatchUp::All, Overlap::Allow);
         let schedule = Schedule { since: ahead, ..schedule };
         let half = claims(&[(10 * minute, 10 * minute, None)]);
         let goes_on = due(at(14 * minute), &spec_of_two, &schedule, 0, &half, |_| false).run;
         assert!(goes_on.contains(&(10 * minute)), "{goes_on:?}");
-        // What ran while they were ahead keeps nothing of now from running.
+        // A run from when clocks were ahead does not block a current one.
         for overlap in [Overlap::Forbid, Overlap::Replace] {
             let (spec, schedule) = spec("* * * * *", CatchUp::Skip, overlap);
             let schedule = Schedule { since: 1, ..schedule };
@@ -360,21 +362,21 @@ mod tests {
             let now = due(at(10 * minute), &spec, &schedule, 9 * minute, &ran, |_| false);
             assert_eq!((now.run, now.replaced), (vec![10 * minute], vec![]), "{overlap:?}");
         }
-        // What is ahead by no more than a moment holds.
+        // A cursor that is only slightly ahead is honoured.
         let (spec, schedule) = spec("* * * * *", CatchUp::All, Overlap::Allow);
         assert_eq!(due(at(10 * minute), &spec, &schedule, 11 * minute, &Slots::new(), |_| false).run, [0; 0]);
     }
 
     #[test]
-    fn a_clock_is_relied_on_ten_minutes_after_it_has_leapt() {
+    fn a_clock_is_trusted_ten_minutes_after_a_jump() {
         let mut steady = Steady::default();
         let (start, hour) = (1_700_000_000_000, 3_600_000);
-        // Seconds, how far it is ahead, and whether it is relied on.
+        // Each row has the time in seconds, the clock's offset, and whether it is trusted.
         for (second, ahead, is_steady) in [
             (0, 0, false),
             (599, 0, false),
             (600, 0, true),
-            // It is corrected bit by bit.
+            // The clock is slewed gradually.
             (700, 900, true),
             (800, 1_800, true),
             (801, hour, false),
@@ -388,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_passes_over_what_comes_too_late() {
+    fn the_starting_deadline_skips_late_runs() {
         let (spec, mut schedule) = spec("* * * * *", CatchUp::All, Overlap::Allow);
         schedule.starting_deadline_ms = Some(90_000);
         let late = due(at(300_000), &spec, &schedule, 1, &Slots::new(), |_| false);
@@ -397,18 +399,18 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_run_forbids_or_makes_room() {
+    fn an_active_run_forbids_the_next_or_is_replaced() {
         let (first, second) = (60_000, 120_000);
         let (spec_of, schedule) = spec("* * * * *", CatchUp::Last, Overlap::Forbid);
         let busy = due(at(second), &spec_of, &schedule, 1, &claims(&[(first, first, None)]), |_| false);
         assert_eq!((busy.run, busy.passed.len(), busy.settled), (vec![first], 1, first - 1));
-        // When the first has ended since, the second stays passed over; and both are settled.
+        // After the first run ends, the second stays skipped and both are settled.
         let over =
             due(at(second + 30_000), &spec_of, &schedule, 1, &claims(&[(first, first, Some(second + 9_000))]), |_| {
                 false
             });
         assert_eq!((over.run, over.settled), (vec![], second + 30_000));
-        // Nor is it run when somebody else has passed it over and gone on to the third.
+        // It also stays skipped if another steward has already started the third.
         let (third, ended) = (180_000, Some(second - 1));
         let gone_on = claims(&[(first, first, ended), (third, third, Some(third + 1))]);
         let passed = due(at(third + 30_000), &spec_of, &schedule, 1, &gone_on, |_| false);
@@ -421,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_began_before_its_schedule_was_changed_forbids_and_makes_room_too() {
+    fn the_overlap_policy_covers_runs_from_before_a_schedule_change() {
         let (first, second, third) = (60_000, 120_000, 180_000);
         for (overlap, ended, run, replaced) in [
             (Overlap::Forbid, None, vec![], vec![]),
@@ -439,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_suspended_runs_nothing_and_a_run_has_one_name() {
+    fn a_suspended_schedule_runs_nothing_and_run_ids_are_stable() {
         let (mut spec, schedule) = spec("* * * * *", CatchUp::All, Overlap::Allow);
         spec.replicas = 0;
         assert_eq!(due(at(300_000), &spec, &schedule, 1, &Slots::new(), |_| false).run, [0; 0]);
@@ -448,16 +450,18 @@ mod tests {
         assert_ne!(run_id(&app, "nightly", &slot_of(60_000)), run_id(&app, "nightly", &slot_of(120_000)));
     }
 
-    /// One side of a cluster: the claims and the cursor that it knows of.
+    /// One side of a partition: the claims and the cursor that it knows.
     #[derive(Clone, Default)]
     struct Side {
         claims: Slots,
         cursor: u64,
     }
 
-    /// A year of a schedule under stewards that remember nothing but the ledger. Each week a steward dies, and none
-    /// follows it for twenty seconds; each month the cluster is in two parts for an hour, and both run what is due. How
-    /// often each instant was run, and how many instants there were.
+    /// Simulates a schedule under stewards that have no state but the ledger.
+    ///
+    /// Each week a steward fails and is not replaced for twenty seconds. Each month the cluster is partitioned for an
+    /// hour, and both sides run the schedule. Returns the number of runs per scheduled time, the partitions, and the
+    /// number of cursor writes.
     fn year(cron: &str, days: u64) -> (BTreeMap<u64, u32>, Vec<(u64, u64)>, u64) {
         let (spec, mut schedule) = spec(cron, CatchUp::All, Overlap::Allow);
         schedule.since = 1_767_225_600_000;
@@ -488,7 +492,7 @@ mod tests {
                 }
                 if found.write {
                     (side.cursor, writes) = (found.settled, writes + 1);
-                    // Machines forget what is an hour old and written down.
+                    // Machines garbage-collect claims that are an hour old and behind the cursor.
                     let cursor = side.cursor;
                     side.claims.retain(|slot, _| {
                         array::instant(slot).is_none_or(|at| at > cursor || wall.saturating_sub(at) < 3_600_000)
@@ -496,7 +500,7 @@ mod tests {
                 }
                 next = next.min(found.next.unwrap_or(end));
             }
-            // Once a week the steward dies shortly before an instant.
+            // Once a week the steward fails shortly before a scheduled time.
             let dies = next / (7 * DAY_MS) > wall / (7 * DAY_MS);
             wall = next + if dies { GAP_MS } else { 0 };
         }
@@ -512,27 +516,30 @@ mod tests {
         while let Some(next) = instants.after(at).filter(|next| *next <= last) {
             (at, count) = (next, count + 1);
             let times = runs.get(&next).copied().unwrap_or(0);
-            // What waited for a new steward may have been begun in a split that was not there when it was due.
+            // A run that waited for a new steward may start in a partition that began after its scheduled time.
             let in_split = splits.iter().any(|(from, until)| (from.saturating_sub(GAP_MS)..=*until).contains(&next));
             assert!(times >= 1, "{} was never run", slot_of(next));
             assert!(times == 1 || in_split, "{} was run {times} times", slot_of(next));
             twice += usize::from(times > 1);
         }
         assert_eq!(runs.len(), count, "nothing was run that was not due");
-        println!("{count} instants, {twice} of them twice in {} splits; {writes} cursors written", splits.len());
+        println!(
+            "{count} scheduled times, {twice} of them run twice in {} partitions; {writes} cursors written",
+            splits.len()
+        );
         count
     }
 
     #[test]
-    fn a_simulated_year_runs_every_instant() {
-        // The last instant is the end of the year, and of the world.
+    fn a_simulated_year_runs_every_scheduled_time() {
+        // The last scheduled time is the end of the year, where the simulation stops.
         assert_eq!(judge("*/30 * * * *", 365), 365 * 48 - 1);
     }
 
     /// `cargo test --release --workspace --lib -- --ignored a_year_of_minutes`
     #[test]
-    #[ignore = "half a million instants take minutes"]
-    fn a_year_of_minutes_runs_every_instant() {
+    #[ignore = "half a million scheduled times take minutes"]
+    fn a_year_of_minutes_runs_every_scheduled_time() {
         assert_eq!(judge("* * * * *", 365), 365 * 1_440 - 1);
     }
 }

@@ -1,8 +1,9 @@
-//! Gangs: tasks that start together or not at all.
+//! Gang scheduling: tasks that start together or not at all.
 //!
-//! A gang is asked for as a whole, and its claims wait in `accepted`. Once there is one for every task, durable, each is
-//! told to start. A gang that does not come together is let go and asked for again, so that no two gangs hold each
-//! other's room. One that has begun is like any service: what it loses is replaced one by one.
+//! A gang is auctioned as a whole, and its claims wait in the `accepted` state. Once every task has a durable claim,
+//! the steward tells each to start. An incomplete gang is released and auctioned again, so that two gangs cannot
+//! deadlock on each other's capacity. After it has started, a gang is like any other service: lost tasks are replaced
+//! individually.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,8 @@ use crate::wire::StopReason;
 
 use super::reconcile::Plan;
 
-/// Makes a plan for single tasks one for a gang. `finished`: whether a slot's work is done; `loss`: what has become of the
-/// machine of a claim.
+/// Adapts a plan for individual tasks to a gang. `finished` returns whether a slot's work is done, and `loss` the
+/// status of a claim's machine.
 pub(super) fn gather(
     spec: &ServiceSpec,
     claims: &Slots,
@@ -25,7 +26,7 @@ pub(super) fn gather(
     outdated: &mut Vec<(PeerId, ClaimId, StopReason)>,
     plan: &mut Plan,
 ) {
-    // A new revision is a new gang: the old one makes room as a whole.
+    // A new revision is a new gang, so the old one stops as a whole.
     if outdated.iter().any(|(.., why)| *why == StopReason::Outdated) {
         plan.stop.append(outdated);
         plan.missing.clear();
@@ -45,13 +46,13 @@ pub(super) fn gather(
             let claim = &entry.claim;
             let waits = claim.gang && claim.state == ClaimState::Accepted;
             let loss = loss(entry);
-            // The claim of a lost machine says for ever that it runs. What was lost whole comes together anew.
+            // A lost machine's claim stays `running` forever. A gang that was lost completely must be assembled again.
             let live = !claim.state.has_ended() && loss != Loss::Lost;
             busy |= live && !(waits && claim.revision == revision);
             if claim.revision != revision {
                 continue;
             }
-            // A gang that was stopped as a whole, or had to leave its room, has to come together anew.
+            // A gang that was stopped or preempted as a whole must be assembled again.
             let ended_itself = matches!(claim.state, ClaimState::Exited | ClaimState::Failed)
                 && claim.started_at.is_some()
                 && Some(claim.attempt) == last;
@@ -88,7 +89,7 @@ mod tests {
     use crate::wire::market::Slot;
 
     #[test]
-    fn a_gang_that_was_stopped_is_not_begun_by_what_a_lost_machine_ran() {
+    fn a_claim_on_a_lost_machine_does_not_mark_a_stopped_gang_as_started() {
         let spec = ServiceSpec { replicas: 2, gang: true, ..ServiceSpec::default() };
         let (revision, first) = (spec.revision(), PeerId([1; 32]));
         let entry = |owner: PeerId, attempt: u32, state: ClaimState| {

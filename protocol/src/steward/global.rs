@@ -1,11 +1,13 @@
-//! Services with one task on each machine: a task is named for its machine.
+//! Global services, which have one task per machine. Each slot is named after its machine.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::PeerId;
 
-/// The slot of each machine. Of several machines of one name all but one carry the beginning of their identity. Whoever
-/// runs a task, or has finished it, by `runs`, keeps its slot: a namesake that comes or goes must not end it.
+/// The slot of each machine.
+///
+/// If several machines have the same name, all but one get the start of their ID as a suffix. A machine keeps a slot
+/// that it runs or has finished according to `runs`, so that another machine of that name cannot displace its task.
 pub fn slots<'a>(
     machines: impl Iterator<Item = (PeerId, &'a str)>,
     runs: impl Fn(&PeerId, &str) -> bool,
@@ -28,14 +30,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn namesakes_are_told_apart_and_keep_what_they_run() {
+    fn machines_with_the_same_name_get_distinct_stable_slots() {
         type Slot = (&'static str, u8);
         let cases: [(&[Slot], &[u8], &[Slot]); 5] = [
             (&[], &[1, 2, 3], &[("db-east", 3), ("m1", 1), ("m1-020202", 2)]),
-            // The first comes, and goes, beside the second.
+            // The first machine joins and leaves while the second runs its task.
             (&[("m1", 2)], &[1, 2], &[("m1", 2), ("m1-010101", 1)]),
             (&[("m1", 1), ("m1-020202", 2)], &[2], &[("m1-020202", 2)]),
-            // One runs two: it keeps one of them.
+            // A machine that runs two slots keeps one of them.
             (&[("m1", 2), ("m1-020202", 2)], &[2], &[("m1", 2)]),
             (&[("m1", 1), ("m1", 2), ("m1-020202", 2)], &[1, 2], &[("m1", 1), ("m1-020202", 2)]),
         ];

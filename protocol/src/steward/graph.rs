@@ -1,8 +1,8 @@
-//! What a service waits for: the conditions of `depends_on`, each a fact that the ledger tells.
+//! Dependencies between services: evaluates the conditions of `depends_on` against the ledger.
 //!
-//! A condition holds a service's *first* start back and nothing else: where a task of the present revision has ever been
-//! claimed, whatever is lost later is replaced at once. So the order survives any steward, and a service that is
-//! restarted does not take down those that depend on it.
+//! A condition delays only a service's *first* start. Once a task of the current revision has been claimed, lost tasks
+//! are replaced immediately. The start order therefore survives steward changes, and restarting a service does not stop
+//! its dependents.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +12,21 @@ use crate::model::{ClaimState, Condition, Outcome, ServiceSpec};
 
 use super::array;
 
-/// The service that another one waits for.
+/// The state of a service that another service depends on.
 pub struct Other<'a> {
     pub name: &'a str,
     pub spec: &'a ServiceSpec,
     pub revision: u64,
     pub claims: &'a Slots,
     pub outcomes: Option<&'a BTreeMap<String, Outcome>>,
-    /// The names of the tasks that it wants.
+    /// Its desired slots.
     pub slots: Vec<String>,
-    /// Whether a machine is down: its claims say for ever what they said last.
+    /// Whether a machine is down, in which case its claims are out of date.
     pub is_away: &'a dyn Fn(&PeerId) -> bool,
 }
 
-/// Whether a service has passed its gate already: some task's last attempt was of this revision. One before another
-/// revision's was of an earlier time that the same was deployed.
+/// Whether a service has already started at this revision: the last attempt of some task has it. An attempt that
+/// another revision followed belongs to an earlier deploy of the same specification.
 pub fn has_begun(revision: u64, claims: &Slots, outcomes: &BTreeMap<String, Outcome>) -> bool {
     let is_of = |slot: &String| {
         let claimed = claims.get(slot).into_iter().flatten().map(|entry| (entry.claim.attempt, entry.claim.revision));
@@ -37,7 +37,7 @@ pub fn has_begun(revision: u64, claims: &Slots, outcomes: &BTreeMap<String, Outc
     claims.keys().chain(outcomes.keys()).any(is_of)
 }
 
-/// What is still missing, in words; `None`: the condition holds.
+/// Describes what the dependent service is waiting for. `None` if the condition is met.
 pub fn unmet(condition: Condition, other: &Other<'_>) -> Option<String> {
     let missing = other.slots.iter().filter(|slot| !holds(condition, other, slot)).count();
     let (name, of) = (other.name, other.slots.len());
@@ -46,11 +46,11 @@ pub fn unmet(condition: Condition, other: &Other<'_>) -> Option<String> {
     }
     let failed = other.slots.iter().find_map(|slot| failure(condition, other, slot));
     Some(match (condition, failed) {
-        (_, Some((slot, code))) => format!("{name}.{slot} ended with code {code}: it waits for {name} to succeed"),
-        (Condition::ServiceStarted, _) => format!("it waits for {name} to start: {} of {of} have", of - missing),
-        (Condition::ServiceHealthy, _) => format!("it waits for {name} to be healthy: {} of {of} are", of - missing),
+        (_, Some((slot, code))) => format!("waiting for {name} to succeed, but {name}.{slot} exited with code {code}"),
+        (Condition::ServiceStarted, _) => format!("waiting for {name} to start: {} of {of} started", of - missing),
+        (Condition::ServiceHealthy, _) => format!("waiting for {name} to be healthy: {} of {of} healthy", of - missing),
         (Condition::ServiceCompletedSuccessfully, _) => {
-            format!("it waits for {name} to succeed: {} of {of} tasks have", of - missing)
+            format!("waiting for {name} to succeed: {} of {of} tasks succeeded", of - missing)
         }
     })
 }
@@ -59,7 +59,7 @@ fn holds(condition: Condition, other: &Other<'_>, slot: &str) -> bool {
     let entries = other.claims.get(slot).map_or(&[][..], Vec::as_slice);
     let (outcome, earlier) = match other.outcomes.and_then(|all| all.get(slot)) {
         Some(outcome) if outcome.revision == other.revision => (Some(outcome), 0),
-        // What ran before another revision finished was of an earlier time that the same was deployed.
+        // Attempts from before another revision finished belong to an earlier deploy of the same specification.
         found => (None, found.map_or(0, |outcome| outcome.attempt)),
     };
     let is_current = |entry: &&ClaimEntry| entry.claim.revision == other.revision && entry.claim.attempt > earlier;
@@ -84,7 +84,7 @@ fn holds(condition: Condition, other: &Other<'_>, slot: &str) -> bool {
     }
 }
 
-/// A task that has ended badly for good.
+/// The slot and exit code of a task that has failed permanently.
 fn failure(condition: Condition, other: &Other<'_>, slot: &str) -> Option<(String, i32)> {
     if condition != Condition::ServiceCompletedSuccessfully {
         return None;
@@ -94,7 +94,7 @@ fn failure(condition: Condition, other: &Other<'_>, slot: &str) -> Option<(Strin
     (code != 0).then(|| (slot.to_string(), code))
 }
 
-/// The tasks that a service wants by itself, where that does not depend on machines or times.
+/// The desired slots of a service that is neither global nor scheduled.
 pub fn own_slots(spec: &ServiceSpec) -> Vec<String> {
     array::slots(None, spec.replicas).collect()
 }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::model::{Claim, Restart};
 
-    /// Claims of one slot, by revision, the attempts in order; the last may run still.
+    /// The claims of one slot, with one attempt per revision. The last may still be running.
     fn claims(revisions: &[u64], runs: bool) -> Slots {
         let entry = |(at, revision): (usize, &u64)| {
             let is_last = at + 1 == revisions.len();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_is_deployed_again_as_it_once_was_has_to_succeed_again() {
+    fn a_job_redeployed_at_an_earlier_revision_must_succeed_again() {
         let spec = ServiceSpec { replicas: 1, restart: Restart::OnFailure, ..ServiceSpec::default() };
         type Case = (&'static [u64], bool, Option<(u32, u64)>, bool);
         let cases: [Case; 6] = [
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_on_a_machine_that_is_down_is_not_healthy() {
+    fn a_task_on_a_down_machine_is_not_healthy() {
         let (spec, claims) = (ServiceSpec { replicas: 1, ..ServiceSpec::default() }, claims(&[1], true));
         for is_down in [false, true] {
             let (slots, outcomes) = (own_slots(&spec), None);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_ran_last_has_passed_its_gate() {
+    fn only_the_latest_revision_counts_as_started() {
         type Case = (&'static [u64], Option<(u32, u64)>, bool);
         let cases: [Case; 7] = [
             (&[], None, false),

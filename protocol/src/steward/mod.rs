@@ -1,5 +1,12 @@
-//! Stewardship: what an app wants against what the ledger says runs. The loop is level-triggered:
-//! messages only wake it.
+//! The steward's logic, which compares an app's desired state with the claims in the ledger.
+//!
+//! It is level-triggered: messages only wake it, and each pass starts from the current state.
+//!
+//! - [`reconcile`]: plans one service. `slot` evaluates each of its slots.
+//! - [`rollout`]: rolling updates and drains.
+//! - [`cron`] and [`mod@array`]: schedules and job arrays.
+//! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
+//! - [`graph`]: dependencies between services.
 
 pub mod array;
 pub mod cron;

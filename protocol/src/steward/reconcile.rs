@@ -1,4 +1,5 @@
-//! One service, once: desired against actual. A pure function of what the ledger says.
+//! Reconciles one service: compares its desired state with its claims and returns a plan. This is a pure function of
+//! the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,96 +16,95 @@ use crate::model::{Asked, Claim, ClaimState, Mode, Outcome, RolloutOrder, Servic
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
-/// So often in a row a task is started before what is new is held for bad though nothing else is left: with the waits between,
-/// that takes some 25 s.
+/// The number of consecutive attempts after which a new revision counts as bad when no old task is left. With back-off,
+/// this takes about 25 s.
 const TRIES: u32 = 9;
 
-/// What the steward sees beside the claims.
+/// The cluster state that reconciliation needs in addition to the claims.
 pub trait Sight {
-    /// Whether a machine is lost, for tasks that wait this long.
+    /// Whether a machine counts as lost for tasks with this replacement delay.
     fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss;
-    /// Until when a machine that was switched off is waited for, if it is: monotonic, ms.
+    /// The time until which to wait for a machine that was switched off, in monotonic ms.
     fn awaited(&self, machine: &PeerId) -> Option<u64>;
-    /// Whether a claim is to end once another one of its task runs: the task is being moved.
+    /// Whether the task is being moved, so that this claim must stop once another one runs.
     fn gives_way(&self, claim: &Claim) -> bool;
-    /// Whether a claim is on another machine than its volumes.
+    /// Whether a claim is on a different machine than its volumes.
     fn astray(&self, machine: &PeerId, claim: &Claim) -> bool;
-    /// Whether a machine is to be emptied.
+    /// Whether a machine is draining.
     fn draining(&self, machine: &PeerId) -> bool;
 }
 
-/// What is wanted of one service, and what is known of it beside its claims.
+/// The desired state of one service, and its context other than claims.
 #[derive(Clone, Copy)]
 pub struct Work<'a> {
     pub spec: &'a ServiceSpec,
     pub revision: u64,
     pub outcomes: &'a BTreeMap<String, Outcome>,
-    /// Runs that somebody asked for.
+    /// The runs that users requested.
     pub runs: Option<&'a BTreeMap<String, Asked>>,
-    /// Of a schedule: everything that was due until then is settled. Wall clock, ms.
+    /// For a schedule, the time up to which everything is settled, in ms since the Unix epoch.
     pub cursor: u64,
-    /// What it waits for, where it has not begun: a sentence.
+    /// A description of the unmet dependency, if the service has not started yet.
     pub gate: Option<&'a str>,
-    /// Of a service on each machine: its slots.
+    /// For a global service, the machine of each slot.
     pub machines: Option<&'a BTreeMap<String, PeerId>>,
-    /// Slots with an auction or award under way.
+    /// The slots that have an auction or award in progress.
     pub given: &'a BTreeSet<String>,
     pub order: Option<&'a RolloutOrder>,
     pub progress: Option<&'a Progress>,
     pub watch: Watch,
 }
 
-/// What is to be done about one service.
+/// The actions to take for one service.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Claims to be ended.
+    /// The claims to stop.
     pub stop: Vec<(PeerId, ClaimId, StopReason)>,
-    /// Slots that nobody runs and that may be given out now;
+    /// The slots that have no claim and can be auctioned now.
     pub missing: Vec<Slot>,
-    /// all together, or none.
+    /// Whether the missing slots must be placed all together or not at all.
     pub together: bool,
-    /// Slots that are given out as they were, with the revision that is: the change of their service rests, or may not
-    /// begin.
+    /// An earlier revision, and the slots to restore at it because the rollout is paused or cannot begin.
     pub former: (u64, Vec<Slot>),
-    /// The service waits for others, and may not start as it is now.
+    /// Whether the current revision is waiting for a dependency.
     pub gated: bool,
-    /// Members of a gang that may start: all the others are accepted.
+    /// The gang members that can start, because all members are accepted.
     pub go: Vec<(PeerId, ClaimId)>,
-    /// Work that has finished and is not in the document yet.
+    /// The outcomes of finished tasks that are not in the document yet.
     pub outcomes: Vec<Outcome>,
-    /// When to look again though nothing happens: monotonic ms.
+    /// When to reconcile again if nothing changes, in monotonic ms.
     pub look_ms: Option<u64>,
-    /// Pairs of live claims of one task.
+    /// The number of duplicate live claims.
     pub overlaps: u32,
-    /// Some task is to be followed by another copy of it that is not ready, or not there.
+    /// Whether some task is waiting for a replacement that is missing or not ready.
     pub follows: bool,
-    /// Why slots that nobody runs are not given out yet.
+    /// The reason why each unclaimed slot is not auctioned yet.
     pub waits: BTreeMap<String, Wait>,
-    /// Of a schedule: how it stands.
+    /// The state of the service's schedule.
     pub due: Option<Due>,
-    /// Runs of a schedule that were run twice.
+    /// The scheduled runs that ran twice.
     pub twice: Vec<String>,
-    /// How a change of it stands, and what this steward has seen of that.
+    /// The rollout progress. `watch` holds this steward's timers for it.
     pub progress: Option<Progress>,
     pub watch: Watch,
-    /// The revision that is to come back.
+    /// The revision to roll back to.
     pub revert: Option<u64>,
 }
 
-/// Why a slot that nobody runs is not given out yet. Times are monotonic, ms.
+/// The reason why an unclaimed slot is not auctioned yet. Times are in monotonic ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Its machine is down, and may come back until then.
+    /// Its machine is down and has until then to return.
     Lost { machine: PeerId, until_ms: u64 },
-    /// The storm gate holds it back; no time: until others come back.
+    /// The mass-failure guard holds back the replacement. Without a time, it does so until members return.
     Held { machine: PeerId, until_ms: Option<u64> },
-    /// Its machine was switched off with this one, and may be back by then.
+    /// Its machine was switched off together with this one, and has until then to return.
     SwitchedOff { machine: PeerId, until_ms: u64 },
-    /// It ended so often in a row, soon after its start.
+    /// The task exited soon after its start this many times in a row.
     BackOff { times: u32, until_ms: u64 },
-    /// Its service waits for another one.
+    /// The service is waiting for a dependency.
     Depends(String),
-    /// As many of its service's tasks run as may at once.
+    /// The service has reached its parallelism limit.
     Turn,
 }
 
@@ -114,7 +114,8 @@ impl Plan {
     }
 }
 
-/// Compares what is wanted of a service with the claims of its slots. No work: the service or its app is gone.
+/// Compares a service's desired state with the claims of its slots. `work` is `None` if the service or its app was
+/// removed.
 pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, sight: &impl Sight) -> Plan {
     let mut plan = Plan::default();
     let Some(work) = work else {
@@ -136,7 +137,7 @@ pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, sight: &impl 
     for name in &own {
         look_at(now, &work, name, 0, claims, sight, &mut plan, &mut count, &mut outdated);
     }
-    // One that runs makes no room for what may not start yet.
+    // Do not stop a running gang for a revision that cannot start yet.
     if spec.gang && work.gate.is_none() {
         let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
         let loss = |entry: &ClaimEntry| sight.loss(&entry.owner, spec.lost_after_ms());
@@ -172,19 +173,19 @@ pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, sight: &impl 
     plan
 }
 
-/// How the slots stand in all.
+/// Totals over a service's slots.
 #[derive(Clone, Copy, Default)]
 struct Count {
     serving: u32,
     moving: u32,
-    /// Tasks that a claim holds.
+    /// Tasks that have a claim.
     live: u32,
     finished: u32,
-    /// Tasks that wait until others have ended: neither wanted yet nor on their way.
+    /// Tasks that wait for the parallelism limit. They count as neither desired nor in transition.
     turns: u32,
 }
 
-/// The slots that a service has by itself.
+/// The service's own slots, excluding those of scheduled and requested runs.
 fn own_slots(work: &Work<'_>) -> Vec<String> {
     match (work.spec.mode, work.machines) {
         (Mode::Global, machines) => machines.into_iter().flat_map(BTreeMap::keys).cloned().collect(),
@@ -193,13 +194,14 @@ fn own_slots(work: &Work<'_>) -> Vec<String> {
     }
 }
 
-/// The slots of runs that somebody asked for.
+/// The slots of requested runs.
 fn asked_for(work: &Work<'_>) -> Vec<String> {
     let runs = work.runs.into_iter().flatten();
     runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)).collect()
 }
 
-/// `of`: the slot is of a run of so many tasks, which no newer revision touches; 0: it is one of the service's own.
+/// Reconciles one slot. `of` is the size of the slot's run, which newer revisions do not affect, or 0 for one of the
+/// service's own slots.
 #[allow(clippy::too_many_arguments)]
 fn look_at(
     now: Now,
@@ -217,7 +219,7 @@ fn look_at(
     let entries = claims.get(name).map_or(&[][..], Vec::as_slice);
     let outcome = work.outcomes.get(name);
     let machine = work.machines.and_then(|machines| machines.get(name)).copied();
-    // What another machine of this name has finished, as before it was set up anew, is not done here.
+    // An outcome from another machine with the same name, such as before a reinstall, does not count for this one.
     let is_elsewhere = |outcome: &Outcome| machine.is_some() && outcome.machine.is_some() && outcome.machine != machine;
     if outcome.is_some_and(|outcome| (apart || outcome.revision == revision) && !is_elsewhere(outcome)) {
         count.finished += 1;
@@ -230,7 +232,7 @@ fn look_at(
         Seen::Runs { serves, outdated: why } => {
             count.serving += u32::from(serves);
             count.live += 1;
-            // A second claim is on its way beside it.
+            // A replacement is already being placed.
             match why.is_some() && work.given.contains(name) {
                 true => count.moving += 1,
                 false => outdated.extend(why),
@@ -252,7 +254,7 @@ fn look_at(
     }
 }
 
-/// The runs of a schedule are tasks like those of any batch; what is settled is told by the cursor and not by outcomes.
+/// Reconciles the runs of a schedule like any batch tasks, except that the cursor replaces their outcomes.
 fn follow_schedule(
     now: Now,
     work: &Work<'_>,
@@ -275,7 +277,7 @@ fn follow_schedule(
         end(entries, StopReason::Replaced, plan);
     }
     if !due.replaced.is_empty() {
-        // The next begins when the last is gone.
+        // The next run starts only after the replaced one has ended.
         plan.missing.clear();
     }
     for (name, entries) in claims {
@@ -285,7 +287,7 @@ fn follow_schedule(
         if ended > 1 && array::instant(name).is_some() {
             plan.twice.push(name.clone());
         }
-        // Of a run that has ended everywhere it should, no copy goes on.
+        // Once a task of a run has finished, stop any duplicates.
         if ended > 0 {
             end(entries, StopReason::Duplicate, plan);
         }
@@ -295,13 +297,14 @@ fn follow_schedule(
     }
 }
 
-/// Ends what no slot wants.
+/// Stops the claims that belong to no desired slot.
 fn surplus(work: &Work<'_>, wanted: &BTreeSet<&str>, claims: &Slots, sight: &impl Sight, plan: &mut Plan) {
     let spec = work.spec;
     let is_surplus = |slot: &str, entry: &ClaimEntry| match spec.mode {
-        // A machine that is away may come back with its task. One of its name had the same slot, perhaps, and is long gone.
+        // Leave the claims of absent machines alone. The machine may return with its task, or be long gone and have
+        // shared the slot's name.
         Mode::Global => sight.loss(&entry.owner, 0) == Loss::No,
-        // What began at its time goes on to its end, whatever the times are now.
+        // A scheduled run that has started continues even if the schedule changes.
         Mode::Replicated => spec.schedule.is_none() || array::instant(slot).is_none(),
     };
     let others = claims.iter().filter(|(slot, _)| !wanted.contains(slot.as_str()));
@@ -309,7 +312,7 @@ fn surplus(work: &Work<'_>, wanted: &BTreeSet<&str>, claims: &Slots, sight: &imp
     unwanted(others.filter(|(slot, entry)| is_surplus(slot, entry)).map(|(_, entry)| entry), plan);
 }
 
-/// Brings a newer revision about. `own`: the slots that the service has by itself.
+/// Advances the rollout of a newer revision over the service's own slots, `own`.
 #[allow(clippy::too_many_arguments)]
 fn change(
     now: Now,
@@ -329,9 +332,10 @@ fn change(
     let was = |slot: &Slot| claims.get(&slot.slot).and_then(|entries| was_up_as(spec, entries, is_lost));
     if work.gate.is_some() {
         plan.gated = true;
-        // What may not start yet takes nobody's place: what runs goes on, and comes back as it was where it is lost,
+        // A revision that cannot start yet replaces nothing. Running tasks continue, and lost ones are restored at
+        // their old revision.
         if !spec.is_batch() && !spec.gang {
-            // Of several revisions the one that most had: the others come after them.
+            // Restore the most common revision first. Any others follow in later passes.
             let mut revisions: BTreeMap<u64, u32> = BTreeMap::new();
             plan.missing.iter().filter_map(was).for_each(|revision| *revisions.entry(revision).or_default() += 1);
             if let Some((former, _)) = revisions.into_iter().max_by_key(|(_, count)| *count) {
@@ -339,7 +343,7 @@ fn change(
                 restore(now, former, lost, claims, plan);
             }
         }
-        // but where its machine is to be empty.
+        // Tasks still leave draining machines.
         match outdated.iter().find(|one| one.why == StopReason::Draining) {
             Some(one) => match plan.watch.lets_leave(now, count.moving) {
                 Ok(()) => plan.stop.push((one.owner, one.claim, one.why)),
@@ -364,7 +368,7 @@ fn change(
     let (mut older, mut good): (BTreeMap<u64, u32>, BTreeMap<u64, u32>) = Default::default();
     for entries in own.iter().filter_map(|slot| claims.get(slot)) {
         let last = entries.iter().map(|entry| entry.claim.attempt).max();
-        // The claim of a lost machine says for ever that it runs: it counts until another has followed it.
+        // A lost machine's claim stays `running` forever, so it counts only until a later attempt exists.
         let counts = |entry: &&ClaimEntry| Some(entry.claim.attempt) == last || !is_lost(entry);
         let live = || entries.iter().filter(|entry| !entry.claim.state.has_ended()).filter(counts);
         updated += u32::from(live().any(|entry| current(&entry)));
@@ -377,7 +381,7 @@ fn change(
     let older = older.into_iter().max_by_key(|(_, count)| *count).map(|(revision, _)| revision);
     let whole = good.into_iter().find(|(_, count)| *count > 0 && *count >= wanted).map(|(revision, _)| revision);
     let (serving, moving) = (count.serving, count.moving);
-    // Slots that have the new revision, or are about to.
+    // The slots that have the new revision or are about to get it.
     let changed = (wanted as usize).saturating_sub(outdated.len() + plan.missing.len());
     let scene = Scene {
         now,
@@ -407,9 +411,11 @@ fn change(
     (plan.progress, plan.watch, plan.revert) = (step.progress, step.watch, step.revert);
 }
 
-/// What a service was whose tasks all went down just as it was changed: nothing is left that makes room, and yet what is new
-/// may have to be taken back. That is so once it has failed for a while and never done well: after a loss of power much is
-/// missing that will be there in a moment.
+/// The previous revision of a service whose tasks were all lost just as it changed.
+///
+/// No old task is left to replace, but the new revision may still need a rollback. This returns a revision only once
+/// the new one has failed repeatedly and never worked, because after a power failure many things are missing only
+/// briefly.
 fn gone(work: &Work<'_>, own: &[String], claims: &Slots, is_lost: impl Fn(&ClaimEntry) -> bool) -> Option<u64> {
     let Work { spec, revision, progress, .. } = *work;
     if progress.is_some_and(|progress| progress.to == revision) || spec.is_batch() || spec.gang {
@@ -430,8 +436,8 @@ fn gone(work: &Work<'_>, own: &[String], claims: &Slots, is_lost: impl Fn(&Claim
     most.filter(|_| tries >= TRIES).map(|(revision, _)| revision)
 }
 
-/// Has what nobody runs come back as it was, for its change rests, or is tried on a few tasks first. `new`: so many of these
-/// slots may have the new revision all the same.
+/// Restores missing slots at the old revision while the rollout is paused or on its canaries. Up to `new` of them may
+/// get the new revision.
 fn come_back(
     now: Now,
     work: &Work<'_>,
@@ -446,8 +452,8 @@ fn come_back(
         let entries = claims.get(&slot.slot).into_iter().flatten();
         array::last(spec, entries.filter(|entry| entry.claim.revision == former)).is_some()
     };
-    // Only what last ran the new revision stays so: a larger number is no way around the rest. Work that ends, and a gang,
-    // begins as its service is now, unless it is what was lost.
+    // Only slots that last ran the new revision keep it, so scaling up cannot bypass the pause. Batch tasks and gangs
+    // start at the current revision unless they replace a lost task.
     let is_older = |slot: &Slot| match spec.is_batch() || spec.gang {
         true => was(slot) == Some(former) && !has_finished(slot),
         false => was(slot) != Some(revision),
@@ -458,7 +464,8 @@ fn come_back(
     restore(now, former, lost, claims, plan);
 }
 
-/// How many more tasks of a service may start beside so many. A gang starts whole.
+/// The number of tasks that can start in addition to `live` ones under the parallelism limit. A gang always starts
+/// whole.
 fn room(spec: &ServiceSpec, live: u32) -> usize {
     match spec.batch.parallelism {
         most if most > 0 && spec.is_batch() && !spec.gang => most.saturating_sub(live) as usize,
@@ -466,7 +473,7 @@ fn room(spec: &ServiceSpec, live: u32) -> usize {
     }
 }
 
-/// What may not start yet: its service waits for another, or as many run as may.
+/// Withholds the slots that wait for a dependency or for the parallelism limit.
 fn hold_back(work: &Work<'_>, count: Count, plan: &mut Plan) {
     if let Some(gate) = work.gate {
         for slot in std::mem::take(&mut plan.missing) {

@@ -1,8 +1,8 @@
-//! Rollouts: a service that runs is changed without going away.
+//! Rolling updates, which change a service without taking it down.
 //!
-//! What is new and what is old the claims tell, and so they tell how far a rollout has come and how many of the new tasks
-//! have failed. The steward's record carries what they do not: what the service was before, and how it stands; a new
-//! steward goes on from there. Only waiting (the delay, the watch over new tasks, the deadline) begins anew with it.
+//! Claims show which tasks are old and new, and so give a rollout's progress and its failures. The stewardship record
+//! adds the previous revision and the phase, so that a new steward can continue. Only the timers (batch delay,
+//! monitoring and progress deadline) restart with a new steward.
 
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
@@ -13,45 +13,44 @@ use crate::wire::market::Slot;
 
 use super::slot::Outdated;
 
-/// What is to leave its machine waits no longer than this for a place elsewhere, nor for the others of its service, ms.
+/// The longest that a task on a draining machine waits for its replacement or for the service's other tasks, in ms.
 const LEAVE_MS: u64 = 30_000;
 
 impl Progress {
-    /// Whether it is not over.
+    /// Whether the rollout is unfinished.
     pub fn is_on(&self) -> bool {
         self.phase != Phase::Done
     }
 
-    /// What a service was before it became another after this. Of a change that was never done what was before it
-    /// counts: that was the last to do well.
+    /// The last revision that was fully rolled out: `to` if this rollout has finished, else `from`.
     pub fn last_done(&self) -> u64 {
         if self.is_on() { self.from } else { self.to }
     }
 }
 
-/// What this steward alone has seen of how a service changes. Times are monotonic, ms.
+/// The timers of a service's rollout, which only the current steward has. Times are in monotonic ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watch {
     to: u64,
-    /// A batch was begun, and is not over.
+    /// Whether a batch has been started.
     stepped: bool,
-    /// Since when nothing is under way.
+    /// Since when no slot is in transition.
     calm_since: Option<u64>,
-    /// Since when all of the new ones serve.
+    /// Since when all new tasks are serving.
     whole_since: Option<u64>,
-    /// How many were new when it last came further, and when that was.
+    /// The number of updated slots at the last progress. `mark_ms` is its time.
     mark: u32,
     mark_ms: u64,
-    /// Since when the next that is to leave its machine waits.
+    /// Since when the next task to leave a draining machine has been waiting.
     leaves_since: Option<u64>,
-    /// Since when some task is to be followed by another copy of it.
+    /// Since when some task has been waiting for its replacement.
     follows_since: Option<u64>,
-    /// How many tasks are to leave their machines.
+    /// The number of tasks on draining machines.
     leaving: u32,
 }
 
 impl Watch {
-    /// Since when some task is to be followed by another copy of it, where one is by now.
+    /// Since when some task has been waiting for its replacement, or the current time if the wait starts now.
     pub fn follows_since(&self, now: Now) -> u64 {
         self.follows_since.unwrap_or(now.ms)
     }
@@ -60,35 +59,37 @@ impl Watch {
         self.follows_since.is_some()
     }
 
-    /// Notes that some task is to be followed by another copy of it, or that none is.
+    /// Records since when some task has been waiting for its replacement, or that none is.
     pub fn follow(&mut self, since: Option<u64>) {
         self.follows_since = since;
     }
 
-    /// Notes how many tasks are to leave their machines. Where they have become more all have their time anew: a copy may be
-    /// among them that was to follow another.
+    /// Records the number of tasks on draining machines. An increase restarts the wait, because a replacement itself
+    /// may now have to move.
     pub fn leave(&mut self, now: Now, leaving: u32) {
         if leaving > std::mem::replace(&mut self.leaving, leaving) && self.follows_since.is_some() {
             self.follows_since = Some(now.ms);
         }
     }
 
-    /// A change begins, or is taken up again: it has all its time from now on.
+    /// Resets the timers for a rollout that begins or reopens.
     fn anew(self, now: Now, to: u64, updated: u32) -> Self {
         let Watch { leaves_since, follows_since, leaving, .. } = self;
         let (mark, mark_ms) = (updated, now.ms);
-        // Whoever takes over in the middle waits as if a batch had just ended.
+        // A steward that takes over midway waits as if a batch had just ended.
         let stepped = updated > 0;
         Watch { to, stepped, mark, mark_ms, leaves_since, follows_since, leaving, ..Watch::default() }
     }
 
-    /// When copies that are to follow others have had the time that a start may take.
+    /// When pending replacements exceed their start deadline.
     pub fn overdue_ms(&self, spec: &ServiceSpec) -> Option<u64> {
         self.follows_since.map(|since| since.saturating_add(spec.start_deadline_ms()))
     }
 
-    /// Whether one more may leave its machine, or when: when nothing else of its service is under way. What is may be so
-    /// for ever, where a task fails again and again or has no room: a machine is emptied all the same.
+    /// Allows one more task to leave a draining machine, or returns when to ask again.
+    ///
+    /// A task may leave once no other slot of its service is in transition. A slot can be stuck forever, crashing or
+    /// without capacity, so the wait is bounded and the machine still drains.
     pub fn lets_leave(&mut self, now: Now, moving: u32) -> Result<(), u64> {
         let due = self.leaves_since.get_or_insert(now.ms).saturating_add(LEAVE_MS);
         if moving > 0 && now.ms < due {
@@ -98,52 +99,54 @@ impl Watch {
         Ok(())
     }
 
-    /// Nothing is to leave its machine.
+    /// Records that no task is on a draining machine.
     pub fn nothing_leaves(&mut self) {
         self.leaves_since = None;
     }
 }
 
-/// One service, as a rollout sees it.
+/// The state of one service, as input to a rollout step.
 pub struct Scene<'a> {
     pub now: Now,
     pub spec: &'a ServiceSpec,
     pub revision: u64,
-    /// How many slots are wanted, how many serve, and how many are in transition.
+    /// The number of desired slots. `serving` and `moving` count those that serve and those in transition.
     pub wanted: u32,
     pub serving: u32,
     pub moving: u32,
-    /// Slots that a claim of the present revision holds, and in how many such a claim has failed.
+    /// The number of slots with a claim of the current revision. `failed` counts the slots where such a claim failed.
     pub updated: u32,
     pub failed: u32,
-    /// The revision that most of the older claims have.
+    /// The most common revision among the older claims.
     pub older: Option<u64>,
-    /// What all tasks were that went down as the service was changed, where what is new fails: a change begins though none
-    /// makes room for it.
+    /// The previous revision, if all its tasks were lost as the service changed and the new revision is failing. A
+    /// rollout then begins without any task to replace.
     pub gone: Option<u64>,
-    /// The one with which all slots serve, if there is one.
+    /// The older revision on which all slots are serving, if there is one.
     pub whole: Option<u64>,
-    /// Claims that make room, in the order of their slots.
+    /// The claims to replace, in slot order.
     pub outdated: Vec<Outdated>,
     pub order: Option<&'a RolloutOrder>,
     pub progress: Option<&'a Progress>,
     pub watch: Watch,
 }
 
-/// What a rollout does next.
+/// The next actions of a rollout.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Step {
     pub stop: Vec<(PeerId, ClaimId, StopReason)>,
-    /// Slots that get a second claim, of the new revision, beside which the old one goes on until that serves.
+    /// The slots that get a second claim at the new revision. The old claim runs until the new one serves.
     pub start: Vec<Slot>,
-    /// The same, of tasks that leave their machine: of the revision that they would have if they were lost.
+    /// The slots that get a second claim because their machine is draining. It has the revision that a lost task would
+    /// get.
     pub follow: Vec<Slot>,
     pub look_ms: Option<u64>,
     pub progress: Option<Progress>,
     pub watch: Watch,
-    /// The revision that is to come back.
+    /// The revision to roll back to.
     pub revert: Option<u64>,
-    /// What was of this revision and is lost comes back as it was; no more slots than so many may be new yet.
+    /// The revision at which its lost tasks are restored, and the maximum number of slots that may have the new
+    /// revision.
     pub restore: Option<(u64, u32)>,
 }
 
@@ -153,11 +156,11 @@ impl Step {
     }
 }
 
-/// Takes the next step. Never are fewer tasks left serving than the policy allows: of those wanted, all but one batch.
+/// Computes the next step. It never leaves fewer tasks serving than the desired number minus one batch.
 pub fn step(scene: Scene<'_>) -> Step {
     let Scene { now, spec, revision, wanted, serving, moving, .. } = scene;
     let mut step = Step::default();
-    // What leaves its machine does so whatever becomes of the rollout.
+    // Drains proceed regardless of the rollout's phase.
     let (leaving, outdated): (Vec<Outdated>, Vec<Outdated>) =
         scene.outdated.into_iter().partition(|one| one.why == StopReason::Draining);
     let is_settled = leaving.is_empty();
@@ -167,19 +170,19 @@ pub fn step(scene: Scene<'_>) -> Step {
     let is_on = !outdated.is_empty() || scene.gone.is_some() || scene.progress.is_some_and(Progress::is_on);
     if !is_on || wanted == 0 {
         step.progress = scene.progress.cloned();
-        // Whatever is changed next is watched anew.
+        // Clear the target, so that the next rollout resets the timers.
         step.watch = Watch { to: 0, ..watch };
         return step;
     }
     let order = scene.order.filter(|order| order.revision == revision).map(|order| order.word);
     let back = order == Some(OrderWord::Back) || held.is_some_and(|held| held.back);
     let pace = spec.rollout.pace(back);
-    // What all tasks run and do well with counts more than the last word of a steward that may have missed a change.
+    // A revision on which all tasks serve takes precedence over the record of a steward that may have missed a change.
     let before = scene.progress.filter(|before| before.to != revision);
     let before = before.map(|before| scene.whole.filter(|_| !before.is_on()).unwrap_or(before.last_done()));
     let from = held.map(|held| held.from).or(before).or(scene.older).or(scene.gone).unwrap_or(revision);
     let turn = scene.progress.map_or(1, |progress| progress.turn.saturating_add(u64::from(held.is_none())));
-    // Claims are forgotten, and how many failed is not.
+    // Claims are garbage-collected, so keep the recorded failure count.
     let told = held.filter(|held| held.phase == Phase::Failed).map_or(0, |held| held.failed);
     let (updated, failed, total) = (scene.updated, scene.failed.max(told), wanted);
     let began = began(scene.progress, revision, now);
@@ -193,12 +196,12 @@ pub fn step(scene: Scene<'_>) -> Step {
         (watch.mark, watch.mark_ms) = (updated, now.ms);
     }
     if held.is_some_and(|held| matches!(held.phase, Phase::Canary | Phase::Paused)) {
-        // Nobody makes headway while a person's word is waited for.
+        // Time spent waiting for a user does not count against the progress deadline.
         watch.mark_ms = now.ms;
     }
     watch.calm_since = if moving == 0 { watch.calm_since.or(Some(now.ms)) } else { None };
 
-    // Nobody can make headway while the next batch has to wait.
+    // Nor does the delay between batches.
     let due = watch.calm_since.filter(|_| watch.stepped && pace.delay_ms > 0);
     let due = due.map(|calm| calm.saturating_add(pace.delay_ms));
     let pauses = due.is_some_and(|due| now.ms < due);
@@ -207,32 +210,32 @@ pub fn step(scene: Scene<'_>) -> Step {
     }
     let too_many = u64::from(failed) * 1_000_000 > u64::from(pace.max_failure_ppm) * u64::from(total);
     let over_ms = watch.mark_ms.saturating_add(spec.rollout.progress_deadline_ms());
-    // The tasks of a batch come and go: it is changed when none of the old ones is left.
+    // Batch tasks start and finish continually, so a batch service is updated once no old task is left.
     let is_whole =
         outdated.is_empty() && if spec.is_batch() { scene.older.is_none() } else { moving == 0 && serving >= wanted };
-    // What comes back did well before: nobody has to look at it first.
+    // A revision that is being restored has worked before and needs no canaries.
     let is_proven = back || from == revision;
     let has_canaries = spec.rollout.canary > 0 && !is_proven && word.is_none();
     let canaries = if has_canaries { spec.rollout.canary } else { u32::MAX };
     let fault = if let Some(held) = held.filter(|held| held.phase == Phase::Failed) {
-        // It rests until somebody says more, whatever has become of its tasks since, and whoever is the steward now.
+        // A failed rollout stays failed until a user intervenes, regardless of its tasks or a change of steward.
         Some(held.reason.clone().unwrap_or_default())
     } else if too_many && pace.failure_action != FailureAction::Continue {
         Some(format!("{failed} of {total} tasks failed"))
     } else {
-        (now.ms >= over_ms && !is_whole && !pauses).then(|| "it made no headway before its deadline".to_string())
+        (now.ms >= over_ms && !is_whole && !pauses).then(|| "no progress before the deadline".to_string())
     };
     progress.phase = match fault.filter(|_| word != Some(OrderWord::Resume)) {
         _ if order == Some(OrderWord::Pause) => {
-            // Whoever goes on with what had failed has to forgive it.
+            // Keep the failure reason, so that continuing requires an explicit resume.
             progress.reason = held.and_then(|held| held.reason.clone());
             Phase::Paused
         }
-        // Its last word on a way back stands: what is brought back then has a rollout of its own.
+        // The decision to roll back is final. The restored revision then gets its own rollout.
         Some(_) if held.is_some_and(|held| held.phase == Phase::Reverting) => Phase::Reverting,
         Some(reason) => {
             progress.reason = Some(reason);
-            // What rests was not taken back when it failed, for what was before it is not known any more.
+            // A rollout that is already failed was not rolled back because its previous revision is no longer known.
             let rests = held.is_some_and(|held| held.phase == Phase::Failed);
             match pace.failure_action {
                 FailureAction::Rollback if from != revision && !rests => {
@@ -256,10 +259,10 @@ pub fn step(scene: Scene<'_>) -> Step {
             }
         } else {
             watch.whole_since = None;
-            // What has ended for the new revision counts, though nothing of that runs there yet.
+            // A slot counts as changed once its old task has stopped, even before the new one runs.
             let changed = wanted.saturating_sub(outdated.len() as u32);
             let left = canaries.saturating_sub(changed);
-            // An array that runs as many as it may has no room beside them.
+            // An array at its parallelism limit cannot start a replacement first.
             let is_full = spec.is_batch() && spec.batch.parallelism > 0;
             let order = if is_full { Sequence::StopFirst } else { pace.order };
             let batch = Batch { parallelism: pace.parallelism, delay_ms: pace.delay_ms, order, left };
@@ -276,26 +279,28 @@ pub fn step(scene: Scene<'_>) -> Step {
     step
 }
 
-/// The word by which a change goes on, of all that were said of it.
+/// The command, current or earlier, that lets a rollout continue.
 fn goes_on_by(order: Option<OrderWord>, held: Option<&Progress>) -> Option<OrderWord> {
     let said = order.filter(|word| matches!(word, OrderWord::Promote | OrderWord::Resume));
-    // What was done once needs no canaries when it is taken up again.
+    // A rollout that finished once needs no canaries when it reopens.
     let done = held.filter(|held| !held.is_on()).map(|_| OrderWord::Promote);
     said.or(held.and_then(|held| held.word)).or(done)
 }
 
-/// How many slots may have the new revision before somebody says more, those aside that have had it.
+/// The number of slots that may get the new revision without a further command, not counting those that already had it.
 fn may_be_new(spec: &ServiceSpec, phase: Phase, canaries: u32) -> u32 {
     match phase {
         Phase::Canary | Phase::Paused | Phase::Failed => 0,
-        // Work that ends, and a gang, begins as its service is now.
+        // Batch tasks and gangs always start at the current revision.
         Phase::Going if !spec.is_batch() && !spec.gang => canaries,
         _ => u32::MAX,
     }
 }
 
-/// Tasks leave their machine: once their replacements are ready, where two may run at once and a place is found in time.
-/// The others end one by one, and are started elsewhere then.
+/// Moves tasks off draining machines.
+///
+/// If two copies may overlap and a machine is found in time, a task stops once its replacement is ready. Otherwise
+/// tasks stop one at a time and then start elsewhere.
 fn leave(now: Now, spec: &ServiceSpec, moving: u32, leaving: Vec<Outdated>, watch: &mut Watch, step: &mut Step) {
     let Some(first) = leaving.first() else { return watch.nothing_leaves() };
     let until = watch.follows_since(now).saturating_add(LEAVE_MS);
@@ -316,7 +321,7 @@ struct Batch {
     parallelism: u32,
     delay_ms: u64,
     order: Sequence,
-    /// So many more may be changed before somebody says more.
+    /// The number of slots that may still be updated without a further command.
     left: u32,
 }
 
@@ -334,7 +339,7 @@ impl Batch {
     ) {
         let most = if self.parallelism == 0 { wanted } else { self.parallelism };
         if self.delay_ms > 0 && watch.stepped {
-            // With a delay one batch ends before the next begins.
+            // With a delay, one batch finishes before the next begins.
             let Some(calm) = watch.calm_since else { return };
             let due = calm.saturating_add(self.delay_ms);
             if now.ms < due {
@@ -344,7 +349,7 @@ impl Batch {
             return;
         }
         let mut room = most.saturating_sub(moving).min(self.left);
-        // So many of those that serve may go.
+        // The number of serving tasks that may be stopped.
         let mut spare = (serving + most).saturating_sub(wanted);
         for one in outdated {
             if room == 0 {
@@ -368,19 +373,20 @@ impl Batch {
     }
 }
 
-/// When the rollout of a revision began, wall clock, ms.
+/// When the rollout of a revision began, in ms since the Unix epoch.
 pub fn began(progress: Option<&Progress>, revision: u64, now: Now) -> u64 {
     progress.filter(|held| held.to == revision && held.is_on()).map_or(now.wall, |held| held.began)
 }
 
-/// Whether some claim of a slot, of a new revision, failed while it was watched. What failed before another revision
-/// held the slot, or before the rollout began, was an earlier try of the same; and what has run since before it began is no
-/// part of it, however it fares.
+/// Whether a slot's claim of the new revision failed during monitoring.
+///
+/// Failures from before another revision had the slot, or from before the rollout, belong to an earlier try. A task
+/// that was already running when the rollout began is not part of it.
 pub fn any_failed(now: Now, spec: &ServiceSpec, back: bool, revision: u64, began: u64, entries: &[ClaimEntry]) -> bool {
     let others = entries.iter().filter(|entry| entry.claim.revision != revision);
     let since = others.map(|entry| entry.claim.attempt).max();
     let is_fresh = |entry: &ClaimEntry| match since {
-        // A member gone mad may have counted to the end of all attempts.
+        // A faulty member may have exhausted the attempt numbers. The time decides in that case.
         Some(since) if since < u32::MAX => entry.claim.attempt > since,
         _ => entry.ended_at(now).unwrap_or(entry.claim.accepted_at) > began,
     };

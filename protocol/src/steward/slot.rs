@@ -1,4 +1,4 @@
-//! One slot: what its claims say of it, and what is to be done about them.
+//! Reconciles one slot: derives its status from its claims, and plans which claims to stop.
 
 use std::cmp::Reverse;
 
@@ -13,37 +13,37 @@ use crate::wire::market::Slot;
 use super::array;
 use super::reconcile::{Plan, Sight, Wait};
 
-/// The back-off before a second quick restart, ms; it doubles each time.
+/// The initial back-off after a quick exit, in ms. It doubles with each further one.
 const BACKOFF_MS: u64 = 100;
-/// The longest back-off, ms.
+/// The maximum back-off, in ms.
 const BACKOFF_MAX_MS: u64 = 60_000;
-/// The most that an outcome tells of why it came about, in characters.
+/// The maximum length of the reason in an outcome, in characters.
 const REASON_CHARS_MAX: usize = 100;
-/// A task that ran this long ended its row of quick ends, ms.
+/// A task that runs for this long resets the back-off, in ms.
 const RAN_WELL_MS: u64 = 10_000;
 
-/// A claim that holds its slot and should make room for a newer one.
+/// A claim that has its slot but must be replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outdated {
     pub owner: PeerId,
     pub claim: ClaimId,
     pub why: StopReason,
-    /// The slot, as it would be given out anew.
+    /// The slot, with the next attempt number.
     pub slot: Slot,
-    /// Whether it runs, and is not unhealthy.
+    /// Whether the task is running and fit to receive traffic.
     pub serves: bool,
-    /// Its replacement failed a moment ago, and is not tried before: monotonic, ms.
+    /// The earliest time for the next replacement after a recent one failed, in monotonic ms.
     pub not_before_ms: u64,
 }
 
-/// How a slot stands.
+/// The status of a slot.
 pub enum Seen {
-    /// A claim holds the slot.
+    /// A claim has the slot.
     Runs {
         serves: bool,
         outdated: Option<Outdated>,
     },
-    /// The slot is in transition; `serves`: though something answers in it meanwhile.
+    /// The slot is in transition. `serves` is true if a task in it still receives traffic.
     Waits {
         serves: bool,
     },
@@ -51,21 +51,21 @@ pub enum Seen {
     Finished,
 }
 
-/// What a slot is looked at by.
+/// The context in which a slot is evaluated.
 pub struct Lens<'a, S> {
     pub now: Now,
     pub spec: &'a ServiceSpec,
     pub revision: u64,
-    /// A run of an instant, or one that was asked for, is what it was when it began: a newer revision is for later ones.
+    /// Set for scheduled and requested runs, which keep the revision that they began with.
     pub any_revision: bool,
-    /// The last attempt of an earlier revision that finished, which is written down: what finished before it did says
-    /// nothing of this revision, even where the same was deployed before.
+    /// The last recorded attempt of an earlier revision. Attempts up to it do not count for this revision, even if the
+    /// same specification was deployed before.
     pub floor: u32,
-    /// Of a run's slot: how many tasks that run has; else 0.
+    /// For a run's slot, the number of tasks in that run. Otherwise 0.
     pub of: u32,
-    /// Of a service on each machine: the one whose slot it is.
+    /// For a global service, the machine that the slot belongs to.
     pub machine: Option<PeerId>,
-    /// Copies that are to follow others have had the time that a start may take.
+    /// Whether pending replacements have exceeded their start deadline.
     pub overdue: bool,
     pub sight: &'a S,
 }
@@ -75,17 +75,17 @@ impl<S: Sight> Lens<'_, S> {
         self.any_revision || entry.claim.revision == self.revision
     }
 
-    /// Whether an ended claim says how this revision fares.
+    /// Whether an ended claim counts for the current revision.
     fn counts(&self, entry: &ClaimEntry) -> bool {
         self.is_current(entry) && entry.claim.attempt > self.floor
     }
 
-    /// Whether it has ended, or may go on: not where its machine is held for lost.
+    /// Whether a claim has ended or may still be running, that is, it is not on a lost machine.
     fn stands(&self, entry: &ClaimEntry) -> bool {
         entry.claim.state.has_ended() || self.sight.loss(&entry.owner, self.spec.lost_after_ms()) != Loss::Lost
     }
 
-    /// Looks at one slot.
+    /// Evaluates one slot and adds its actions to `plan`.
     pub fn look(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> Seen {
         let Lens { now, spec, .. } = *self;
         if let Some(done) = array::last(spec, entries.iter().filter(|entry| self.counts(entry) && self.stands(entry))) {
@@ -99,7 +99,7 @@ impl<S: Sight> Lens<'_, S> {
         let mut lost = Vec::new();
         for entry in entries.iter().filter(|entry| !entry.claim.state.has_ended()) {
             match self.sight.loss(&entry.owner, lost_after_ms) {
-                // A namesake's: each has a slot of its own, and what that holds is another matter.
+                // The claim is on another machine with the same name, which has its own slot.
                 loss if self.machine.is_some_and(|machine| machine != entry.owner) => {
                     let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
                     plan.stop.extend(ends.then_some((entry.owner, entry.claim.id, StopReason::Unwanted)));
@@ -145,7 +145,7 @@ impl<S: Sight> Lens<'_, S> {
             spec.restart == Restart::No && spec.batch.retries.is_none() && self.broke_off(&last.claim)
         };
         if let Some(last) = ended.first().filter(failed) {
-            // It never ran, and that is how it ended; or its machine went down under it, and came back.
+            // Either the task never ran, or its machine went down during the run and has returned.
             let interrupted = last.claim.started_at.is_some();
             let times = ended.iter().filter(|entry| entry.claim.started_at.is_some()).count() as u32;
             let again = match spec.on_lost {
@@ -172,8 +172,8 @@ impl<S: Sight> Lens<'_, S> {
         Seen::Missing(attempt)
     }
 
-    /// Whether a task came to nothing: it failed, or went down with its machine. Where that was in good order, what may
-    /// be repeated only so often has run all the same.
+    /// Whether a task failed or went down with its machine. A graceful shutdown also counts as an attempt if retries
+    /// are limited.
     fn broke_off(&self, claim: &Claim) -> bool {
         let is_drained = claim.reason.as_deref() == Some(StopReason::Draining.words());
         match claim.state {
@@ -183,13 +183,15 @@ impl<S: Sight> Lens<'_, S> {
         }
     }
 
-    /// Whether its tasks may be repeated only so often.
+    /// Whether the number of retries after a loss is limited.
     fn is_counted(&self) -> bool {
         matches!(self.spec.on_lost, OnLost::Retry(_))
     }
 
-    /// Of live claims of one task the oldest stays, or the youngest where that is wanted: the stamp of `accepted`, then
-    /// the owner, are facts that never change. The others end once it is ready.
+    /// Chooses which of a task's live claims to keep: the oldest, or the youngest if `on_heal` says so.
+    ///
+    /// The choice uses the acceptance time and then the owner, which never change. The other claims are stopped once
+    /// the winner is ready.
     fn keep_one(&self, slot: Slot, mut live: Vec<&ClaimEntry>, not_before_ms: u64, plan: &mut Plan) -> Seen {
         let is_old = |entry: &ClaimEntry| !self.is_current(entry);
         let leaves = |entry: &ClaimEntry| self.sight.draining(&entry.owner);
@@ -199,7 +201,7 @@ impl<S: Sight> Lens<'_, S> {
         };
         live.sort_by_key(|entry| {
             let claim = &entry.claim;
-            // Whoever has the latest lease is the one that may run.
+            // Only the holder of the latest lease may run.
             let fence = Reverse(claim.fence);
             let gives_way = self.sight.gives_way(claim);
             (is_old(entry), leaves(entry), gives_way, fence, age(claim.accepted_at), entry.owner, claim.id)
@@ -212,23 +214,23 @@ impl<S: Sight> Lens<'_, S> {
         let is_followed = |entry: &ClaimEntry| !is_old(winner) && is_old(entry) || !leaves(winner) && leaves(entry);
         plan.follows |= rivals > 1 && heir.is_none();
         plan.follows |= live.iter().any(|entry| leaves(entry) && entry.claim.state != ClaimState::Stopping);
-        // One that still runs beside its successor is meant to.
+        // A claim that runs until its replacement is ready is not a duplicate.
         plan.overlaps += live[1..].iter().filter(|entry| !is_followed(entry)).count() as u32;
         for loser in live[1..].iter().filter(|entry| entry.claim.state != ClaimState::Stopping) {
             let (over, why) = match is_followed(loser) {
-                // A machine is emptied whatever becomes of those that follow.
+                // A machine drains even if the replacement never becomes ready.
                 true if leaves(loser) => (serves(winner) || !serves(loser) || self.overdue, StopReason::Draining),
                 true => (serves(winner) || !serves(loser), StopReason::Outdated),
                 false => (heir.is_some(), StopReason::Duplicate),
             };
-            // Two that never run at once do not hand over either.
+            // Strict singletons never overlap, so there is no handover.
             if over || self.spec.guard() == Some(Guard::Lease) {
                 plan.stop.push((loser.owner, loser.claim.id, why));
             }
         }
         let some_serves = live.iter().any(|entry| serves(entry));
-        // Who leaves its machine does so whatever becomes of a rollout; what may be repeated only so often goes on
-        // there to its end.
+        // A task leaves a draining machine regardless of any rollout. A task with limited retries runs to completion
+        // there.
         let why = if leaves(winner) && !self.is_counted() {
             Some(StopReason::Draining)
         } else if is_old(winner) {
@@ -243,7 +245,7 @@ impl<S: Sight> Lens<'_, S> {
                 let outdated = Outdated { owner, claim, why, slot, serves, not_before_ms };
                 Seen::Runs { serves: some_serves, outdated: Some(outdated) }
             }
-            // It runs beside the one that it is to follow, and has not taken over yet.
+            // The replacement is running next to the old task and is not ready yet.
             (ClaimState::Running, None) if winner.claim.health == Health::Starting && live.len() > 1 => {
                 Seen::Waits { serves: some_serves }
             }
@@ -252,8 +254,10 @@ impl<S: Sight> Lens<'_, S> {
         }
     }
 
-    /// Which of several copies stays, once that is certain: the first that is ready, where those before it are unfit or
-    /// have had their time. Where none is ready, and none will be, it is the first.
+    /// The index of the copy to keep, once that is certain.
+    ///
+    /// It is the first ready copy, provided that all before it are unfit or overdue. If no copy is or can become ready,
+    /// it is the first.
     fn heir(&self, copies: &[&ClaimEntry]) -> Option<usize> {
         let goes_on = |entry: &ClaimEntry| entry.claim.state < ClaimState::Stopping;
         let may_come = |entry: &ClaimEntry| goes_on(entry) && entry.claim.health != Health::Unhealthy && !self.overdue;
@@ -264,29 +268,29 @@ impl<S: Sight> Lens<'_, S> {
     }
 }
 
-/// The machine that had a task last, unless the task has ended there for a reason of its own.
+/// The machine that last had the task, unless the task ended there for a reason other than a drain.
 pub fn last_machine(entries: &[ClaimEntry]) -> Option<PeerId> {
     let last = entries.iter().max_by_key(|entry| (entry.claim.attempt, entry.owner))?;
     let went_with_it = last.claim.reason.as_deref() == Some(StopReason::Draining.words());
     (went_with_it || !last.claim.state.has_ended()).then_some(last.owner)
 }
 
-/// How often in a row a task ended soon after its start, and when it may be started again: monotonic, ms. `ended`: its
-/// claims that have ended, the last attempt first.
+/// The number of consecutive quick exits, and the earliest restart time in monotonic ms. `ended` lists the ended
+/// claims, latest attempt first.
 fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
     let quick = ended.iter().take_while(|entry| ended_soon(entry)).count() as u32;
     let wait_ms = BACKOFF_MS.saturating_mul(1 << quick.saturating_sub(1).min(16)).min(BACKOFF_MAX_MS);
-    // By this peer's own clock: that of the machine may be anything.
+    // Use this peer's clock, because the machine's may be wrong.
     (quick, if quick > 0 { ended[0].ended_ms.saturating_add(wait_ms) } else { 0 })
 }
 
-/// The order in which claims that have ended tell how their task fares. A member gone mad may have counted to the end of all
-/// attempts: then their ends decide.
+/// Sorts ended claims with the latest attempt first. End times break ties, because a faulty member may have exhausted
+/// the attempt numbers.
 fn last_first(entry: &&ClaimEntry) -> Reverse<(u32, u64)> {
     Reverse((entry.claim.attempt, entry.ended_ms))
 }
 
-/// Gives slots out as they were, with the revision that they had: a change of their service rests, or may not begin.
+/// Plans to restore slots at their old revision, because the rollout is paused or cannot begin.
 pub fn restore(now: Now, revision: u64, slots: Vec<Slot>, claims: &Slots, plan: &mut Plan) {
     plan.former.0 = revision;
     for slot in slots {
@@ -304,11 +308,13 @@ pub fn restore(now: Now, revision: u64, slots: Vec<Slot>, claims: &Slots, plan: 
     }
 }
 
-/// The revision as which a slot that nobody runs was up, if it was: what was stopped because nobody wanted it was not. What
-/// was there last counts, and not what was tried last beside it. `is_lost`: whether a claim's machine is.
+/// The revision that an unclaimed slot last ran, or `None` if its task was stopped as no longer desired.
+///
+/// The task that lasted longest counts, not the last attempt that ran next to it. `is_lost` returns whether a claim's
+/// machine is lost.
 pub fn was_up_as(spec: &ServiceSpec, entries: &[ClaimEntry], is_lost: impl Fn(&ClaimEntry) -> bool) -> Option<u64> {
-    // The claim of a lost machine says for ever that it runs. What ran after it for longer than a start may take was no
-    // mere try beside it, and had taken over.
+    // A lost machine's claim stays `running` forever. A later attempt that outlived the start deadline has taken over
+    // from it.
     let took_over = |entry: &&ClaimEntry| ran_ms(&entry.claim) > spec.start_deadline_ms();
     let heir = entries.iter().filter(took_over).map(|entry| entry.claim.attempt).max();
     let until = |entry: &&ClaimEntry| {
@@ -324,30 +330,30 @@ pub fn was_up_as(spec: &ServiceSpec, entries: &[ClaimEntry], is_lost: impl Fn(&C
     (last.reason.as_deref() != Some(StopReason::Unwanted.words())).then_some(last.revision)
 }
 
-/// Whether a task has worked, as far as its end tells: it did not end by itself at once, or before it began. One that went down
-/// with its machine has no exit code, and nobody knows for how long it ran.
+/// Whether a task appears to have worked: it did not exit quickly or fail before starting. A task that went down with
+/// its machine has no exit code or known run time, and counts as having worked.
 pub fn has_worked(entry: &ClaimEntry) -> bool {
     let claim = &entry.claim;
     let interrupted = claim.started_at.is_some() && claim.exit_code.is_none();
     !ended_soon(entry) || interrupted
 }
 
-/// Whether a task does well, or did so for longer than a start may take.
+/// Whether a task is serving, or ran for longer than its start deadline.
 pub fn did_well(spec: &ServiceSpec, entry: &ClaimEntry) -> bool {
     serves(entry) || entry.claim.exit_code.is_some() && ran_ms(&entry.claim) > spec.start_deadline_ms()
 }
 
-/// Whether it runs, and nothing speaks against its health.
+/// Whether a task is running and fit to receive traffic.
 pub fn serves(entry: &ClaimEntry) -> bool {
     entry.claim.state == ClaimState::Running && entry.claim.health.serves()
 }
 
-/// Ended before it had run well. A claim that was stopped on purpose says nothing about its task.
+/// Whether a task exited or failed soon after its start. A deliberate stop does not count.
 fn ended_soon(entry: &ClaimEntry) -> bool {
     matches!(entry.claim.state, ClaimState::Exited | ClaimState::Failed) && ran_ms(&entry.claim) < RAN_WELL_MS
 }
 
-/// How long a task ran that has ended.
+/// The run time of a task that has ended.
 fn ran_ms(claim: &Claim) -> u64 {
     claim.ended_at.unwrap_or(0).saturating_sub(claim.started_at.unwrap_or(u64::MAX))
 }
@@ -360,20 +366,20 @@ fn outcome(slot: &str, entry: &ClaimEntry, revision: u64, lost: bool) -> Outcome
         attempt: claim.attempt,
         exit_code: claim.exit_code,
         lost,
-        // Hundreds of outcomes go into one change.
+        // Truncate, because one change holds hundreds of outcomes.
         reason: claim.reason.as_ref().map(|reason| reason.chars().take(REASON_CHARS_MAX).collect()),
         ended_at: claim.ended_at,
         machine: Some(entry.owner),
     }
 }
 
-/// Ends claims that nobody wants.
+/// Stops claims that are no longer desired.
 pub fn unwanted<'a>(entries: impl Iterator<Item = &'a ClaimEntry>, plan: &mut Plan) {
     let doomed = entries.filter(|entry| entry.claim.state < ClaimState::Stopping);
     plan.stop.extend(doomed.map(|entry| (entry.owner, entry.claim.id, StopReason::Unwanted)));
 }
 
-/// Ends what is left of a slot.
+/// Stops the remaining claims of a slot.
 pub fn end(entries: &[ClaimEntry], why: StopReason, plan: &mut Plan) {
     let doomed = entries.iter().filter(|entry| entry.claim.state < ClaimState::Stopping);
     plan.stop.extend(doomed.map(|entry| (entry.owner, entry.claim.id, why)));
@@ -392,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_as_it_was_waits_as_long_as_anything_that_ends_at_once() {
+    fn a_restored_slot_backs_off_like_any_other() {
         let claims = Slots::from([("1".into(), vec![ended(1, 7, 9_000), ended(2, 7, 9_500), ended(3, 7, 10_000)])]);
         for (now_ms, wait) in [(10_050, Some(Wait::BackOff { times: 3, until_ms: 10_400 })), (10_400, None)] {
             let mut plan = Plan::default();
@@ -404,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn where_attempts_cannot_be_counted_on_their_ends_are() {
+    fn end_times_order_claims_when_attempt_numbers_are_exhausted() {
         let forged = ended(u32::MAX, 7, 1);
         let ran_well = Claim { started_at: Some(0), ended_at: Some(10 * RAN_WELL_MS), ..Claim::clone(&forged.claim) };
         let forged = ClaimEntry { claim: Arc::new(ran_well), ..forged };
@@ -416,11 +422,11 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_wanted_any_more_was_not_up() {
+    fn a_task_stopped_as_unwanted_has_no_last_revision() {
         let was = |entries: &[ClaimEntry]| was_up_as(&ServiceSpec::default(), entries, |_| false);
         let mut last = ended(2, 8, 0);
         assert_eq!(was(&[ended(1, 7, 0), last.clone()]), Some(8));
-        assert_eq!(was(&[ended(1, 7, 9), last.clone()]), Some(7), "it outlived what was tried beside it");
+        assert_eq!(was(&[ended(1, 7, 9), last.clone()]), Some(7), "it outlived the later attempt");
         let reason = Some(StopReason::Unwanted.words().to_string());
         last.claim = Arc::new(Claim { state: ClaimState::Stopped, reason, ..Claim::clone(&last.claim) });
         assert_eq!(was(&[ended(1, 7, 0), last]), None);
@@ -428,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lost_machine_ran_was_up_last_unless_another_had_taken_over() {
+    fn a_lost_claim_gives_the_last_revision_unless_another_took_over() {
         let with = |entry: ClaimEntry, claim: Claim| ClaimEntry { claim: Arc::new(claim), ..entry };
         for (ran_ms, is_lost, revision) in [(15_000, true, 7), (3_600_000, true, 8), (3_600_000, false, 7)] {
             let (first, next) = (ended(1, 7, 0), ended(2, 8, ran_ms));

@@ -1,5 +1,5 @@
-//! What the two sides of a bid say to each other. Every message is idempotent by its bid or
-//! auction number.
+//! The messages between a steward and the bidders in an auction. Each is idempotent, keyed by its bid or auction
+//! number.
 
 use std::collections::BTreeMap;
 
@@ -10,116 +10,117 @@ use crate::model::constraint::Constraint;
 use crate::model::rank::Rank;
 use crate::model::{Container, Guard, NetworkMode, OnLost, Other, PortSpec, PullPolicy, Resources};
 
-/// A steward's call for bids: so many copies of one need.
+/// A steward's request for bids on a number of identical tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Solicit {
-    /// Names the auction among the steward's.
+    /// The auction number, which is unique per steward.
     pub auction: u64,
     pub app: AppId,
     pub service: String,
-    /// How many tasks are to be placed.
+    /// The number of tasks to place.
     pub count: u32,
     pub need: Resources,
     pub priority: i32,
-    /// Its place among what waits.
+    /// The position in the queue of pending tasks.
     pub rank: Rank,
     pub image: String,
-    /// What a machine must allow.
+    /// The permissions that a machine must grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asks: Vec<String>,
-    /// What a machine must meet.
+    /// The constraints that a machine must meet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<Constraint>,
-    /// The most tasks of the service on one machine; 0: any number.
+    /// The maximum number of the service's tasks per machine. 0 means no limit.
     #[serde(default)]
     pub max_per_machine: u32,
-    /// Services whose tasks may not be on the same machine.
+    /// Services whose tasks must not be on the same machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart_from: Vec<Other>,
-    /// Named volumes that they use, and whether each has to be there before.
+    /// The named volumes that the tasks use, each with whether it must already exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<(String, bool)>,
-    /// Ports that are published on every machine: one task there can have them, where tasks have no addresses.
+    /// The ingress ports. On a machine without a task network, only one task can use each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
-    /// All copies, or none, here and elsewhere: the reservation has to live longer.
+    /// Whether the tasks are a gang, placed all together or not at all. Reservations then last longer.
     #[serde(default)]
     pub gang: bool,
-    /// A gang that free room alone did not hold: others may have to leave theirs, also where some copies would fit.
+    /// Set for a gang that did not fit into free capacity. Machines may then offer preemption even if some copies fit
+    /// without it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub presses: bool,
-    /// It may not be on a machine that has heard no other for so long, ms.
+    /// Excludes machines that have had no contact with any other for this long, in ms.
     #[serde(default)]
     pub stop_when_isolated_ms: Option<u64>,
-    /// The steward decides this many milliseconds after it asked.
+    /// The time between the request and the steward's decision, in ms.
     pub deadline_ms: u64,
 }
 
-/// A machine's answer: room reserved in memory until the reservation expires.
+/// A machine's bid. The machine reserves the capacity in memory until the reservation expires.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Bid {
     pub auction: u64,
     pub bid: BidId,
-    /// How many copies are reserved.
+    /// The number of copies reserved.
     pub count: u32,
-    /// Higher is better: what only the machine knows.
+    /// The machine's own rating, from information that only it has. Higher is better.
     pub score: i64,
-    /// Milliseconds until a task would run: 0 where the image is present.
+    /// The estimated time until a task runs, in ms. It is 0 if the image is present.
     pub start_estimate_ms: u64,
-    /// What has to end for it; `None`: there is room.
+    /// The cost of the preemptions that the bid requires. `None` if there is free capacity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cost: Option<Cost>,
 }
 
-/// A machine with room offers it to the steward of the best that waits and fits there. It is kept for as
-/// long as the bid's reservation lives.
+/// An unsolicited bid. A machine with free capacity sends it to the steward of the first pending service that fits. It
+/// is valid as long as its reservation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
     pub app: AppId,
     pub service: String,
-    /// [`crate::model::ServiceSpec::revision`] of what the machine reckoned with.
+    /// The [`crate::model::ServiceSpec::revision`] on which the machine based the bid.
     pub revision: u64,
     pub bid: Bid,
 }
 
-/// A machine's refusal.
+/// A machine's response that it will not bid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Decline {
     pub auction: u64,
     pub reason: DeclineReason,
 }
 
-/// Why a machine does not bid: what `explain` tells people.
+/// The reason why a machine does not bid, as shown by `rialto explain`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeclineReason {
-    /// Its capacity could never hold one copy; the dimension that is short.
+    /// The machine's total capacity in this dimension is too small for one task.
     TooSmall(String),
-    /// It is full now; the dimension that is short.
+    /// The machine has too little free in this dimension.
     Full(String),
     Draining,
-    /// It is not what this constraint wants.
+    /// The machine does not meet this constraint.
     Constraint(String),
-    /// It does not allow this.
+    /// The machine does not grant this permission.
     Forbidden(String),
-    /// It has as many tasks of the service as one machine may have.
+    /// The machine already runs this maximum number of the service's tasks.
     Crowded(u32),
-    /// It has a task of a service that this one must be apart from.
+    /// The machine runs a task of this service, which an anti-affinity rule excludes.
     Apart(String),
-    /// A volume that the task uses is on that machine, and this is another; on none: there is no such volume.
+    /// A volume that the task uses is on the machine `on`. If `on` is `None`, the volume does not exist.
     Volume {
         volume: String,
         on: Option<String>,
     },
-    /// Its room is kept for work that goes before.
+    /// The free capacity is reserved for work that is ahead in the queue.
     Queued,
-    /// It has heard no other machine for longer than the service bears.
+    /// The machine has been isolated for longer than the service allows.
     Isolated,
-    /// It runs nothing, for this reason.
+    /// The machine cannot run tasks, for this reason.
     NoExecutor(String),
-    /// Neither it nor anybody it knows has the image.
+    /// Neither the machine nor any peer that it knows has this image.
     NoImage(String),
-    /// It has another cluster's or version's understanding of the request.
+    /// The machine does not support the request, because it belongs to another cluster or version.
     Unsupported(String),
 }
 
@@ -135,23 +136,23 @@ impl std::fmt::Display for DeclineReason {
             DeclineReason::Apart(other) => write!(f, "apart from {other}"),
             DeclineReason::Volume { volume, on: Some(machine) } => write!(f, "volume {volume} is on {machine}"),
             DeclineReason::Volume { volume, on: None } => write!(f, "there is no volume {volume}"),
-            DeclineReason::Queued => f.write_str("its room is kept for work that goes before"),
-            DeclineReason::Isolated => f.write_str("it hears no other machine"),
-            DeclineReason::NoExecutor(reason) => write!(f, "runs nothing: {reason}"),
+            DeclineReason::Queued => f.write_str("capacity is reserved for tasks ahead in the queue"),
+            DeclineReason::Isolated => f.write_str("isolated from all other machines"),
+            DeclineReason::NoExecutor(reason) => write!(f, "cannot run tasks: {reason}"),
             DeclineReason::NoImage(image) => write!(f, "image {image} not found"),
             DeclineReason::Unsupported(what) => write!(f, "not supported: {what}"),
         }
     }
 }
 
-/// "Your reservation is not needed", wholly or beyond what was awarded.
+/// Tells a machine to release its reservation, or the part that was not awarded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Release {
     pub auction: u64,
     pub bid: BidId,
 }
 
-/// The winner's orders: the slots, and what to run in them.
+/// The steward's award to a winning bidder: the slots, and the task to run in them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Award {
     pub auction: u64,
@@ -161,7 +162,7 @@ pub struct Award {
     pub revision: u64,
     pub slots: Vec<Slot>,
     pub image: String,
-    /// The manifest that is to run.
+    /// The digest of the manifest to run.
     #[serde(default)]
     pub image_digest: Option<String>,
     /// Machines that have the image.
@@ -177,7 +178,7 @@ pub struct Award {
     pub grace_ms: u64,
     pub priority: i32,
     pub on_lost: OnLost,
-    /// The claims wait until they are told to start.
+    /// Whether the claims must wait for the steward's signal to start.
     #[serde(default)]
     pub gang: bool,
     #[serde(default)]
@@ -186,13 +187,13 @@ pub struct Award {
     pub network_mode: NetworkMode,
     #[serde(default)]
     pub drain_ms: u64,
-    /// How many tasks a run of the service has.
+    /// The number of tasks in a run of the service.
     #[serde(default)]
     pub count: u32,
-    /// An attempt that runs for longer has failed, ms.
+    /// The time after which a running attempt fails, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
-    /// What each must have of the lock group before it starts.
+    /// The guarantee that each task must obtain from the lock group before it starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<Guard>,
 }
@@ -202,7 +203,7 @@ pub struct Award {
 pub struct Slot {
     pub slot: String,
     pub attempt: u32,
-    /// Of a run at its time, or that was asked for: how many tasks it has; else 0.
+    /// For a scheduled or requested run, the number of tasks in that run. Otherwise 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub of: u32,
 }
@@ -215,16 +216,16 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The machine's last word on an award: it comes after the claims are durable.
+/// A machine's final response to an award. It is sent after the claims are durable.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
     pub auction: u64,
     pub bid: BidId,
-    /// The claims by slot, in the award's order; or why there are none.
+    /// The claim for each slot, in the order of the award, or the reason why there are none.
     pub answer: Result<Vec<(String, ClaimId)>, NackReason>,
 }
 
-/// Why an award came to nothing.
+/// The reason why a machine rejected an award.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NackReason {
@@ -237,22 +238,22 @@ pub enum NackReason {
     /// No address of the machine's subnet was free.
     NoAddress,
     Draining,
-    /// A volume that it uses is on another machine.
+    /// A volume that the task uses is on another machine.
     Elsewhere,
-    /// What was to end for it has changed, and the room is not there.
+    /// The tasks to be preempted have changed, and the capacity is no longer available.
     NoRoom,
 }
 
 impl std::fmt::Display for NackReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            NackReason::Expired => "its bid had expired",
-            NackReason::TooMany => "it had bid for fewer",
+            NackReason::Expired => "the bid expired",
+            NackReason::TooMany => "the award exceeds the bid",
             NackReason::NoPort => "full: ports",
             NackReason::NoAddress => "full: addresses",
             NackReason::Draining => "draining",
             NackReason::Elsewhere => "a volume is on another machine",
-            NackReason::NoRoom => "its room is gone",
+            NackReason::NoRoom => "the capacity is no longer available",
         })
     }
 }

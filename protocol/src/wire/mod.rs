@@ -1,4 +1,6 @@
-//! What peers say to each other, and how it looks in bytes: CBOR (RFC 8949) by one encoder.
+//! The messages that peers exchange. They are encoded as CBOR by [`crate::base::codec`].
+//!
+//! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages.
 
 pub mod market;
 
@@ -11,74 +13,78 @@ use self::market::{Award, Bid, Decline, Offer, Release, Solicit, Verdict};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::record::{Frame, Stored};
 
-/// The version of everything here. A machine says it in its record, and a newcomer with its hello.
+/// The protocol version. A machine publishes it in its record, and sends it in `hello` when it joins.
 pub const PROTOCOL: u32 = 2;
-/// The earliest version with whose peers this one gets along.
+/// The oldest protocol version that this one can interoperate with.
 pub const PROTOCOL_MIN: u32 = 1;
-/// Since this one peers know the word by which an owner forgets changes.
+/// The first protocol version that understands purge markers.
 pub const PROTOCOL_FORGETS: u32 = 2;
-/// A stream that is no standing link ends after so long without a message either way, ms: an auction and its awards are over
-/// by then. The next is with other machines, so that each second more is more connections under load, and few that are used again.
+/// The idle timeout of a stream that is not a persistent link, in ms.
+///
+/// An auction and its awards finish within this time. The next auction usually involves other machines, so a longer
+/// timeout would keep more connections open under load and reuse few of them.
 pub const STREAM_IDLE_MS: u64 = 3_000;
-/// A connection without a stream ends after this, ms.
+/// The idle timeout of a connection without streams, in ms.
 pub const CONNECTION_IDLE_MS: u64 = 3_000;
 
-/// One message from a peer to another.
+/// A message from one peer to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
-    /// Between observer and observed, each second.
+    /// Sent every second between an observer and the peer that it observes.
     Heartbeat {
         life: u64,
         clock: Stamp,
     },
-    /// Fresh records of somebody, pushed once over each standing link.
+    /// New records of one owner, pushed once over each persistent link.
     Frame(Arc<Frame>),
-    /// Fresh vitals of somebody.
+    /// New clock reports.
     Vitals(Vec<Arc<SignedVitals>>),
-    /// Whoever sent this wants no more than [`Message::Have`] over the link.
+    /// Asks the receiver to send only [`Message::Have`] over this link.
     Prune,
-    /// The numbers of what there is.
+    /// Announces the sequence numbers that the sender has.
     Have(Arc<Have>),
-    /// From now on the link is to bring everything; and asks for what is missing after a number, owner by owner.
+    /// Asks the receiver to push everything over this link again, and to send each listed owner's records after the
+    /// given number.
     Graft {
         after: Vec<(PeerId, u64)>,
     },
-    /// Asks for the newest vitals of some, by their places on the ring.
+    /// Requests the newest clock reports of the peers at these ring positions.
     Want(Vec<u64>),
-    /// Opens anti-entropy: hashes over what the sender holds, by ranges of the ring.
+    /// Starts anti-entropy with the range hashes of the sender's ledger.
     Compare {
         sums: Vec<u64>,
-        /// What the sender holds of the receiver: a number that the receiver never wrote, or wrote otherwise, means
-        /// that its disk is an old one.
+        /// The receiver's latest write that the sender has. If the receiver never made that write, its disk was
+        /// restored from a backup.
         yours: Mark,
     },
-    /// What the sender holds in the ranges that differ, of so many: what it lacks is sent back, what it
-    /// has more of is pulled.
+    /// The sender's digest entries for the ranges that differ, out of `of` ranges. The receiver sends the records that
+    /// the sender lacks and pulls those that it lacks itself.
     Digest {
         of: u16,
         ranges: Vec<u16>,
         owners: Vec<(PeerId, Stand)>,
     },
-    /// Asks for everything after a number, owner by owner.
+    /// Requests each listed owner's records after the given sequence number.
     Pull {
         after: Vec<(PeerId, u64)>,
-        /// The numbers are how far the lists have come that an answer began and was too long to end.
+        /// Whether the numbers continue listings that an earlier response left unfinished.
         on: bool,
     },
-    /// Answers a pull.
+    /// The response to a pull.
     Records(Records),
-    /// "Make this durable, and tell me": the second and third copy of an accepted change.
+    /// Asks the receiver to store the records durably and acknowledge. This makes the second and third copy of an
+    /// accepted change.
     Keep {
         token: u64,
         records: Vec<Arc<Stored>>,
     },
-    /// Durable here; `applicable`: with everything it depends on.
+    /// Acknowledges [`Message::Keep`]. `applicable` is true if the sender also has all dependencies.
     Kept {
         token: u64,
         applicable: bool,
     },
-    /// The market (see [`crate::market`]).
+    /// Starts an auction. This and the next six variants are described in [`market`].
     Solicit(Arc<Solicit>),
     Bid(Bid),
     Decline(Decline),
@@ -86,36 +92,36 @@ pub enum Message {
     Award(Arc<Award>),
     Verdict(Verdict),
     Offer(Offer),
-    /// A steward tells a member of a gang to start: all of the gang are accepted.
+    /// From a steward: start this task of a gang, because all its members are accepted.
     Go {
         claim: ClaimId,
         app: AppId,
     },
-    /// A steward asks the owner of a claim to end it.
+    /// From a steward: stop this claim.
     Stop {
         claim: ClaimId,
         app: AppId,
         why: StopReason,
     },
-    /// A person wants a task moved: to the app's steward.
+    /// To an app's steward: a user wants this task moved.
     Move {
         app: AppId,
         claim: ClaimId,
         to: PeerId,
     },
-    /// A person opens the storm gate: what is down is given up at once.
+    /// A user overrides the mass-failure guard, so tasks on machines that are down are replaced without waiting.
     Unfreeze,
-    /// The newest version of records that the receiver waits for, ahead of the frame.
+    /// The newest version of records that the receiver is waiting for, sent ahead of their frame.
     Told(Vec<Arc<Stored>>),
 }
 
 macro_rules! kinds {
     ($($variant:ident => $name:literal,)*) => {
         impl Message {
-            /// The names of all kinds of messages, as they stand on the wire.
+            /// The names of all message kinds, as they appear on the wire.
             pub const KINDS: [&'static str; [$($name),*].len()] = [$($name),*];
 
-            /// The name of its kind.
+            /// The name of the message's kind.
             pub fn kind(&self) -> &'static str {
                 match self { $(Message::$variant { .. } => $name,)* }
             }
@@ -151,62 +157,65 @@ kinds! {
     Told => "told",
 }
 
-/// The clocks of a heartbeat's sender when it was sent.
+/// The sender's clocks at the time of a heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp(
-    /// Its wall clock, ms since 1970.
+    /// The wall clock, in ms since the Unix epoch.
     pub u64,
-    /// Its monotonic clock, ms: means something to itself alone.
+    /// The monotonic clock, in ms. Only the sender can interpret it.
     pub u64,
-    /// The receiver's own monotonic clock as it came last, and for how long that was kept, ms.
+    /// An echo of the receiver's latest monotonic timestamp, and the time since it arrived, in ms.
     pub Option<(u64, u64)>,
 );
 
-/// What there is, by the owner's place on the ring, which is a quarter of its name.
+/// An announcement of available data. Owners are identified by ring position, which is a quarter the size of a peer ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Have {
-    /// The number of the last record.
+    /// The sequence number of each owner's last record.
     pub frames: Vec<(u64, u64)>,
-    /// The age of the vitals: they rise with each.
+    /// The version of each owner's clock report, which increases with every report.
     pub vitals: Vec<(u64, u64)>,
 }
 
-/// Why a steward has a claim ended.
+/// The reason why a claim is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StopReason {
-    /// Nobody wants it any more.
+    /// The task is no longer part of the desired state.
     Unwanted,
-    /// Another claim of the same task goes on.
+    /// Another claim for the same task is kept.
     Duplicate,
     /// Its service has a newer revision.
     Outdated,
     /// Its machine is draining.
     Draining,
-    /// Work of a higher priority takes its room.
+    /// Work of a higher priority needs its resources.
     Preempted,
-    /// Its gang did not come together.
+    /// Its gang could not be placed completely.
     Ungathered,
-    /// What it had of the lock group has ended.
+    /// Its lease from the lock group ended.
     Unleased,
-    /// Its machine has heard no other for as long as it may run so.
+    /// Its machine has been isolated for longer than the service allows.
     Isolated,
-    /// Its machine's subnet has turned out to be another machine's.
+    /// Another machine has an older claim to its machine's subnet.
     Readdressed,
     /// A volume that the task uses is on another machine.
     Astray,
-    /// A volume that the task uses was given up.
+    /// A volume that the task uses was released.
     GivenUp,
-    /// Somebody wants it to start anew.
+    /// A user requested a restart.
     Restarted,
-    /// A later run of its schedule takes its place.
+    /// A later run of its schedule replaces it.
     Replaced,
-    /// It has run for longer than its service allows.
+    /// It exceeded its deadline.
     Overdue,
 }
 
 impl StopReason {
-    /// The same for people; claims keep it.
+    /// The reason as a message for users, which is stored in claims.
+    ///
+    /// Released peers compare the texts of `Unwanted`, `Duplicate`, `Draining`, `Preempted` and `Overdue`, so those
+    /// must not change.
     pub fn words(self) -> &'static str {
         match self {
             StopReason::Unwanted => "no longer wanted",
@@ -214,28 +223,29 @@ impl StopReason {
             StopReason::Outdated => "replaced by a newer revision",
             StopReason::Draining => "the machine is being drained",
             StopReason::Preempted => "its room went to work of a higher priority",
-            StopReason::Ungathered => "its gang did not come together",
-            StopReason::Unleased => "its lease of the lock group ended",
-            StopReason::Isolated => "the machine heard no other for too long",
+            StopReason::Ungathered => "its gang could not be placed completely",
+            StopReason::Unleased => "its lease from the lock group ended",
+            StopReason::Isolated => "the machine was isolated for too long",
             StopReason::Astray => "its volume is on another machine",
-            StopReason::GivenUp => "its volume was given up: another one of that name counts",
-            StopReason::Restarted => "somebody has it started anew",
-            StopReason::Replaced => "a later run of its schedule takes its place",
+            StopReason::GivenUp => "its volume was released, and another volume now has that name",
+            StopReason::Restarted => "restarted on request",
+            StopReason::Replaced => "replaced by a later run of its schedule",
             StopReason::Overdue => "it ran for longer than its deadline",
-            StopReason::Readdressed => "another machine has had the addresses of its machine's tasks for longer",
+            StopReason::Readdressed => "its machine's subnet conflicts with that of another machine",
         }
     }
 }
 
-/// What came from a peer, frame by frame.
+/// A decoded message from a peer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Came {
     Message(Message),
-    /// Sound, and of a kind, or with a content, that only a later version knows: this much of its name.
+    /// A well-formed message whose kind or contents only a later version knows. It holds the start of the kind's name.
     Unknown(String),
 }
 
-/// Reads what a peer sent. What a later version says is no error: a peer of this version goes without it.
+/// Decodes a message from a peer. A message from a later version is not an error: it is returned as
+/// [`Incoming::Unknown`].
 pub fn receive(bytes: &[u8]) -> Result<Came, DecodeError> {
     decode(bytes).map(Came::Message).or_else(|unread| match decode::<Shape>(bytes) {
         Ok(Shape(name)) => Ok(Came::Unknown(name.chars().take(NAME_CHARS_MAX).collect())),
@@ -243,10 +253,10 @@ pub fn receive(bytes: &[u8]) -> Result<Came, DecodeError> {
     })
 }
 
-/// So much of an unknown message's name is kept.
+/// The maximum number of characters kept from the name of an unknown message.
 const NAME_CHARS_MAX: usize = 32;
 
-/// What every message of every version is: a name, or a map of one name to whatever belongs to it.
+/// The envelope that messages of all versions share: a name, or a map from one name to any payload.
 struct Shape(String);
 
 impl<'de> Deserialize<'de> for Shape {
@@ -265,11 +275,11 @@ impl<'de> Deserialize<'de> for Shape {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Shape, A::Error> {
-                let unnamed = || serde::de::Error::custom("no name");
+                let unnamed = || serde::de::Error::custom("the message has no kind");
                 let (name, IgnoredAny) = map.next_entry::<String, IgnoredAny>()?.ok_or_else(unnamed)?;
                 match map.next_key::<IgnoredAny>()? {
                     None => Ok(Shape(name)),
-                    Some(IgnoredAny) => Err(serde::de::Error::custom("two names")),
+                    Some(IgnoredAny) => Err(serde::de::Error::custom("the message has more than one kind")),
                 }
             }
         }
@@ -295,7 +305,7 @@ mod tests {
     use super::*;
     use crate::ledger::Ledger;
 
-    /// As a later version may say it.
+    /// Messages that a later version might send.
     #[derive(Serialize)]
     #[serde(rename_all = "snake_case")]
     enum Later {
@@ -305,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_says_is_told_from_what_makes_no_sense() {
+    fn unknown_messages_are_distinguished_from_malformed_ones() {
         let app = AppId { namespace: "default".into(), name: "shop".into(), generation: 0 };
         let unknown = [
             (Later::Sing { verses: vec![1, 2] }, "sing"),
@@ -342,14 +352,14 @@ mod tests {
         let sums = ledger.sums();
         let compare = Message::Compare { sums: sums.clone(), yours: Mark::default() };
         assert!(encode(&compare).len() < 1_024, "{}", encode(&compare).len());
-        assert!(ledger.differing(&sums).is_empty(), "nothing is said of what is equal");
+        assert!(ledger.differing(&sums).is_empty(), "equal ledgers have no differing ranges");
         let owners = ledger.digest(&[3], sums.len() as u16);
         assert!((4..40).contains(&owners.len()), "one range is a few owners: {}", owners.len());
     }
 
     proptest! {
         #[test]
-        fn nothing_that_comes_makes_a_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = receive(&bytes);
         }
     }

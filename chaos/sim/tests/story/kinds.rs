@@ -232,7 +232,7 @@ fn a_graph_waits_for_a_failed_dependency_and_explains_it() {
         explained.services[0].tasks.first().map(|task| task.why.clone())
     });
     let reported: Vec<String> = reported.collect();
-    assert!(reported.iter().any(|why| why.contains("extract.1 ended with code 3")), "{reported:?}");
+    assert!(reported.iter().any(|why| why.contains("extract.1 exited with code 3")), "{reported:?}");
 }
 
 /// Ten layers of ten services with ten tasks each. Each service depends on two of the previous layer.
@@ -425,7 +425,7 @@ fn overlapping_runs_are_allowed_skipped_or_replaced() {
         if overlap == Overlap::Forbid {
             let reported = cluster.reader().events("nightly");
             assert!(
-                reported.iter().any(|event| event.what == "missed" && event.text.contains("went on")),
+                reported.iter().any(|event| event.what == "missed" && event.text.contains("was still active")),
                 "{reported:?}"
             );
         }

@@ -213,7 +213,7 @@ fn a_task_does_not_keep_using_a_released_volume() {
         assert_eq!(live, [[(NAME.to_string(), counts)].into()], "round {round}");
         let rows = cluster.view(0).tasks(&TaskFilter { all: true, ..TaskFilter::default() });
         let why =
-            |row: &rialto_protocol::api::TaskRow| row.reason.as_deref().is_some_and(|why| why.contains("was given up"));
+            |row: &rialto_protocol::api::TaskRow| row.reason.as_deref().is_some_and(|why| why.contains("volume was released"));
         assert!(rows.iter().any(why), "{rows:?}");
     }
 

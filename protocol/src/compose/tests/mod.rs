@@ -475,11 +475,11 @@ fn what_is_no_volume_is_refused_with_the_reason() {
         ("./here:/x", "hand files over by 'configs:'"),
         ("/a:/x:rwx", "no option of a volume"),
         ("/a:b:c:d", "is no volume"),
-        ("relative", "no absolute path"),
+        ("relative", "must be an absolute path"),
         ("{type: npipe, target: /x}", "no kind of mount"),
         ("{type: bind, target: /x}", "needs a source"),
         ("{source: data}", "needs a target"),
-        ("/a:/", "over the whole container"),
+        ("/a:/", "over the container's root directory"),
     ] {
         let text = format!("services:\n  web:\n    image: host\n    volumes:\n      - {mount}\n");
         let refused = parse(&text, "f");

@@ -7,15 +7,15 @@ fn what_is_awaited_in_vain_is_shown_where_it_is_named() {
     for (text, said) in [
         (
             "services:\n  web:\n    image: a\n  b:\n    image: a\n    depends_on: [webb]\n",
-            "compose.yaml:6:18: services.b.depends_on: b depends on webb, and there is no such service\n  hint: did you mean 'web'?",
+            "compose.yaml:6:18: services.b.depends_on: b depends on webb, but there is no such service\n  hint: did you mean 'web'?",
         ),
         (
             "services:\n  b:\n    image: a\n    depends_on:\n      other: {condition: service_started}\n",
-            "compose.yaml:5:7: services.b.depends_on: b depends on other, and there is no such service",
+            "compose.yaml:5:7: services.b.depends_on: b depends on other, but there is no such service",
         ),
         (
             "services:\n  a:\n    image: a\n    depends_on: [b]\n  b:\n    image: a\n    depends_on:\n      - a\n",
-            "compose.yaml:4:18: services.a.depends_on: services wait for each other in a circle: a → b → a",
+            "compose.yaml:4:18: services.a.depends_on: dependency cycle: a → b → a",
         ),
     ] {
         assert_eq!(refused(text), said);
@@ -50,15 +50,15 @@ fn one_mistake_is_told_once() {
         assert_eq!(refused(&format!("services:\n  web:\n    {body}\n")), said);
     }
     for (cron, why) in [
-        ("61 * * * *", "'61' is no minute (0 to 59)"),
-        ("0 3 * * 8", "'8' is no day of the week (0 to 7, or SUN to SAT)"),
-        ("60 0 3 * * *", "'60' is no second (0 to 59)"),
-        ("0 3 * *", "it has five fields, or six with the seconds first"),
+        ("61 * * * *", "'61' is not a valid minute (0 to 59)"),
+        ("0 3 * * 8", "'8' is not a valid day of the week (0 to 7, or SUN to SAT)"),
+        ("60 0 3 * * *", "'60' is not a valid second (0 to 59)"),
+        ("0 3 * *", "expected five fields, or six with seconds first"),
     ] {
         let text = format!("services:\n  web:\n    image: host\n    x-rialto:\n      schedule: \"{cron}\"\n");
         let problems = parse(&text, "compose.yaml").expect_err(cron);
         assert_eq!(problems.len(), 1, "{cron}: {}", told(&problems));
-        assert_eq!(problems[0].message, format!("'{cron}' is no cron expression: {why}"));
+        assert_eq!(problems[0].message, format!("invalid cron expression '{cron}': {why}"));
         assert_eq!(problems[0].key, "services.web.x-rialto.schedule");
     }
 }

@@ -1,10 +1,11 @@
-//! What several people changed at once, without knowing of each other: told until somebody settles it.
+//! Detects conflicts between concurrent edits. A conflict is reported until a later edit resolves it.
 //!
-//! Of a field that several set the library keeps every value. Of a service that one removes it keeps nothing, nor of
-//! what another changes in it meanwhile. So each change of a service leaves a mark beside the services, and whoever
-//! removes one takes away the marks of it that he knows: a mark without its service stands for a change that was lost.
-//! The same goes for the parts that a service may have or not. Of an app that is removed everything stays, and what its
-//! removal builds on tells what was known of it.
+//! Automerge keeps every value of a field that was set concurrently. It keeps nothing of a removed service, not even
+//! concurrent changes to it. So every change to a service also writes a marker next to the services, and removing a
+//! service deletes the markers that the editor has seen. A marker without its service reveals a lost change. Optional
+//! parts of a service work the same way.
+//!
+//! Removing an app deletes nothing. The dependencies of the removal show which changes its author had seen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,36 +18,37 @@ use super::edit::is_filler;
 use super::{Edit, ids_of, notes_only, to_json};
 use crate::model::{AppSpec, ServiceSpec};
 
-/// The most conflicts of each kind that are told of one document.
+/// The maximum number of conflicts of each kind that are reported for one document.
 const CONFLICTS_MAX: usize = 100;
 
-/// What the names of marks begin with: earlier versions pass over such fields.
+/// The key prefix of markers. Earlier versions ignore these fields.
 const MARK: &str = "changed/";
 
-/// The notes that stewards alone write: what of them is lost with an app nobody asked for.
+/// The maps that only stewards write. No user requested these changes, so losing them with the app is not a conflict.
 const STEWARDS_NOTES: [&str; 2] = ["outcomes", "cursors"];
 
-/// All that there are in the services, one sentence each, in one order at all peers.
+/// Describes every conflict in the services, one sentence each. The order is the same on all peers.
 pub(super) fn find(doc: &Automerge) -> Vec<String> {
     let mut found = Vec::new();
     if let Ok(Some((Value::Object(ObjType::Map), services))) = doc.get(ROOT, "services") {
         find_values(doc, &services, &["services"], &mut found);
     }
     let lost: BTreeSet<String> = lost(doc).into_iter().map(|(path, _)| path).collect();
-    // Who removed the whole removed the part.
+    // If a whole service was removed, do not also report its parts.
     let whole = lost.iter().filter(|path| !lost.contains(service_of(path)) || service_of(path) == **path);
     let said = |path: &String| format!("services.{path} was removed, and somebody else changed it at the same time");
     found.extend(whole.take(CONFLICTS_MAX).map(said));
     found
 }
 
-/// Whether a change is of stewards' notes alone, of which there may be thousands: no conflict comes or goes with it.
+/// Whether a change touches only the stewards' maps. There can be thousands of these, and they never create or resolve
+/// a conflict.
 pub(super) fn is_beside(doc: &Automerge, change: &Change) -> bool {
     notes_only(change, &ids_of(doc, &STEWARDS_NOTES))
 }
 
-/// The changes that nobody who removed the app knew of. A removal is read only when all that it builds on is there:
-/// what is forgotten is not taken for unknown.
+/// The changes that no removal of the app had seen. A removal is applied only once all its dependencies are present, so
+/// garbage-collected changes are not mistaken for unseen ones.
 pub(super) fn lost_with_app(doc: &Automerge, changes: &[Arc<[u8]>]) -> BTreeSet<Arc<[u8]>> {
     let removals = doc.get_all(ROOT, "deleted").unwrap_or_default();
     let removals: Vec<ChangeHash> = removals.iter().filter_map(|(_, id)| doc.hash_for_opid(id)).collect();
@@ -55,13 +57,13 @@ pub(super) fn lost_with_app(doc: &Automerge, changes: &[Arc<[u8]>]) -> BTreeSet<
     }
     let unknown: BTreeSet<ChangeHash> = doc.get_changes_meta(&removals).iter().map(|change| change.hash).collect();
     let notes = ids_of(doc, &STEWARDS_NOTES);
-    // The last first: of what may be thousands few were not known, and those came late.
+    // Search from the end: there may be thousands of changes, and the few unseen ones arrived late.
     let changes = changes.iter().rev().filter_map(|bytes| Some((bytes, Change::from_bytes(bytes.to_vec()).ok()?)));
     let late = changes.filter(|(_, change)| unknown.contains(&change.hash())).take(unknown.len());
     late.filter(|(_, change)| !notes_only(change, &notes)).map(|(bytes, _)| bytes.clone()).collect()
 }
 
-/// Fields with several values at once: the last is the one that is read.
+/// Finds fields with several concurrent values. The last value is the effective one.
 fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<String>) {
     for field in doc.map_range(map, ..) {
         if found.len() >= CONFLICTS_MAX {
@@ -73,7 +75,7 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<Stri
         }
         let values = if field.conflict { doc.get_all(map, &*field.key).unwrap_or_default() } else { Vec::new() };
         if let [others @ .., read] = &values[..] {
-            // `None`: it was taken out.
+            // `None` means that the field was removed.
             let show = |(value, id): &(Value<'_>, ObjId)| match value {
                 Value::Object(shape) => {
                     let mut said = to_json(doc, id, *shape);
@@ -83,7 +85,7 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<Stri
                 Value::Scalar(value) => (!value.is_null()).then(|| value.to_string()),
             };
             let read = show(read);
-            // Who set the same at the same time has lost nothing.
+            // Concurrent writes of the same value lose nothing.
             let others: Vec<Option<String>> = others.iter().map(show).filter(|other| *other != read).collect();
             if !others.is_empty() {
                 let read = read.map_or("not set".into(), |read| read);
@@ -100,12 +102,12 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<Stri
     }
 }
 
-/// Whether peers add a field to a service, or count in it, each by itself: nobody set it.
+/// Whether the field is one that peers generate or increment independently, rather than one that a user sets.
 fn is_added(path: &[&str]) -> bool {
     matches!(path, [_, _, "address" | "restarts"] | [_, _, "schedule", "since"])
 }
 
-/// Leaves of a value what somebody set.
+/// Removes generated fields and empty placeholder maps from a value.
 fn strip(path: &[&str], value: &mut Json) {
     let Json::Object(fields) = value else { return };
     fields.retain(|key, value| {
@@ -115,7 +117,7 @@ fn strip(path: &[&str], value: &mut Json) {
     });
 }
 
-/// Marks an edit that has just been written. `before`: what the services were.
+/// Writes the markers for an edit that has just been made. `before` is the previous specification.
 pub(super) fn mark<T: Transactable>(doc: &mut T, edit: &Edit, before: &AppSpec) -> Result<(), AutomergeError> {
     for (service, was) in before.services.iter().filter(|(name, was)| changes(edit, name, was)) {
         let parts = made(edit, service).map_or_else(Vec::new, |is| changed_parts(was, is));
@@ -124,7 +126,7 @@ pub(super) fn mark<T: Transactable>(doc: &mut T, edit: &Edit, before: &AppSpec) 
             let Some(map) = held_at(doc, &path).pop() else { continue };
             let mark = mark_of(&path, &map);
             let count = doc.get(ROOT, &mark)?.and_then(|(value, _)| value.as_u64()).unwrap_or(0);
-            // Another number each time, for what reads so already is not written.
+            // Increment the marker, because writing an unchanged value produces no operation.
             doc.put(ROOT, mark, count.wrapping_add(1))?;
         }
     }
@@ -135,7 +137,7 @@ pub(super) fn mark<T: Transactable>(doc: &mut T, edit: &Edit, before: &AppSpec) 
     }
 }
 
-/// What an edit that says all of a service makes of it.
+/// The new specification of a service, if the edit replaces it completely.
 fn made<'a>(edit: &'a Edit, name: &str) -> Option<&'a ServiceSpec> {
     match edit {
         Edit::Spec(spec) | Edit::Again(spec) => spec.services.get(name),
@@ -144,8 +146,8 @@ fn made<'a>(edit: &'a Edit, name: &str) -> Option<&'a ServiceSpec> {
     }
 }
 
-/// The parts that a service has before and after, and not the same. Whatever else may be missing is a value of its own,
-/// and none that is changed field by field.
+/// The optional parts of a service that exist both before and after, and differ. Other optional fields are single
+/// values, so they need no marker.
 fn changed_parts(was: &ServiceSpec, is: &ServiceSpec) -> Vec<&'static str> {
     fn differ<T: PartialEq>(was: Option<&T>, is: Option<&T>) -> bool {
         matches!((was, is), (Some(was), Some(is)) if was != is)
@@ -159,7 +161,7 @@ fn changed_parts(was: &ServiceSpec, is: &ServiceSpec) -> Vec<&'static str> {
     parts.into_iter().filter(|(_, differ)| *differ).map(|(part, _)| part).collect()
 }
 
-/// Whether an edit makes something else of a service, and does not remove it.
+/// Whether an edit modifies a service without removing it.
 fn changes(edit: &Edit, name: &str, was: &ServiceSpec) -> bool {
     match edit {
         Edit::Spec(spec) | Edit::Again(spec) => spec.services.get(name).is_some_and(|service| service != was),
@@ -172,7 +174,7 @@ fn changes(edit: &Edit, name: &str, was: &ServiceSpec) -> bool {
     }
 }
 
-/// Who says what one service is as a whole, or all are, knows of what was lost of them.
+/// Clears the lost-change markers of one service, or of all. An edit that replaces a whole service resolves them.
 fn settle<T: Transactable>(doc: &mut T, only: Option<&String>) -> Result<(), AutomergeError> {
     for (_, mark) in lost(doc).into_iter().filter(|(path, _)| only.is_none_or(|only| only == service_of(path))) {
         doc.delete(ROOT, mark)?;
@@ -180,7 +182,7 @@ fn settle<T: Transactable>(doc: &mut T, only: Option<&String>) -> Result<(), Aut
     Ok(())
 }
 
-/// Marks of what is not there any more, each after its path.
+/// The markers whose map no longer exists, as (path, marker).
 fn lost<R: ReadDoc>(doc: &R) -> Vec<(String, String)> {
     let is_lost = |mark: String| {
         let path = mark.strip_prefix(MARK)?.split_once('/')?.0.to_string();
@@ -189,12 +191,13 @@ fn lost<R: ReadDoc>(doc: &R) -> Vec<(String, String)> {
     doc.keys(ROOT).filter_map(is_lost).collect()
 }
 
-/// The service that a path begins with.
+/// The service name at the start of a path.
 fn service_of(path: &str) -> &str {
     path.split_once('.').map_or(path, |(service, _)| service)
 }
 
-/// What is held at a path from the services on: several where it was set at the same time, and the last is what is read.
+/// The objects at a path under `services`. There are several if they were created concurrently; the last is the
+/// effective one.
 fn held_at<R: ReadDoc>(doc: &R, path: &str) -> Vec<ObjId> {
     let services = doc.get(ROOT, "services").ok().flatten().map(|(_, services)| services);
     path.split('.').fold(services.into_iter().collect(), |maps: Vec<ObjId>, key| {
@@ -203,7 +206,7 @@ fn held_at<R: ReadDoc>(doc: &R, path: &str) -> Vec<ObjId> {
     })
 }
 
-/// The mark of a map: one that is removed and set again has another.
+/// The marker key of a map. A map that is removed and recreated gets a new key.
 fn mark_of(path: &str, map: &ObjId) -> String {
     let number = if let ObjId::Id(number, ..) = map { *number } else { 0 };
     format!("{MARK}{path}/{number}")

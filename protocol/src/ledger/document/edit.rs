@@ -1,5 +1,5 @@
-//! What people and stewards change in a document, as operations on its fields: only what differs is written, so that edits
-//! of different fields both hold.
+//! Translates the edits of users and stewards into Automerge operations. Only fields that differ are written, so
+//! concurrent edits of different fields both survive.
 
 use std::collections::BTreeMap;
 
@@ -10,44 +10,45 @@ use serde_json::Value as Json;
 use super::{RUNS_MAX, to_json};
 use crate::model::{AppSpec, Asked, Outcome, RolloutOrder, ServiceSpec};
 
-/// What a person or a steward wants a document to say.
+/// An edit that a user or a steward makes to a document.
 #[derive(Clone, Debug)]
 pub enum Edit {
-    /// Exactly these services.
+    /// Sets exactly these services.
     Spec(AppSpec),
-    /// The same, as they were once.
+    /// Like `Spec`, but restores an earlier specification.
     Again(AppSpec),
-    /// The number of replicas of one service, or of all.
-    /// `at`: the wall clock, ms; a schedule that was suspended begins then.
+    /// Sets the number of replicas of one service, or of all. A suspended schedule resumes at `at`, in ms since the
+    /// Unix epoch.
     Replicas {
         service: Option<String>,
         replicas: u32,
         at: u64,
     },
-    /// The tasks of one service, or of all, start anew.
+    /// Restarts the tasks of one service, or of all.
     Restart {
         service: Option<String>,
     },
     Delete,
-    /// Finished tasks and settled instants, by service; `batch` names this edit among all peers', `by` its steward.
+    /// Records finished tasks and schedule cursors, by service. `batch` is a cluster-wide unique name for this edit,
+    /// and `by` names its steward.
     Outcomes {
         batch: String,
         by: String,
         outcomes: BTreeMap<String, Vec<Outcome>>,
         cursors: BTreeMap<String, u64>,
     },
-    /// A service that runs to its end runs once more.
+    /// Requests one more run of a batch service.
     Run {
         service: String,
         id: String,
         asked: Asked,
     },
-    /// What becomes of a rollout.
+    /// Gives a command to a rollout.
     Order {
         service: String,
         order: RolloutOrder,
     },
-    /// A service is again what it was.
+    /// Rolls a service back to an earlier specification.
     Back {
         service: String,
         spec: Box<ServiceSpec>,
@@ -121,8 +122,8 @@ pub(super) fn write<T: Transactable>(doc: &mut T, edit: &Edit) -> Result<(), Aut
     }
 }
 
-/// Maps that a service has though they say nothing, each after the one that it is in: where two people say the first
-/// thing at the same time, both say it in the same map.
+/// Maps that every service has even when they are empty, as (parent, key), with parents first. Two users who
+/// concurrently add the first entry then write into the same map.
 const MAPS: [(&str, &str); 8] = [
     ("", "container"),
     ("", "placement"),
@@ -134,8 +135,10 @@ const MAPS: [(&str, &str); 8] = [
     ("/container", "sysctls"),
 ];
 
-/// Makes a service read as this. An image and its digest are written together, one right after the other: of two who
-/// change them at the same time one wins both, and nothing runs under the name of something else.
+/// Updates a service to match `service`.
+///
+/// The image and its digest are always written as consecutive operations. One of two concurrent edits then wins both
+/// fields, so a name never gets the digest of another image.
 fn put_service<T: Transactable>(
     doc: &mut T,
     services: &ObjId,
@@ -153,7 +156,7 @@ fn put_service<T: Transactable>(
             continue;
         }
         for (key, wanted) in &image {
-            // What reads so already would not be written.
+            // Force a write, because Automerge skips a put of an unchanged value.
             doc.put(&one, *key, "")?;
             doc.put(&one, *key, wanted.clone())?;
         }
@@ -161,7 +164,7 @@ fn put_service<T: Transactable>(
     put(doc, services, name, &fields)
 }
 
-/// A service as documents hold it.
+/// A service in the form that documents store.
 fn fields(service: &ServiceSpec) -> Json {
     let mut fields = serde_json::to_value(service).unwrap_or_default();
     strip_nulls(&mut fields);
@@ -173,7 +176,7 @@ fn fields(service: &ServiceSpec) -> Json {
     fields
 }
 
-/// Takes out what is null: in documents that is what somebody took out.
+/// Removes null fields. In a document, null marks a field that was removed.
 fn strip_nulls(value: &mut Json) {
     match value {
         Json::Object(fields) => {
@@ -185,7 +188,7 @@ fn strip_nulls(value: &mut Json) {
     }
 }
 
-/// Whether a field is one of these maps and says nothing, nor any within it.
+/// Whether a field is one of [`MAPS`] and is empty, including the maps within it.
 pub(super) fn is_filler(key: &str, value: &Json) -> bool {
     let is_bare = |fields: &serde_json::Map<String, Json>| fields.iter().all(|(key, value)| is_filler(key, value));
     MAPS.iter().any(|(_, map)| *map == key) && value.as_object().is_some_and(is_bare)
@@ -201,8 +204,10 @@ fn meant<T: Transactable>(doc: &T, only: Option<&String>) -> Result<Vec<ObjId>, 
     Ok(found)
 }
 
-/// The maps that a field holds, where it holds nothing else: several where they were made at the same time. What is
-/// written to one is written to all, for else those that were alike would be a conflict from then on.
+/// The maps in a field, or none if the field also has other values.
+///
+/// There are several maps if they were created concurrently. Every write goes to all of them; otherwise equal maps
+/// would diverge and become a conflict.
 fn maps_at<T: Transactable>(doc: &T, map: &ObjId, key: &str) -> Result<Vec<ObjId>, AutomergeError> {
     let held = doc.get_all(map, key)?.into_iter();
     let maps = held.map(|(value, one)| matches!(value, Value::Object(ObjType::Map)).then_some(one));
@@ -223,14 +228,16 @@ fn note<T: Transactable>(doc: &mut T, map: &str, key: &str, value: &Json) -> Res
     put(doc, &map, key, value)
 }
 
-/// Fields that hold one of several shapes, each under a name of its own: with two of them a field would read as none.
+/// Fields that hold an enum, encoded as a map with one key. Merging two variants would give a value that cannot be
+/// decoded.
 const SHAPES: [&str; 3] = ["test", "seccomp", "on_lost"];
 
-/// Makes `key` of a map read as `value` with the fewest operations: maps merge field by field; a list, one of several
-/// shapes and a limit, whose two values belong together, are replaced as a whole. What is taken out is null from then on:
-/// of what one deletes and another sets at the same time the library would show only what was set.
+/// Sets `key` of a map to `value` with the fewest operations.
+///
+/// Maps merge field by field. Lists, enums and ulimits, whose two values belong together, are replaced as a whole. A
+/// removed field is set to null, because Automerge would hide a delete that is concurrent with a write.
 fn put<T: Transactable>(doc: &mut T, map: &ObjId, key: &str, value: &Json) -> Result<(), AutomergeError> {
-    // Where several set it at once, setting it again to what it reads as, the last, says which of them was right.
+    // If the field has concurrent values, writing the effective one again resolves the conflict.
     let all = doc.get_all(map, key)?;
     let held = all.last();
     let is_whole = |fields: &serde_json::Map<String, Json>| {
@@ -238,7 +245,8 @@ fn put<T: Transactable>(doc: &mut T, map: &ObjId, key: &str, value: &Json) -> Re
         fields.len() == 1 && SHAPES.contains(&key) || fields.len() == 2 && fields.iter().all(is_limit)
     };
     match value {
-        // A service of an earlier version may lack it: who fills it elsewhere just now must not lose to an empty one.
+        // A service from an earlier version may lack this map. Do not create an empty one, which could win over a
+        // concurrent edit that fills it.
         _ if held.is_none() && is_filler(key, value) => {}
         Json::Object(wanted) if !is_whole(wanted) => {
             let maps = maps_at(doc, map, key)?;
@@ -274,16 +282,16 @@ fn put<T: Transactable>(doc: &mut T, map: &ObjId, key: &str, value: &Json) -> Re
     Ok(())
 }
 
-/// Whether a field reads as this to everybody who set it.
+/// Whether every concurrent value of a field equals `wanted`.
 fn is_all(held: &[(Value<'_>, ObjId)], wanted: &ScalarValue) -> bool {
     !held.is_empty() && held.iter().all(|(value, _)| matches!(value, Value::Scalar(value) if **value == *wanted))
 }
 
-/// A value that nothing is held of yet, to be written at once.
+/// Converts a new value for insertion in one batch.
 fn whole(json: &Json) -> hydrate::Value {
     match json {
         Json::Object(fields) => {
-            // Written in the order of its keys, whatever order it is held in.
+            // Automerge writes the entries in key order, regardless of the map's iteration order.
             let mut map = hydrate::Map::default();
             let value = |value| hydrate::MapValue { value: whole(value), conflict: false };
             map.extend(fields.iter().map(|(key, field)| (key.clone(), value(field))));

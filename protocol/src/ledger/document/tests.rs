@@ -1,3 +1,5 @@
+//! Tests for editing, applying and decoding documents.
+
 mod merging;
 
 use automerge::transaction::Transactable;
@@ -27,9 +29,9 @@ fn spec(replicas: u32) -> AppSpec {
     AppSpec { services: BTreeMap::from([("web".into(), web)]), single_run: false }
 }
 
-/// Everything in every ledger builds on it: another first change would leave all of them waiting for the one they know.
+/// Every stored change depends on the genesis. If its hash changed, they would all wait for the old one.
 #[test]
-fn the_first_change_is_what_edits_would_have_made() {
+fn the_genesis_equals_the_change_that_edits_would_produce() {
     let mut edited = Automerge::new().with_actor(genesis(&app()).actor_id().clone());
     let mut transaction = edited.transaction();
     for map in ["services"].iter().chain(&NOTES) {
@@ -40,7 +42,7 @@ fn the_first_change_is_what_edits_would_have_made() {
 }
 
 #[test]
-fn a_spec_reads_back_and_the_same_again_is_no_change() {
+fn a_spec_round_trips_and_repeating_it_is_no_change() {
     let mut document = Document::new(app());
     assert!(document.edit(hand(1), &Edit::Spec(spec(3))).is_some());
     assert_eq!(*document.spec, spec(3));
@@ -48,7 +50,7 @@ fn a_spec_reads_back_and_the_same_again_is_no_change() {
 }
 
 #[test]
-fn what_a_peer_edits_after_its_disk_was_put_back_goes_with_what_it_edited_before() {
+fn edits_after_a_disk_restore_merge_with_earlier_edits() {
     let (me, scale) = (PeerId([1; 32]), |replicas| Edit::Replicas { service: None, replicas, at: 0 });
     let mut before = Document::new(app());
     let first = before.edit(Hand::new(&me, 1), &Edit::Spec(spec(3))).unwrap();
@@ -64,7 +66,7 @@ fn what_a_peer_edits_after_its_disk_was_put_back_goes_with_what_it_edited_before
 }
 
 #[test]
-fn concurrent_edits_of_different_fields_both_hold() {
+fn concurrent_edits_of_different_fields_both_survive() {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
     let mut two = Document::new(app());
@@ -80,7 +82,7 @@ fn concurrent_edits_of_different_fields_both_hold() {
 }
 
 #[test]
-fn a_field_that_two_set_at_once_is_a_conflict_until_somebody_sets_it_again() {
+fn a_field_set_concurrently_conflicts_until_it_is_set_again() {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
     let mut two = Document::new(app());
@@ -92,7 +94,7 @@ fn a_field_that_two_set_at_once_is_a_conflict_until_somebody_sets_it_again() {
     two.apply(&five).unwrap();
     assert_eq!((&one.spec, &one.conflicts), (&two.spec, &two.conflicts));
     assert_eq!(one.conflicts, ["services.web.replicas is 7, and somebody else set 5"]);
-    // The older states are still known, each as its author saw it.
+    // Earlier states remain available, each as its author saw it.
     let replicas = |document: &mut Document, change: &[u8]| document.spec_at(change).unwrap().services["web"].replicas;
     assert_eq!([&first, &five, &seven].map(|change| replicas(&mut one, change)), [3, 5, 7]);
     assert_eq!(one.spec_at(b"another's"), None);
@@ -104,7 +106,7 @@ fn a_field_that_two_set_at_once_is_a_conflict_until_somebody_sets_it_again() {
 }
 
 #[test]
-fn conflicts_are_the_same_in_whatever_order_changes_come() {
+fn conflicts_do_not_depend_on_the_order_of_changes() {
     let mut first = Document::new(app());
     let begun = first.edit(hand(9), &Edit::Spec(spec(3))).unwrap();
     let changes: Vec<Vec<u8>> = [1, 2, 3]
@@ -125,7 +127,7 @@ fn conflicts_are_the_same_in_whatever_order_changes_come() {
 }
 
 #[test]
-fn a_change_waits_for_what_it_depends_on() {
+fn a_change_waits_for_its_dependencies() {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
     let scale = Edit::Replicas { service: None, replicas: 4, at: 0 };
@@ -136,12 +138,12 @@ fn a_change_waits_for_what_it_depends_on() {
     assert!(two.apply(&first).unwrap());
     assert!(two.spec.services["web"].replicas == 4 && !two.has_waiting());
     two.close();
-    assert!(!two.apply(&first).unwrap(), "again is harmless");
+    assert!(!two.apply(&first).unwrap(), "applying a change twice is harmless");
 }
 
-/// What a removal builds on may be forgotten, and whatever is read later: the app is gone.
+/// A removal takes effect even if its dependencies were garbage-collected, and later changes do not undo it.
 #[test]
-fn a_deletion_counts_whatever_is_missing() {
+fn a_deletion_takes_effect_without_its_dependencies() {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
     let last = one.edit(hand(1), &Edit::Delete).unwrap();
@@ -156,7 +158,7 @@ fn a_deletion_counts_whatever_is_missing() {
 }
 
 #[test]
-fn bytes_that_are_no_change_are_refused() {
+fn invalid_bytes_are_rejected() {
     let mut document = Document::new(app());
     for bad in [&b""[..], b"\x85\x6f\x4a\x83", &[0xff; 400]] {
         assert!(document.apply(bad).is_err());
@@ -164,7 +166,7 @@ fn bytes_that_are_no_change_are_refused() {
 }
 
 #[test]
-fn outcomes_of_several_stewards_are_united() {
+fn outcomes_of_several_stewards_are_merged() {
     let outcome = |slot: &str, attempt| Outcome {
         slot: slot.into(),
         revision: 7,
@@ -186,7 +188,7 @@ fn outcomes_of_several_stewards_are_united() {
     let lost = |slot| Outcome { exit_code: None, lost: true, ..outcome(slot, 1) };
     let a = one.edit(hand(1), &edit("a", vec![outcome("1", 1), outcome("2", 1), lost("3")])).unwrap();
     let b = two.edit(hand(2), &edit("b", vec![outcome("2", 2), outcome("3", 1)])).unwrap();
-    // A member gone mad takes another's name for a batch of its own.
+    // A faulty member reuses another steward's batch name.
     let c = two.edit(hand(2), &edit("a", vec![outcome("1", 9)])).unwrap();
     for change in [&b, &c] {
         one.apply(change).unwrap();
@@ -198,7 +200,7 @@ fn outcomes_of_several_stewards_are_united() {
 }
 
 #[test]
-fn finished_work_takes_little_room() {
+fn outcomes_are_stored_compactly() {
     let ended = |index: u32| Outcome {
         slot: index.to_string(),
         revision: u64::MAX / 3,
@@ -219,7 +221,7 @@ fn finished_work_takes_little_room() {
 }
 
 #[test]
-fn what_is_noted_leaves_the_services_alone_and_an_earlier_revision_is_found() {
+fn notes_leave_the_services_unchanged_and_earlier_revisions_are_found() {
     use crate::model::OrderWord;
     let me = hand(1);
     let mut one = Document::new(app());
@@ -233,7 +235,7 @@ fn what_is_noted_leaves_the_services_alone_and_an_earlier_revision_is_found() {
     one.edit(me, &Edit::Run { service: "web".into(), id: "ab".into(), asked });
     let order = RolloutOrder { revision: one.revisions["web"], word: OrderWord::Pause };
     one.edit(me, &Edit::Order { service: "web".into(), order: order.clone() });
-    assert!(Arc::ptr_eq(&spec, &one.spec), "nothing was read anew");
+    assert!(Arc::ptr_eq(&spec, &one.spec), "the spec was not decoded again");
     assert_eq!((one.runs["web"]["ab"], &one.orders["web"]), (asked, &order));
     for batch in 0..EARLIER_MAX {
         let outcomes = Default::default();
@@ -248,7 +250,8 @@ fn what_is_noted_leaves_the_services_alone_and_an_earlier_revision_is_found() {
     assert_eq!((one.revisions["web"], one.orders["web"].word), (old, OrderWord::Back));
 }
 
-/// Two peers change the same app at the same time, and hear of each other; what both were before, and their changes.
+/// Two peers edit one app concurrently and exchange their changes. Returns the first change, both documents and both
+/// changes.
 fn at_once(before: AppSpec, edits: [Edit; 2]) -> (Vec<u8>, [Document; 2], [Vec<u8>; 2]) {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(before)).unwrap();
@@ -268,7 +271,7 @@ fn with(change: impl Fn(&mut ServiceSpec)) -> AppSpec {
 }
 
 #[test]
-fn one_of_several_shapes_is_a_conflict_and_no_mixture() {
+fn concurrent_enum_variants_conflict_instead_of_mixing() {
     use crate::model::OnLost;
     use crate::model::container::Seccomp;
     use crate::model::health::{HealthCheck, HealthTest};
@@ -293,7 +296,7 @@ fn one_of_several_shapes_is_a_conflict_and_no_mixture() {
 }
 
 #[test]
-fn where_changes_do_not_go_together_all_hold_to_one_until_somebody_changes_it() {
+fn an_invalid_merge_falls_back_to_one_state_until_the_next_edit() {
     use crate::model::{Restart, Schedule};
     let nightly = Schedule { cron: "0 3 * * *".into(), ..Schedule::default() };
     let job = with(|web| web.restart = Restart::No);
@@ -304,7 +307,7 @@ fn where_changes_do_not_go_together_all_hold_to_one_until_somebody_changes_it() 
     assert!([&timed, &kept_up].contains(&&*one.spec), "{:?}", one.spec);
     assert_eq!((&one.spec, &one.conflicts), (&two.spec, &two.conflicts));
     assert_eq!(one.conflicts, [UNSOUND]);
-    // A steward's notes settle nothing, and whoever comes later reads the same.
+    // A steward's notes do not resolve the conflict, and a late peer gets the same result.
     let cursors = [("web".to_string(), 7)].into();
     let noted = Edit::Outcomes { batch: "a".into(), by: "me".into(), outcomes: BTreeMap::new(), cursors };
     let noted = one.edit(hand(1), &noted).unwrap();
@@ -313,7 +316,7 @@ fn where_changes_do_not_go_together_all_hold_to_one_until_somebody_changes_it() 
         late.apply(change).unwrap();
     }
     assert_eq!((&late.spec, &late.conflicts), (&one.spec, &one.conflicts));
-    // Who changes a part of it means what is shown.
+    // A partial edit applies to the specification that is shown.
     let mut wanted = AppSpec::clone(&one.spec);
     wanted.services.values_mut().for_each(|web| web.replicas = 5);
     let scaled = one.edit(hand(1), &Edit::Replicas { service: None, replicas: 5, at: 0 }).unwrap();
@@ -326,7 +329,7 @@ fn where_changes_do_not_go_together_all_hold_to_one_until_somebody_changes_it() 
 }
 
 #[test]
-fn what_changes_that_were_made_at_once_add_up_to_can_be_brought_back() {
+fn a_merged_state_can_be_restored() {
     let imaged = Edit::Spec(with(|web| web.image = "web:2".into()));
     let told = Edit::Spec(with(|web| web.command = vec!["other".into()]));
     let (_, [mut one, _], _) = at_once(spec(3), [imaged, told]);
@@ -338,7 +341,7 @@ fn what_changes_that_were_made_at_once_add_up_to_can_be_brought_back() {
 }
 
 #[test]
-fn a_restart_undoes_nothing_and_two_at_once_are_one() {
+fn a_restart_undoes_nothing_and_concurrent_restarts_count_once() {
     use crate::model::OrderWord;
     let restart = || Edit::Restart { service: Some("web".into()) };
     let imaged = Edit::Spec(with(|web| web.image = "web:2".into()));
@@ -347,7 +350,7 @@ fn a_restart_undoes_nothing_and_two_at_once_are_one() {
     let (_, [mut one, two], _) = at_once(spec(3), [restart(), restart()]);
     assert_eq!((one.spec.services["web"].restarts, &one.conflicts[..]), (1, &[][..]));
     assert_eq!(one.conflicts, two.conflicts);
-    // What was said of the change before is not said of this one.
+    // A command for the previous rollout does not apply to this one.
     let order = RolloutOrder { revision: one.revisions["web"], word: OrderWord::Pause };
     one.edit(hand(1), &Edit::Order { service: "web".into(), order });
     one.edit(hand(1), &Edit::Restart { service: None });
@@ -355,7 +358,7 @@ fn a_restart_undoes_nothing_and_two_at_once_are_one() {
 }
 
 #[test]
-fn runs_that_were_asked_for_long_ago_are_forgotten() {
+fn the_oldest_requested_runs_are_dropped() {
     let mut one = Document::new(app());
     for at in 0..RUNS_MAX as u64 + 3 {
         let asked = Asked { at, size: 1 };
@@ -367,10 +370,10 @@ fn runs_that_were_asked_for_long_ago_are_forgotten() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Three peers edit and hear of each other's edits in any order: what each has read bit by bit is what it would read
-    /// of the whole, and all have read the same.
+    /// Three peers edit and exchange changes in any order. Incremental decoding matches decoding the whole document,
+    /// and all peers agree.
     #[test]
-    fn what_is_read_bit_by_bit_is_what_is_read_at_once(
+    fn incremental_decoding_matches_full_decoding(
         steps in prop::collection::vec((0usize..3, 0u32..7, 0u32..4, any::<prop::sample::Index>()), 1..30),
     ) {
         let mut peers = [Document::new(app()), Document::new(app()), Document::new(app())];
@@ -399,7 +402,7 @@ proptest! {
     }
 }
 
-/// Everything that is read of a document.
+/// Every decoded field of a document, as text.
 fn said(document: &Document) -> String {
     let Document { spec, outcomes, cursors, runs, orders, revisions, conflicts, .. } = document;
     format!("{spec:?} {outcomes:?} {cursors:?} {runs:?} {orders:?} {revisions:?} {conflicts:?}")

@@ -1,5 +1,7 @@
-//! The typed readings of the ledger: machines, claims, images, invitations' results. A value that
-//! does not read leaves the last good reading in force.
+//! The index of the ledger: its records decoded and arranged for lookup.
+//!
+//! This module indexes machines, claims, images, admissions and the queue of pending tasks. [`secrets`] and [`volumes`]
+//! index their own records. If a new value cannot be decoded, the last valid one stays in effect.
 
 pub mod secrets;
 pub mod volumes;
@@ -25,14 +27,14 @@ use crate::model::rollout::Progress;
 use crate::model::{Claim, Machine, Resources, Subnet};
 use crate::placement::mix::{Cluster, Mix, Needs};
 
-/// What a record's value says, for the kinds that there are many of; shared by all who hold the record.
+/// The decoded value of a record, for the most numerous kinds. All holders of the record share it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
     Machine(Arc<Machine>),
     Claim(Arc<Claim>),
     Event(Arc<Happening>),
     Forgotten(Arc<Forgotten>),
-    /// Of another kind: read where it is needed.
+    /// A record of another kind, which is decoded where it is needed.
     Other,
     Gone,
     Unreadable,
@@ -54,76 +56,80 @@ impl Reading {
     }
 }
 
-/// The value of an `admission` record; its key is the newcomer's identity in hexadecimal.
+/// The value of an `admission` record. Its key is the joining peer's ID in hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     pub peer: PeerId,
     pub cluster: ClusterId,
-    /// None: the founder's own.
+    /// `None` in the founder's own admission.
     #[serde(default)]
     pub invitation: Option<InvitationId>,
-    /// Of the founder's own: see [`ClusterId::of_founder`].
+    /// Set only in the founder's own admission: see [`ClusterId::of_founder`].
     #[serde(default)]
     pub nonce: Option<[u8; 16]>,
-    /// Wall clock of the introducer, ms.
+    /// The time by the admitting peer's clock, in ms since the Unix epoch.
     pub at: u64,
 }
 
-/// The value of a `verdict` record; its key is the subject's identity in hexadecimal.
+/// The value of a `verdict` record: its owner suspects that `subject` has failed. Its key is the subject's ID in
+/// hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     pub subject: PeerId,
-    /// The life that the observer does not hear.
+    /// The incarnation under suspicion.
     pub life: u64,
 }
 
-/// The value of a `departure` record; its key is the peer's identity in hexadecimal.
+/// The value of a `departure` record. Its key is the departed peer's ID in hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
     pub peer: PeerId,
-    /// For a stolen key: the last number that counts.
+    /// For a stolen key, the last valid sequence number.
     #[serde(default)]
     pub last: Option<u64>,
 }
 
-/// The value of an `image` record; its key is the name.
+/// The value of an `image` record. Its key is the image name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
     pub digest: String,
     pub bytes: u64,
-    /// Wall clock when a person brought it in, ms: of two images of one name the later is meant. 0: nobody knows.
+    /// When a user imported the image, in ms since the Unix epoch, or 0 if unknown. Of two images with one name, the
+    /// later wins.
     #[serde(default)]
     pub at: u64,
-    /// The first eight bytes of each packed layer's digest: other images may share it.
+    /// The first eight bytes of each compressed layer's digest, for finding layers that other images share.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layers: Vec<u64>,
 }
 
-/// The value of a `stewardship` record; its key is the app. Valid while its owner stewards the app,
-/// and readable after it left until a successor has adopted the app.
+/// The value of a `stewardship` record. Its key is the app.
+///
+/// It is authoritative while its owner is the app's steward. It stays readable after that, until a successor has taken
+/// over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stewardship {
-    /// The revision of each service that is being brought about.
+    /// The target revision of each service.
     pub revisions: BTreeMap<String, u64>,
-    /// Empty: earlier versions read no record without it.
+    /// Always empty. Earlier versions require the field.
     #[serde(default)]
     pub restarts: BTreeMap<String, u32>,
-    /// By service, how a change of it stands.
+    /// The rollout progress of each service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rollouts: BTreeMap<String, Progress>,
     pub pending: Vec<Pending>,
 }
 
-/// What of one service waits for room.
+/// The tasks of one service that are waiting for capacity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
     pub service: String,
     pub count: u32,
     pub need: Resources,
     pub priority: i32,
-    /// Its place among what waits; `since`: since when the oldest does.
+    /// The position in the queue. Its `since` is that of the oldest waiting task.
     pub rank: Rank,
-    /// What the machines that were asked said, most frequent first.
+    /// The reasons that machines gave for declining, most frequent first.
     pub reasons: Vec<String>,
 }
 
@@ -132,22 +138,23 @@ pub struct Pending {
 pub struct ClaimEntry {
     pub owner: PeerId,
     pub claim: Arc<Claim>,
-    /// When this peer read that it has ended: monotonic, ms; 0: it has not.
+    /// When this peer learned that the claim had ended, in monotonic ms. 0 if it has not ended.
     pub ended_ms: u64,
 }
 
 impl ClaimEntry {
-    /// When it ended, wall clock, ms. The machine's clock may be ahead: no later than this peer heard of it.
+    /// When the claim ended, in ms since the Unix epoch. The owner's clock may be ahead, so the result is capped at the
+    /// time when this peer learned of it.
     pub fn ended_at(&self, now: Now) -> Option<u64> {
         let heard = now.wall.saturating_sub(now.ms.saturating_sub(self.ended_ms));
         self.claim.ended_at.map(|at| at.min(heard))
     }
 }
 
-/// What a machine's claims are, and what these take; where it has any.
+/// A machine's claims and their total resources, if it has any.
 type Account = (Option<Arc<BTreeMap<ClaimId, Arc<Claim>>>>, Option<Arc<Resources>>);
 
-/// A machine's account before and after a claim of its own was read.
+/// A machine's account before and after an update to one of its claims.
 #[derive(Debug)]
 pub(crate) struct Posting {
     before: Account,
@@ -156,7 +163,7 @@ pub(crate) struct Posting {
 }
 
 impl Posting {
-    /// Whether this is the very account that it was made to.
+    /// Whether `account` is the same allocation that this update was computed from.
     fn follows(&self, account: &Account) -> bool {
         fn same<T>(one: &Option<Arc<T>>, other: &Option<Arc<T>>) -> bool {
             one.as_ref().map(Arc::as_ptr) == other.as_ref().map(Arc::as_ptr)
@@ -165,16 +172,16 @@ impl Posting {
     }
 }
 
-/// The newest vitals of a machine.
+/// The newest clock report of a machine.
 #[derive(Clone, Debug)]
 pub struct Heard {
     pub signed: Arc<SignedVitals>,
-    /// When they came: monotonic, ms.
+    /// When the report arrived, in monotonic ms.
     pub read_ms: u64,
 }
 
 impl Heard {
-    /// What the machine's own clock shows by now, as far as can be told, ms.
+    /// An estimate of the machine's current wall clock, in ms.
     pub fn wall(&self, now_ms: u64) -> u64 {
         self.signed.vitals.at.saturating_add(now_ms.saturating_sub(self.read_ms))
     }
@@ -183,55 +190,55 @@ impl Heard {
 /// Claims of one service by slot.
 pub type Slots = BTreeMap<String, Vec<ClaimEntry>>;
 
-/// A service that waits for room: its place, and the steward by whose word it does.
+/// An entry in the queue of pending tasks: its rank, app, service and the steward that reported it.
 pub type Queued = (Rank, AppId, String, PeerId);
 
-/// Everything that was read. What two copies in one process hold alike of an app or a machine, they hold once.
+/// The decoded contents of the ledger. Clones in one process share the data of apps and machines that are equal.
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
     pub machines: Table<PeerId, Arc<Machine>>,
-    /// Who says that a subnet is its own; nobody who has departed.
+    /// The peers that claim each subnet, excluding departed ones.
     pub(crate) subnets: BTreeMap<Subnet, BTreeSet<PeerId>>,
-    /// Members of whom nothing but the admission is known.
+    /// Members that have an admission but no `machine` record yet.
     pub strangers: BTreeSet<PeerId>,
     pub vitals: Table<PeerId, Heard>,
     /// By app, service and slot.
     pub claims: Table<AppId, Arc<BTreeMap<String, Slots>>>,
     tasks: Table<PeerId, Arc<BTreeMap<ClaimId, Arc<Claim>>>>,
-    /// What each machine's claims take, ended ones aside.
+    /// The total resources of each machine's active claims.
     used: Table<PeerId, Arc<Resources>>,
-    /// By name, the machines that have it.
+    /// By image name, the machines that have the image.
     pub images: BTreeMap<String, BTreeMap<PeerId, Image>>,
-    /// Which volumes there are, and where.
+    /// The volumes and their locations.
     pub volumes: Volumes,
-    /// What is kept sealed, and for whom.
+    /// The encrypted secrets and keys.
     pub secrets: Secrets,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
-    /// With the last number that counts, where one was named.
+    /// Departed peers, each with its last valid sequence number if one was given.
     pub departed: BTreeMap<PeerId, Option<u64>>,
-    /// What waits for room by the word of some steward, the first to get it first.
+    /// The services that stewards report as waiting for capacity, in priority order.
     pub queue: BTreeSet<Queued>,
-    /// The same by the word of stewards that are gone: see [`Readings::pass_over`].
+    /// Queue entries whose steward is gone: see [`LedgerIndex::pass_over`].
     passed_over: BTreeSet<Queued>,
-    /// Who was there when it was looked at last: [`crate::membership::Membership::epoch`].
+    /// The [`crate::membership::Membership::epoch`] at the last check for returned stewards.
     epoch: u64,
-    /// What happened to each app.
+    /// The event log of each app.
     pub(crate) happenings: Happenings,
     /// The change records of each app.
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
-    /// What tasks with GPUs typically need: those that run, and those that wait.
+    /// The sizes of running and pending GPU tasks.
     needs: Needs,
     mix: Arc<Mix>,
-    /// How many machines there were when the mix was made.
+    /// The number of machines when the mix was computed.
     mix_machines: usize,
 }
 
-/// Of one service, no more waiting tasks than this count as typical.
+/// The maximum number of pending tasks per service that count towards the workload mix.
 const PENDING_MAX: u32 = 1_000;
 
 impl Readings {
-    /// What both have read alike they hold once from now on.
+    /// Shares the memory of the entries that are equal in both indexes.
     pub fn share(&mut self, other: &Self) {
         self.machines.share(&other.machines);
         self.claims.share(&other.claims);
@@ -241,7 +248,7 @@ impl Readings {
         self.changes.share(&other.changes);
     }
 
-    /// What the cluster's tasks typically need; made anew when it has changed enough to matter.
+    /// The workload mix. It is recomputed when it has changed significantly.
     pub fn mix(&mut self) -> Arc<Mix> {
         if self.needs.is_other() || self.mix_machines != self.machines.len() {
             self.mix = Arc::new(self.needs.mix(&self.cluster()));
@@ -250,7 +257,7 @@ impl Readings {
         self.mix.clone()
     }
 
-    /// The same as of now, for who only looks.
+    /// The current workload mix, computed without updating the cache.
     pub fn mix_now(&self) -> Mix {
         self.needs.clone().mix(&self.cluster())
     }
@@ -261,7 +268,7 @@ impl Readings {
         cluster
     }
 
-    /// Reads how a steward fares with an app: what waits is typical, too.
+    /// Indexes a stewardship record. Its pending tasks enter the queue and the workload mix.
     pub fn stewardship(&mut self, owner: PeerId, app: AppId, stewardship: Stewardship) {
         let count = |pending: &Pending| u64::from(pending.count.min(PENDING_MAX));
         stewardship.pending.iter().for_each(|pending| self.needs.add(&pending.need, count(pending)));
@@ -277,8 +284,8 @@ impl Readings {
         self.queue.extend(waits.into_iter().map(|(rank, service)| (rank, app.clone(), service, owner)));
     }
 
-    /// Takes out of the queue what stewards that are gone left waiting. They cannot take it back, and as it only grows
-    /// older it would come to be all that is looked at.
+    /// Sets aside the queue entries of stewards that are gone. Those stewards cannot withdraw them, and as the entries
+    /// age they would crowd out all others.
     pub fn pass_over(&mut self, waits: Vec<Queued>) {
         for one in &waits {
             self.queue.remove(one);
@@ -286,7 +293,7 @@ impl Readings {
         self.passed_over.extend(waits);
     }
 
-    /// Puts what was passed over back into the queue where its steward has returned, if anybody came or went since.
+    /// If the membership has changed, requeues the entries whose steward has returned.
     pub fn look_again(&mut self, epoch: u64, is_there: impl Fn(&PeerId) -> bool) {
         if std::mem::replace(&mut self.epoch, epoch) == epoch {
             return;
@@ -297,12 +304,12 @@ impl Readings {
         self.passed_over = gone;
     }
 
-    /// A steward has forgotten how it fared with an app.
+    /// Removes a stewardship record.
     pub fn no_stewardship(&mut self, owner: PeerId, app: &AppId) {
         if !self.stewardships.get(app).is_some_and(|all| all.contains_key(&owner)) {
             return;
         }
-        // Nothing waits by its word any more.
+        // Withdraw its queue entries first.
         self.stewardship(owner, app.clone(), Stewardship::default());
         let Some(all) = self.stewardships.get_mut(app).map(Arc::make_mut) else { return };
         all.remove(&owner);
@@ -311,7 +318,7 @@ impl Readings {
         }
     }
 
-    /// A change record is held no more.
+    /// Removes a change record.
     pub fn no_change(&mut self, app: &AppId, owner: PeerId, key: &RecordKey) {
         let Some(changes) = self.changes.get_mut(app) else { return };
         let changes = Arc::make_mut(changes);
@@ -321,7 +328,7 @@ impl Readings {
         }
     }
 
-    /// Reads what a machine says of itself.
+    /// Indexes a machine record.
     pub fn machine(&mut self, owner: PeerId, machine: Arc<Machine>) {
         self.strangers.remove(&owner);
         let subnet = machine.network.and_then(|network| network.subnet);
@@ -341,7 +348,7 @@ impl Readings {
         }
     }
 
-    /// Reads that a peer was admitted; an earlier admission stays.
+    /// Indexes an admission. An earlier admission of the same peer is kept.
     pub fn admission(&mut self, owner: PeerId, admission: Admission) {
         let peer = admission.peer;
         if !self.machines.contains_key(&peer) && !self.departed.contains_key(&peer) {
@@ -350,7 +357,8 @@ impl Readings {
         Arc::make_mut(&mut self.admissions).entry(peer).or_insert((owner, admission));
     }
 
-    /// Reads that a peer has departed; the last number of it that counts, by all that is known.
+    /// Indexes a departure. Returns the peer's last valid sequence number, which is the lowest that any departure
+    /// gives.
     pub fn departure(&mut self, departure: &Departure) -> Option<u64> {
         self.strangers.remove(&departure.peer);
         self.leave_subnet(&departure.peer);
@@ -359,12 +367,12 @@ impl Readings {
         *held
     }
 
-    /// Reads a claim, or that it is forgotten; the app it belongs to.
+    /// Indexes a claim, or removes it if `claim` is `None`. Returns its app.
     pub fn claim(&mut self, now_ms: u64, owner: PeerId, id: ClaimId, claim: Option<Arc<Claim>>) -> Option<AppId> {
         self.claim_shared(now_ms, owner, id, claim, None)
     }
 
-    /// As [`Self::claim`]; `shared`: peers in one process share what becomes of its owner's account.
+    /// Like [`Self::claim`]. Through `shared`, peers in one process share the updated account of the owner.
     pub(crate) fn claim_shared(
         &mut self,
         now_ms: u64,
@@ -385,14 +393,14 @@ impl Readings {
         let TaskId { app, service, slot } = &claim.task;
         let services = Arc::make_mut(self.claims.entry(app, Arc::default));
         let entries = entry(entry(services, service), slot);
-        // Nearly always the only one: room for one is what it takes.
+        // A slot almost always has one claim, so do not over-allocate.
         entries.reserve_exact(1);
         let ended_ms = if claim.state.has_ended() { now_ms } else { 0 };
         entries.push(ClaimEntry { owner, claim: claim.clone(), ended_ms });
         Some(app.clone())
     }
 
-    /// What a machine has and what that takes, now that a claim of its own is another.
+    /// Updates a machine's claims and its total usage after one claim changed.
     fn account(
         &mut self,
         owner: PeerId,
@@ -402,7 +410,7 @@ impl Readings {
         shared: Option<&Memo<Posting>>,
     ) {
         let held = |readings: &Self| (readings.tasks.get(&owner).cloned(), readings.used.get(&owner).cloned());
-        // A handle on what was held has it copied before it changes: only where that is shared.
+        // Holding a reference to the old account forces a copy on write, so take one only when sharing.
         let was = shared.map(|_| held(self));
         if let (Some(was), Some(posting)) = (&was, shared.and_then(Memo::known))
             && posting.follows(was)
@@ -450,7 +458,7 @@ impl Readings {
         }
     }
 
-    /// One claim of one owner.
+    /// Looks up a claim by owner and ID.
     pub fn find(&self, owner: &PeerId, id: &ClaimId) -> Option<&ClaimEntry> {
         let task = &self.tasks.get(owner)?.get(id)?.task;
         let entries = self.claims.get(&task.app)?.get(&task.service)?.get(&task.slot)?;
@@ -467,7 +475,7 @@ impl Readings {
         self.changes.get(app).into_iter().flat_map(|changes| changes.iter())
     }
 
-    /// Every claim there is.
+    /// All claims.
     pub fn all_claims(&self) -> impl Iterator<Item = &ClaimEntry> {
         self.claims.values().flat_map(|services| services.values()).flat_map(|slots| slots.values()).flatten()
     }
@@ -477,31 +485,31 @@ impl Readings {
         self.claims.get(app)?.get(service)
     }
 
-    /// What is taken of a machine by claims that have not ended.
+    /// The total resources of a machine's active claims.
     pub fn used(&self, machine: &PeerId) -> &Resources {
         static NOTHING: Resources = Resources(BTreeMap::new());
         self.used.get(machine).map_or(&NOTHING, Arc::as_ref)
     }
 
-    /// When this image was brought in under this name, by whatever is known of it.
+    /// When a user last imported this digest under this name, or 0 if unknown.
     pub fn brought(&self, name: &str, digest: &str) -> u64 {
         let held = self.images.get(name).into_iter().flat_map(BTreeMap::values);
         held.filter(|image| image.digest == digest).map(|image| image.at).max().unwrap_or(0)
     }
 
-    /// The image that a name means: the one that was brought in last.
+    /// Resolves an image name to the most recently imported image.
     pub fn image(&self, image: &str) -> Option<&Image> {
         self.images.get(self.image_name(image)?)?.values().max_by_key(|held| (held.at, &held.digest))
     }
 
-    /// Whether a name means one image and no other, by all that is known: all have the same, or a person said which.
+    /// Whether an image name is unambiguous: all machines have the same digest, or a user imported one explicitly.
     pub fn is_clear(&self, image: &str) -> bool {
         let Some(meant) = self.image(image) else { return false };
         let all = self.image_name(image).and_then(|name| self.images.get(name));
         meant.at > 0 || all.into_iter().flat_map(BTreeMap::values).all(|held| held.digest == meant.digest)
     }
 
-    /// The name under which machines have an image: `web` is `web:latest`.
+    /// The name under which machines have an image. `web` and `web:latest` are equivalent.
     pub fn image_name<'a>(&'a self, image: &'a str) -> Option<&'a str> {
         let bare = image.strip_suffix(":latest").unwrap_or(image);
         [image, bare].into_iter().find(|name| self.images.contains_key(*name)).or_else(|| {
@@ -517,10 +525,10 @@ impl Readings {
     }
 }
 
-/// What stands under a key, new or known; the key is copied only where it is new.
+/// Like `map.entry(key).or_default()`, but clones the key only if it is new.
 fn entry<'a, K: Ord + Clone, V: Default>(map: &'a mut BTreeMap<K, V>, key: &K) -> &'a mut V {
     if !map.contains_key(key) {
         map.insert(key.clone(), V::default());
     }
-    map.get_mut(key).expect("it is there now")
+    map.get_mut(key).expect("the key was just inserted")
 }

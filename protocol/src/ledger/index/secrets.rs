@@ -1,19 +1,19 @@
-//! What was read of secrets: the one that counts of each name, the key that counts, and who has to seal what for whom.
+//! The index of secrets: the current value of each name, the current key, and each peer's key maintenance.
 //!
-//! All who may read secrets hold one key. It is sealed to each of them; somebody new gets it from one who has it, and
-//! when somebody departs there is a new one, under which everything is sealed anew.
+//! All members share one key, which is encrypted separately for each of them. A new member gets the key from a member
+//! that has it. When a member departs, the key is rotated and all secrets are re-encrypted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{KeyId, PeerId};
 use crate::model::secret::{Duty, SEALED_TO_MAX, Seal, Sealed, Secret};
 
-/// How long it is said that a secret was removed, ms: thirty days,
+/// How long the removal of a secret is remembered: 30 days, in ms.
 const REMOVED_MS: u64 = 30 * 86_400_000;
-/// and of how many by one peer.
+/// The maximum number of removals that one peer remembers.
 const REMOVED_MAX: usize = 1_024;
 
-/// Every secret and every key that some record tells of.
+/// All secrets and keys in the ledger.
 #[derive(Clone, Debug, Default)]
 pub struct Secrets {
     secrets: BTreeMap<String, BTreeMap<PeerId, Secret>>,
@@ -21,17 +21,17 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// Reads a secret; none: its owner says nothing of it any more.
+    /// Indexes a `secret` record, or removes it if `secret` is `None`.
     pub fn take(&mut self, owner: PeerId, name: &str, secret: Option<Secret>) {
         put(&mut self.secrets, owner, name.to_string(), secret);
     }
 
-    /// Reads to whom a key is sealed.
+    /// Indexes a `seal` record, or removes it if `seal` is `None`.
     pub fn seal(&mut self, owner: PeerId, key: KeyId, seal: Option<Seal>) {
         put(&mut self.keys, owner, key, seal);
     }
 
-    /// The one that counts of a name, and who wrote it; removed ones, too.
+    /// The winning record for a name, which may be a removal, and its owner.
     fn last(&self, name: &str) -> Option<(PeerId, &Secret)> {
         let all = self.secrets.get(name)?.iter();
         let rank = |key: &KeyId| (self.made_at(key), *key);
@@ -39,44 +39,44 @@ impl Secrets {
         last.map(|(owner, secret)| (*owner, secret))
     }
 
-    /// A secret that is set.
+    /// The current value of a secret. `None` if it is unset or removed.
     pub fn get(&self, name: &str) -> Option<&Secret> {
         self.last(name).map(|(_, secret)| secret).filter(|secret| secret.sealed.is_some())
     }
 
-    /// All that are set, by name.
+    /// All secrets that are set, in name order.
     pub fn iter(&self) -> impl Iterator<Item = &Secret> {
         self.secrets.keys().filter_map(|name| self.get(name))
     }
 
-    /// The stamp of a later one than all that were ever set under this name.
+    /// The lowest timestamp that wins over every known record for this name.
     pub fn after(&self, name: &str) -> u64 {
         self.last(name).map_or(0, |(_, last)| last.at.saturating_add(1))
     }
 
-    /// To whom a peer has sealed a key.
+    /// The `seal` record that `owner` wrote for a key.
     pub fn own_seal(&self, owner: &PeerId, key: &KeyId) -> Option<&Seal> {
         self.keys.get(key)?.get(owner)
     }
 
-    /// When a key was made, wall clock of whoever made it, ms; 0: nobody knows it.
+    /// When a key was created, by its creator's clock, in ms since the Unix epoch. 0 if the key is unknown.
     pub fn made_at(&self, key: &KeyId) -> u64 {
         self.keys.get(key).into_iter().flat_map(BTreeMap::values).map(|seal| seal.at).max().unwrap_or(0)
     }
 
-    /// The key to seal under: the latest that a member can open.
+    /// The key for new secrets: the newest that a member can decrypt.
     pub fn current(&self, members: &BTreeSet<PeerId>) -> Option<KeyId> {
         let opens = |seal: &Seal| seal.sealed.keys().any(|peer| members.contains(peer));
         let held = self.keys.iter().filter(|(_, seals)| seals.values().any(opens));
         held.map(|(key, _)| *key).max_by_key(|key| (self.made_at(key), *key))
     }
 
-    /// The stamp of a later key than all there are.
+    /// The lowest timestamp that wins over every known key.
     pub fn after_keys(&self) -> u64 {
         self.keys.keys().map(|key| self.made_at(key).saturating_add(1)).max().unwrap_or(0)
     }
 
-    /// A key as one peer can open it.
+    /// A key as encrypted for one peer.
     pub fn sealed_to(&self, key: &KeyId, peer: &PeerId) -> Option<&Sealed> {
         self.keys.get(key)?.values().find_map(|seal| seal.sealed.get(peer))
     }
@@ -86,9 +86,11 @@ impl Secrets {
         seals.flat_map(|seal| seal.sealed.keys().copied()).collect()
     }
 
-    /// What `me` has to do for the others. Of the live ones who can open the key that counts the lowest seals it to
-    /// newcomers, and makes a new one when one who can has departed. A secret under an older key is sealed anew by the
-    /// lowest who can open both: of the newcomers nobody can.
+    /// The key maintenance that `me` must perform.
+    ///
+    /// The live holder of the current key with the lowest ID encrypts it for new members, and rotates it when a holder
+    /// has departed. A secret under an older key is re-encrypted by the lowest peer that holds both keys, because new
+    /// members hold only the current one.
     pub fn duty(&self, me: &PeerId, members: &BTreeSet<PeerId>, is_live: impl Fn(&PeerId) -> bool) -> Duty {
         let Some(current) = self.current(members) else { return Duty::default() };
         let readers = self.readers(&current);
@@ -115,8 +117,8 @@ impl Secrets {
         duty
     }
 
-    /// What `me` has written that is of no use any more: names of secrets, and keys. That one was removed is said for as
-    /// long as somebody who was away may still come with it.
+    /// The secrets and keys that `me` wrote and can now delete. A removal is kept as long as an absent peer might
+    /// return with the old value.
     pub fn spent(&self, me: &PeerId, members: &BTreeSet<PeerId>, wall: u64) -> (Vec<String>, Vec<KeyId>) {
         let own = self.secrets.iter().filter(|(_, all)| all.contains_key(me));
         let (mut names, mut removed) = (Vec::new(), Vec::new());
@@ -137,7 +139,7 @@ impl Secrets {
         let spent = removed.iter().enumerate().filter(|(place, (at, _))| *place < over || is_old(*at));
         names.extend(spent.map(|(_, (_, name))| (*name).clone()));
         let current = self.current(members);
-        // Who has not sealed anew yet still has to open what lies under an older one.
+        // Keep an old key while any secret is still encrypted with it.
         let used: BTreeSet<KeyId> = self.secrets.values().flat_map(BTreeMap::values).map(|secret| secret.key).collect();
         let keys = self.keys.iter().filter(|(key, all)| {
             all.contains_key(me) && current != Some(**key) && !used.contains(key) && self.is_older(key, current)
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_on_a_name_counts() {
+    fn the_latest_record_for_a_name_wins() {
         let mut secrets = Secrets::default();
         secrets.seal(peer(1), KeyId([1; 16]), Some(key(1, 10, &[1, 2])));
         secrets.take(peer(1), "a", Some(secret("a", 10, 1, Some(1))));
@@ -195,41 +197,45 @@ mod tests {
         secrets.take(peer(2), "a", Some(secret("a", 30, 1, None)));
         assert!(secrets.get("a").is_none() && secrets.iter().next().is_none());
         assert_eq!(secrets.spent(&peer(2), &members, 30), (vec![], vec![]));
-        // Somebody who was away has set it before it was removed: it stays so.
+        // An absent peer set the secret before its removal, so it stays removed.
         secrets.take(peer(3), "a", Some(secret("a", 25, 1, Some(3))));
         assert!(secrets.get("a").is_none());
         assert_eq!(secrets.spent(&peer(3), &members, 30), (vec!["a".into()], vec![]));
         secrets.take(peer(3), "a", Some(secret("a", 30, 1, Some(3))));
-        assert!(secrets.get("a").is_none(), "at the same time: it is removed");
+        assert!(secrets.get("a").is_none(), "a removal wins a tie");
         secrets.take(peer(3), "a", None);
-        // In the end nobody can have been away for so long.
+        // The removal is eventually dropped.
         assert_eq!(secrets.spent(&peer(2), &members, 31 + REMOVED_MS).0, ["a".to_string()]);
         for number in 0..REMOVED_MAX as u64 {
             let name = format!("b{number:04}");
             secrets.take(peer(2), &name, Some(secret(&name, 40 + number, 1, None)));
         }
-        assert_eq!(secrets.spent(&peer(2), &members, 40).0, ["a".to_string()], "the oldest of too many");
+        assert_eq!(
+            secrets.spent(&peer(2), &members, 40).0,
+            ["a".to_string()],
+            "the oldest removal is dropped when there are too many"
+        );
     }
 
     #[test]
-    fn stamps_of_the_end_of_time_stop_nobody() {
+    fn maximal_timestamps_do_not_block_updates() {
         let mut secrets = Secrets::default();
         secrets.seal(peer(9), KeyId([9; 16]), Some(key(9, u64::MAX, &[9])));
         secrets.take(peer(9), "a", Some(secret("a", u64::MAX, 9, Some(9))));
         assert_eq!((secrets.after("a"), secrets.after_keys()), (u64::MAX, u64::MAX));
-        // A key that no member can open is none to seal under.
+        // A key that no member can decrypt is never the current one.
         let members: BTreeSet<PeerId> = [1, 2].map(peer).into();
         assert_eq!(secrets.current(&members), None);
         secrets.seal(peer(1), KeyId([1; 16]), Some(key(1, 10, &[1, 2])));
         assert_eq!(secrets.current(&members), Some(KeyId([1; 16])));
         let duty = secrets.duty(&peer(1), &members, |_| true);
-        assert!(duty.is_none(), "what nobody can open nobody seals anew: {duty:?}");
+        assert!(duty.is_none(), "no member can re-encrypt a secret that none can decrypt: {duty:?}");
     }
 
     #[test]
-    fn a_newcomer_seals_nothing_anew_that_it_cannot_open() {
+    fn a_new_member_reencrypts_only_secrets_that_it_can_decrypt() {
         let mut secrets = Secrets::default();
-        // While 4 departed 1 came, and is the lowest of those who can open the new key.
+        // Peer 1 joined while peer 4 departed, and is the lowest holder of the new key.
         let members: BTreeSet<PeerId> = [1, 2, 3].map(peer).into();
         secrets.seal(peer(2), KeyId([1; 16]), Some(key(1, 10, &[2, 3, 4])));
         secrets.take(peer(4), "a", Some(secret("a", 10, 1, Some(1))));
@@ -243,13 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_the_readers_seals_for_the_others() {
+    fn the_lowest_key_holder_encrypts_the_key_for_new_members() {
         let mut secrets = Secrets::default();
         let members: BTreeSet<PeerId> = [1, 2, 3].map(peer).into();
         let all_live = |_: &PeerId| true;
         assert!(secrets.duty(&peer(1), &members, all_live).is_none());
         secrets.seal(peer(2), KeyId([1; 16]), Some(key(1, 10, &[2, 3])));
-        assert!(secrets.duty(&peer(1), &members, all_live).is_none(), "it cannot open the key");
+        assert!(secrets.duty(&peer(1), &members, all_live).is_none(), "it cannot decrypt the key");
         assert_eq!(secrets.duty(&peer(2), &members, all_live).newcomers, [peer(1)]);
         assert_eq!(secrets.duty(&peer(3), &members, |one| *one != peer(2)).newcomers, [peer(1)]);
         secrets.seal(peer(3), KeyId([1; 16]), Some(key(1, 10, &[1])));
@@ -258,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_has_no_room_for_the_next_seals() {
+    fn the_next_holder_takes_over_when_a_seal_record_is_full() {
         let mut secrets = Secrets::default();
         let wide = |number: usize| PeerId(std::array::from_fn(|at| [1, (number >> 8) as u8, number as u8][at.min(2)]));
         let members: BTreeSet<PeerId> = (0..=SEALED_TO_MAX).map(wide).collect();
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn who_departs_reads_nothing_that_comes_after() {
+    fn a_departure_rotates_the_key() {
         let mut secrets = Secrets::default();
         let left: BTreeSet<PeerId> = [1, 2].map(peer).into();
         secrets.seal(peer(1), KeyId([1; 16]), Some(key(1, 10, &[1, 2, 3])));
@@ -281,7 +287,7 @@ mod tests {
         secrets.seal(peer(1), KeyId([2; 16]), Some(key(2, 20, &[1, 2])));
         let duty = secrets.duty(&peer(1), &left, |_| true);
         assert_eq!((duty.new_key, duty.stale.len()), (None, 1));
-        assert_eq!(secrets.spent(&peer(1), &left, 20).1, [], "it still opens what is not sealed anew");
+        assert_eq!(secrets.spent(&peer(1), &left, 20).1, [], "the old key is kept until its secrets are re-encrypted");
         secrets.take(peer(1), "a", Some(secret("a", 10, 2, Some(9))));
         assert_eq!(secrets.get("a").unwrap().key, KeyId([2; 16]), "under the later key");
         assert!(secrets.duty(&peer(1), &left, |_| true).is_none());

@@ -1,4 +1,4 @@
-//! What was read of volumes: which there are, who holds each, and which were given up.
+//! The index of volumes: which exist, which machine stores each, and which were released.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,17 +6,17 @@ use crate::base::ids::{PeerId, VolumeId};
 use crate::model::Volume;
 use crate::model::volume::Released;
 
-/// Every volume that some record tells of.
+/// All volumes in the ledger.
 #[derive(Clone, Debug, Default)]
 pub struct Volumes {
     held: BTreeMap<(PeerId, VolumeId), Volume>,
     names: BTreeMap<String, BTreeSet<(PeerId, VolumeId)>>,
-    /// By volume, who has released it.
+    /// The `release` records, by volume and author.
     released: BTreeMap<VolumeId, BTreeMap<PeerId, Released>>,
 }
 
 impl Volumes {
-    /// Reads what a machine says of a volume of its own; none: it is no more.
+    /// Indexes a `volume` record, or removes it if `volume` is `None`.
     pub fn take(&mut self, owner: PeerId, id: VolumeId, volume: Option<Volume>) {
         let key = (owner, id);
         if let Some(old) = self.held.remove(&key)
@@ -33,7 +33,7 @@ impl Volumes {
         }
     }
 
-    /// Reads that somebody releases a volume; none: that need not be said any more.
+    /// Indexes a `release` record, or removes it if `released` is `None`.
     pub fn release(&mut self, owner: PeerId, id: VolumeId, released: Option<Released>) {
         match released {
             Some(released) => drop(self.released.entry(id).or_default().insert(owner, released)),
@@ -47,30 +47,30 @@ impl Volumes {
         }
     }
 
-    /// The one volume that a name means, and its machine, which has not departed.
+    /// Resolves a name to its volume and machine. Volumes of departed machines are ignored.
     pub fn holder(&self, name: &str, departed: impl Fn(&PeerId) -> bool) -> Option<(PeerId, &Volume)> {
         let all = self.names.get(name)?.iter().filter_map(|key| Some((key.0, self.held.get(key)?)));
         let counts = |(owner, volume): &(PeerId, &Volume)| self.counts(volume) && !departed(owner);
         all.filter(counts).min_by_key(|(owner, volume)| (volume.made_at, *owner, volume.id))
     }
 
-    /// Whether nobody has given it up.
+    /// Whether the volume has not been released.
     pub fn counts(&self, volume: &Volume) -> bool {
         !volume.given_up && !self.released.contains_key(&volume.id)
     }
 
-    /// One machine's own.
+    /// The volumes of one machine.
     pub fn of(&self, owner: &PeerId) -> impl Iterator<Item = &Volume> {
         let (first, last) = ((*owner, VolumeId([0; 16])), (*owner, VolumeId([0xff; 16])));
         self.held.range(first..=last).map(|(_, volume)| volume)
     }
 
-    /// All, with their machines.
+    /// All volumes, with their machines.
     pub fn iter(&self) -> impl Iterator<Item = (&PeerId, &Volume)> {
         self.held.iter().map(|((owner, _), volume)| (owner, volume))
     }
 
-    /// What one peer has released of which its machine knows by now.
+    /// The volumes that `owner` released and whose machine has acknowledged the release.
     pub fn settled(&self, owner: &PeerId) -> Vec<VolumeId> {
         let own = self.released.iter().filter_map(|(id, by)| Some((id, by.get(owner)?)));
         let knows =
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_of_two_counts_until_it_is_given_up() {
+    fn the_older_of_two_volumes_wins_until_it_is_released() {
         let (a, b) = (PeerId([1; 32]), PeerId([2; 32]));
         let nobody = |_: &PeerId| false;
         let mut volumes = Volumes::default();
@@ -98,7 +98,7 @@ mod tests {
         volumes.take(a, VolumeId([1; 16]), Some(volume(1, 20)));
         volumes.take(b, VolumeId([2; 16]), Some(volume(2, 10)));
         assert_eq!(volumes.holder(NAME, nobody).unwrap().0, b);
-        assert_eq!(volumes.holder(NAME, |peer| *peer == b).unwrap().0, a, "who has departed holds nothing");
+        assert_eq!(volumes.holder(NAME, |peer| *peer == b).unwrap().0, a, "a departed machine has no volumes");
         let released = Released { id: VolumeId([2; 16]), name: NAME.into(), holder: b, at: 30 };
         volumes.release(a, released.id, Some(released));
         assert_eq!(volumes.holder(NAME, nobody).unwrap().0, a);
@@ -106,7 +106,7 @@ mod tests {
         volumes.take(b, VolumeId([2; 16]), Some(Volume { given_up: true, ..volume(2, 10) }));
         assert_eq!(volumes.settled(&a), [VolumeId([2; 16])]);
         volumes.release(a, VolumeId([2; 16]), None);
-        assert_eq!(volumes.holder(NAME, nobody).unwrap().0, a, "given up for good");
+        assert_eq!(volumes.holder(NAME, nobody).unwrap().0, a, "the release is permanent");
         volumes.take(a, VolumeId([1; 16]), None);
         assert!(volumes.holder(NAME, nobody).is_none());
         assert_eq!((volumes.of(&a).count(), volumes.of(&b).count()), (0, 1));

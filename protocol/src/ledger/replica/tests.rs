@@ -1,3 +1,5 @@
+//! Tests for merging frames and pull responses, including responses from peers that lie.
+
 use super::*;
 use crate::ledger::record::{Draft, Kind, Record, SCHEMA, Signature};
 use proptest::prelude::*;
@@ -8,7 +10,7 @@ fn key(n: u8) -> RecordKey {
     RecordKey { kind: Kind::EVENT, id: format!("{n}").into() }
 }
 
-/// Frames of one record each: key `n`, alive or a tombstone.
+/// Frames of one record each, from (key, whether it has a value).
 fn frames(writes: &[(u8, bool)]) -> Vec<Frame> {
     frames_signed(writes, [0; 64])
 }
@@ -35,7 +37,8 @@ fn contents(ledger: &Ledger) -> Vec<(RecordKey, u64)> {
         .map_or(Vec::new(), |owner| owner.live.values().map(|one| (one.record.key.clone(), one.record.seq)).collect())
 }
 
-/// `from` answers as peer `teller` and one of several: what is missing after `after`.
+/// Merges the response of `from` to a pull for everything after `after`. It responds as peer `teller`, which is not the
+/// only peer.
 fn tell(from: &Ledger, teller: u8, to: &mut Ledger, after: u64) {
     for part in from.answer(&OWNER, after, false, &mut usize::MAX.clone()) {
         to.take_records(&part, Teller { peer: PeerId([teller; 32]), sole: false, blindly: false });
@@ -46,7 +49,7 @@ fn exchange(from: &Ledger, to: &mut Ledger) {
     for teller in [8, 9] {
         let after = to.owner(&OWNER).map_or(0, |owner| owner.complete);
         tell(from, teller, to, after);
-        // What is dead is dead when two say so, or the owner does.
+        // A deletion needs the agreement of two peers, or the owner.
         if to.owner(&OWNER).map(Owner::stand) != from.owner(&OWNER).map(Owner::stand) {
             tell(from, teller, to, 0);
         }
@@ -64,10 +67,10 @@ fn a_frame_whose_sequence_numbers_overflow_is_passed_on_to_validation() {
 }
 
 proptest! {
-    /// Whatever frames arrive, in whatever order, one exchange makes the receiver whole; and it
-    /// never resurrects what the sender has forgotten.
+    /// After any frames in any order, one exchange completes the receiver. It never restores a record whose tombstone
+    /// the sender has collected.
     #[test]
-    fn an_exchange_makes_whole(
+    fn one_exchange_completes_the_receiver(
         writes in prop::collection::vec((0u8..6, any::<bool>()), 1..40),
         heard in prop::collection::vec(any::<prop::sample::Index>(), 0..30),
         forget in any::<bool>(),
@@ -98,11 +101,10 @@ proptest! {
 }
 
 proptest! {
-    /// Of a stolen key all come to hold the same, whatever they had heard before they heard of the
-    /// theft: every write up to the last that counts, or a later one of its key that counts, or
-    /// nothing of that key.
+    /// All peers converge on the same records of a stolen key, whatever they received before the departure. For each
+    /// key they have the last valid write, or nothing.
     #[test]
-    fn nothing_above_the_last_that_counts_is_held(
+    fn records_above_the_last_valid_number_are_dropped(
         writes in prop::collection::vec((0u8..6, any::<bool>()), 1..40),
         heard in prop::collection::vec(any::<prop::sample::Index>(), 0..30),
         last in 0u64..40,
@@ -121,16 +123,16 @@ proptest! {
         prop_assert!(contents(&ledger).iter().all(|(_, seq)| *seq <= last));
         prop_assert!(frames.iter().all(|frame| frame.last() <= last || !ledger.is_news(frame)));
         source.cut(&OWNER, last);
-        // What a later version that does not count has driven out of one, another may hold.
+        // An invalid later version may have displaced a record on one peer that another still has.
         tell(&ledger, 8, &mut source, 0);
         tell(&source, 8, &mut ledger, 0);
         prop_assert_eq!(source.sums(), ledger.sums());
     }
 
-    /// Sums are equal where and only where everybody's numbers are; a digest of the ranges that
-    /// differ names every owner that differs.
+    /// Range hashes are equal exactly if all owners' numbers are equal. The digest of the differing ranges names every
+    /// owner that differs.
     #[test]
-    fn sums_find_what_differs(numbers in prop::collection::vec((0u64..3, 0u64..3), 1..200)) {
+    fn range_hashes_find_the_owners_that_differ(numbers in prop::collection::vec((0u64..3, 0u64..3), 1..200)) {
         let id = |n: usize| PeerId(*blake3::hash(&n.to_le_bytes()).as_bytes());
         let (mut one, mut other) = (Ledger::default(), Ledger::default());
         for (n, (mine, theirs)) in numbers.iter().enumerate() {
@@ -150,7 +152,7 @@ proptest! {
     }
 }
 
-/// A ledger that took all these frames.
+/// A ledger that has merged all these frames.
 fn whole(frames: &[Frame]) -> Ledger {
     let mut ledger = Ledger::default();
     frames.iter().for_each(|frame| drop(ledger.take_frame(frame)));
@@ -161,7 +163,7 @@ fn stand(ledger: &Ledger) -> Stand {
     ledger.owner(&OWNER).map(Owner::stand).unwrap_or_default()
 }
 
-/// What a liar answers, as peer 6: of what there is only the records of these numbers.
+/// Merges a false response from peer 6, which includes only the records with these sequence numbers.
 fn lie(source: &Ledger, to: &mut Ledger, (after, through, floor): (u64, u64, u64), numbers: &[u64]) -> Taken {
     let all = source.owner(&OWNER).unwrap().records();
     let records = all.filter(|one| numbers.contains(&one.record.seq)).cloned().collect();
@@ -169,10 +171,10 @@ fn lie(source: &Ledger, to: &mut Ledger, (after, through, floor): (u64, u64, u64
     to.take_records(&answer, Teller { peer: PeerId([6; 32]), sole: false, blindly: false })
 }
 
-/// Two who never had a change, or an admission, list what they hold, and it stays; where it had been believed dead it comes
-/// back.
+/// A change, admission or departure survives when two peers omit it from their listings, and is accepted below the
+/// floor.
 #[test]
-fn what_is_never_taken_back_is_dead_on_nobodys_word() {
+fn permanent_records_survive_listings_that_omit_them() {
     for kind in [Kind::CHANGE, Kind::ADMISSION, Kind::DEPARTURE] {
         stays_whoever_says_otherwise(kind);
     }
@@ -201,24 +203,24 @@ fn stays_whoever_says_otherwise(kind: Kind) {
         ledger.take_records(&answer, Teller { peer: PeerId([teller; 32]), sole: false, blindly: false });
     }
     let held: Vec<u64> = ledger.owner(&OWNER).unwrap().records().map(|one| one.record.seq).collect();
-    assert_eq!(held.len(), 2, "the first, and what both have: {held:?}");
+    assert_eq!(held.len(), 2, "the first record, and the one that both peers listed: {held:?}");
     assert!(held.contains(&1));
-    // Whoever never had it and believes what is that old to be dead takes it all the same.
+    // A peer that never had the record accepts it, although it is below the floor.
     let mut late = whole(&frames[1..]);
     late.restore_owner(OWNER, 3, 2);
     tell(&source, 8, &mut late, 0);
     assert!(late.get(&OWNER, &RecordKey { kind, id: "a".into() }).is_some());
-    // Anything else comes back on its owner's word alone.
+    // Other records are restored only by their owner.
     tell(&source, 8, &mut ledger, 0);
     assert_ne!(stand(&ledger), stand(&source));
     tell(&source, 1, &mut ledger, 0);
     assert_eq!(stand(&ledger), stand(&source));
 }
 
-/// A disk was put back, and its peer gave numbers again before it heard of that: whoever heard the one and whoever
-/// heard the other come to hold both, and where both are of one key the same one.
+/// A peer reuses sequence numbers after a disk restore. All peers converge on both records, or on the same one if they
+/// share a key.
 #[test]
-fn of_a_number_given_twice_all_come_to_hold_the_same() {
+fn peers_converge_after_a_sequence_number_is_reused() {
     let before = frames(&[(0, true), (1, true), (2, true)]);
     let again = frames_signed(&[(0, true), (3, true), (2, true)], [9; 64]);
     let fork = [before[0].clone(), again[1].clone(), again[2].clone()];
@@ -228,20 +230,20 @@ fn of_a_number_given_twice_all_come_to_hold_the_same() {
     tell(&other, 9, &mut one, 0);
     assert_eq!(stand(&one), stand(&other));
     assert_eq!(contents(&one), contents(&other));
-    assert_eq!(contents(&one).len(), 4, "keys 0 to 3, one and three of the same number");
+    assert_eq!(contents(&one).len(), 4, "keys 0 to 3, of which 1 and 3 share a sequence number");
     assert_eq!(one.get(&OWNER, &key(2)), other.get(&OWNER, &key(2)));
 }
 
-/// A list that is longer than one exchange goes on where it ended.
+/// A listing that is too long for one exchange continues where it stopped.
 #[test]
-fn a_list_that_was_cut_goes_on() {
+fn a_truncated_listing_is_resumed() {
     let mut source = whole(&frames(&[(0, true), (1, true), (2, true), (1, false), (3, true), (4, true)]));
     source.forget(&OWNER, &key(1), 4);
     let mut ledger = whole(&frames(&[(0, true), (1, true)]));
     let teller = Teller { peer: OWNER, sole: false, blindly: false };
     let (mut after, mut on) = (2, false);
     for _ in 0..10 {
-        // Room for one part, which is full with its first record.
+        // The budget allows one part, which holds one record.
         let mut parts = source.answer_in(&OWNER, after, on, &mut 1, 1);
         assert_eq!(parts.len(), 1);
         let part = parts.remove(0);
@@ -251,13 +253,13 @@ fn a_list_that_was_cut_goes_on() {
             break;
         }
     }
-    assert_eq!(contents(&ledger), contents(&source), "what is dead is gone, too");
+    assert_eq!(contents(&ledger), contents(&source), "deleted records are removed too");
     assert_eq!(stand(&ledger), stand(&source));
 }
 
-/// Two list the same at once, or one is asked again before it has ended.
+/// Two peers send listings concurrently, or one restarts its listing.
 #[test]
-fn lists_of_one_owner_do_each_other_no_harm() {
+fn concurrent_listings_of_one_owner_do_not_interfere() {
     let mut source = whole(&frames(&[(0, true), (1, true), (2, true), (1, false), (3, true), (4, true)]));
     source.forget(&OWNER, &key(1), 4);
     let parts = source.answer_in(&OWNER, 0, false, &mut usize::MAX.clone(), 1);
@@ -273,7 +275,7 @@ fn lists_of_one_owner_do_each_other_no_harm() {
 }
 
 #[test]
-fn nobodys_word_reaches_further_than_what_is_signed() {
+fn completeness_is_trusted_only_up_to_a_signed_number() {
     let source = whole(&frames(&[(0, true), (1, true), (2, true)]));
     let mut ledger = Ledger::default();
     lie(&source, &mut ledger, (0, 1 << 40, 0), &[1]);
@@ -285,13 +287,13 @@ fn nobodys_word_reaches_further_than_what_is_signed() {
 }
 
 #[test]
-fn what_a_liar_left_out_comes_with_the_next_who_holds_it() {
+fn omitted_records_arrive_from_the_next_honest_peer() {
     let source = whole(&frames(&[(0, true), (1, true), (2, true), (0, true)]));
     for floor in [0, 4] {
         let mut ledger = Ledger::default();
         lie(&source, &mut ledger, (0, 4, floor), &[4]);
         assert_eq!((stand(&ledger).complete, ledger.owner(&OWNER).unwrap().len()), (4, 1));
-        assert_ne!(stand(&ledger).held, stand(&source).held, "and so it shows");
+        assert_ne!(stand(&ledger).held, stand(&source).held, "the digest reveals the omission");
         assert_ne!(ledger.sums(), source.sums());
         tell(&source, 8, &mut ledger, 0);
         assert_eq!(stand(&ledger), stand(&source), "floor {floor}");
@@ -299,35 +301,35 @@ fn what_a_liar_left_out_comes_with_the_next_who_holds_it() {
 }
 
 #[test]
-fn what_one_says_to_be_dead_stays_until_another_says_so_or_its_owner() {
+fn a_deletion_needs_two_peers_or_the_owner() {
     let source = whole(&frames(&[(0, true), (1, true), (2, true), (3, true)]));
     let mut ledger = source.clone();
     let taken = lie(&source, &mut ledger, (0, 4, 4), &[4]);
     assert!(taken.dropped.is_empty() && taken.doubt);
     lie(&source, &mut ledger, (0, 4, 4), &[4]);
-    assert_eq!(stand(&ledger), stand(&source), "saying it twice changes nothing");
+    assert_eq!(stand(&ledger), stand(&source), "repeating the listing changes nothing");
     tell(&source, 8, &mut ledger, 0);
-    assert_eq!(stand(&ledger), stand(&source), "an honest one does not agree");
+    assert_eq!(stand(&ledger), stand(&source), "an honest peer does not confirm the deletion");
 
-    // The truth: key 0 was removed, and all but one peer have forgotten even that.
+    // Key 0 really was removed, and all peers but one have collected its tombstone.
     let frames = frames(&[(0, true), (1, true), (0, false), (2, true)]);
     let mut source = whole(&frames);
     let away = whole(&frames[..2]);
     assert_eq!(source.forget(&OWNER, &key(0), 3).len(), 2);
     let mut ledger = away.clone();
     tell(&source, 8, &mut ledger, 2);
-    assert_eq!(ledger.owner(&OWNER).unwrap().len(), 3, "one says that it is dead");
+    assert_eq!(ledger.owner(&OWNER).unwrap().len(), 3, "one peer reports the deletion");
     tell(&source, 9, &mut ledger, 0);
-    assert_eq!(stand(&ledger), stand(&source), "two do");
+    assert_eq!(stand(&ledger), stand(&source), "two peers report it");
     tell(&away, 6, &mut ledger, 0);
-    assert_eq!(stand(&ledger), stand(&source), "what was buried stays buried");
+    assert_eq!(stand(&ledger), stand(&source), "a deleted record is not restored");
     let mut ledger = away.clone();
     tell(&source, 1, &mut ledger, 2);
-    assert_eq!(stand(&ledger), stand(&source), "the owner is believed");
+    assert_eq!(stand(&ledger), stand(&source), "the owner is trusted");
 }
 
 #[test]
-fn the_last_tombstone_stays_for_it_proves_the_last_number() {
+fn the_last_tombstone_is_kept_to_prove_the_last_number() {
     let mut source = whole(&frames(&[(0, true), (0, false)]));
     assert!(source.is_last(&OWNER, 2) && source.forget(&OWNER, &key(0), 2).is_empty());
     let mut newcomer = Ledger::default();
@@ -336,7 +338,7 @@ fn the_last_tombstone_stays_for_it_proves_the_last_number() {
 }
 
 #[test]
-fn a_copy_shares_what_neither_changes() {
+fn a_clone_shares_unchanged_owners() {
     let frames = frames(&[(0, true), (1, true)]);
     let mut one = Ledger::default();
     one.take_frame(&frames[0]);
@@ -348,7 +350,7 @@ fn a_copy_shares_what_neither_changes() {
 }
 
 #[test]
-fn a_hole_does_not_move_complete() {
+fn a_gap_does_not_advance_complete() {
     let frames = frames(&[(0, true), (1, true), (2, true)]);
     let mut ledger = Ledger::default();
     assert!(ledger.take_frame(&frames[2]).gap);
@@ -357,5 +359,5 @@ fn a_hole_does_not_move_complete() {
     assert!(!ledger.take_frame(&frames[0]).gap);
     assert_eq!(ledger.owner(&OWNER).unwrap().complete, 1);
     ledger.take_frame(&frames[1]);
-    assert_eq!(ledger.owner(&OWNER).unwrap().complete, 2, "the third is joined by the next exchange");
+    assert_eq!(ledger.owner(&OWNER).unwrap().complete, 2, "the next exchange advances past the third record");
 }

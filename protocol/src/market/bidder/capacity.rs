@@ -1,4 +1,5 @@
-//! Room for what a steward asks for: whether it may be here at all, what is set aside for it, and whom it displaces.
+//! Capacity checks for a solicitation: whether the task may run here, which resources to reserve, and which tasks to
+//! preempt.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::placement::score::{Ask, Room, place};
 use crate::wire::market::{DeclineReason, Solicit};
 
 impl Bidder {
-    /// How many copies may be here at most, whatever room there is; or why none may.
+    /// The maximum number of copies that may run here regardless of free capacity, or the reason why none may.
     pub(super) fn suits(&self, solicit: &Solicit, images: Images<'_>) -> Result<u32, DeclineReason> {
         if let Some(reason) = &self.closed {
             return Err(reason.clone());
@@ -22,7 +23,7 @@ impl Bidder {
             return Err(DeclineReason::Isolated);
         }
         if solicit.need.has_gpus() {
-            return Err(DeclineReason::Unsupported("a GPU that is asked for by its number".into()));
+            return Err(DeclineReason::Unsupported("requesting a GPU by its index".into()));
         }
         if let Some(unmet) = constraint::unmet(&solicit.constraints, &self.name, &self.labels) {
             return Err(DeclineReason::Constraint(unmet.to_string()));
@@ -59,7 +60,7 @@ impl Bidder {
         }
     }
 
-    /// Tasks of a service that are here or have room reserved here.
+    /// The number of a service's tasks that are claimed or reserved on this machine.
     pub fn tasks_of(&self, namespace: &str, other: &Other) -> u32 {
         let is = |app: &AppId, service: &str| {
             app.namespace == namespace && app.name == other.app && service == other.service
@@ -70,7 +71,7 @@ impl Bidder {
         held.saturating_add(reserved.sum())
     }
 
-    /// Room for `count` copies, or as many as can be bound to GPUs; `None` where that is none.
+    /// Reserves `count` copies, or as many as can be bound to GPUs. `None` if no copy can.
     pub(super) fn reserve(
         &self,
         now: Now,
@@ -121,8 +122,8 @@ impl Bidder {
         Some(reservation)
     }
 
-    /// Room that others have to leave: of a lower priority, and not yet on their way out. As many copies as that makes
-    /// room for, each with victims of its own.
+    /// Reserves capacity by preempting claims of a lower priority that are not already stopping. It reserves as many
+    /// copies as possible, each with its own victims.
     pub(super) fn reserve_over_others(
         &self,
         now: Now,
@@ -139,7 +140,7 @@ impl Bidder {
             heirs.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
         let prey = |mine: &&Mine| {
             let claim = &mine.claim;
-            // One that waits for its own victims has no room of its own yet to leave.
+            // A claim that is still waiting for its own victims has no capacity to release yet.
             let has_room = !self.heirs.contains(&claim.id) && !spoken_for.contains(&claim.id);
             claim.state < ClaimState::Stopping && !mine.once && is_prey(claim, solicit.priority) && has_room
         };
@@ -153,7 +154,7 @@ impl Bidder {
             chosen.iter().for_each(|claim| without.sub(&claim.need));
             let Some(one) = self.reserve(now, steward, solicit, 1, &without, images) else { break };
             without.add(&one.held);
-            // What its victims leave beside it is free only when they are gone, and no other copy would wait for that.
+            // The victims' surplus becomes free only when they have ended, and other copies do not wait for that.
             left = left.most(&without);
             prey.retain(|claim| !chosen.iter().any(|other| other.id == claim.id));
             let whole = whole.get_or_insert_with(|| Reservation { count: 0, gpus: Vec::new(), ..one.clone() });
@@ -169,8 +170,8 @@ impl Bidder {
         Some(whole)
     }
 
-    /// Whether what an award takes of its reservation is still there: a victim that ended by itself has left its room to
-    /// everybody.
+    /// Whether the awarded part of a reservation is still available. A victim that ended on its own has released its
+    /// capacity to everyone.
     pub fn still_fits(&self, reservation: &Reservation, slots: usize) -> bool {
         if reservation.victims.is_empty() {
             return true;
@@ -187,13 +188,13 @@ impl Bidder {
         })
     }
 
-    /// What a machine without GPUs knows, in thousandths: the share of its scarcest dimension that stays
-    /// free after one more task.
+    /// The score of a machine without GPUs: the share of its scarcest dimension that stays free after one more task, in
+    /// thousandths.
     fn score(&self, need: &Resources) -> i64 {
         let used = self.used();
         let share = |name: &String| {
             let capacity = self.capacity.get(name).max(1);
-            // What runs may take more than was set aside for it, and not all that runs is a task.
+            // Use the measured load too: tasks can exceed their reservations, and not every process is a task.
             let load = if name == CPU_MILLIS { self.load_millis } else { 0 };
             let free = self.capacity.free(&used, name).min(capacity.saturating_sub(load));
             (free.saturating_sub(need.get(name)).saturating_mul(1000) / capacity) as i64

@@ -1,4 +1,4 @@
-//! This machine's own claims: when each may start, and what room it takes until its container is gone.
+//! This machine's own claims: when each may start, and the resources that it holds until its container is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use crate::wire::market::Award;
 #[derive(Clone, Debug)]
 pub struct Mine {
     pub claim: Claim,
-    /// Gone once the claim has ended.
+    /// `None` once the claim has ended.
     pub spec: Option<Arc<TaskSpec>>,
-    /// A stop was ordered, for this reason.
+    /// The reason, if a stop was requested.
     pub stopping: Option<StopReason>,
-    /// The executor knows of it.
+    /// Whether the executor knows of the task.
     pub started: bool,
-    /// Of a gang: it waits for the word to start until then: monotonic, ms.
+    /// For a gang member, the deadline for the steward's start signal, in monotonic ms.
     pub hold_until_ms: Option<u64>,
-    /// It has run for as long as it may when this has come: monotonic, ms.
+    /// When the task exceeds its maximum run time, in monotonic ms.
     pub due_ms: Option<u64>,
-    /// It may not be repeated, and so leaves its room to nobody.
+    /// Whether the task must not be repeated, which exempts it from preemption.
     pub once: bool,
 }
 
@@ -33,7 +33,7 @@ impl Mine {
         Self { claim, spec, stopping: None, started: false, hold_until_ms: None, due_ms: None, once: false }
     }
 
-    /// What it is once it has been stopped.
+    /// The final state of the claim once it has been stopped.
     pub fn stopped(&self) -> ClaimState {
         match self.stopping {
             Some(StopReason::Duplicate) => ClaimState::Superseded,
@@ -42,7 +42,8 @@ impl Mine {
         }
     }
 
-    /// It runs since then, by the wall clock: how long it may is reckoned once, for clocks are set.
+    /// Records the wall-clock start of the task. Its deadline is converted to monotonic time once, because the wall
+    /// clock may be changed.
     pub fn runs(&mut self, now: Now, started_at: u64) {
         let deadline_ms = self.spec.as_ref().and_then(|spec| spec.deadline_ms);
         if let (Some(deadline_ms), None) = (deadline_ms, self.due_ms) {
@@ -53,8 +54,8 @@ impl Mine {
 }
 
 impl Bidder {
-    /// Turns a reservation into claims; what was reserved beyond them is free again. Those of a gang wait until
-    /// `hold_until_ms` for the word to start.
+    /// Turns a reservation into claims and releases the unused rest. Gang members wait for the start signal until
+    /// `hold_until_ms`.
     pub fn accept(&mut self, award: &Award, claims: Vec<(Claim, TaskSpec)>, hold_until_ms: Option<u64>) {
         self.reservations.remove(&award.bid);
         self.offered.remove(&award.bid);
@@ -76,7 +77,7 @@ impl Bidder {
         self.recount_inherited();
     }
 
-    /// Takes back an own claim that the disk remembers.
+    /// Restores one of this machine's claims from the store.
     pub fn restore(&mut self, claim: Claim, spec: Option<TaskSpec>) {
         if !claim.state.has_ended() {
             self.take_room(&claim);
@@ -85,7 +86,7 @@ impl Bidder {
             }
         }
         self.by_bid.entry(claim.bid).or_default().push((claim.task.slot.clone(), claim.id));
-        // How it counts once it has ended depends on why it is stopped.
+        // The final state depends on the stop reason, so recover it from the stored text.
         let whys = [StopReason::Duplicate, StopReason::Preempted, StopReason::Overdue];
         let is_why = |why: &StopReason| claim.reason.as_deref() == Some(why.words());
         let stopping = whys.into_iter().find(is_why).filter(|_| claim.state == ClaimState::Stopping);
@@ -100,7 +101,7 @@ impl Bidder {
         }
     }
 
-    /// A claim has ended: its room is free. Answers the claims that waited for it, and wait for nothing more.
+    /// Releases the resources of a claim that has ended. Returns the claims that were waiting for it and can now start.
     pub fn ended(&mut self, claim: &ClaimId) -> Vec<ClaimId> {
         self.holds.remove(claim);
         self.timed.remove(claim);
@@ -117,13 +118,13 @@ impl Bidder {
         before.into_iter().filter(|heir| !self.heirs.contains(heir) && self.may_start(heir)).collect()
     }
 
-    /// Whether nothing keeps an accepted claim from its start: neither a gang nor what it takes the room of.
+    /// Whether an accepted claim can start: it waits neither for its gang nor for its victims.
     pub fn may_start(&self, claim: &ClaimId) -> bool {
         let Some(mine) = self.claims.get(claim) else { return false };
         mine.claim.state <= ClaimState::Starting && mine.hold_until_ms.is_none() && !self.heirs.contains(claim)
     }
 
-    /// Has a claim of a gang wait for the word.
+    /// Makes a gang member wait for the start signal.
     pub fn hold(&mut self, claim: &ClaimId, until_ms: u64) {
         if let Some(mine) = self.claims.get_mut(claim) {
             mine.hold_until_ms = Some(until_ms);
@@ -131,7 +132,7 @@ impl Bidder {
         }
     }
 
-    /// The word has come: whether the claim may start now.
+    /// Handles the start signal. Returns whether the claim can start now.
     pub fn go(&mut self, claim: &ClaimId) -> bool {
         let Some(mine) = self.claims.get_mut(claim) else { return false };
         let waited = mine.hold_until_ms.take().is_some();
@@ -139,20 +140,20 @@ impl Bidder {
         waited && self.may_start(claim)
     }
 
-    /// Claims that may run for so long only.
+    /// The claims that have a maximum run time.
     pub fn timed(&self) -> impl Iterator<Item = &Mine> {
         self.timed.iter().filter_map(|id| self.claims.get(id))
     }
 
-    /// Claims that have waited for the word for too long.
+    /// The gang members whose start signal is overdue.
     pub fn forsaken(&self, now_ms: u64) -> Vec<ClaimId> {
         let over =
             |id: &&ClaimId| self.claims.get(id).and_then(|mine| mine.hold_until_ms).is_some_and(|ms| ms <= now_ms);
         self.holds.iter().filter(over).copied().collect()
     }
 
-    /// A claim and those whose room it takes over share that room: what both would take is counted once, and so is what is
-    /// left by one whom several follow.
+    /// Recomputes the resources that claims share with their victims, so that these are counted once. This includes a
+    /// victim that several claims succeed.
     pub fn recount_inherited(&mut self) {
         let live = |id: &ClaimId| self.claims.get(id).filter(|mine| !mine.claim.state.has_ended());
         let mut shared = Resources::default();

@@ -1,4 +1,4 @@
-//! By what a task is reached: its address, and ports of its machine.
+//! Allocates the IP address and the host ports of a task.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -7,20 +7,20 @@ use super::Bidder;
 use crate::model::{NetworkMode, PortBinding, PortMode, PortSpec, Resources, Subnet};
 use crate::wire::market::DeclineReason;
 
-/// Where host ports are taken from when the app file names none.
+/// The range from which host ports are chosen if the app file names none.
 pub const PORTS: std::ops::RangeInclusive<u16> = 20_000..=29_999;
 
-/// By what one task is reached.
+/// The address and the ports allocated to one task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Doors {
-    /// Its own; `None`: it uses its machine's network.
+    /// The task's own address. `None` if it uses the host network.
     pub address: Option<Ipv4Addr>,
     pub ports: Vec<PortBinding>,
 }
 
 impl Bidder {
-    /// An address and host ports for one task; ports are looked for from `start` on, and none is given that `taken`
-    /// holds. `None` where too few are free.
+    /// Allocates an address and host ports for one task. The search for ports begins at `start` and skips those in
+    /// `taken`. Returns `None` if too few are free.
     pub fn doors(
         &mut self,
         mode: NetworkMode,
@@ -35,13 +35,14 @@ impl Bidder {
         let ports = match address {
             Some(_) => {
                 let ingress = |port: &PortSpec| port.host.is_some() && port.mode == PortMode::Ingress;
-                // A task with an address of its own has all its ports; the machine lends it those that are asked for.
+                // A task with its own address can listen on any port, so it needs host ports only for those that it
+                // publishes.
                 let own = wanted.iter().filter(|port| port.container > 0);
                 let (open, lent): (Vec<&PortSpec>, Vec<&PortSpec>) = own.partition(|port| ingress(port));
                 let open = open.into_iter().map(|port| bind(port, port.host.unwrap_or_default(), true));
                 let mut ports: Vec<PortBinding> = open.collect();
                 ports.extend(self.ports(lent.into_iter(), start, taken)?);
-                // In the order of the file: the first is the one that a task is told.
+                // Keep the order of the app file, because the task is told its first port.
                 let place = |bound: &PortBinding| {
                     let is_it = |port: &PortSpec| {
                         (port.container, port.protocol.as_str()) == (bound.container, bound.protocol.as_str())
@@ -60,13 +61,13 @@ impl Bidder {
         Some(Doors { address, ports })
     }
 
-    /// How many more tasks can have an address; any number, where they need none.
+    /// The number of free task addresses. It is unlimited if tasks use the host network.
     pub fn addresses_free(&self) -> u32 {
         self.subnet.map_or(u32::MAX, |_| Subnet::tasks().saturating_sub(self.addresses.len()) as u32)
     }
 
-    /// How many more tasks can have these ports, which are published on every machine: any number where tasks have
-    /// addresses of their own, and else one, which listens at the machine's; or which of them is taken.
+    /// The number of further tasks that can have these ingress ports, or the port that is in use. It is unlimited if
+    /// tasks have their own addresses, and one if they listen on the host's.
     pub(super) fn ports_free(&self, published: &[u16]) -> Result<u32, DeclineReason> {
         if self.subnet.is_some() || published.is_empty() {
             return Ok(u32::MAX);
@@ -75,13 +76,13 @@ impl Bidder {
         taken.map_or(Ok(1), |port| Err(DeclineReason::Full(port)))
     }
 
-    /// One that was not used lately, as far as there are such: what still knows the last task by it is not to meet
-    /// another.
+    /// The next free address in round-robin order. This delays reuse, so that clients of an old task do not reach a new
+    /// one.
     fn address_of(&self, subnet: Subnet) -> Option<Ipv4Addr> {
         subnet.tasks_after(self.last_address).find(|address| !self.addresses.contains(address))
     }
 
-    /// Whether a task that has to do with its machine's network would find a port taken that its file publishes.
+    /// Whether a port that the task publishes is already in use on the host network.
     fn lacks_a_port(&self, wanted: &[PortSpec], taken: &BTreeSet<u16>) -> bool {
         let everywhere = wanted.iter().filter(|port| port.mode == PortMode::Ingress).filter_map(|port| port.host);
         everywhere.into_iter().any(|host| taken.contains(&host) || self.used.get(&Resources::port(host)) > 0)
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_has_an_address_and_the_ports_that_it_asks_for() {
+    fn a_task_gets_an_address_and_its_ports() {
         let mut bidder = Bidder { subnet: Some(Range::DEFAULT.subnet(1)), ..Bidder::default() };
         let wanted = [
             port(80, Some(8080), PortMode::Ingress),
@@ -150,14 +151,14 @@ mod tests {
         assert_eq!((bidder.ports_free(&[]), bidder.ports_free(&[8080])), (Ok(u32::MAX), Ok(1)));
         let mut taken = BTreeSet::new();
         assert_eq!(bidder.doors(NetworkMode::Task, &wanted, 7, &mut taken).map(|doors| doors.ports.len()), Some(4));
-        assert_eq!(bidder.doors(NetworkMode::Task, &wanted, 7, &mut taken), None, "8080 is there once");
+        assert_eq!(bidder.doors(NetworkMode::Task, &wanted, 7, &mut taken), None, "8080 can be allocated only once");
         assert_eq!(bidder.doors(NetworkMode::Task, &[], 0, &mut taken), Some(Doors::default()));
         bidder.used.set(Resources::port(8080), 1);
         assert_eq!(bidder.ports_free(&[81, 8080]), Err(DeclineReason::Full("port:8080".into())));
     }
 
     #[test]
-    fn addresses_run_out_and_come_back() {
+    fn addresses_run_out_and_are_reused() {
         let subnet = Range::DEFAULT.subnet(1);
         let mut bidder = Bidder { subnet: Some(subnet), ..Bidder::default() };
         bidder.addresses = subnet.tasks_after(None).collect();

@@ -1,3 +1,5 @@
+//! Tests for reservations, bids and the accounting of local claims.
+
 use super::*;
 use crate::base::ids::AppId;
 use crate::model::{Claim, ClaimState, NetworkMode, PortSpec, TaskSpec};
@@ -19,7 +21,7 @@ fn ask(bidder: &mut Bidder, now_ms: u64, auction: u64, count: u32) -> Answer {
 }
 
 #[test]
-fn it_never_reserves_more_than_it_has() {
+fn reservations_never_exceed_the_capacity() {
     let mut bidder = Bidder { capacity: Resources::of(2000, 1000), ..Default::default() };
     assert!(matches!(ask(&mut bidder, 0, 1, 3), Answer::Bid(Bid { count: 3, .. })));
     assert!(matches!(ask(&mut bidder, 0, 1, 3), Answer::Bid(Bid { count: 3, .. })), "asked again");
@@ -37,9 +39,9 @@ fn ask_for(bidder: &mut Bidder, auction: u64, count: u32, need: Resources) -> An
     bidder.solicited(Now::default(), STEWARD, &solicit, 150, images, BidId([auction as u8; 16]))
 }
 
-/// The second of two copies would fit into what the victim of the first leaves, but that may go on when the first has ended.
+/// The second copy would fit into the surplus of the first copy's victim, but it does not wait for that victim to end.
 #[test]
-fn a_copy_counts_on_the_room_of_its_own_victims_alone() {
+fn a_copy_relies_only_on_its_own_victims() {
     let mut bidder = Bidder { capacity: Resources::of(1000, 1000), ..Default::default() };
     for (id, cpu) in [(1, 400), (2, 100), (3, 300)] {
         let (id, need, priority) = (ClaimId([id; 16]), Resources::of(cpu, 1), if id == 3 { 100 } else { 0 });
@@ -49,7 +51,10 @@ fn a_copy_counts_on_the_room_of_its_own_victims_alone() {
     let images = Images { known: true, present: true, name: "host" };
     let answer = bidder.solicited(Now::default(), STEWARD, &wanted, 150, images, BidId([1; 16]));
     assert!(matches!(answer, Answer::Bid(Bid { count: 2, .. })), "{answer:?}");
-    assert!(matches!(ask_for(&mut bidder, 2, 1, Resources::of(100, 1)), Answer::Later), "what is free is spoken for");
+    assert!(
+        matches!(ask_for(&mut bidder, 2, 1, Resources::of(100, 1)), Answer::Later),
+        "the free capacity is reserved"
+    );
 }
 
 #[test]
@@ -70,18 +75,18 @@ fn gpus_are_bound_when_they_are_reserved() {
     bidder.released(&BidId([1; 16]));
     assert!(matches!(ask_for(&mut bidder, 3, 9, whole.clone()), Answer::Bid(Bid { count: 2, .. })));
     whole.set("gpu", 3);
-    let Answer::Decline(decline) = ask_for(&mut bidder, 4, 1, whole) else { panic!("three of two") };
+    let Answer::Decline(decline) = ask_for(&mut bidder, 4, 1, whole) else { panic!("three GPUs do not fit into two") };
     assert_eq!(decline.reason, DeclineReason::TooSmall("gpu".into()));
     let mut numbered = Resources::of(1, 1);
     numbered.set("gpu_milli:0", 10);
-    assert!(matches!(ask_for(&mut bidder, 5, 1, numbered), Answer::Decline(_)), "by its number");
+    assert!(matches!(ask_for(&mut bidder, 5, 1, numbered), Answer::Decline(_)), "a GPU cannot be requested by index");
 }
 
 #[test]
-fn a_busy_machine_bids_less_whoever_keeps_it_busy() {
+fn measured_load_lowers_the_score() {
     let bid = |load_millis: u64, need: Resources| {
         let mut bidder = Bidder { capacity: Resources::of(4000, 1000), load_millis, ..Default::default() };
-        let Answer::Bid(bid) = ask_for(&mut bidder, 1, 1, need) else { panic!("there is room") };
+        let Answer::Bid(bid) = ask_for(&mut bidder, 1, 1, need) else { panic!("there is free capacity") };
         bid.score
     };
     for need in [Resources::of(500, 100), Resources::default()] {
@@ -91,7 +96,7 @@ fn a_busy_machine_bids_less_whoever_keeps_it_busy() {
 }
 
 #[test]
-fn a_constraint_that_is_not_met_is_the_reason() {
+fn an_unmet_constraint_is_the_decline_reason() {
     let mut bidder = Bidder { capacity: Resources::of(9000, 9000), ..Default::default() };
     let constraints = vec!["node.labels.disk == ssd".parse().unwrap()];
     let solicit = Arc::new(Solicit { constraints, ..Solicit::clone(&solicit(1, 1)) });
@@ -104,7 +109,7 @@ fn a_constraint_that_is_not_met_is_the_reason() {
 }
 
 #[test]
-fn a_waiting_call_is_declined_at_its_deadline() {
+fn a_waiting_solicitation_is_declined_at_its_deadline() {
     let mut bidder = Bidder { capacity: Resources::of(500, 1000), ..Default::default() };
     ask(&mut bidder, 0, 1, 1);
     assert!(matches!(ask(&mut bidder, 0, 2, 1), Answer::Later));
@@ -113,7 +118,7 @@ fn a_waiting_call_is_declined_at_its_deadline() {
 }
 
 #[test]
-fn ports_differ_from_each_other_and_from_what_is_taken() {
+fn allocated_ports_are_distinct_and_unused() {
     let mut bidder = Bidder::default();
     let any = PortSpec { container: 80, host: None, protocol: "tcp".into(), ..PortSpec::default() };
     let fixed = PortSpec { host: Some(20_000), ..any.clone() };
@@ -123,7 +128,7 @@ fn ports_differ_from_each_other_and_from_what_is_taken() {
 }
 
 #[test]
-fn how_long_a_task_may_run_is_reckoned_once() {
+fn a_task_deadline_is_computed_once() {
     let mut bidder = Bidder::default();
     let id = ClaimId([1; 16]);
     let spec = TaskSpec { deadline_ms: Some(60_000), ..TaskSpec::default() };
@@ -136,7 +141,7 @@ fn how_long_a_task_may_run_is_reckoned_once() {
 }
 
 #[test]
-fn why_a_claim_is_stopped_outlives_its_peer() {
+fn the_stop_reason_survives_a_restart() {
     let whys = [
         (StopReason::Duplicate, ClaimState::Superseded),
         (StopReason::Preempted, ClaimState::Preempted),
@@ -151,7 +156,7 @@ fn why_a_claim_is_stopped_outlives_its_peer() {
 }
 
 #[test]
-fn what_one_leaves_to_several_is_counted_once() {
+fn a_victim_with_several_successors_is_counted_once() {
     let mut bidder = Bidder { capacity: Resources::of(8_000, 8_000), ..Default::default() };
     let need = Resources::of(2_000, 2_000);
     let old = ClaimId([9; 16]);

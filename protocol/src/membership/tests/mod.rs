@@ -1,11 +1,11 @@
-//! The design's numbers, held against the code.
+//! Tests that membership meets its timing and safety targets.
 
 mod world;
 
 use super::*;
 use world::World;
 
-/// Silence, then the time to refute; what comes on top is the wire and the steps of the clock.
+/// One detection round: the silence plus the time to refute. `SLACK_MS` covers network delay and clock steps.
 const ROUND_MS: u64 = 5000;
 const SLACK_MS: u64 = 700;
 
@@ -16,7 +16,7 @@ fn settled(count: usize, seed: u64) -> World {
     world
 }
 
-/// Kills all but the survivors at once; they must agree on that within so many rounds.
+/// Kills all but the survivors at once, and asserts that these agree within `rounds` rounds.
 fn found_within(rounds: u64, count: usize, survivors: usize, seed: u64) {
     let mut world = settled(count, seed);
     let mut order: Vec<usize> = (0..count).collect();
@@ -28,7 +28,7 @@ fn found_within(rounds: u64, count: usize, survivors: usize, seed: u64) {
 }
 
 #[test]
-fn mass_death_is_found_in_rounds() {
+fn mass_failures_are_detected_in_a_few_rounds() {
     for seed in 1..=20 {
         found_within(1, 3, 2, seed);
         found_within(1, 3, 1, seed);
@@ -38,14 +38,14 @@ fn mass_death_is_found_in_rounds() {
 }
 
 #[test]
-fn ninety_of_a_hundred_are_found_in_four_rounds() {
+fn ninety_failures_of_a_hundred_are_detected_in_four_rounds() {
     for seed in 1..=3 {
         found_within(4, 100, 10, seed);
     }
 }
 
 #[test]
-fn nobody_alive_goes_down_where_a_third_of_the_links_is_cut() {
+fn no_live_peer_goes_down_when_a_third_of_the_links_are_cut() {
     for (count, seeds) in [(10, 10), (30, 4), (60, 1)] {
         for seed in 1..=seeds {
             let mut world = settled(count, seed);
@@ -62,13 +62,13 @@ fn nobody_alive_goes_down_where_a_third_of_the_links_is_cut() {
                 assert_eq!(node.downs, [], "{count} peers, seed {seed}, as {n} saw it");
             }
             let accused: usize = world.running().iter().map(|n| world.nodes[*n].as_ref().unwrap().accused).sum();
-            assert!(accused <= count * 5 * 5, "doubt keeps the accusers of cut links few: {accused} of {count}");
+            assert!(accused <= count * 5 * 5, "link back-off keeps false suspicions rare: {accused} for {count} peers");
         }
     }
 }
 
 #[test]
-fn a_paused_peer_is_down_meanwhile_and_accuses_nobody_on_waking() {
+fn a_paused_peer_goes_down_and_suspects_no_peer_when_it_resumes() {
     for seed in 1..=10 {
         let mut world = settled(10, seed);
         world.pause(3, 20_000);
@@ -83,7 +83,7 @@ fn a_paused_peer_is_down_meanwhile_and_accuses_nobody_on_waking() {
 }
 
 #[test]
-fn a_minority_holds_back_then_goes_on_and_all_are_alive_after_the_healing() {
+fn a_minority_holds_then_replaces_and_recovers_after_the_partition() {
     for seed in 1..=10 {
         let mut world = settled(10, seed);
         let few = [(seed % 10) as usize, ((seed + 3) % 10) as usize, ((seed + 7) % 10) as usize];
@@ -97,10 +97,10 @@ fn a_minority_holds_back_then_goes_on_and_all_are_alive_after_the_healing() {
         });
         world.run(2000);
         assert!(matches!(world.loss(by, of), Loss::Held { until_ms: Some(_) }));
-        let held = world.brain(by).held(world.time()).expect("it holds");
+        let held = world.brain(by).held(world.time()).expect("the minority holds back replacements");
         assert_eq!((held.sees, held.of), (3, 10));
         assert_eq!(world.brain(of).held(world.time()), None);
-        // Three of ten are a great loss: the majority waits for quiet, and then goes on one by one.
+        // Three of ten is a mass failure, so the majority waits for the quiet period and then staggers replacements.
         assert!(matches!(world.loss(of, by), Loss::Waits { .. }));
         world.run_until(25_000, |world| few.iter().all(|lost| world.loss(of, *lost) == Loss::Lost));
         assert!(matches!(world.loss(by, of), Loss::Held { .. }));
@@ -116,7 +116,7 @@ fn a_minority_holds_back_then_goes_on_and_all_are_alive_after_the_healing() {
 }
 
 #[test]
-fn half_are_back_before_the_hold_ends() {
+fn the_hold_ends_early_when_half_of_the_members_return() {
     let mut world = settled(10, 5);
     world.split(&[0, 1, 2]);
     world.run(20_000);
@@ -128,7 +128,7 @@ fn half_are_back_before_the_hold_ends() {
 }
 
 #[test]
-fn of_two_halves_the_one_with_the_lowest_identity_goes_on() {
+fn the_half_with_the_lowest_id_proceeds() {
     let mut world = settled(4, 1);
     world.split(&[0, 3]);
     world.run(9000);
@@ -138,7 +138,7 @@ fn of_two_halves_the_one_with_the_lowest_identity_goes_on() {
 }
 
 #[test]
-fn a_survivor_that_is_restarted_keeps_the_reference() {
+fn a_restarted_survivor_keeps_the_reference_set() {
     for seed in 1..=5 {
         let mut world = settled(3, seed);
         world.kill(1);
@@ -149,14 +149,14 @@ fn a_survivor_that_is_restarted_keeps_the_reference() {
         world.run(200_000);
         world.start(0);
         world.run(5000);
-        assert!(matches!(world.loss(0, 1), Loss::Held { .. }), "the hold begins again with the start");
+        assert!(matches!(world.loss(0, 1), Loss::Held { .. }), "the hold restarts with the process");
         assert_eq!(world.brain(0).held(world.time()).map(|held| (held.sees, held.of)), Some((1, 3)));
         world.run(54_000);
         assert!(matches!(world.loss(0, 2), Loss::Held { .. }));
         world.run(2000);
         assert_eq!(world.loss(0, 2), Loss::Lost);
 
-        // The loss is over and settled: the next start does not take it for a new one.
+        // The loss is over, and the next start does not treat it as a new one.
         world.kill(0);
         world.start(0);
         world.run(3000);
@@ -168,7 +168,7 @@ fn a_survivor_that_is_restarted_keeps_the_reference() {
 }
 
 #[test]
-fn a_survivor_that_is_restarted_before_it_noticed_holds_back_too() {
+fn a_survivor_that_restarts_before_detecting_the_loss_also_holds() {
     let mut world = settled(3, 2);
     for n in 0..3 {
         world.kill(n);
@@ -180,7 +180,7 @@ fn a_survivor_that_is_restarted_before_it_noticed_holds_back_too() {
 }
 
 #[test]
-fn a_hold_for_ever_ends_only_by_a_person() {
+fn an_indefinite_hold_ends_only_by_override() {
     let mut world = World::new(3, 1, Tuning { minority_hold_ms: None, ..Tuning::default() });
     world.run(5000);
     world.kill(1);
@@ -193,7 +193,7 @@ fn a_hold_for_ever_ends_only_by_a_person() {
 }
 
 #[test]
-fn a_single_death_is_lost_within_eight_seconds() {
+fn a_single_failure_is_lost_within_eight_seconds() {
     for count in [3, 5, 9] {
         for seed in 1..=5 {
             let mut world = settled(count, seed);
@@ -205,7 +205,7 @@ fn a_single_death_is_lost_within_eight_seconds() {
 }
 
 #[test]
-fn after_any_trouble_all_agree_on_who_runs() {
+fn peers_converge_after_random_faults() {
     for seed in 1..=40 {
         let count = 3 + (seed % 8) as usize;
         let mut world = settled(count, seed);
@@ -235,7 +235,7 @@ fn after_any_trouble_all_agree_on_who_runs() {
 }
 
 #[test]
-fn one_that_comes_back_is_alive_again_at_once() {
+fn a_returning_peer_is_alive_again_quickly() {
     let mut world = settled(5, 3);
     world.kill(1);
     world.run(30_000);
@@ -244,9 +244,9 @@ fn one_that_comes_back_is_alive_again_at_once() {
 }
 
 #[test]
-fn an_announced_restart_is_waited_for_and_no_longer_than_announced() {
+fn an_announced_restart_is_honoured_only_for_the_announced_time() {
     let mut world = settled(5, 4);
-    // By a clock that is an hour behind.
+    // The member's clock is an hour behind.
     let wall = world.time().wall - 3_600_000;
     world.announce(1, |member| (member.restarting_until, member.wall) = (Some(wall + 20_000), wall));
     world.run(500);
@@ -263,11 +263,11 @@ fn an_announced_restart_is_waited_for_and_no_longer_than_announced() {
     world.run(59_000);
     assert_eq!(world.state(0, 2), State::Alive);
     world.run(4000);
-    assert_eq!(world.state(0, 2), State::Down, "an hour is not believed");
+    assert_eq!(world.state(0, 2), State::Down, "an hour exceeds the maximum");
 }
 
 #[test]
-fn planned_leaves_and_drains_are_no_loss() {
+fn departures_and_drains_are_not_a_loss() {
     let mut world = settled(5, 6);
     for n in [1, 2, 3] {
         world.announce(n, |member| member.draining = true);
@@ -289,7 +289,7 @@ fn planned_leaves_and_drains_are_no_loss() {
 }
 
 #[test]
-fn one_that_drains_bears_witness_while_it_is_there() {
+fn a_draining_member_counts_while_it_is_up() {
     for (draining, dead) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
         let mut world = settled(3, 8);
         world.announce(draining, |member| member.draining = true);
@@ -303,7 +303,7 @@ fn one_that_drains_bears_witness_while_it_is_there() {
             "{draining} drains, {dead} is dead: two of three are there"
         );
         assert_eq!(world.loss(left, dead), Loss::Lost);
-        // When it goes, too, as planned, it is no part of the loss: one of two is left.
+        // Its planned shutdown is not part of the loss, so one of two members is left.
         world.kill(draining);
         world.run(9000);
         let held = world.brain(left).held(world.time()).map(|held| (held.sees, held.of));
@@ -312,7 +312,7 @@ fn one_that_drains_bears_witness_while_it_is_there() {
 }
 
 #[test]
-fn ten_percent_more_than_a_fifth_of_ten_wait_for_quiet_and_a_single_one_does_not() {
+fn a_mass_failure_waits_for_the_quiet_period_and_a_single_failure_does_not() {
     let mut world = settled(12, 9);
     world.kill(0);
     world.run_until(9000, |world| world.loss(5, 0) == Loss::Lost);
@@ -322,20 +322,20 @@ fn ten_percent_more_than_a_fifth_of_ten_wait_for_quiet_and_a_single_one_does_not
         world.kill(dead);
         world.run(if nth < 2 { 9000 } else { 7000 });
     }
-    // The first was replaced before the loss became a great one; from then on all wait.
+    // The first was replaced before the loss became a mass failure. All later ones wait.
     assert!(matches!(world.loss(5, 3), Loss::Waits { .. }));
     let quiet_ms = |world: &World| world.brain(5).pace(world.time()).map(|pace| pace.quiet_ms);
     assert_eq!(quiet_ms(&world), Some(Some(10_000)));
     let waited = world.run_until(30_000, |world| [1, 2, 3].iter().all(|dead| world.loss(5, *dead) == Loss::Lost));
-    assert!(waited >= 5000, "{waited} ms: ten of quiet since the last went down");
-    assert_eq!(quiet_ms(&world), Some(None), "each had its turn");
+    assert!(waited >= 5000, "{waited} ms: the quiet period is ten seconds from the last failure");
+    assert_eq!(quiet_ms(&world), Some(None), "the quiet period is over");
 }
 
 #[test]
-fn a_verdict_that_got_lost_is_written_again() {
+fn a_lost_suspicion_is_written_again() {
     let mut world = settled(3, 7);
     let (now, ids) = (world.time(), world.ids.clone());
-    // Only peer 0 ever read it, and its writer is gone.
+    // Only peer 0 received the suspicion, and its author is gone.
     world.nodes[0].as_mut().unwrap().brain.verdict(now, &PeerId([9; 32]), &ids[1], 1);
     world.run(2500);
     assert_eq!((world.state(0, 1), world.state(2, 1)), (State::Down, State::Alive));
@@ -348,7 +348,7 @@ fn machine(id: PeerId, life: u64) -> Member {
 }
 
 #[test]
-fn orders_of_one_peer_that_falls_silent() {
+fn actions_when_one_peer_falls_silent() {
     let (me, other) = (PeerId([1; 32]), PeerId([2; 32]));
     let at = |ms| Now { ms, wall: ms };
     let mut peer = Membership::new(me, Tuning::default(), None, at(0));
@@ -367,13 +367,13 @@ fn orders_of_one_peer_that_falls_silent() {
         peer.tick(at(3400)),
         [Order::Accuse { subject: other, life: 4 }, Order::Changed { peer: other, state: State::Suspect },]
     );
-    // Accused itself, it refutes once, in a life that nobody has accused.
+    // When suspected, it refutes once with the next incarnation.
     peer.verdict(at(3500), &other, &me, 7);
     peer.verdict(at(3500), &other, &me, 7);
     assert_eq!(peer.tick(at(3500)), [Order::Refute { life: 8 }]);
     peer.upsert(at(3510), machine(me, 8));
     assert_eq!(peer.tick(at(4000)), [Order::Heartbeat { to: other, life: 8 }]);
-    // The other shows a higher life: the verdict is void, and patience has grown.
+    // The other peer shows a higher incarnation, which voids the suspicion and lengthens the timeout.
     peer.heard(at(4100), &other, 5);
     peer.upsert(at(4100), machine(other, 5));
     assert_eq!(
@@ -394,10 +394,10 @@ fn orders_of_one_peer_that_falls_silent() {
     assert_eq!(peer.loss(at(19_000), &other, 2000), Loss::Lost, "the half with the lowest identity");
 }
 
-/// It refutes, is heard, and dies before anybody has read the record: everybody else holds it for down by the verdict,
-/// and one that does not observe it would never find out.
+/// A peer refutes by heartbeat and fails before its record spreads. All others mark it down, and a peer that does not
+/// observe it must do so too.
 #[test]
-fn a_life_that_no_record_shows_counts_while_it_is_heard() {
+fn an_unrecorded_incarnation_counts_only_while_heartbeats_arrive() {
     let (me, observer, other) = (PeerId([1; 32]), PeerId([2; 32]), PeerId([3; 32]));
     let at = |ms| Now { ms, wall: ms };
     let alone = Tuning { observers: 0, ..Tuning::default() };
@@ -421,7 +421,7 @@ fn a_life_that_no_record_shows_counts_while_it_is_heard() {
 }
 
 #[test]
-fn a_heartbeat_over_a_link_of_the_other_alone_is_answered_once_a_beat() {
+fn a_heartbeat_without_a_link_is_answered_once_per_interval() {
     let ids = [PeerId([1; 32]), PeerId([2; 32])];
     let now = |ms| Now { ms, wall: ms };
     let mut pair = ids.map(|me| {
@@ -430,7 +430,7 @@ fn a_heartbeat_over_a_link_of_the_other_alone_is_answered_once_a_beat() {
         one.tick(now(0));
         one
     });
-    // Neither has a link any more, and a heartbeat is still on its way.
+    // Neither peer has a link any more, and a heartbeat is still in flight.
     let mut sent = 0;
     let mut on_its_way = true;
     while std::mem::take(&mut on_its_way) {
@@ -438,13 +438,13 @@ fn a_heartbeat_over_a_link_of_the_other_alone_is_answered_once_a_beat() {
         pair[to].heard(now(1000), &ids[1 - to], 1);
         on_its_way = pair[to].tick(now(1000)).iter().any(|order| matches!(order, Order::Heartbeat { .. }));
         sent += 1;
-        assert!(sent < 4, "two that have let go of each other fall silent");
+        assert!(sent < 4, "two peers without a link stop replying");
     }
     assert_eq!(sent, 3);
 }
 
 #[test]
-fn what_does_not_read_is_passed_over() {
+fn invalid_saved_state_is_ignored() {
     let me = PeerId([1; 32]);
     for bytes in [&b""[..], b"\xff\xff", &[0xa0], &[0x9b; 40]] {
         let peer = Membership::new(me, Tuning::default(), Some(bytes), Now::default());
@@ -453,7 +453,7 @@ fn what_does_not_read_is_passed_over() {
 }
 
 #[test]
-fn one_that_is_down_is_tried_by_a_few_and_each_time_by_others() {
+fn a_down_member_is_probed_by_a_rotating_few() {
     let now = |ms| Now { ms, wall: ms };
     let ids: Vec<PeerId> = (0..200).map(|n| PeerId([n; 32])).collect();
     let mut first = Membership::new(ids[0], Tuning::default(), None, now(0));
@@ -475,7 +475,7 @@ fn one_that_is_down_is_tried_by_a_few_and_each_time_by_others() {
 }
 
 #[test]
-fn ten_thousand_members_cost_little() {
+fn ten_thousand_members_need_few_links() {
     let id = |n: u32| {
         let mut bytes = [0; 32];
         bytes[..4].copy_from_slice(&n.to_be_bytes());

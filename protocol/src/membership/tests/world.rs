@@ -1,5 +1,7 @@
-//! Some memberships and a virtual wire: links that take a moment to come up, heartbeats, and records
-//! that are flooded over links and exchanged when one comes up. What is lost is lost.
+//! A simulated network for membership tests.
+//!
+//! Links take a moment to come up. Records are flooded over links and exchanged when a link comes up. Lost messages are
+//! not retransmitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +9,9 @@ use super::super::{Loss, Member, Membership, Order, State, Tuning};
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::time::Now;
 
-/// How long a step is, ms.
+/// The length of a simulation step, in ms.
 const STEP: u64 = 10;
-/// A link over which nothing comes is lost after so long, ms.
+/// The time after which a silent link is dropped, in ms.
 const LINK_TIMEOUT: u64 = 3000;
 const WALL: u64 = 1_700_000_000_000;
 
@@ -28,7 +30,7 @@ pub struct Node {
     remembered: Option<Vec<u8>>,
     paused_until: u64,
     inbox: Vec<(usize, Message)>,
-    /// Who was held for down, and when.
+    /// When which peer was marked down.
     pub downs: Vec<(u64, usize)>,
     pub accused: usize,
     pub life_asked: u64,
@@ -41,16 +43,16 @@ pub struct World {
     disks: Vec<Option<Node>>,
     pub tuning: Tuning,
     cut: BTreeSet<(usize, usize)>,
-    /// Links that are up, with the time at which they were last whole.
+    /// The links that are up, with the time at which each last worked.
     up: BTreeMap<(usize, usize), u64>,
-    /// Who was told that its link with whom is up: only those who want it.
+    /// The (peer, remote) pairs that were notified that their link is up. Only peers that want a link are notified.
     told: BTreeSet<(usize, usize)>,
     flying: BTreeMap<u64, Vec<(usize, usize, Message)>>,
     dice: u64,
 }
 
 impl World {
-    /// Identities are in the order of the numbers.
+    /// Peer IDs sort in the order of the peer numbers.
     pub fn new(count: usize, seed: u64, tuning: Tuning) -> Self {
         let mut world = Self {
             now: 1000,
@@ -104,7 +106,7 @@ impl World {
         self.disks[n] = self.nodes[n].take();
     }
 
-    /// Starts a peer with what is on its disk.
+    /// Starts a peer from its stored state.
     pub fn start(&mut self, n: usize) {
         let mut node = self.disks[n].take().expect("it is not running");
         let now = self.time();
@@ -162,7 +164,7 @@ impl World {
         }
     }
 
-    /// Runs until it holds, and tells how long that took; at most `ms`.
+    /// Runs until the condition holds, for at most `ms`. Returns the elapsed time.
     pub fn run_until(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> u64 {
         let begin = self.now;
         while !holds(self) {
@@ -188,7 +190,7 @@ impl World {
         (0..self.ids.len()).filter(|n| self.nodes[*n].is_some()).collect()
     }
 
-    /// Whether all that run hold exactly those for live that run.
+    /// Whether every running peer sees exactly the running peers as live.
     pub fn agreed(&self) -> bool {
         let live: Vec<PeerId> = self.running().into_iter().map(|n| self.ids[n]).collect();
         self.running().into_iter().all(|n| self.brain(n).live().eq(live.iter().copied()))
@@ -228,14 +230,14 @@ impl World {
             if inbox.is_empty() && node.brain.next_deadline() > self.now {
                 continue;
             }
-            // Woken by its timer first, the worst order for one that was paused.
+            // Fire the timer before delivering messages, which is the worst order for a paused peer.
             self.tick(n);
             for (from, message) in inbox {
                 self.learn(n, from, message);
                 self.tick(n);
             }
             let next = self.brain(n).next_deadline();
-            assert!(next > self.now, "a deadline that has passed is one that never rests");
+            assert!(next > self.now, "a deadline in the past would cause a busy loop");
         }
     }
 
@@ -286,7 +288,7 @@ impl World {
         }
     }
 
-    /// Each sends the other all it has.
+    /// Each peer sends all its records to the other.
     fn exchange(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             let Some(node) = self.nodes[from].as_ref() else { continue };
@@ -353,7 +355,10 @@ impl World {
                 }
                 Order::Withdraw { subject } => {
                     let id = self.ids[n];
-                    assert!(self.nodes[n].as_mut().unwrap().verdicts.remove(&(id, subject)).is_some(), "it stood");
+                    assert!(
+                        self.nodes[n].as_mut().unwrap().verdicts.remove(&(id, subject)).is_some(),
+                        "the suspicion exists"
+                    );
                 }
                 Order::Refute { life } => {
                     self.nodes[n].as_mut().unwrap().life_asked = life;

@@ -1,8 +1,10 @@
+//! Tests for the plan of one service.
+
 use super::*;
 use crate::model::rollout::Phase;
 use crate::model::{Batch, Restart};
 
-/// All machines are there, and stay.
+/// A cluster in which every machine is up and none is draining.
 struct Calm;
 
 impl Sight for Calm {
@@ -37,7 +39,7 @@ fn claims(states: &[ClaimState]) -> Slots {
     states.iter().enumerate().map(entry).collect()
 }
 
-/// What is planned for a service of which revision 2 is wanted.
+/// The plan for a service whose desired revision is 2.
 fn plan(spec: &ServiceSpec, gate: Option<&str>, progress: Option<&Progress>, claims: &Slots) -> Plan {
     let work = Work {
         spec,
@@ -56,7 +58,7 @@ fn plan(spec: &ServiceSpec, gate: Option<&str>, progress: Option<&Progress>, cla
 }
 
 #[test]
-fn what_an_array_has_finished_is_not_repeated_as_it_was() {
+fn finished_array_tasks_are_not_restored_at_the_old_revision() {
     let batch = Batch { parallelism: 2, ..Batch::default() };
     let spec = ServiceSpec { replicas: 3, restart: Restart::No, batch, ..ServiceSpec::default() };
     let rests = Progress { from: 1, to: 2, phase: Phase::Failed, ..Progress::default() };
@@ -68,29 +70,29 @@ fn what_an_array_has_finished_is_not_repeated_as_it_was() {
 }
 
 #[test]
-fn a_gang_that_runs_makes_no_room_for_what_may_not_start_yet() {
+fn a_running_gang_is_not_stopped_for_a_revision_that_waits_for_a_dependency() {
     let spec = ServiceSpec { replicas: 2, gang: true, ..ServiceSpec::default() };
-    for (gate, stops) in [(Some("it waits for db"), 0), (None, 2)] {
+    for (gate, stops) in [(Some("waiting for db"), 0), (None, 2)] {
         let plan = plan(&spec, gate, None, &claims(&[ClaimState::Running; 2]));
         assert_eq!(plan.stop.len(), stops, "{gate:?}");
     }
 }
 
-/// All tasks went down with their machines just as their service was changed: once what is new has failed for a while it may
-/// be taken back, for what was before it is known.
+/// All tasks were lost just as the service changed. The previous revision is known, so a new one that keeps failing can
+/// be rolled back.
 #[test]
-fn a_change_begins_though_nothing_is_left_of_what_was() {
+fn a_rollout_begins_even_if_no_old_task_is_left() {
     let spec = ServiceSpec { replicas: 1, ..ServiceSpec::default() };
     let known = Progress { to: 2, phase: Phase::Done, ..Progress::default() };
     let interrupted = Claim { state: ClaimState::Failed, started_at: Some(1), ended_at: Some(2), ..Claim::default() };
     let crashed = Claim { exit_code: Some(1), ..interrupted.clone() };
     let ran_well = Claim { ended_at: Some(3_600_000), ..crashed.clone() };
     for (what, progress, old, new, tries, from) in [
-        ("it fails for a while", None, &interrupted, &crashed, 9, Some(1)),
-        ("it may come right", None, &interrupted, &crashed, 8, None),
-        ("it was done before", Some(&known), &interrupted, &crashed, 9, None),
-        ("it did well", None, &interrupted, &ran_well, 9, None),
-        ("what was before never worked", None, &crashed, &crashed, 9, None),
+        ("the new revision keeps failing", None, &interrupted, &crashed, 9, Some(1)),
+        ("the new revision may still recover", None, &interrupted, &crashed, 8, None),
+        ("the rollout has already finished", Some(&known), &interrupted, &crashed, 9, None),
+        ("the new revision has worked", None, &interrupted, &ran_well, 9, None),
+        ("the old revision never worked", None, &crashed, &crashed, 9, None),
     ] {
         let of = |claim: &Claim, revision, attempt| {
             let claim = Claim { revision, attempt, ..claim.clone() };

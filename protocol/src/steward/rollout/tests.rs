@@ -1,3 +1,5 @@
+//! Tests for the steps of a rolling update.
+
 use super::*;
 use crate::model::{Claim, Health, Pace, RolloutPolicy, Singleton};
 
@@ -37,7 +39,7 @@ fn phase(step: &Step) -> Phase {
 }
 
 #[test]
-fn a_batch_is_as_large_as_allowed_and_never_takes_more_than_that_from_those_that_serve() {
+fn a_batch_is_as_large_as_allowed_and_limits_unavailable_tasks() {
     for (parallelism, moving, serving, stops) in
         [(1, 0, 6, 1), (2, 0, 6, 2), (2, 1, 5, 1), (2, 2, 4, 0), (0, 0, 6, 6), (2, 0, 5, 1), (2, 0, 3, 0)]
     {
@@ -48,14 +50,14 @@ fn a_batch_is_as_large_as_allowed_and_never_takes_more_than_that_from_those_that
 }
 
 #[test]
-fn the_new_one_starts_first_where_that_is_wanted() {
+fn start_first_starts_the_new_task_before_stopping_the_old() {
     let spec = spec(Pace { parallelism: 2, order: Sequence::StartFirst, ..Pace::default() }, 0);
     let step = step(scene(&spec, 0, 0, 0));
     assert_eq!((step.start.len(), step.stop.len()), (2, 0));
 }
 
 #[test]
-fn a_delay_between_two_batches_is_no_lack_of_headway() {
+fn the_delay_between_batches_does_not_count_against_the_progress_deadline() {
     let spec = spec(Pace { delay_ms: 900_000, ..Pace::default() }, 0);
     let first = step(scene(&spec, 0, 0, 0));
     let mut watch = first.watch;
@@ -72,7 +74,7 @@ fn leaving(n: u8) -> Outdated {
 }
 
 #[test]
-fn what_leaves_its_machine_is_followed_first_where_a_place_is_found_in_time() {
+fn a_drained_task_is_replaced_first_if_a_machine_is_found_in_time() {
     let spec = spec(Pace::default(), 0);
     let at = |ms: u64| {
         let mut watch = Watch::default();
@@ -86,7 +88,7 @@ fn what_leaves_its_machine_is_followed_first_where_a_place_is_found_in_time() {
 }
 
 #[test]
-fn what_cannot_be_followed_first_goes_one_by_one_and_waits_for_what_is_stuck_only_so_long() {
+fn tasks_that_cannot_overlap_drain_one_by_one_with_a_bounded_wait() {
     let spec = ServiceSpec { singleton: Singleton::Strict, ..spec(Pace::default(), 0) };
     let at = |moving: u32, ms: u64, watch: Watch| {
         let outdated = vec![leaving(1), leaving(2)];
@@ -102,7 +104,7 @@ fn what_cannot_be_followed_first_goes_one_by_one_and_waits_for_what_is_stuck_onl
 }
 
 #[test]
-fn a_delay_lies_between_two_batches() {
+fn batches_are_separated_by_the_delay() {
     let spec = spec(Pace { parallelism: 2, delay_ms: 1_000, ..Pace::default() }, 0);
     let first = step(scene(&spec, 0, 0, 0));
     assert_eq!(first.stop.len(), 2);
@@ -114,7 +116,7 @@ fn a_delay_lies_between_two_batches() {
 }
 
 #[test]
-fn canaries_wait_for_a_word() {
+fn canaries_wait_for_promotion() {
     let spec = spec(Pace { parallelism: 4, ..Pace::default() }, 2);
     assert_eq!(step(scene(&spec, 0, 0, 0)).stop.len(), 2);
     let waits = step(scene(&spec, 2, 0, 0));
@@ -134,9 +136,9 @@ fn canaries_wait_for_a_word() {
 }
 
 #[test]
-fn what_did_well_before_needs_no_canaries() {
+fn a_proven_revision_needs_no_canaries() {
     let spec = spec(Pace::default(), 1);
-    // The first canary of another revision is there, and what was before is deployed again.
+    // One canary of another revision is running when the previous revision is deployed again.
     for (from, phase_now, stops) in [(2, Phase::Going, 1), (1, Phase::Canary, 0)] {
         let other = Progress { from, to: 7, phase: Phase::Canary, ..Progress::default() };
         let back = step(Scene { progress: Some(&other), ..scene(&spec, 5, 0, 0) });
@@ -147,7 +149,7 @@ fn what_did_well_before_needs_no_canaries() {
 }
 
 #[test]
-fn what_fails_pauses_goes_on_or_comes_back() {
+fn failures_pause_continue_or_roll_back() {
     for (failure_action, ppm, expected, revert) in [
         (FailureAction::Pause, 0, Phase::Failed, None),
         (FailureAction::Continue, 0, Phase::Going, None),
@@ -164,16 +166,16 @@ fn what_fails_pauses_goes_on_or_comes_back() {
 }
 
 #[test]
-fn a_change_without_headway_has_failed_though_tasks_that_fail_are_forgiven() {
+fn the_progress_deadline_applies_even_when_failures_are_tolerated() {
     let rollout = RolloutPolicy { progress_deadline_ms: Some(30_000), ..RolloutPolicy::default() };
     let spec = ServiceSpec { rollout, ..spec(Pace::default(), 0) };
     let at = |ms: u64, moving: u32| step(Scene { failed: 1, ..scene(&spec, 0, moving, ms) });
     assert_eq!(phase(&at(29_999, 1)), Phase::Going);
     let failed = at(30_000, 1);
     assert_eq!(phase(&failed), Phase::Failed);
-    // As where what is to start first finds no room.
+    // The same happens if a start-first replacement finds no capacity.
     assert_eq!(phase(&at(30_000, 0)), Phase::Failed);
-    // The next steward begins to watch it anew, and it stays what it was until somebody says more.
+    // A new steward restarts its timers, but the rollout stays failed until a user resumes it.
     let held = failed.progress.unwrap();
     let later = |order| step(Scene { progress: Some(&held), order, ..scene(&spec, 1, 0, 0) });
     assert_eq!((phase(&later(None)), later(None).progress.unwrap().reason), (Phase::Failed, held.reason.clone()));
@@ -182,7 +184,7 @@ fn a_change_without_headway_has_failed_though_tasks_that_fail_are_forgiven() {
 }
 
 #[test]
-fn what_comes_back_did_well_and_what_is_lost_meanwhile_stays_as_it_was() {
+fn rollback_picks_a_proven_revision_and_lost_tasks_keep_theirs() {
     let done = |to| Progress { from: 5, to, phase: Phase::Done, ..Progress::default() };
     let failed = |to| Progress { from: 5, to, phase: Phase::Failed, ..Progress::default() };
     let pace = Pace { failure_action: FailureAction::Rollback, ..Pace::default() };
@@ -199,7 +201,7 @@ fn what_comes_back_did_well_and_what_is_lost_meanwhile_stays_as_it_was() {
         let scene = Scene { failed: 1, older, whole, progress, ..scene(&spec, 1, 0, 0) };
         assert_eq!(step(scene).revert, Some(from), "{progress:?} {whole:?}");
     }
-    // What was to come back is not known any more.
+    // The revision to roll back to is no longer known.
     let rolls_back = spec(pace.clone(), 0);
     let rests = step(Scene { failed: 1, progress: Some(&failed(2)), ..scene(&rolls_back, 1, 0, 0) });
     assert_eq!((phase(&rests), rests.revert), (Phase::Failed, None));
@@ -209,13 +211,13 @@ fn what_comes_back_did_well_and_what_is_lost_meanwhile_stays_as_it_was() {
     assert_eq!((phase(&rests), rests.restore), (Phase::Failed, Some((7, 0))));
     let going = step(Scene { progress: Some(&before), ..scene(&spec, 1, 0, 0) });
     assert_eq!((phase(&going), going.restore), (Phase::Going, None));
-    // The claims that failed are forgotten.
+    // The failed claims have been garbage-collected.
     let held = rests.progress.unwrap();
     assert_eq!(phase(&step(Scene { progress: Some(&held), ..scene(&spec, 1, 0, 0) })), Phase::Failed);
 }
 
 #[test]
-fn what_failed_before_the_change_began_is_not_its_doing() {
+fn failures_from_before_the_rollout_do_not_count() {
     let spec = spec(Pace::default(), 0);
     let failed = |revision: u64, attempt: u32, at: u64| {
         let (started_at, ended_at) = (Some(at - 1_000), Some(at));
@@ -230,16 +232,16 @@ fn what_failed_before_the_change_began_is_not_its_doing() {
     };
     let now = Now { ms: 60_000, wall: 60_000 };
     for (entries, expected) in [
-        // What ran all the time is none of its tasks, whatever it suffers from now.
+        // A task that was already running is not part of the rollout, even if it is unhealthy now.
         (vec![ails(1, 49_000)], false),
         (vec![ails(1, 51_000)], true),
         (vec![failed(1, 1, 49_000), ails(2, 49_500)], true),
         (vec![failed(2, 1, 49_000)], false),
         (vec![failed(2, 1, 51_000)], true),
         (vec![failed(2, 1, 49_000), failed(1, 2, 50_000)], false),
-        // The other revision's claim tells, whatever the machine's clock says.
+        // The other revision's attempt decides, regardless of the machine's clock.
         (vec![failed(1, 1, 49_000), failed(2, 2, 49_500)], true),
-        // Somebody has counted to the end of all attempts.
+        // A faulty member has exhausted the attempt numbers.
         (vec![failed(1, u32::MAX, 49_000), failed(2, u32::MAX, 51_000)], true),
     ] {
         assert_eq!(any_failed(now, &spec, false, 2, 50_000, &entries), expected, "{entries:?}");
@@ -249,13 +251,13 @@ fn what_failed_before_the_change_began_is_not_its_doing() {
 }
 
 #[test]
-fn a_change_that_is_taken_up_again_has_all_its_time() {
+fn a_reopened_rollout_gets_a_fresh_deadline() {
     let spec = spec(Pace::default(), 0);
     let done = Progress { from: 1, to: 2, phase: Phase::Done, began: 1, ..Progress::default() };
-    // Long after it was done something old is there again.
+    // An old task reappears long after the rollout finished.
     let again = step(Scene { progress: Some(&done), ..scene(&spec, 5, 0, 700_000) });
     assert_eq!((phase(&again), again.progress.as_ref().unwrap().began), (Phase::Going, 700_000));
-    // For as long none of it is wanted.
+    // The service is scaled to zero for just as long.
     let progress = again.progress.as_ref();
     let stopped = step(Scene { wanted: 0, progress, watch: again.watch, ..scene(&spec, 6, 0, 800_000) });
     let later = step(Scene { progress, watch: stopped.watch, ..scene(&spec, 5, 0, 1_500_000) });
@@ -263,7 +265,7 @@ fn a_change_that_is_taken_up_again_has_all_its_time() {
 }
 
 #[test]
-fn it_is_done_when_the_last_was_watched_and_stuck_when_nothing_moves() {
+fn a_rollout_finishes_after_monitoring_and_fails_without_progress() {
     let spec = spec(Pace::default(), 0);
     let held = Progress { from: 1, to: 2, turn: 3, ..Progress::default() };
     let watched = step(Scene { progress: Some(&held), ..scene(&spec, 6, 0, 0) });

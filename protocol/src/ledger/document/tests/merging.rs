@@ -1,4 +1,4 @@
-//! What two people make of one app at the same time.
+//! Tests for merging concurrent edits of one app.
 
 use std::net::Ipv4Addr;
 
@@ -10,7 +10,7 @@ use crate::model::{Condition, FailureAction, Pace, Restart, Schedule, Sequence};
 
 const REMOVED: &str = "services.web was removed, and somebody else changed it at the same time";
 
-/// Several services that are alike.
+/// An app with several identical services.
 fn services(names: &[&str]) -> AppSpec {
     let web = spec(3).services.remove("web").unwrap();
     AppSpec { services: names.iter().map(|name| (name.to_string(), web.clone())).collect(), single_run: false }
@@ -25,9 +25,9 @@ fn scale(service: &str, replicas: u32) -> Edit {
 }
 
 #[test]
-fn two_who_say_the_first_of_something_at_the_same_time_both_have_it() {
+fn concurrent_first_entries_of_a_map_both_survive() {
     type Change = fn(&mut ServiceSpec);
-    // Before, here and there.
+    // Each row has the initial state and the two concurrent edits.
     let rows: [[Change; 3]; 9] = [
         [
             |_| {},
@@ -57,7 +57,7 @@ fn two_who_say_the_first_of_something_at_the_same_time_both_have_it() {
             |web| web.container.health.get_or_insert_default().interval_ms = Some(9),
             |web| web.container.health.get_or_insert_default().retries = Some(9),
         ],
-        // Who takes back all that was said of it leaves what the other says.
+        // Clearing a map's last entry keeps a concurrent addition.
         [|web| web.container.tty = true, |web| web.container.tty = false, |web| web.container.init = true],
     ];
     for [before, here, there] in rows {
@@ -69,9 +69,9 @@ fn two_who_say_the_first_of_something_at_the_same_time_both_have_it() {
     }
 }
 
-/// Each peer adds an address and a time of its own.
+/// Each peer generates its own address and timestamp.
 #[test]
-fn two_who_say_the_same_at_the_same_time_have_no_conflict_then_or_later() {
+fn identical_concurrent_edits_never_conflict() {
     let nightly = |at: u8, replicas| {
         with(|web| {
             (web.restart, web.replicas) = (Restart::No, replicas);
@@ -91,7 +91,7 @@ fn two_who_say_the_same_at_the_same_time_have_no_conflict_then_or_later() {
         one.apply(&imaged).unwrap();
         two.apply(&scaled).unwrap();
         wanted.services.get_mut("web").unwrap().replicas = 5;
-        // Whoever reads all of it at once reads the same.
+        // A peer that receives all changes later gets the same result.
         let mut late = Document::new(app());
         for change in [&imaged, &scaled, &there, &here, &first] {
             late.apply(change).unwrap();
@@ -104,7 +104,7 @@ fn two_who_say_the_same_at_the_same_time_have_no_conflict_then_or_later() {
 }
 
 #[test]
-fn a_service_that_two_make_differently_is_a_conflict_until_the_next_deploy() {
+fn different_concurrent_creations_conflict_until_the_next_deploy() {
     let edits = [3, 5].map(|replicas| Edit::Spec(spec(replicas)));
     let (_, [mut one, mut two], _) = at_once(AppSpec::default(), edits);
     assert_eq!((one.conflicts.len(), &one.conflicts), (1, &two.conflicts));
@@ -114,7 +114,7 @@ fn a_service_that_two_make_differently_is_a_conflict_until_the_next_deploy() {
 }
 
 #[test]
-fn a_service_that_one_removes_and_another_changes_is_a_conflict_until_the_next_deploy() {
+fn concurrent_removal_and_change_of_a_service_conflict_until_the_next_deploy() {
     let of = |names: &[&str]| Edit::Spec(services(names));
     let mut imaged = services(&["db", "web"]);
     imaged.services.get_mut("web").unwrap().image = "web:2".into();
@@ -131,7 +131,7 @@ fn a_service_that_one_removes_and_another_changes_is_a_conflict_until_the_next_d
         let (_, [mut one, mut two], _) = at_once(services(&["db", "web"]), [here, there]);
         assert!(!one.spec.services.contains_key("web"), "{case}");
         assert_eq!((&one.spec, [&one.conflicts, &two.conflicts]), (&two.spec, [&told; 2]), "{case}");
-        // Who says something of another service settles nothing.
+        // An edit of another service does not resolve the conflict.
         let scaled = one.edit(hand(1), &scale("db", 7)).unwrap();
         two.apply(&scaled).unwrap();
         assert_eq!([&one.conflicts, &two.conflicts], [&told; 2], "{case}");
@@ -144,7 +144,7 @@ fn a_service_that_one_removes_and_another_changes_is_a_conflict_until_the_next_d
 }
 
 #[test]
-fn what_is_changed_of_an_app_that_another_removes_is_lost() {
+fn a_change_concurrent_with_the_removal_of_its_app_is_reported_as_lost() {
     let cursors = [("web".to_string(), 7)].into();
     let noted = Edit::Outcomes { batch: "a".into(), by: "me".into(), outcomes: BTreeMap::new(), cursors };
     let asked = Edit::Run { service: "web".into(), id: "ab".into(), asked: Asked { at: 7, size: 1 } };
@@ -160,7 +160,7 @@ fn what_is_changed_of_an_app_that_another_removes_is_lost() {
         let (first, [one, two], [here, there]) = at_once(services(&["web"]), [Edit::Delete, there]);
         let lost: BTreeSet<Arc<[u8]>> = is_lost.then(|| there.as_slice().into()).into_iter().collect();
         assert_eq!([&one.lost, &two.lost], [&lost; 2], "{case}");
-        // Whoever hears of the removal before anything else says the same.
+        // The result is the same if the removal arrives first.
         for order in [[&here, &there, &first], [&here, &first, &there], [&there, &here, &first]] {
             let mut late = Document::new(app());
             order.into_iter().for_each(|change| assert!(late.apply(change).is_ok()));
@@ -170,7 +170,7 @@ fn what_is_changed_of_an_app_that_another_removes_is_lost() {
 }
 
 #[test]
-fn what_one_takes_out_of_a_service_and_another_changes_is_a_conflict_until_the_next_deploy() {
+fn concurrent_removal_and_change_of_a_field_conflict_until_the_next_deploy() {
     type Change = fn(&mut ServiceSpec);
     const PACE: Pace = Pace {
         parallelism: 1,
@@ -180,7 +180,7 @@ fn what_one_takes_out_of_a_service_and_another_changes_is_a_conflict_until_the_n
         failure_action: FailureAction::Pause,
         max_failure_ppm: 0,
     };
-    // Before, there, and what is told of it; here it is as if nobody had ever said it.
+    // Each row has the initial value, the concurrent change and the expected message. The other edit removes the field.
     let rows: [(Change, Change, &str); 8] = [
         (
             |web| web.lost_after_ms = Some(5),
@@ -237,7 +237,7 @@ fn what_one_takes_out_of_a_service_and_another_changes_is_a_conflict_until_the_n
     }
 }
 
-/// Of two who change image and digest at the same time one wins both, whoever changed more before.
+/// One of two concurrent edits wins both the image and the digest, whichever peer has made more changes before.
 #[test]
 fn no_image_has_the_digest_of_another() {
     let image = |name: &str, digest: Option<&str>| {
@@ -267,7 +267,7 @@ fn no_image_has_the_digest_of_another() {
 }
 
 #[test]
-fn a_service_that_was_removed_and_deployed_again_is_another() {
+fn a_recreated_service_does_not_receive_changes_to_the_removed_one() {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
     let mut two = Document::new(app());
@@ -281,9 +281,9 @@ fn a_service_that_was_removed_and_deployed_again_is_another() {
     assert_eq!(one.conflicts, [""; 0]);
 }
 
-/// Earlier versions write no map that says nothing, and take out those that they find.
+/// Earlier versions write no empty maps, and delete those that they find.
 #[test]
-fn a_service_that_an_earlier_version_wrote_is_the_same_and_merges_as_it_did() {
+fn a_service_written_by_an_earlier_version_decodes_and_merges() {
     let mut one = Document::new(app());
     let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
     let mut doc = one.take_open();
@@ -303,7 +303,7 @@ fn a_service_that_an_earlier_version_wrote_is_the_same_and_merges_as_it_did() {
         assert_eq!(*document.spec, spec(3));
         assert_eq!(document.edit(hand(3), &Edit::Spec(spec(3))), None);
     }
-    // A check that only says that there is one is more than nothing.
+    // An empty health check differs from no health check.
     let checked = with(|web| web.container.health = Some(HealthCheck::default()));
     let checked = one.edit(hand(1), &Edit::Spec(checked)).unwrap();
     let imaged = two.edit(hand(2), &Edit::Spec(with(|web| web.image = "web:2".into()))).unwrap();
