@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::lease::Need;
 use crate::ledger::record::{Draft, Stored};
-use crate::model::{TaskSpec, Vitals, Volume};
+use crate::model::{ClockReport, TaskSpec, Volume};
 use crate::wire::Message;
 
 /// One action for the driver to perform.
@@ -20,7 +20,7 @@ pub enum Effect {
     /// durable. Without one nothing waits, and records lost in a crash are fetched again.
     Store { ops: Vec<StoreOp>, token: Option<u64> },
     /// Sign a clock report, then report [`crate::Event::VitalsSigned`].
-    SignVitals { vitals: Vitals },
+    SignVitals { vitals: ClockReport },
     /// The complete set of peers to keep persistent links with. Any other link may be closed. The most likely addresses
     /// come first, and the address cache may know more.
     Links { peers: Vec<(PeerId, Vec<String>)> },
@@ -39,9 +39,9 @@ pub enum Effect {
     /// The claim is no longer in the ledger, so its logs can be deleted.
     Forget { claim: ClaimId },
     /// Respond to a request.
-    Reply { request: u64, reply: Result<Reply, Refusal> },
+    Reply { request: u64, reply: Result<Reply, RequestError> },
     /// Input was rejected. Count it and log it at a limited rate.
-    Report { peer: Option<PeerId>, what: Bad },
+    Report { peer: Option<PeerId>, what: BadInput },
     /// Notify watchers that the state of these apps has changed. If `machines` is true, anything may have changed.
     Changed { apps: Vec<AppId>, machines: bool },
     /// Log an event for users.
@@ -70,7 +70,7 @@ pub enum Reply {
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     #[error("{0} not found")]
     NotFound(String),
     #[error("{0}")]
@@ -83,7 +83,7 @@ pub enum Refusal {
 
 /// The reason why input from a peer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Bad {
+pub enum BadInput {
     /// The signature is not the owner's.
     Signature,
     /// A frame or record is inconsistent or exceeds a limit.
@@ -102,18 +102,18 @@ pub enum Bad {
     Usurped,
 }
 
-impl Bad {
+impl BadInput {
     /// The label of the metric that counts it.
     pub fn name(self) -> &'static str {
         match self {
-            Bad::Signature => "signature",
-            Bad::Malformed => "malformed",
-            Bad::Unadmitted => "unadmitted",
-            Bad::Unreadable => "unreadable",
-            Bad::Inapplicable => "inapplicable",
-            Bad::Overflow => "overflow",
-            Bad::OverBudget => "over_budget",
-            Bad::Usurped => "usurped",
+            BadInput::Signature => "signature",
+            BadInput::Malformed => "malformed",
+            BadInput::Unadmitted => "unadmitted",
+            BadInput::Unreadable => "unreadable",
+            BadInput::Inapplicable => "inapplicable",
+            BadInput::Overflow => "overflow",
+            BadInput::OverBudget => "over_budget",
+            BadInput::Usurped => "usurped",
         }
     }
 }
@@ -128,5 +128,7 @@ pub struct Note {
 }
 
 // Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{BadInput as Bad, RequestError as Refusal};
 #[doc(hidden)]
 pub use crate::ledger::store_op::{Local, StoreOp};

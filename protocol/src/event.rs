@@ -1,10 +1,10 @@
 //! Events: the inputs of a brain.
 
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
-use crate::lease::Word;
+use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::secret::{Seal, Secret};
-use crate::model::{AppSpec, Executor, Health, OrderWord, Range, Resources};
+use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::wire::Message;
 
 /// One input to [`crate::Brain::handle`].
@@ -29,7 +29,7 @@ pub enum Event {
     /// not report have no container.
     TasksFound,
     /// A report about a task's lease. These arrive from [`crate::Effect::Acquire`] until [`crate::Effect::Release`].
-    Lease { claim: ClaimId, word: Word },
+    Lease { claim: ClaimId, word: LeaseReport },
     /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
     /// A request from a client. The brain responds with [`crate::Effect::Reply`].
@@ -75,7 +75,7 @@ pub enum Request {
     /// Runs a batch or scheduled service once, now.
     Run { change: ChangeId, author: String, app: String, service: String },
     /// Gives a command to a rollout. If `service` is `None`, it applies to the app's only rollout.
-    Rollout { change: ChangeId, author: String, app: String, service: Option<String>, word: OrderWord },
+    Rollout { change: ChangeId, author: String, app: String, service: Option<String>, word: RolloutCommand },
     /// Overrides the mass-failure guard on this peer and on every reachable peer.
     Unfreeze,
     /// Removes a machine from the cluster. `force` allows this while it is alive. For a stolen key, `last` is the last

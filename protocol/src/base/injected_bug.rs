@@ -5,7 +5,7 @@
 
 /// A bug to inject, or a protocol version to imitate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Plant {
+pub enum InjectedBug {
     /// Not a bug: the peer imitates a later version, and sends unknown fields and kinds.
     LaterVersion,
     /// Not a bug: the peer advertises the oldest supported protocol version.
@@ -65,3 +65,7 @@ pub enum Plant {
     /// Write budgets are not enforced.
     IgnoreBudgets,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::InjectedBug as Plant;

@@ -1,22 +1,22 @@
 //! Routes peer messages and completed commits to the components that handle them.
 
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
-use crate::effect::{Bad, Effect};
+use crate::effect::{BadInput, Effect};
 use crate::ledger::record::Signature;
 use crate::wire::Message;
 
 impl Brain {
     pub(super) fn received(&mut self, from: PeerId, message: Message, verified: bool) {
         if !self.state.ledger().is_admitted(&from) {
-            return self.cx.report(Some(from), Bad::Unadmitted);
+            return self.cx.report(Some(from), BadInput::Unadmitted);
         }
         if self.state.index().departed.contains_key(&from) {
             return self.gossip.tell_of_departure(&mut self.cx, &self.state, from);
         }
-        if !verified && !self.cx.has(Plant::TrustUnverified) {
-            return self.cx.report(Some(from), Bad::Signature);
+        if !verified && !self.cx.has(InjectedBug::TrustUnverified) {
+            return self.cx.report(Some(from), BadInput::Signature);
         }
         match message {
             Message::Heartbeat { life, clock } => self.cluster.record_heartbeat(self.cx.now(), from, life, &clock),

@@ -7,7 +7,7 @@ use crate::base::table::Table;
 use crate::base::time::Now;
 use crate::brain::state::State;
 use crate::brain::{Brain, Config};
-use crate::ledger::index::Readings;
+use crate::ledger::index::LedgerIndex;
 use crate::ledger::{Document, Ledger};
 use crate::market::bidder::Bidder;
 use crate::membership::Membership;
@@ -68,7 +68,7 @@ impl Brain {
         self.state.ledger()
     }
 
-    pub(crate) fn index(&self) -> &Readings {
+    pub(crate) fn index(&self) -> &LedgerIndex {
         self.state.index()
     }
 

@@ -29,13 +29,13 @@ mod tests {
     use super::*;
     use crate::base::codec::{decode, encode};
     use crate::base::ids::PeerId;
-    use crate::ledger::index::Verdict;
+    use crate::ledger::index::SuspicionRecord;
 
     #[test]
     fn a_new_field_is_passed_over() {
-        let verdict = Verdict { subject: PeerId([7; 32]), life: 3 };
+        let verdict = SuspicionRecord { subject: PeerId([7; 32]), life: 3 };
         let later = with_a_new_field(encode(&verdict));
         assert_ne!(later, encode(&verdict));
-        assert_eq!(decode::<Verdict>(&later).unwrap(), verdict);
+        assert_eq!(decode::<SuspicionRecord>(&later).unwrap(), verdict);
     }
 }

@@ -1,6 +1,6 @@
 //! Simulator support: many brains in one process that share memory, and injected bugs.
 
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::{Brain, Config};
 use crate::effect::Effect;
@@ -25,7 +25,7 @@ impl Brain {
 
     /// Throws a switch of the simulator's, right after the brain was made.
     #[doc(hidden)]
-    pub fn plant(&mut self, plant: Plant) {
+    pub fn plant(&mut self, plant: InjectedBug) {
         self.cx.inject(plant);
     }
 

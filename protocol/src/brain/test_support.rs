@@ -7,7 +7,7 @@ use crate::base::ids::{AppId, ClusterId, PeerId};
 use crate::base::table::Table;
 use crate::base::time::Now;
 use crate::brain::{Brain, Config, FORGET_AFTER_MS, Restored};
-use crate::ledger::index::Readings;
+use crate::ledger::index::LedgerIndex;
 use crate::ledger::{Document, Ledger};
 use crate::membership::Membership;
 use crate::model::{Executor, Machine, Resources};
@@ -67,7 +67,7 @@ impl Brain {
         self.state.ledger_mut()
     }
 
-    pub(crate) fn index_mut(&mut self) -> &mut Readings {
+    pub(crate) fn index_mut(&mut self) -> &mut LedgerIndex {
         self.state.index_mut()
     }
 

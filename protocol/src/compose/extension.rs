@@ -5,7 +5,7 @@ use super::quantity::{self, shown};
 use super::tree::Node;
 use super::{container, keys, kinds, schedule, service};
 use crate::model::health::HealthCheck;
-use crate::model::placement::{ENTRIES_MAX, OnHeal, Other, PRIORITY_MAX, TIME_MS_MAX};
+use crate::model::placement::{ENTRIES_MAX, OnHeal, PRIORITY_MAX, ServiceRef, TIME_MS_MAX};
 use crate::model::resources::DISK_BYTES;
 use crate::model::{ServiceSpec, Singleton};
 
@@ -49,7 +49,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     }
     if let Some(entry) = level.remove("apart_from") {
         let path = join(path, "apart_from");
-        let read = |text: &str| match Other::read("self", text) {
+        let read = |text: &str| match ServiceRef::read("self", text) {
             Some(_) => Ok(text.to_string()),
             None => Err(format!("'{}' is neither SERVICE nor APP/SERVICE", shown(text))),
         };

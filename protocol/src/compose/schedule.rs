@@ -4,7 +4,7 @@ use super::extension::duration;
 use super::parse::{Reader, join};
 use super::tree::{Node, Value};
 use super::{container, keys, support};
-use crate::model::schedule::Instants;
+use crate::model::schedule::ParsedSchedule;
 use crate::model::{CatchUp, Overlap, Schedule};
 
 /// Reads a cron expression, or a mapping with one and the rules for it.
@@ -26,7 +26,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<Schedule> {
         Some(entry) => {
             let read = |text: &str| {
                 let alone = Schedule { cron: text.into(), ..Schedule::default() };
-                Instants::of(&alone).map(|_| text.to_string())
+                ParsedSchedule::of(&alone).map(|_| text.to_string())
             };
             schedule.cron = reader.value(&entry.value, &join(path, "cron"), read)?;
         }
@@ -39,7 +39,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<Schedule> {
         let cron = schedule.cron.clone();
         let read = |text: &str| {
             let zoned = Schedule { cron, time_zone: text.into(), ..Schedule::default() };
-            Instants::of(&zoned).map(|_| text.to_string()).map_err(|fault| match near_zone(text) {
+            ParsedSchedule::of(&zoned).map(|_| text.to_string()).map_err(|fault| match near_zone(text) {
                 Some(near) => format!("{fault}; did you mean {near}?"),
                 None => fault,
             })

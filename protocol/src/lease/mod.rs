@@ -8,9 +8,9 @@
 //! margin for clock drift. The component that runs the task receives each new expiry. It stops the task by then, even
 //! if the renewer has failed.
 
-mod keeper;
+mod renewer;
 
-pub use keeper::{Act, Keeper};
+pub use renewer::{LeaseAction, LeaseRenewer};
 
 use serde::{Deserialize, Serialize};
 
@@ -96,7 +96,7 @@ pub fn lease_of(claim: &ClaimId) -> i64 {
 
 /// A report about a lease to the component that runs the task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum LeaseReport {
     /// The task may start, with this fencing token.
     Granted { token: u64 },
     /// The task must wait. The text is a reason for users.
@@ -110,7 +110,7 @@ pub enum Word {
 /// A request to the lock group. All requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Ask {
+pub enum LockRequest {
     Grant {
         lease: i64,
         ttl_seconds: i64,
@@ -146,7 +146,7 @@ pub enum Ask {
 /// A response from the lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum LockResponse {
     /// The lease was granted or renewed for its full lifetime.
     Lives,
     /// The lease already exists. Its remaining time is unknown.
@@ -169,3 +169,9 @@ pub enum Answer {
         by: String,
     },
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    LeaseAction as Act, LeaseRenewer as Keeper, LeaseReport as Word, LockRequest as Ask, LockResponse as Answer,
+};

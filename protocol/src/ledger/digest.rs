@@ -13,15 +13,15 @@ const RANGES: usize = 256;
 const OWNERS: usize = 16;
 
 #[derive(Clone, Debug)]
-pub(super) struct Sums([u64; RANGES]);
+pub(super) struct RangeHashes([u64; RANGES]);
 
-impl Default for Sums {
+impl Default for RangeHashes {
     fn default() -> Self {
         Self([0; RANGES])
     }
 }
 
-impl Sums {
+impl RangeHashes {
     /// Updates the hash for an owner whose checksum changed. A checksum of 0 means that the owner has no records.
     pub fn moved(&mut self, ring: u64, before: u64, after: u64) {
         let mixed = |number: u64| if number == 0 { 0 } else { rendezvous(ring, number) };
@@ -67,12 +67,16 @@ mod tests {
         for of in [1, 2, 64, 256] {
             let mut next = 0u64;
             for range in 0..of {
-                let places = Sums::range(range, of).unwrap();
+                let places = RangeHashes::range(range, of).unwrap();
                 assert_eq!(*places.start(), next);
                 next = places.end().wrapping_add(1);
             }
             assert_eq!(next, 0, "the last range ends at the end of the ring");
         }
-        assert!(Sums::range(2, 2).is_none() && Sums::range(0, 3).is_none() && Sums::range(0, 0).is_none());
+        assert!(
+            RangeHashes::range(2, 2).is_none()
+                && RangeHashes::range(0, 3).is_none()
+                && RangeHashes::range(0, 0).is_none()
+        );
     }
 }

@@ -26,7 +26,7 @@ pub use self::edit::Edit;
 use self::edit::write;
 use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
-use crate::model::{AppSpec, Asked, Outcome, RolloutOrder, ServiceSpec};
+use crate::model::{AppSpec, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
 
 /// The value of a `change` record. Its key is the ID that the client chose for the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,9 +67,9 @@ pub type Outcomes = BTreeMap<String, BTreeMap<String, Outcome>>;
 /// from a backup reuses numbers. With a fixed actor ID, some peers would accept its changes and others would reject
 /// them forever.
 #[derive(Clone, Copy, Debug)]
-pub struct Hand([u8; 16]);
+pub struct EditorId([u8; 16]);
 
-impl Hand {
+impl EditorId {
     /// `start` must differ each time the peer starts.
     pub fn new(peer: &PeerId, start: u64) -> Self {
         let hash = blake3::Hasher::new().update(&peer.0).update(&start.to_le_bytes()).finalize();
@@ -89,9 +89,9 @@ pub struct Document {
     /// By service, the time up to which every scheduled run is settled, in ms since the Unix epoch.
     pub cursors: BTreeMap<String, u64>,
     /// The runs that users requested, by service.
-    pub runs: BTreeMap<String, BTreeMap<String, Asked>>,
+    pub runs: BTreeMap<String, BTreeMap<String, RequestedRun>>,
     /// The latest rollout command, by service.
-    pub orders: BTreeMap<String, RolloutOrder>,
+    pub orders: BTreeMap<String, RolloutRequest>,
     /// The [`ServiceSpec::revision`] of each service.
     pub revisions: Arc<BTreeMap<String, u64>>,
     /// Unresolved conflicts between concurrent edits, one sentence each. All peers choose the same winner, and these
@@ -172,10 +172,10 @@ impl Document {
     }
 
     /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
-    pub fn edit(&mut self, hand: Hand, edit: &Edit) -> Option<Vec<u8>> {
+    pub fn edit(&mut self, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
         let mut doc = self.take_open();
         let is_torn = self.is_unsound && self.heads(&doc).next().is_some_and(|last| read_at(&doc, &last).is_some());
-        doc.set_actor(ActorId::from(hand.0));
+        doc.set_actor(ActorId::from(editor.0));
         let before = doc.get_heads();
         let mut transaction =
             doc.transaction_log_patches(PatchLog::active()).expect("a new patch log is valid for any document");
@@ -188,14 +188,14 @@ impl Document {
             conflicts::mark(&mut transaction, edit, &self.spec)
         });
         // A rollout command does not carry over to the next rollout, even one to the same revision.
-        let begins_anew = |name: &&String| match edit {
+        let starts_rollout = |name: &&String| match edit {
             Edit::Spec(spec) | Edit::Again(spec) => {
                 spec.services.get(*name).map(ServiceSpec::revision) != self.revisions.get(*name).copied()
             }
             Edit::Restart { service } => service.as_ref().is_none_or(|only| only == *name),
             _ => false,
         };
-        for service in self.orders.keys().filter(begins_anew) {
+        for service in self.orders.keys().filter(starts_rollout) {
             result = result.and_then(|()| edit::forget_order(&mut transaction, service));
         }
         let options = CommitOptions::default().with_time(0);
@@ -250,7 +250,7 @@ impl Document {
                 self.open = None;
                 return Err(DocumentError::Inapplicable(error.to_string()));
             }
-            matters |= looked_at.is_some_and(|change| !conflicts::is_beside(&doc, &change));
+            matters |= looked_at.is_some_and(|change| !conflicts::is_steward_note(&doc, &change));
             self.changes.push(bytes);
             moved = true;
             next = self.waiting.iter().position(|(change, _)| is_ready(&doc, change));
@@ -422,7 +422,7 @@ impl Document {
 
     fn read_notes(&mut self, doc: &Automerge) {
         let (mut outcomes, mut cursors) = (Outcomes::new(), BTreeMap::new());
-        let (mut runs, mut orders) = (BTreeMap::<_, BTreeMap<String, Asked>>::new(), BTreeMap::new());
+        let (mut runs, mut orders) = (BTreeMap::<_, BTreeMap<String, RequestedRun>>::new(), BTreeMap::new());
         each(doc, "outcomes", |service, _, value| add_batch(&mut outcomes, &service, value.as_str()));
         // Every steward's cursor is valid, so take the maximum.
         each(doc, "cursors", |service, _, value| {
@@ -562,6 +562,10 @@ fn to_json<R: ReadDoc>(doc: &R, object: &ObjId, shape: ObjType) -> Json {
     let fields = doc.map_range(object, ..).filter(|field| field.value != ValueRef::Scalar(ScalarValueRef::Null));
     Json::Object(fields.map(|field| (field.key.to_string(), json_of(doc, &field.value, || field.id()))).collect())
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::EditorId as Hand;
 
 #[cfg(test)]
 mod tests;

@@ -14,23 +14,27 @@
 //! - [`clock_report`]: signed reports that are gossiped but not stored.
 
 pub mod budget;
+pub mod clock_report;
 mod digest;
 pub mod document;
-pub mod forgotten;
 pub mod index;
 mod memo;
 pub mod owner;
+pub mod purge;
 pub mod record;
 pub mod replica;
 pub mod store_op;
 pub mod sync;
-pub mod vitals;
 
 pub use budget::Budgets;
 pub use document::{ChangeValue, Document, Edit};
-pub use owner::{Owner, Teller};
+pub use owner::{Owner, Responder};
 pub use replica::Ledger;
 
 // Names of release 0.1.0.
 #[doc(hidden)]
+pub use self::Responder as Teller;
+#[doc(hidden)]
 pub use index::{self as readings, secrets, volumes};
+#[doc(hidden)]
+pub use purge as forgotten;

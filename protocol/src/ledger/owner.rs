@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::forgotten::Forgotten;
-use super::index::Reading;
+use super::index::DecodedValue;
+use super::purge::PurgeMarker;
 use super::record::{Frame, Kind, RecordKey, Stored};
-use super::replica::{ANSWER_BYTES_MAX, Taken};
+use super::replica::{ANSWER_BYTES_MAX, MergeResult};
 use crate::base::ids::{PeerId, rendezvous};
 use crate::ledger::store_op::StoreOp;
-use crate::ledger::sync::{Records, Stand};
+use crate::ledger::sync::{OwnerDigest, Records};
 
 /// This peer's copy of one owner's records.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,21 +26,21 @@ pub struct Owner {
     /// The approximate total size of the records.
     pub bytes: u64,
     pub(super) live: BTreeMap<RecordKey, Arc<Stored>>,
-    pub(super) by_seq: BTreeMap<Place, Arc<Stored>>,
+    pub(super) by_seq: BTreeMap<Position, Arc<Stored>>,
     /// A checksum over the sequence numbers of the records that have a value.
     held: u64,
     /// The multi-part listings in progress, by responder.
     listings: BTreeMap<PeerId, Listing>,
     /// The records that are stored here but were missing from this responder's listing.
-    doubted: Option<(PeerId, BTreeSet<Place>)>,
+    doubted: Option<(PeerId, BTreeSet<Position>)>,
 }
 
 /// The position of a record among its owner's: its sequence number and the start of its signature. An owner whose disk
 /// was restored from a backup may reuse a number before it notices, and both records are then valid.
-pub(super) type Place = (u64, u64);
+pub(super) type Position = (u64, u64);
 
 /// The position of a record.
-fn place(one: &Stored) -> Place {
+fn place(one: &Stored) -> Position {
     (one.record.seq, one.proof.signature.head())
 }
 
@@ -52,18 +52,18 @@ fn is_change(one: &Stored) -> bool {
 ///
 /// Only a [`PurgeMarker`] deletes a change. Purge markers, admissions and departures are permanent. A peer that omits
 /// one of these from a listing never had it, was misled, or is lying.
-fn may_die(one: &Stored) -> bool {
+fn is_deletable(one: &Stored) -> bool {
     !matches!(one.record.key.kind, Kind::CHANGE | Kind::FORGOTTEN | Kind::ADMISSION | Kind::DEPARTURE)
 }
 
-/// Whether `word` is a purge marker that covers the older record `change`.
-fn forgets(word: &Stored, change: &Stored) -> bool {
-    let is_older = change.record.seq < word.record.seq;
-    is_older && matches!(word.reading(), Reading::Forgotten(word) if word.covers(&change.record))
+/// Whether `marker` is a purge marker that covers the older record `change`.
+fn purges(marker: &Stored, change: &Stored) -> bool {
+    let is_older = change.record.seq < marker.record.seq;
+    is_older && matches!(marker.reading(), DecodedValue::Forgotten(marker) if marker.covers(&change.record))
 }
 
 /// The positions with a sequence number in `above + 1 ..= through`.
-pub(super) fn places(above: u64, through: u64) -> RangeInclusive<Place> {
+pub(super) fn places(above: u64, through: u64) -> RangeInclusive<Position> {
     (above.saturating_add(1), 0)..=(through, u64::MAX)
 }
 
@@ -71,7 +71,7 @@ pub(super) fn places(above: u64, through: u64) -> RangeInclusive<Place> {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Listing {
     through: u64,
-    places: BTreeSet<Place>,
+    places: BTreeSet<Position>,
 }
 
 /// The maximum number of listings in progress per owner. A listing never finishes if its responder disappears.
@@ -79,7 +79,7 @@ const LISTINGS_MAX: usize = 16;
 
 /// The peer that responded to a pull.
 #[derive(Clone, Copy, Debug)]
-pub struct Teller {
+pub struct Responder {
     pub peer: PeerId,
     /// Whether there is no other peer to ask.
     pub sole: bool,
@@ -131,7 +131,7 @@ impl Owner {
     }
 
     /// The records above `complete`.
-    fn beyond(&self) -> impl Iterator<Item = (&Place, &Arc<Stored>)> {
+    fn beyond(&self) -> impl Iterator<Item = (&Position, &Arc<Stored>)> {
         self.by_seq.range(places(self.complete, u64::MAX))
     }
 
@@ -141,8 +141,8 @@ impl Owner {
     }
 
     /// This owner's entry in a digest.
-    pub fn stand(&self) -> Stand {
-        Stand { complete: self.complete, loose: self.loose(), held: self.held }
+    pub fn stand(&self) -> OwnerDigest {
+        OwnerDigest { complete: self.complete, loose: self.loose(), held: self.held }
     }
 
     /// The digest entry as one checksum, which is 0 for an owner without records.
@@ -152,7 +152,7 @@ impl Owner {
 
     /// Raises the floor: missing records up to `seq` are deleted. This follows from a collected tombstone or from
     /// agreement between peers.
-    pub(super) fn bury(&mut self, seq: u64) {
+    pub(super) fn raise_floor(&mut self, seq: u64) {
         self.floor = self.floor.max(seq);
     }
 
@@ -194,15 +194,15 @@ impl Owner {
     }
 
     /// Whether the record is a change that the owner has purged.
-    pub(super) fn is_forgotten(&self, one: &Stored) -> bool {
+    pub(super) fn is_purged(&self, one: &Stored) -> bool {
         one.record.key.kind == Kind::CHANGE
-            && self.live.get(&Forgotten::key(one.record.seq)).is_some_and(|word| forgets(word, one))
+            && self.live.get(&PurgeMarker::key(one.record.seq)).is_some_and(|marker| purges(marker, one))
     }
 
     /// The owner's latest purge marker for the span that contains `seq`.
-    pub(super) fn forgotten(&self, seq: u64) -> Option<&Forgotten> {
-        match self.live.get(&Forgotten::key(seq))?.reading() {
-            Reading::Forgotten(word) => Some(word),
+    pub(super) fn forgotten(&self, seq: u64) -> Option<&PurgeMarker> {
+        match self.live.get(&PurgeMarker::key(seq))?.reading() {
+            DecodedValue::Forgotten(marker) => Some(marker),
             _ => None,
         }
     }
@@ -213,39 +213,39 @@ impl Owner {
     }
 
     /// The stored changes that this record purges.
-    fn forgotten_by(&self, word: &Stored) -> Vec<Place> {
-        let Some(span) = Forgotten::span(&word.record.key) else { return Vec::new() };
+    fn purged_by(&self, marker: &Stored) -> Vec<Position> {
+        let Some(span) = PurgeMarker::span(&marker.record.key) else { return Vec::new() };
         let held = self.by_seq.range((*span.start(), 0)..=(*span.end(), u64::MAX));
-        held.filter(|(_, one)| is_change(one) && forgets(word, one)).map(|(at, _)| *at).collect()
+        held.filter(|(_, one)| is_change(one) && purges(marker, one)).map(|(at, _)| *at).collect()
     }
 
     /// The number of bytes that storing this record would free.
     pub fn frees(&self, one: &Stored) -> u64 {
-        let forgotten = self.forgotten_by(one).into_iter().filter_map(|at| self.by_seq.get(&at));
+        let forgotten = self.purged_by(one).into_iter().filter_map(|at| self.by_seq.get(&at));
         self.bytes_of(&one.record.key) + forgotten.map(|one| one.record.size() as u64).sum::<u64>()
     }
 
     /// Removes and returns the changes that a newly stored record purges.
-    pub(super) fn heed(&mut self, word: &Stored) -> Vec<Arc<Stored>> {
-        self.forgotten_by(word).into_iter().filter_map(|at| self.remove(at)).collect()
+    pub(super) fn apply_purge(&mut self, marker: &Stored) -> Vec<Arc<Stored>> {
+        self.purged_by(marker).into_iter().filter_map(|at| self.remove(at)).collect()
     }
 
     /// Applies all newly received purge markers. The changes that they purge are not reported as new.
-    fn heed_news(&mut self, taken: &mut Taken) {
-        let gone: Vec<Arc<Stored>> = taken.news.iter().flat_map(|one| self.heed(one)).collect();
+    fn apply_new_purges(&mut self, taken: &mut MergeResult) {
+        let gone: Vec<Arc<Stored>> = taken.news.iter().flat_map(|one| self.apply_purge(one)).collect();
         if !gone.is_empty() {
-            taken.news.retain(|one| !self.is_forgotten(one));
+            taken.news.retain(|one| !self.is_purged(one));
             taken.dropped.extend(gone);
         }
     }
 
     /// Merges a single record. `complete` advances only if it is the next one.
-    pub(super) fn take_alone(&mut self, stored: &Arc<Stored>) -> Taken {
+    pub(super) fn take_alone(&mut self, stored: &Arc<Stored>) -> MergeResult {
         let seq = stored.record.seq;
-        let mut taken = Taken::default();
+        let mut taken = MergeResult::default();
         if seq > self.complete && self.put(stored.clone()) {
             taken.news.push(stored.clone());
-            self.heed_news(&mut taken);
+            self.apply_new_purges(&mut taken);
         }
         if seq == self.complete + 1 && self.bounded(seq) == seq {
             self.complete += 1;
@@ -264,7 +264,7 @@ impl Owner {
     }
 
     /// The position of the record with this key.
-    pub(super) fn at(&self, key: &RecordKey) -> Option<Place> {
+    pub(super) fn at(&self, key: &RecordKey) -> Option<Position> {
         self.live.get(key).map(|one| place(one))
     }
 
@@ -304,10 +304,10 @@ impl Owner {
     /// overrides the peers that reported the deletion, which may have lied or been misled.
     pub fn wants(&self, one: &Stored, by_owner: bool) -> bool {
         let seq = one.record.seq;
-        let is_known_dead = !by_owner && seq <= self.complete && seq <= self.floor && may_die(one);
+        let is_known_dead = !by_owner && seq <= self.complete && seq <= self.floor && is_deletable(one);
         seq == self.bounded(seq)
             && !is_known_dead
-            && !self.is_forgotten(one)
+            && !self.is_purged(one)
             && self.live.get(&one.record.key).is_none_or(|held| place(held) < place(one))
     }
 
@@ -319,7 +319,7 @@ impl Owner {
     /// Stores a record unless a later version of its key is stored. Returns whether it was new.
     pub(super) fn put(&mut self, stored: Arc<Stored>) -> bool {
         let seq = stored.record.seq;
-        if self.bounded(seq) < seq || self.is_forgotten(&stored) {
+        if self.bounded(seq) < seq || self.is_purged(&stored) {
             return false;
         }
         match self.live.get(&stored.record.key) {
@@ -339,7 +339,7 @@ impl Owner {
         true
     }
 
-    pub(super) fn remove(&mut self, at: Place) -> Option<Arc<Stored>> {
+    pub(super) fn remove(&mut self, at: Position) -> Option<Arc<Stored>> {
         let one = self.by_seq.remove(&at)?;
         self.live.remove(&one.record.key);
         self.bytes = self.bytes.saturating_sub(one.record.size() as u64);
@@ -348,19 +348,19 @@ impl Owner {
     }
 
     pub(super) fn drop_above(&mut self, last: u64) -> Vec<Arc<Stored>> {
-        let doomed: Vec<Place> = self.by_seq.range(places(last, u64::MAX)).map(|(at, _)| *at).collect();
+        let doomed: Vec<Position> = self.by_seq.range(places(last, u64::MAX)).map(|(at, _)| *at).collect();
         doomed.into_iter().filter_map(|at| self.remove(at)).collect()
     }
 
     /// Merges a pushed frame.
-    pub(super) fn take_frame(&mut self, frame: &Frame) -> Taken {
+    pub(super) fn take_frame(&mut self, frame: &Frame) -> MergeResult {
         let before = self.complete;
-        let mut taken = Taken::default();
+        let mut taken = MergeResult::default();
         let stored = frame.stored();
         let whole = stored.len() == frame.entries.len();
         let news = stored.iter().filter(|one| one.record.seq > before && self.put(Arc::clone(one)));
         taken.news = news.cloned().collect();
-        self.heed_news(&mut taken);
+        self.apply_new_purges(&mut taken);
         let last = self.bounded(frame.last());
         if frame.prev <= before && whole {
             self.complete = before.max(last);
@@ -375,20 +375,20 @@ impl Owner {
     /// Its records carry their own proofs, but nothing proves that it is complete. Completeness is trusted only up to
     /// the highest signed sequence number, and an omission shows up in the next exchange with a peer that has the
     /// record ([`OwnerDigest::held`]). Unlisted records are deleted only if the owner, or two other peers, omit them.
-    pub(super) fn take_records(&mut self, answer: &Records, teller: Teller) -> Taken {
-        let mut taken = Taken::default();
+    pub(super) fn take_records(&mut self, answer: &Records, responder: Responder) -> MergeResult {
+        let mut taken = MergeResult::default();
         let (owner, after) = (self.id, answer.after);
         for one in answer.records.iter().filter(|one| one.record.owner == owner && one.record.seq > after) {
-            if self.wants(one, teller.peer == owner) && self.put(Arc::clone(one)) {
+            if self.wants(one, responder.peer == owner) && self.put(Arc::clone(one)) {
                 taken.news.push(Arc::clone(one));
             }
         }
-        self.heed_news(&mut taken);
+        self.apply_new_purges(&mut taken);
         let is_list = answer.replaces_below > 0;
-        if is_list && !self.takes_list(answer, teller.peer) {
+        if is_list && !self.takes_list(answer, responder.peer) {
             return taken;
         }
-        let proven = if teller.blindly { u64::MAX } else { self.proven() };
+        let proven = if responder.blindly { u64::MAX } else { self.proven() };
         let through = self.bounded(answer.through).min(proven);
         if !is_list && answer.after > self.complete {
             taken.gap = through > self.complete;
@@ -396,7 +396,7 @@ impl Owner {
             self.complete = self.complete.max(through);
         } else if !answer.more {
             self.complete = self.complete.max(through);
-            taken.dropped.extend(self.end_list(self.bounded(answer.replaces_below).min(through), teller));
+            taken.dropped.extend(self.end_list(self.bounded(answer.replaces_below).min(through), responder));
             taken.doubt = self.doubted.is_some();
         }
         taken
@@ -418,20 +418,24 @@ impl Owner {
     }
 
     /// Finishes a listing. If it can be trusted, the records up to its floor that it omits are deleted.
-    fn end_list(&mut self, floor: u64, teller: Teller) -> Vec<Arc<Stored>> {
-        let listed = self.listings.remove(&teller.peer).map(|listing| listing.places).unwrap_or_default();
-        let held = self.by_seq.range(..=(floor, u64::MAX)).filter(|(_, one)| may_die(one));
-        let missing: BTreeSet<Place> = held.map(|(at, _)| *at).filter(|at| !listed.contains(at)).collect();
-        let is_believed = teller.peer == self.id || teller.sole;
-        let dead: Vec<Place> = match &self.doubted {
-            _ if is_believed => missing.iter().copied().collect(),
-            Some((other, doubted)) if *other != teller.peer => missing.intersection(doubted).copied().collect(),
+    fn end_list(&mut self, floor: u64, responder: Responder) -> Vec<Arc<Stored>> {
+        let listed = self.listings.remove(&responder.peer).map(|listing| listing.places).unwrap_or_default();
+        let held = self.by_seq.range(..=(floor, u64::MAX)).filter(|(_, one)| is_deletable(one));
+        let missing: BTreeSet<Position> = held.map(|(at, _)| *at).filter(|at| !listed.contains(at)).collect();
+        let is_trusted = responder.peer == self.id || responder.sole;
+        let dead: Vec<Position> = match &self.doubted {
+            _ if is_trusted => missing.iter().copied().collect(),
+            Some((other, doubted)) if *other != responder.peer => missing.intersection(doubted).copied().collect(),
             _ => Vec::new(),
         };
-        let agreed = if is_believed { Some(floor) } else { dead.last().map(|(seq, _)| *seq) };
-        self.bury(agreed.unwrap_or(0));
-        let left: BTreeSet<Place> = missing.into_iter().filter(|at| dead.binary_search(at).is_err()).collect();
-        self.doubted = (!left.is_empty()).then_some((teller.peer, left));
+        let agreed = if is_trusted { Some(floor) } else { dead.last().map(|(seq, _)| *seq) };
+        self.raise_floor(agreed.unwrap_or(0));
+        let left: BTreeSet<Position> = missing.into_iter().filter(|at| dead.binary_search(at).is_err()).collect();
+        self.doubted = (!left.is_empty()).then_some((responder.peer, left));
         dead.into_iter().filter_map(|at| self.remove(at)).collect()
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::Responder as Teller;

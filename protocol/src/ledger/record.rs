@@ -11,7 +11,7 @@ use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use serde::{Deserialize, Serialize};
 
 use super::document::Document;
-use super::index::{Posting, Reading};
+use super::index::{DecodedValue, Posting};
 use super::memo::Memo;
 use super::replica::Step;
 use crate::base::codec;
@@ -146,7 +146,7 @@ pub struct Stored {
     pub proof: Proof,
     /// The decoded value, once it has been decoded.
     #[serde(skip)]
-    reading: Memo<Reading>,
+    reading: Memo<DecodedValue>,
     /// The document that results from this change, shared between peers in one process.
     #[serde(skip)]
     pub(crate) edition: Memo<Edition>,
@@ -173,8 +173,8 @@ impl Stored {
     }
 
     /// The decoded value. It is decoded once and cached.
-    pub fn reading(&self) -> &Reading {
-        self.reading.get(|| Reading::of(&self.record))
+    pub fn reading(&self) -> &DecodedValue {
+        self.reading.get(|| DecodedValue::of(&self.record))
     }
 
     /// The hash that the owner must have signed for this record to be authentic.

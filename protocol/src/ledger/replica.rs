@@ -13,13 +13,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::digest::Sums;
-use super::owner::{Owner, Teller, places};
+use super::digest::RangeHashes;
+use super::owner::{Owner, Responder, places};
 use super::record::{Frame, RecordKey, Stored};
 use crate::base::chunks::Chunks;
 use crate::base::ids::{PeerId, PeerIx};
 use crate::ledger::store_op::StoreOp;
-use crate::ledger::sync::{Mark, Records, Stand};
+use crate::ledger::sync::{Mark, OwnerDigest, Records};
 
 /// The maximum size of the records in one part of a pull response, in bytes.
 pub const ANSWER_BYTES_MAX: usize = 128 << 10;
@@ -32,12 +32,12 @@ pub struct Ledger {
     owners: Chunks<Arc<Owner>>,
     index: Arc<BTreeMap<PeerId, PeerIx>>,
     rings: Arc<BTreeMap<u64, (PeerId, PeerIx)>>,
-    sums: Sums,
+    sums: RangeHashes,
 }
 
 /// The result of merging received records.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct MergeResult {
     /// The new records, in sequence order.
     pub news: Vec<Arc<Stored>>,
     /// The records that were removed without being replaced by a later version.
@@ -145,11 +145,11 @@ impl Ledger {
     /// delete.
     pub fn restore(&mut self, stored: Arc<Stored>) -> Vec<Arc<Stored>> {
         self.change(&stored.record.owner.clone(), |owner| {
-            if owner.is_forgotten(&stored) {
+            if owner.is_purged(&stored) {
                 return vec![stored];
             }
             owner.put(stored.clone());
-            owner.heed(&stored)
+            owner.apply_purge(&stored)
         })
     }
 
@@ -169,7 +169,7 @@ impl Ledger {
             self.change(&one.record.owner, |owner| {
                 owner.complete = owner.complete.max(one.record.seq);
                 owner.put(one.clone());
-                owner.heed(one)
+                owner.apply_purge(one)
             })
         };
         stored.iter().flat_map(take).collect()
@@ -211,13 +211,13 @@ impl Ledger {
 
     /// Merges a pushed frame from an admitted owner. Peers in one process that start from the same state compute and
     /// store the result once.
-    pub fn take_frame(&mut self, frame: &Frame) -> Taken {
+    pub fn take_frame(&mut self, frame: &Frame) -> MergeResult {
         let at = self.intern(frame.owner).at();
         if let Some(step) = frame.step.known().filter(|step| Arc::ptr_eq(&step.before, &self.owners[at])) {
             self.sums.moved(step.after.ring, step.before.sum(), step.after.sum());
             self.owners[at] = step.after.clone();
             let (news, dropped) = (step.news.clone(), step.dropped.clone());
-            return Taken { news, dropped, gap: step.gap, doubt: false };
+            return MergeResult { news, dropped, gap: step.gap, doubt: false };
         }
         let before = self.owners.is_shared(at).then(|| self.owners[at].clone());
         let taken = self.change(&frame.owner, |owner| owner.take_frame(frame));
@@ -229,12 +229,12 @@ impl Ledger {
     }
 
     /// Merges a pull response. `complete` advances only if the response leaves no gap.
-    pub fn take_records(&mut self, answer: &Records, teller: Teller) -> Taken {
-        self.change(&answer.owner, |owner| owner.take_records(answer, teller))
+    pub fn take_records(&mut self, answer: &Records, responder: Responder) -> MergeResult {
+        self.change(&answer.owner, |owner| owner.take_records(answer, responder))
     }
 
     /// Merges a single record.
-    pub fn take_alone(&mut self, stored: &Arc<Stored>) -> Taken {
+    pub fn take_alone(&mut self, stored: &Arc<Stored>) -> MergeResult {
         self.change(&stored.record.owner, |owner| owner.take_alone(stored))
     }
 
@@ -288,8 +288,9 @@ impl Ledger {
     }
 
     /// The digest entry of every owner in these ranges. `of` is the total number of ranges.
-    pub fn digest(&self, ranges: &[u16], of: u16) -> Vec<(PeerId, Stand)> {
-        let all = ranges.iter().filter_map(|range| Sums::range(*range, of)).flat_map(|range| self.rings.range(range));
+    pub fn digest(&self, ranges: &[u16], of: u16) -> Vec<(PeerId, OwnerDigest)> {
+        let all =
+            ranges.iter().filter_map(|range| RangeHashes::range(*range, of)).flat_map(|range| self.rings.range(range));
         let held = all.map(|(_, (_, ix))| &self.owners[ix.at()]).filter(|owner| owner.top() > 0);
         held.map(|owner| (owner.id, owner.stand())).collect()
     }
@@ -317,7 +318,7 @@ impl Ledger {
         };
         self.change(id, |owner| {
             owner.remove(at);
-            owner.bury(seq);
+            owner.raise_floor(seq);
             vec![StoreOp::Delete { owner: *id, key: key.clone() }, owner.numbers()]
         })
     }
@@ -327,6 +328,10 @@ impl Ledger {
         self.owner(id).map(Owner::numbers)
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::MergeResult as Taken;
 
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ pub struct Mark {
 
 /// A summary of the records that a peer has for one owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stand {
+pub struct OwnerDigest {
     /// The sequence number up to which the records are complete.
     pub complete: u64,
     /// A hash over the stored sequence numbers above `complete`, or 0 if there are none.

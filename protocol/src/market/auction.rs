@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
-use crate::ledger::index::Readings;
+use crate::ledger::index::LedgerIndex;
 use crate::model::{Resources, ServiceSpec};
 use crate::placement::mix::Mix;
-use crate::placement::score::{Ask, Room, place};
-use crate::placement::spread::Crowd;
+use crate::placement::score::{Demand, FreeResources, place};
+use crate::placement::spread::SpreadCounts;
 use crate::wire::market::{Award, Bid, DeclineReason, Slot, Solicit};
 
 /// How long a steward waits for bids, in ms.
@@ -33,7 +33,7 @@ pub const ASKED_MAX: usize = 64;
 /// The maximum number of machines asked for a gang.
 pub const GANG_ASKED_MAX: usize = 2_048;
 /// The number of eligible machines for which the fragmentation cost is computed.
-pub const WEIGHED: usize = 128;
+pub const SCORED_MAX: usize = 128;
 
 /// An auction that is not decided yet.
 #[derive(Clone, Debug)]
@@ -130,7 +130,7 @@ impl Auction {
 
     /// The minimum number of machines that must have capacity. Packing GPUs requires a choice.
     fn choices(&self) -> usize {
-        if Ask::of(&self.solicit.need).wants_gpus() { self.wanted.div_ceil(2) } else { 1 }
+        if Demand::of(&self.solicit.need).wants_gpus() { self.wanted.div_ceil(2) } else { 1 }
     }
 
     fn has_answered(&self, peer: &PeerId) -> bool {
@@ -186,18 +186,18 @@ impl Candidate {
 }
 
 /// Returns a function that estimates from the ledger the fragmentation cost of one more such task on a GPU machine.
-pub fn cost_by(readings: &Readings, need: &Resources, mix: &Mix) -> impl Fn(&PeerId) -> i64 {
-    let ask = Ask::of(need);
+pub fn cost_by(readings: &LedgerIndex, need: &Resources, mix: &Mix) -> impl Fn(&PeerId) -> i64 {
+    let ask = Demand::of(need);
     move |peer| {
         let machine = readings.machines.get(peer);
-        let room = machine.map(|machine| Room::of(&machine.capacity, readings.used(peer)));
+        let room = machine.map(|machine| FreeResources::of(&machine.capacity, readings.used(peer)));
         room.and_then(|room| place(&room, &ask, mix)).map_or(i64::MAX, |placement| placement.cost)
     }
 }
 
 /// The number of bids to seek for `count` copies of `need`.
 pub fn wanted(count: u32, need: &Resources) -> usize {
-    let least = if Ask::of(need).wants_gpus() { WANTED_GPUS } else { WANTED };
+    let least = if Demand::of(need).wants_gpus() { WANTED_GPUS } else { WANTED };
     (count as usize / 4).clamp(least, WANTED_MAX)
 }
 
@@ -230,12 +230,12 @@ pub fn choose(
     draw: impl FnMut() -> u64,
 ) -> Vec<PeerId> {
     let packs = candidates.iter().any(|candidate| candidate.gpus);
-    if packs { packing(candidates, wanted, cost, draw) } else { spreading(candidates, wanted, draw) }
+    if packs { sample_packed(candidates, wanted, cost, draw) } else { sample_spread(candidates, wanted, draw) }
 }
 
 /// Samples the best `4 × wanted` machines by spread, image and free capacity. A random selection of the rest follows,
 /// because the best may all decline for reasons that only they know.
-fn spreading(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl FnMut() -> u64) -> Vec<PeerId> {
+fn sample_spread(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl FnMut() -> u64) -> Vec<PeerId> {
     candidates.sort_by(|a, b| a.order().cmp(&b.order()));
     let fit = candidates.iter().filter(|candidate| candidate.fits > 0 && !candidate.stale).count();
     let best = fit.max(wanted).min(4 * wanted).min(candidates.len());
@@ -260,14 +260,14 @@ fn spreading(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl FnMut
 
 /// Ranks [`SCORED_MAX`] random machines and samples them with a bias towards the best: each pick's position is the
 /// square of a uniform draw.
-fn packing(
+fn sample_packed(
     mut candidates: Vec<Candidate>,
     wanted: usize,
     cost: impl Fn(&PeerId) -> i64,
     mut draw: impl FnMut() -> u64,
 ) -> Vec<PeerId> {
     let mut fit: Vec<Candidate> = candidates.extract_if(.., |c| c.fits > 0 && !c.stale).collect();
-    let weighed = WEIGHED.max(wanted);
+    let weighed = SCORED_MAX.max(wanted);
     for at in 0..fit.len().min(weighed) {
         let other = at + (draw() % (fit.len() - at) as u64) as usize;
         fit.swap(at, other);
@@ -293,12 +293,12 @@ fn packing(
 pub fn decide<'a>(
     slots: &[Slot],
     bids: &BTreeMap<PeerId, Bid>,
-    mut crowd: Crowd,
+    mut crowd: SpreadCounts,
     labels: impl Fn(&PeerId) -> Option<&'a BTreeMap<String, String>>,
 ) -> BTreeMap<PeerId, (BidId, Vec<Slot>)> {
     static NONE: BTreeMap<String, String> = BTreeMap::new();
     let labels = |peer: &PeerId| labels(peer).unwrap_or(&NONE);
-    let key = |crowd: &Crowd, peer: &PeerId, bid: &Bid| {
+    let key = |crowd: &SpreadCounts, peer: &PeerId, bid: &Bid| {
         (bid.cost, crowd.at(peer, labels(peer)), bid.start_estimate_ms, Reverse(bid.score), *peer)
     };
     let mut awards: BTreeMap<PeerId, (BidId, Vec<Slot>)> = BTreeMap::new();
@@ -345,6 +345,10 @@ pub fn free_share(capacity: &Resources, used: &Resources) -> u64 {
     capacity.0.iter().map(share).min().unwrap_or(0)
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::SCORED_MAX as WEIGHED;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -385,8 +389,8 @@ mod tests {
     fn slots_are_spread_before_scores_count_unless_they_are_packed() {
         let bids = BTreeMap::from([bid(1, 9, 100), bid(2, 9, 50), bid(3, 1, 900)]);
         let has = BTreeMap::from([(PeerId([1; 32]), 1)]);
-        let spread = Crowd::of(&Placement::default(), &has, |_| None);
-        for (crowd, expected) in [(spread, [2, 2, 1]), (Crowd::packed(), [4, 0, 1])] {
+        let spread = SpreadCounts::of(&Placement::default(), &has, |_| None);
+        for (crowd, expected) in [(spread, [2, 2, 1]), (SpreadCounts::packed(), [4, 0, 1])] {
             let awards = decide(&slots(5), &bids, crowd, |_| None);
             let given = [1, 2, 3].map(|n| awards.get(&PeerId([n; 32])).map_or(0, |(_, slots)| slots.len()));
             assert_eq!(given, expected);
@@ -395,7 +399,7 @@ mod tests {
 
     #[test]
     fn slots_that_exceed_all_bids_stay_unassigned() {
-        let crowd = Crowd::of(&Placement::default(), &BTreeMap::new(), |_| None);
+        let crowd = SpreadCounts::of(&Placement::default(), &BTreeMap::new(), |_| None);
         let awards = decide(&slots(5), &BTreeMap::from([bid(1, 2, 0)]), crowd, |_| None);
         assert_eq!(awards.values().map(|(_, slots)| slots.len()).sum::<usize>(), 2);
     }
@@ -406,14 +410,14 @@ mod tests {
         let labels: BTreeMap<PeerId, _> = (1..=4).map(|n| (PeerId([n; 32]), zone(n))).collect();
         let placement = Placement { spread: vec!["zone".into()], ..Placement::default() };
         let bids = (1..=4).map(|n| bid(n, 9, i64::from(10 - n))).collect();
-        let crowd = Crowd::of(&placement, &BTreeMap::new(), |peer| labels.get(peer));
+        let crowd = SpreadCounts::of(&placement, &BTreeMap::new(), |peer| labels.get(peer));
         let awards = decide(&slots(6), &bids, crowd, |peer| labels.get(peer));
         let given = |n: u8| awards.get(&PeerId([n; 32])).map_or(0, |(_, slots)| slots.len());
         assert_eq!([given(1), given(2), given(3), given(4)], [1, 1, 1, 3]);
 
         let mut bids = BTreeMap::from([bid(1, 1, 0), bid(2, 9, 100)]);
         bids.get_mut(&PeerId([2; 32])).unwrap().cost = Some(Cost { priority: 0, tasks: 1, ran_ms: 0 });
-        let crowd = Crowd::of(&Placement::default(), &BTreeMap::from([(PeerId([1; 32]), 5)]), |_| None);
+        let crowd = SpreadCounts::of(&Placement::default(), &BTreeMap::from([(PeerId([1; 32]), 5)]), |_| None);
         let awards = decide(&slots(1), &bids, crowd, |_| None);
         assert!(awards.contains_key(&PeerId([1; 32])));
     }

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-pub use self::claims::Mine;
-pub use self::ports::{Doors, PORTS};
+pub use self::claims::LocalClaim;
+pub use self::ports::{NetworkAllocation, PORTS};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::model::{Machine, Resources, Subnet};
@@ -87,7 +87,7 @@ pub struct Waiting {
 
 /// The response to a solicitation.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum BidResponse {
     Bid(Bid),
     Decline(Decline),
     /// No response yet, because the capacity is reserved and may become free.
@@ -111,7 +111,7 @@ pub struct Bidder {
     pub load_millis: u64,
     /// The time since the last contact with any other machine, in ms. 0 if it has contact or is the only machine.
     pub isolated_ms: u64,
-    pub claims: BTreeMap<ClaimId, Mine>,
+    pub claims: BTreeMap<ClaimId, LocalClaim>,
     by_bid: BTreeMap<BidId, Vec<(String, ClaimId)>>,
     /// The total resources of active claims, without accounting for preemption.
     used: Resources,
@@ -119,7 +119,7 @@ pub struct Bidder {
     shared: Resources,
     reserved: Resources,
     /// The claims that wait for their victims to end. `holds` lists those that wait for their gang.
-    heirs: BTreeSet<ClaimId>,
+    successors: BTreeSet<ClaimId>,
     holds: BTreeSet<ClaimId>,
     /// The active claims that have a maximum run time.
     timed: BTreeSet<ClaimId>,
@@ -175,13 +175,13 @@ impl Bidder {
         until_ms: u64,
         images: Images<'_>,
         bid: BidId,
-    ) -> Answer {
+    ) -> BidResponse {
         let again = self.reservations.iter().find(|(_, r)| r.steward == steward && r.auction == solicit.auction);
         if let Some((bid, reservation)) = again {
-            return Answer::Bid(bid_of(reservation, *bid, images));
+            return BidResponse::Bid(bid_of(reservation, *bid, images));
         }
-        let decline = |reason| Answer::Decline(Decline { auction: solicit.auction, reason });
-        let most = match self.suits(solicit, images) {
+        let decline = |reason| BidResponse::Decline(Decline { auction: solicit.auction, reason });
+        let most = match self.max_copies(solicit, images) {
             Ok(most) => most,
             Err(reason) => return decline(reason),
         };
@@ -193,7 +193,7 @@ impl Bidder {
                 _ => self.reserve(now, steward, solicit, count, &taken, images),
             };
             let is_kept = || self.capacity.copies(&used, &solicit.need, 1) > 0;
-            let over_others = || self.reserve_over_others(now, steward, solicit, most, &taken, images);
+            let over_others = || self.reserve_by_preemption(now, steward, solicit, most, &taken, images);
             let reservation = match reservation {
                 None if !is_kept() => over_others(),
                 Some(free) if solicit.presses && free.count < most => {
@@ -202,7 +202,7 @@ impl Bidder {
                 reservation => reservation,
             };
             if let Some(reservation) = reservation {
-                let answer = Answer::Bid(bid_of(&reservation, bid, images));
+                let answer = BidResponse::Bid(bid_of(&reservation, bid, images));
                 self.reservations.insert(bid, reservation);
                 self.recount_reserved();
                 return answer;
@@ -210,7 +210,7 @@ impl Bidder {
         }
         if self.capacity.copies(&used, &solicit.need, 1) > 0 && self.waiting.len() < WAITING_MAX {
             self.waiting.push_back(Waiting { steward, solicit: solicit.clone(), until_ms });
-            return Answer::Later;
+            return BidResponse::Later;
         }
         decline(DeclineReason::Full(self.capacity.lacks(&taken, &solicit.need).unwrap_or_default()))
     }
@@ -305,3 +305,7 @@ pub struct Images<'a> {
     pub present: bool,
     pub name: &'a str,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{BidResponse as Answer, LocalClaim as Mine, NetworkAllocation as Doors};

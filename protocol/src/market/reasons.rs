@@ -9,7 +9,7 @@ use crate::wire::market::DeclineReason;
 
 /// The reason why a steward does not ask a machine for a bid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PassedOver {
+pub enum FilterReason {
     /// The machine is down or has departed.
     Down,
     /// The machine is suspected of having failed.
@@ -22,7 +22,7 @@ pub enum PassedOver {
 
 /// The responses in an auction that left tasks unplaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answers {
+pub struct AuctionResponses {
     pub declines: BTreeMap<PeerId, DeclineReason>,
     /// The bidders and their number of copies. That capacity went to other tasks of the service, or was too little for
     /// a gang.
@@ -31,7 +31,7 @@ pub struct Answers {
     pub silent: BTreeSet<PeerId>,
 }
 
-impl Answers {
+impl AuctionResponses {
     /// Collects the responses of a finished auction. Their number is bounded by the number of machines asked.
     pub fn of(auction: &Auction) -> Self {
         let has_answered = |peer: &&PeerId| auction.bids.contains_key(peer) || auction.declines.contains_key(peer);
@@ -42,3 +42,7 @@ impl Answers {
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{AuctionResponses as Answers, FilterReason as PassedOver};

@@ -1,8 +1,8 @@
 //! The failure detector: decides when a silent peer becomes suspect, and allows for this peer's own slowness.
 
-use super::{Membership, Order, State};
+use super::{Action, Membership, State};
 use crate::base::time::Now;
-use crate::membership::peer::Accusation;
+use crate::membership::peer::Suspicion;
 
 /// The maximum multiplier for the heartbeat timeout.
 const MULTIPLIER_MAX: u64 = 8;
@@ -46,27 +46,27 @@ impl Membership {
     ///
     /// A call that is much later than requested means that heartbeats may still be unread in the sockets. All timeouts
     /// then restart, and suspects get their full time to refute.
-    pub(super) fn arrive(&mut self, now: Now) {
+    pub(super) fn detect_pause(&mut self, now: Now) {
         let gap = now.ms.saturating_sub(self.last_ms);
         self.last_ms = now.ms.max(self.last_ms);
         if self.health.recover(now.ms) {
-            self.accuse_ms = 0;
+            self.suspect_ms = 0;
         }
         if gap <= 2 * self.tuning.heartbeat_ms {
             return;
         }
         if gap > self.tuning.heartbeat_ms * self.tuning.misses {
-            self.orders.push(Order::Slept);
+            self.actions.push(Action::Slept);
         }
         self.woke_ms = now.ms;
-        self.accuse_ms = 0;
+        self.suspect_ms = 0;
         self.health.worsen(now.ms);
-        self.gate.slept(gap);
-        self.gate_stale = true;
+        self.guard.slept(gap);
+        self.guard_stale = true;
         self.touched.extend(self.alarms.iter().map(|alarm| alarm.1));
         for at in &self.touched {
-            if let Some(accused) = &mut self.peers[*at as usize].accused {
-                accused.seen_ms = now.ms;
+            if let Some(suspicion) = &mut self.peers[*at as usize].suspicion {
+                suspicion.seen_ms = now.ms;
             }
         }
     }
@@ -74,52 +74,54 @@ impl Membership {
     /// The time at which a watched peer becomes suspect if it stays silent. `None` if it is already suspected.
     pub(super) fn due(&self, at: u32, watched_since: u64) -> Option<u64> {
         let peer = &self.peers[at as usize];
-        if peer.state != State::Alive || peer.standing().is_some() {
+        if peer.state != State::Alive || peer.open_suspicion().is_some() {
             return None;
         }
         let multiplier = MULTIPLIER_MAX.min(self.health.multiplier * peer.doubt());
-        let patience = self.tuning.heartbeat_ms * self.tuning.misses * multiplier;
-        let silent_since = watched_since.max(peer.heard_ms).max(self.woke_ms);
-        Some(peer.excused_until().max(silent_since + patience))
+        let timeout = self.tuning.heartbeat_ms * self.tuning.misses * multiplier;
+        let silent_since = watched_since.max(peer.last_seen_ms).max(self.woke_ms);
+        Some(peer.restarting_until_ms().max(silent_since + timeout))
     }
 
     /// Suspects the watched peers that have been silent for too long.
-    pub(super) fn accuse(&mut self, now: Now) {
+    pub(super) fn suspect_silent(&mut self, now: Now) {
         debug_assert!(!self.watched.contains_key(&self.me));
-        if now.ms < self.accuse_ms {
+        if now.ms < self.suspect_ms {
             return;
         }
-        self.accuse_ms = 0;
+        self.suspect_ms = 0;
         let due = |(at, since): (&u32, &u64)| self.due(*at, *since).is_some_and(|ms| ms <= now.ms).then_some(*at);
         let silent: Vec<u32> = self.watched.iter().filter_map(due).collect();
         for at in silent {
             let peer = &mut self.peers[at as usize];
-            peer.accused = Some(Accusation { life: peer.life, seen_ms: now.ms });
+            peer.suspicion = Some(Suspicion { life: peer.life, seen_ms: now.ms });
             peer.mine = Some(peer.life);
-            self.orders.push(Order::Accuse { subject: peer.id, life: peer.life });
+            self.actions.push(Action::Accuse { subject: peer.id, life: peer.life });
             self.touched.insert(at);
         }
     }
 
     /// Recomputes the next suspicion deadline if it was invalidated. Heartbeats postpone the deadline, but they are
     /// frequent and change nothing else, so that is noticed only when it expires.
-    pub(super) fn reckon(&mut self) {
-        if self.accuse_ms == 0 {
+    pub(super) fn update_deadline(&mut self) {
+        if self.suspect_ms == 0 {
             let due = self.watched.iter().filter_map(|(at, since)| self.due(*at, *since));
-            self.accuse_ms = due.min().unwrap_or(u64::MAX);
+            self.suspect_ms = due.min().unwrap_or(u64::MAX);
         }
     }
 
     /// Repeats the suspicion of peers that are marked down but have been sending heartbeats for a while. They cannot
     /// refute a suspicion that they have not seen, and the original may have been lost with its author.
-    pub(super) fn remind(&mut self, now: Now) {
+    pub(super) fn repeat_suspicions(&mut self, now: Now) {
         for (at, since) in &self.linked {
             let peer = &mut self.peers[*at as usize];
-            let heard = now.ms <= peer.heard_ms + 2 * self.tuning.heartbeat_ms && now.ms >= since + REMIND_MS;
-            let Some(accused) = peer.standing().filter(|_| peer.state == State::Down && heard) else { continue };
-            if peer.mine < Some(accused.life) {
-                peer.mine = Some(accused.life);
-                self.orders.push(Order::Accuse { subject: peer.id, life: accused.life });
+            let heard = now.ms <= peer.last_seen_ms + 2 * self.tuning.heartbeat_ms && now.ms >= since + REMIND_MS;
+            let Some(suspicion) = peer.open_suspicion().filter(|_| peer.state == State::Down && heard) else {
+                continue;
+            };
+            if peer.mine < Some(suspicion.life) {
+                peer.mine = Some(suspicion.life);
+                self.actions.push(Action::Accuse { subject: peer.id, life: suspicion.life });
             }
         }
     }

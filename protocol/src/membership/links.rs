@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use super::{Membership, Order};
+use super::{Action, Membership};
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::time::Now;
 
@@ -26,25 +26,25 @@ pub(super) struct Probes {
     current: Vec<(u32, u64)>,
     /// The round-robin position in ID order. It starts at this peer's ID, so that each peer starts elsewhere.
     last: PeerId,
-    turn_ms: u64,
+    rotate_ms: u64,
 }
 
 impl Probes {
     pub fn new(me: PeerId, now_ms: u64) -> Self {
-        Self { current: Vec::new(), last: me, turn_ms: now_ms }
+        Self { current: Vec::new(), last: me, rotate_ms: now_ms }
     }
 }
 
 impl Membership {
     /// The time of the next probe rotation. `None` if no member is down.
     pub(super) fn probe_deadline(&self) -> Option<u64> {
-        (!self.down.is_empty() || !self.probes.current.is_empty()).then_some(self.probes.turn_ms)
+        (!self.down.is_empty() || !self.probes.current.is_empty()).then_some(self.probes.rotate_ms)
     }
 
     /// Emits the desired links if they have changed.
     pub(super) fn want_links(&mut self, now: Now) {
         if self.probe_deadline().is_some_and(|ms| ms <= now.ms) {
-            self.turn(now);
+            self.rotate_probes(now);
         }
         if !std::mem::take(&mut self.links_stale) {
             return;
@@ -54,13 +54,13 @@ impl Membership {
             self.watched.keys().copied().chain(probed).map(|at| self.peers[at as usize].id).collect();
         if !wanted.iter().eq(self.wanted.iter()) {
             self.wanted = wanted.into_iter().collect();
-            self.orders.push(Order::Links(self.wanted.clone()));
+            self.actions.push(Action::Links(self.wanted.clone()));
         }
     }
 
     /// Keeps the probes that connected for a while, and replaces the others with the next members.
-    fn turn(&mut self, now: Now) {
-        self.probes.turn_ms = now.ms + self.tuning.probe_ms;
+    fn rotate_probes(&mut self, now: Now) {
+        self.probes.rotate_ms = now.ms + self.tuning.probe_ms;
         let mut current = std::mem::take(&mut self.probes.current);
         let keep = |(at, since): &(u32, u64)| {
             self.linked.contains_key(at) && now.ms < since + KEEP_MS && self.peers[*at as usize].left_ms.is_none()

@@ -41,9 +41,9 @@
 //! - `mass_failure`: the mass-failure guard.
 
 mod detector;
-mod gate;
-mod judge;
+mod evaluate;
 mod links;
+mod mass_failure;
 mod observers;
 mod peer;
 #[cfg(test)]
@@ -56,11 +56,11 @@ use crate::base::chunks::Chunks;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use detector::Health;
-use gate::{Gate, Remembered};
-pub use gate::{Held, Pace};
 use links::Probes;
-use observers::Draw;
-use peer::{Accusation, Peer};
+pub use mass_failure::{Held, Pace};
+use mass_failure::{MassFailureGuard, SavedState};
+use observers::ObserverTable;
+use peer::{Peer, Suspicion};
 
 /// The parameters of the membership protocol. Durations are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ pub enum State {
 
 /// An action that the caller must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum Action {
     /// Send a heartbeat over the persistent link.
     Heartbeat { to: PeerId, life: u64 },
     /// Write a suspicion of this incarnation of the subject.
@@ -178,7 +178,7 @@ pub struct Membership {
     index: Arc<BTreeMap<PeerId, u32>>,
     /// Keyed by dense index. Entries are never removed.
     peers: Chunks<Peer>,
-    draw: Draw,
+    draw: ObserverTable,
     /// Members to re-evaluate at the next tick.
     touched: BTreeSet<u32>,
     /// Members to re-evaluate at a given time.
@@ -188,7 +188,7 @@ pub struct Membership {
     /// The links that are up, each with the time when it came up.
     linked: BTreeMap<u32, u64>,
     /// Peers that get a heartbeat immediately, on a new link or as a reply.
-    greet: BTreeSet<u32>,
+    heartbeat_now: BTreeSet<u32>,
     /// The last [`Action::Links`]. `links_stale` is set when it may need an update.
     wanted: Vec<PeerId>,
     links_stale: bool,
@@ -199,11 +199,11 @@ pub struct Membership {
     last_ms: u64,
     beat_ms: u64,
     /// The earliest time of the next suspicion. 0 means that it must be recomputed.
-    accuse_ms: u64,
+    suspect_ms: u64,
     /// The highest incarnation in any [`Action::Refute`] so far.
     refuted: u64,
-    gate: Gate,
-    gate_stale: bool,
+    guard: MassFailureGuard,
+    guard_stale: bool,
     held: Option<Held>,
     /// The members that are down, each with its highest suspected incarnation.
     down: BTreeMap<PeerId, u64>,
@@ -213,30 +213,30 @@ pub struct Membership {
     known: usize,
     live: usize,
     epoch: u64,
-    orders: Vec<Order>,
+    actions: Vec<Action>,
 }
 
 /// A suspicion is ignored if its incarnation is more than this above the last known one. No peer can have seen such an
 /// incarnation, and a suspicion of `u64::MAX` could never be refuted.
-const LIFE_LEAP_MAX: u64 = 1_000_000;
+const INCARNATION_JUMP_MAX: u64 = 1_000_000;
 
 impl Membership {
     /// Creates a view that contains only this peer. `remembered` is the payload of the last [`Action::Remember`], and
     /// is ignored if it cannot be decoded.
     pub fn new(me: PeerId, tuning: Tuning, remembered: Option<&[u8]>, now: Now) -> Self {
-        let remembered: Remembered =
+        let remembered: SavedState =
             remembered.and_then(|bytes| crate::base::codec::decode(bytes).ok()).unwrap_or_default();
         let mut new = Self {
             tuning,
             me: 0,
             index: Arc::default(),
             peers: Chunks::default(),
-            draw: Draw::new(tuning.observers),
+            draw: ObserverTable::new(tuning.observers),
             touched: BTreeSet::new(),
             alarms: BTreeSet::new(),
             watched: BTreeMap::new(),
             linked: BTreeMap::new(),
-            greet: BTreeSet::new(),
+            heartbeat_now: BTreeSet::new(),
             wanted: Vec::new(),
             links_stale: true,
             probes: Probes::new(me, now.ms),
@@ -244,10 +244,10 @@ impl Membership {
             woke_ms: now.ms,
             last_ms: now.ms,
             beat_ms: now.ms,
-            accuse_ms: 0,
+            suspect_ms: 0,
             refuted: 0,
-            gate: Gate::new(&tuning, remembered.reference, now.ms),
-            gate_stale: true,
+            guard: MassFailureGuard::new(&tuning, remembered.reference, now.ms),
+            guard_stale: true,
             held: None,
             down: BTreeMap::new(),
             down_before: remembered.down.into_iter().collect(),
@@ -255,7 +255,7 @@ impl Membership {
             known: 1,
             live: 1,
             epoch: 1,
-            orders: Vec::new(),
+            actions: Vec::new(),
         };
         let at = new.intern(me);
         (new.peers[at as usize].known, new.peers[at as usize].state) = (true, State::Alive);
@@ -267,22 +267,22 @@ impl Membership {
     pub fn beside(&self, me: PeerId, tuning: Tuning, remembered: Option<&[u8]>, now: Now) -> Self {
         let mut new = Self::new(me, tuning, remembered, now);
         let Some(at) = self.index.get(&me) else { return new };
-        debug_assert!(self.touched.is_empty() && self.orders.is_empty(), "the original has finished its tick");
+        debug_assert!(self.touched.is_empty() && self.actions.is_empty(), "the original has finished its tick");
         new.me = *at;
         (new.index, new.peers, new.draw) = (self.index.clone(), self.peers.clone(), self.draw.clone());
         (new.alarms, new.down) = (self.alarms.clone(), self.down.clone());
         (new.known, new.live) = (self.known, self.live);
         new.touched.insert(new.me);
         new.watch(now);
-        if let Some(accused) = new.peers[new.me as usize].accused.take() {
-            new.refute(accused.life);
+        if let Some(suspicion) = new.peers[new.me as usize].suspicion.take() {
+            new.refute(suspicion.life);
         }
         new
     }
 
     /// Reports a new or changed `machine` record, including this peer's own.
     pub fn upsert(&mut self, now: Now, member: Member) {
-        self.arrive(now);
+        self.detect_pause(now);
         let at = self.intern(member.id);
         let peer = &mut self.peers[at as usize];
         let first = !peer.known;
@@ -290,12 +290,12 @@ impl Membership {
             return;
         }
         peer.announced(now.ms, member.restarting_until, member.wall, self.tuning.restart_ms_max);
-        self.gate_stale |= peer.draining != member.draining;
+        self.guard_stale |= peer.draining != member.draining;
         peer.draining = member.draining;
         peer.recorded = peer.recorded.max(member.life);
         if first {
             peer.known = true;
-            self.gate_stale = true;
+            self.guard_stale = true;
             peer.life = member.life;
             peer.state = State::Alive;
             peer.since_ms = now.ms;
@@ -303,7 +303,7 @@ impl Membership {
             match self.down_before.remove(&member.id) {
                 // It was already down before this peer restarted, so it is not a new loss.
                 Some(life) if life >= member.life && at != self.me => {
-                    peer.accused = Some(Accusation { life, seen_ms: now.ms });
+                    peer.suspicion = Some(Suspicion { life, seen_ms: now.ms });
                     peer.state = State::Down;
                     self.down.insert(member.id, life);
                 }
@@ -313,7 +313,7 @@ impl Membership {
                 }
             }
             let state = peer.state;
-            self.orders.push(Order::Changed { peer: member.id, state });
+            self.actions.push(Action::Changed { peer: member.id, state });
         }
         let present = self.peers[at as usize].is_live();
         self.draw.set(at, member.rack.as_deref(), present);
@@ -323,7 +323,7 @@ impl Membership {
 
     /// Reports a departure, which permanently removes the peer.
     pub fn depart(&mut self, now: Now, peer: &PeerId) {
-        self.arrive(now);
+        self.detect_pause(now);
         let at = self.intern(*peer);
         self.peers[at as usize].left_ms.get_or_insert(now.ms);
         self.touched.insert(at);
@@ -331,31 +331,31 @@ impl Membership {
 
     /// Reports that the persistent link to a peer came up or went down.
     pub fn link(&mut self, now: Now, peer: &PeerId, up: bool) {
-        self.arrive(now);
+        self.detect_pause(now);
         let at = self.intern(*peer);
         if at == self.me {
         } else if up {
             self.linked.entry(at).or_insert(now.ms);
-            self.greet.insert(at);
+            self.heartbeat_now.insert(at);
         } else {
             self.linked.remove(&at);
-            self.greet.remove(&at);
+            self.heartbeat_now.remove(&at);
         }
     }
 
     /// Reports a heartbeat. It may carry a new incarnation before the record does.
     pub fn heard(&mut self, now: Now, from: &PeerId, life: u64) {
-        self.arrive(now);
+        self.detect_pause(now);
         let Some(&at) = self.index.get(from) else { return };
         if at != self.me && self.peers[at as usize].known {
             if self.peers[at as usize].heard(now.ms) {
-                self.accuse_ms = 0;
+                self.suspect_ms = 0;
             }
             // Reply at most once per interval, so that two peers that no longer want a link soon stop.
             let answer = &mut self.peers[at as usize].answered_ms;
             if !self.linked.contains_key(&at) && now.ms >= *answer + self.tuning.heartbeat_ms * 3 / 4 {
                 *answer = now.ms;
-                self.greet.insert(at);
+                self.heartbeat_now.insert(at);
             }
             self.raise(now, at, life);
         }
@@ -363,9 +363,9 @@ impl Membership {
 
     /// Reports a suspicion. This peer may be its observer or its subject.
     pub fn verdict(&mut self, now: Now, observer: &PeerId, subject: &PeerId, life: u64) {
-        self.arrive(now);
+        self.detect_pause(now);
         let at = self.intern(*subject);
-        if observer == subject || life > self.peers[at as usize].life.saturating_add(LIFE_LEAP_MAX) {
+        if observer == subject || life > self.peers[at as usize].life.saturating_add(INCARNATION_JUMP_MAX) {
             return;
         }
         if at == self.me {
@@ -374,8 +374,8 @@ impl Membership {
         }
         let by_me = self.peers[self.me as usize].id == *observer;
         let peer = &mut self.peers[at as usize];
-        if peer.accused.is_none_or(|accused| accused.life < life) {
-            peer.accused = Some(Accusation { life, seen_ms: now.ms });
+        if peer.suspicion.is_none_or(|suspicion| suspicion.life < life) {
+            peer.suspicion = Some(Suspicion { life, seen_ms: now.ms });
             self.touched.insert(at);
         }
         if by_me && peer.mine < Some(life) {
@@ -392,37 +392,39 @@ impl Membership {
                 && peer.known
                 && peer.left_ms.is_none()
                 && life >= peer.life
-                && peer.accused.is_none_or(|it| it.life < life)
+                && peer.suspicion.is_none_or(|it| it.life < life)
         })
     }
 
     /// Whether this incarnation refutes an open suspicion of the peer.
     pub fn is_relief(&self, peer: &PeerId, life: u64) -> bool {
-        self.index.get(peer).is_some_and(|at| self.peers[*at as usize].standing().is_some_and(|it| it.life < life))
+        self.index
+            .get(peer)
+            .is_some_and(|at| self.peers[*at as usize].open_suspicion().is_some_and(|it| it.life < life))
     }
 
     /// Returns the actions that are due. Call it after reporting any input, and at [`Membership::next_deadline`].
-    pub fn tick(&mut self, now: Now) -> Vec<Order> {
-        self.arrive(now);
-        self.accuse(now);
-        self.judge(now);
-        self.redraw(now);
+    pub fn tick(&mut self, now: Now) -> Vec<Action> {
+        self.detect_pause(now);
+        self.suspect_silent(now);
+        self.evaluate(now);
+        self.reassign_observers(now);
         self.review(now);
         self.want_links(now);
         self.beat(now);
         self.remember();
-        self.reckon();
-        std::mem::take(&mut self.orders)
+        self.update_deadline();
+        std::mem::take(&mut self.actions)
     }
 
     /// When [`Membership::tick`] is next due, in monotonic ms.
     pub fn next_deadline(&self) -> u64 {
-        if !self.touched.is_empty() || !self.orders.is_empty() || !self.greet.is_empty() {
+        if !self.touched.is_empty() || !self.actions.is_empty() || !self.heartbeat_now.is_empty() {
             return self.last_ms;
         }
-        let judge = self.alarms.first().map(|alarm| alarm.0);
-        let others = judge.into_iter().chain(self.gate.deadline()).chain(self.probe_deadline());
-        others.fold(self.beat_ms.min(self.accuse_ms), u64::min)
+        let evaluate = self.alarms.first().map(|alarm| alarm.0);
+        let others = evaluate.into_iter().chain(self.guard.deadline()).chain(self.probe_deadline());
+        others.fold(self.beat_ms.min(self.suspect_ms), u64::min)
     }
 
     /// The state of a peer.
@@ -438,7 +440,7 @@ impl Membership {
     /// The payload that [`Action::Remember`] would have now.
     pub fn remembered(&self) -> Vec<u8> {
         let down = self.down.iter().map(|(id, life)| (*id, *life)).collect();
-        crate::base::codec::encode(&Remembered { reference: self.gate.reference().cloned(), down })
+        crate::base::codec::encode(&SavedState { reference: self.guard.reference().cloned(), down })
     }
 
     /// The highest known incarnation of a peer, from its record or a heartbeat. 0 for an unknown peer.
@@ -502,25 +504,25 @@ impl Membership {
         // After a pause, unread heartbeats may show that the peer is back.
         let awake_ms = self.woke_ms + 2 * self.tuning.heartbeat_ms;
         let until_ms = row.since_ms.saturating_add(lost_after_ms).max(awake_ms);
-        if now.ms < until_ms { Loss::Waits { until_ms } } else { self.gate.loss(now.ms, row.ring) }
+        if now.ms < until_ms { Loss::Waits { until_ms } } else { self.guard.loss(now.ms, row.ring) }
     }
 
     /// The hold on replacements, if the mass-failure guard is active.
     pub fn held(&self, now: Now) -> Option<Held> {
-        self.gate.held(now.ms)
+        self.guard.held(now.ms)
     }
 
     /// The pacing of replacements after a mass failure. It applies once there is no hold.
     pub fn pace(&self, now: Now) -> Option<Pace> {
-        self.gate.pace(now.ms)
+        self.guard.pace(now.ms)
     }
 
     /// Overrides the mass-failure guard at a user's request. Members that are down count as lost, and the next failure
     /// starts a new loss.
     pub fn unfreeze(&mut self, now: Now) {
-        self.arrive(now);
-        self.gate.open(now.ms);
-        self.gate_stale = true;
+        self.detect_pause(now);
+        self.guard.open(now.ms);
+        self.guard_stale = true;
         self.remember_stale = true;
     }
 
@@ -538,7 +540,7 @@ impl Membership {
     }
 
     /// Reassigns observers after members have come or gone.
-    fn redraw(&mut self, now: Now) {
+    fn reassign_observers(&mut self, now: Now) {
         if self.draw.settle() {
             self.watch(now);
         }
@@ -549,27 +551,31 @@ impl Membership {
         let before = std::mem::take(&mut self.watched);
         let since = |at: u32| (at, before.get(&at).copied().unwrap_or(now.ms));
         self.watched = self.draw.observers(self.me).chain(self.draw.observed_by(self.me)).map(since).collect();
-        self.accuse_ms = 0;
+        self.suspect_ms = 0;
         self.links_stale = true;
     }
 
     /// Sends heartbeats: on every link once per interval, and immediately on a new link or in reply to a peer without a
     /// link.
     fn beat(&mut self, now: Now) {
-        let mut to = std::mem::take(&mut self.greet);
+        let mut to = std::mem::take(&mut self.heartbeat_now);
         if now.ms >= self.beat_ms {
             self.beat_ms = now.ms + self.tuning.heartbeat_ms;
             to.extend(self.linked.keys());
-            self.remind(now);
+            self.repeat_suspicions(now);
         }
         let life = self.peers[self.me as usize].life;
-        let order = |at: u32| Order::Heartbeat { to: self.peers[at as usize].id, life };
-        self.orders.extend(to.into_iter().map(order));
+        let order = |at: u32| Action::Heartbeat { to: self.peers[at as usize].id, life };
+        self.actions.extend(to.into_iter().map(order));
     }
 
     fn remember(&mut self) {
         if std::mem::take(&mut self.remember_stale) {
-            self.orders.push(Order::Remember(self.remembered()));
+            self.actions.push(Action::Remember(self.remembered()));
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::Action as Order;

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use crate::base::ids::rendezvous;
 
 /// Marks an empty position in a list.
-const NOBODY: u32 = u32::MAX;
+const EMPTY: u32 = u32::MAX;
 /// The rack of members that name none. Each counts as a rack of its own.
 const NO_RACK: u32 = 0;
 
 /// The observers of every member, by dense index. Clones share memory until they change.
 #[derive(Clone, Debug)]
-pub(super) struct Draw {
+pub(super) struct ObserverTable {
     count: usize,
     racks: BTreeMap<String, u32>,
     rows: Arc<Vec<Row>>,
@@ -41,7 +41,7 @@ struct Row {
     open: bool,
 }
 
-impl Draw {
+impl ObserverTable {
     pub fn new(count: usize) -> Self {
         Self {
             count,
@@ -63,7 +63,7 @@ impl Draw {
             floor: 0,
             open: true,
         });
-        Arc::make_mut(&mut self.lists).extend(std::iter::repeat_n(NOBODY, self.count));
+        Arc::make_mut(&mut self.lists).extend(std::iter::repeat_n(EMPTY, self.count));
     }
 
     pub fn set(&mut self, at: u32, rack: Option<&str>, present: bool) {
@@ -101,8 +101,8 @@ impl Draw {
             if !self.rows[of as usize].present {
                 continue;
             }
-            let newcomer = !self.rows[of as usize].drawn;
-            if newcomer || self.list(of).iter().any(|at| changed.contains(at)) {
+            let is_new = !self.rows[of as usize].drawn;
+            if is_new || self.list(of).iter().any(|at| changed.contains(at)) {
                 self.rebuild(of);
             } else {
                 for at in &came {
@@ -118,7 +118,7 @@ impl Draw {
 
     /// The observers of a member, highest weight first.
     pub fn observers(&self, of: u32) -> impl Iterator<Item = u32> {
-        self.list(of).iter().copied().filter(|at| *at != NOBODY)
+        self.list(of).iter().copied().filter(|at| *at != EMPTY)
     }
 
     /// The members that `by` observes.
@@ -142,7 +142,7 @@ impl Draw {
     }
 
     fn rebuild(&mut self, of: u32) {
-        Arc::make_mut(&mut self.lists)[of as usize * self.count..][..self.count].fill(NOBODY);
+        Arc::make_mut(&mut self.lists)[of as usize * self.count..][..self.count].fill(EMPTY);
         let row = self.row(of);
         (row.floor, row.open) = (0, true);
         for at in 0..self.rows.len() as u32 {
@@ -197,7 +197,7 @@ mod tests {
     use crate::base::ids::PeerId;
 
     /// The observers by definition, computed from scratch.
-    fn expected(draw: &Draw, of: u32) -> BTreeSet<u32> {
+    fn expected(draw: &ObserverTable, of: u32) -> BTreeSet<u32> {
         let mut all: Vec<u32> =
             (0..draw.rows.len() as u32).filter(|at| *at != of && draw.rows[*at as usize].present).collect();
         let rack = |at: u32| draw.rows[at as usize].rack;
@@ -217,19 +217,19 @@ mod tests {
     #[test]
     fn incremental_updates_match_a_full_computation() {
         for racks in [0u64, 1, 3, 5, 9] {
-            let mut draw = Draw::new(5);
-            let mut dice = racks;
-            let mut throw = |sides: u64| {
-                dice = rendezvous(dice, 99);
-                dice % sides
+            let mut draw = ObserverTable::new(5);
+            let mut rng = racks;
+            let mut random_below = |sides: u64| {
+                rng = rendezvous(rng, 99);
+                rng % sides
             };
             for at in 0..60u8 {
                 draw.push(PeerId([at; 32]).ring());
             }
             for step in 0..600 {
-                let at = throw(60) as u32;
-                let rack = (racks > 0 && throw(4) > 0).then(|| format!("r{}", throw(racks)));
-                draw.set(at, rack.as_deref(), throw(3) > 0);
+                let at = random_below(60) as u32;
+                let rack = (racks > 0 && random_below(4) > 0).then(|| format!("r{}", random_below(racks)));
+                draw.set(at, rack.as_deref(), random_below(3) > 0);
                 if step % 3 == 0 {
                     draw.settle();
                     for of in (0..60).filter(|of| draw.rows[*of as usize].present) {
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn observers_come_from_different_racks_and_work_is_spread() {
-        let mut draw = Draw::new(5);
+        let mut draw = ObserverTable::new(5);
         for at in 0..100u8 {
             draw.push(PeerId([at; 32]).ring());
             draw.set(u32::from(at), Some(&format!("r{}", at % 10)), true);

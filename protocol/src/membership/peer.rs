@@ -9,11 +9,11 @@ const DOUBT_MAX: u32 = 3;
 const DOUBT_MS: u64 = 60_000;
 /// An incarnation that is known only from heartbeats expires this long after the last one, in ms. Its record may have
 /// been lost with the machine's disk, and peers that never saw it have marked the machine down.
-const HEARSAY_MS: u64 = 10_000;
+const UNRECORDED_MS: u64 = 10_000;
 
 /// The suspicion of the highest incarnation that any peer has suspected.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Accusation {
+pub(super) struct Suspicion {
     pub life: u64,
     /// When this peer received it.
     pub seen_ms: u64,
@@ -43,11 +43,11 @@ pub(super) struct Peer {
     /// When it entered this state.
     pub since_ms: u64,
     pub left_ms: Option<u64>,
-    pub accused: Option<Accusation>,
+    pub suspicion: Option<Suspicion>,
     /// The incarnation that this peer itself suspects.
     pub mine: Option<u64>,
     /// The time of the last sign of life, which may be a refutation.
-    pub heard_ms: u64,
+    pub last_seen_ms: u64,
     /// When this peer last replied to one of its heartbeats without a persistent link.
     pub answered_ms: u64,
     restart: Option<Restart>,
@@ -68,9 +68,9 @@ impl Peer {
             state: State::Left,
             since_ms: 0,
             left_ms: None,
-            accused: None,
+            suspicion: None,
             mine: None,
-            heard_ms: 0,
+            last_seen_ms: 0,
             answered_ms: 0,
             restart: None,
             doubt: 0,
@@ -84,7 +84,7 @@ impl Peer {
 
     /// Records a heartbeat. Returns whether it restores trust in the link.
     pub fn heard(&mut self, now_ms: u64) -> bool {
-        self.heard_ms = now_ms;
+        self.last_seen_ms = now_ms;
         let over = self.doubt > 0 && now_ms >= self.doubted_ms + DOUBT_MS;
         if over {
             self.doubt = 0;
@@ -107,12 +107,12 @@ impl Peer {
     /// Whether a higher incarnation at this time shows that the suspicion was false, rather than that the peer has
     /// returned.
     pub fn refuted_soon(&self, now_ms: u64, refute_ms: u64) -> bool {
-        self.accused.is_some_and(|accused| now_ms < accused.seen_ms + 2 * refute_ms)
+        self.suspicion.is_some_and(|suspicion| now_ms < suspicion.seen_ms + 2 * refute_ms)
     }
 
     /// When an incarnation that no record confirms expires. An expired one is reverted.
-    pub fn hearsay(&mut self, now_ms: u64) -> Option<u64> {
-        let until_ms = self.heard_ms + HEARSAY_MS;
+    pub fn unrecorded_expiry(&mut self, now_ms: u64) -> Option<u64> {
+        let until_ms = self.last_seen_ms + UNRECORDED_MS;
         if self.life > self.recorded && now_ms < until_ms {
             return Some(until_ms);
         }
@@ -126,7 +126,7 @@ impl Peer {
         let Some(until_wall) = until_wall else {
             if self.restart.take().is_some() {
                 // The peer is back but has had no time to send a heartbeat.
-                self.heard_ms = now_ms;
+                self.last_seen_ms = now_ms;
             }
             return;
         };
@@ -137,33 +137,33 @@ impl Peer {
     }
 
     /// The time before which the peer is not suspected.
-    pub fn excused_until(&self) -> u64 {
+    pub fn restarting_until_ms(&self) -> u64 {
         self.restart.map_or(0, |restart| restart.ends_ms)
     }
 
     /// The open suspicion of the current incarnation, if any.
-    pub fn standing(&self) -> Option<Accusation> {
-        self.accused.filter(|accused| accused.life >= self.life)
+    pub fn open_suspicion(&self) -> Option<Suspicion> {
+        self.suspicion.filter(|suspicion| suspicion.life >= self.life)
     }
 
     /// The state that follows from the evidence, and when to re-evaluate it.
-    pub fn judged(&self, now_ms: u64, refute_ms: u64) -> (State, Option<u64>) {
+    pub fn evaluated(&self, now_ms: u64, refute_ms: u64) -> (State, Option<u64>) {
         if self.left_ms.is_some() {
             return (State::Left, None);
         }
-        let Some(accused) = self.standing() else { return (State::Alive, None) };
+        let Some(suspicion) = self.open_suspicion() else { return (State::Alive, None) };
         if self.state == State::Down {
             return (State::Down, None);
         }
-        if now_ms < self.excused_until() {
-            return (State::Alive, Some(self.excused_until()));
+        if now_ms < self.restarting_until_ms() {
+            return (State::Alive, Some(self.restarting_until_ms()));
         }
-        let down_ms = accused.seen_ms.max(self.excused_until()) + refute_ms;
+        let down_ms = suspicion.seen_ms.max(self.restarting_until_ms()) + refute_ms;
         if now_ms < down_ms { (State::Suspect, Some(down_ms)) } else { (State::Down, None) }
     }
 
     /// The state of this peer itself, which is never down.
-    pub fn judged_self(&self) -> (State, Option<u64>) {
+    pub fn evaluated_self(&self) -> (State, Option<u64>) {
         (if self.left_ms.is_some() { State::Left } else { State::Alive }, None)
     }
 }

@@ -356,10 +356,7 @@ impl ServiceSpec {
         let wrong = |field, message: &str| Some((field, message.to_string()));
         match &self.schedule {
             Some(_) if kept_up => {
-                return wrong(
-                    "schedule",
-                    "a scheduled service must run to completion: set restart: no or on-failure",
-                );
+                return wrong("schedule", "a scheduled service must run to completion: set restart: no or on-failure");
             }
             Some(_) if self.gang => return wrong("gang", "a scheduled service cannot be a gang"),
             Some(_) if self.mode == Mode::Global => {

@@ -275,7 +275,10 @@ impl Container {
         }
         match &self.seccomp {
             Seccomp::File(name) => {
-                return fault("security_opt", format!("the client did not send the contents of seccomp profile {name}"));
+                return fault(
+                    "security_opt",
+                    format!("the client did not send the contents of seccomp profile {name}"),
+                );
             }
             Seccomp::Profile { json, open } => match is_open(json) {
                 Ok(is_open) if is_open == *open => {}

@@ -12,7 +12,7 @@ pub const EVENTS_MAX: u64 = 100;
 
 /// The value of an `event` record. Its key is the app and the position in the owner's ring buffer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Happening {
+pub struct EventRecord {
     pub app: String,
     /// The sequence number among this owner's events for the app, from 1.
     pub number: u64,
@@ -24,4 +24,4 @@ pub struct Happening {
 }
 
 /// All known events, by app name, then by owner and position in the owner's ring buffer.
-pub(crate) type Happenings = BTreeMap<String, BTreeMap<(PeerId, u64), Arc<Happening>>>;
+pub(crate) type EventLogs = BTreeMap<String, BTreeMap<(PeerId, u64), Arc<EventRecord>>>;

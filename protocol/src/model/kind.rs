@@ -53,7 +53,7 @@ impl Batch {
 
 /// A run that a user requested. Its size is fixed at the time of the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Asked {
+pub struct RequestedRun {
     /// The time of the request, in ms since the Unix epoch.
     pub at: u64,
     /// The number of tasks.
@@ -115,6 +115,10 @@ pub fn cycle<'a>(depends_on: impl Fn(&str) -> Option<&'a Dependencies>, services
     }
     None
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::RequestedRun as Asked;
 
 #[cfg(test)]
 mod tests {

@@ -60,7 +60,7 @@ pub enum Executor {
 /// `used`, `load_millis` and `images` are sent empty, because earlier versions require the fields. Records already
 /// carry usage and image locations, and a machine accounts for its own load when it bids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vitals {
+pub struct ClockReport {
     /// The start time of the process, in ms since the Unix epoch. It is higher than that if the clock was set back.
     pub started: u64,
     /// Increases with each report of this process.
@@ -78,3 +78,7 @@ pub struct Vitals {
     #[serde(default)]
     pub images: Vec<String>,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::ClockReport as Vitals;

@@ -28,13 +28,20 @@ pub mod volume;
 pub use app::{AppSpec, OnLost, PortSpec, PullPolicy, Restart, ServiceSpec};
 pub use container::Container;
 pub use health::Health;
-pub use kind::{Asked, Batch, Condition, Dependencies, Mode};
-pub use machine::{Executor, Machine, Vitals};
+pub use kind::{Batch, Condition, Dependencies, Mode, RequestedRun};
+pub use machine::{ClockReport, Executor, Machine};
 pub use network::{NetworkMode, PortMode, Range, Subnet, TaskNetwork};
-pub use placement::{OnHeal, Other, Placement};
+pub use placement::{OnHeal, Placement, ServiceRef};
 pub use resources::Resources;
-pub use rollout::{FailureAction, OrderWord, Pace, RolloutOrder, RolloutPolicy, Sequence};
+pub use rollout::{FailureAction, Pace, RolloutCommand, RolloutPolicy, RolloutRequest, Sequence};
 pub use schedule::{CatchUp, Overlap, Schedule};
 pub use singleton::{Guard, Singleton};
 pub use task::{Claim, ClaimState, Outcome, PortBinding, TaskSpec};
 pub use volume::{Mounts, Volume};
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    ClockReport as Vitals, RequestedRun as Asked, RolloutCommand as OrderWord, RolloutRequest as RolloutOrder,
+    ServiceRef as Other,
+};

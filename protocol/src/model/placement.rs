@@ -49,19 +49,19 @@ impl Placement {
         if let Some(label) = self.spread.iter().find(|label| label.is_empty() || label.len() > LABEL_MAX) {
             return Some(("placement.spread", format!("'{label}' is not a valid label name")));
         }
-        let wrong = self.apart_from.iter().find(|other| Other::read("self", other).is_none())?;
+        let wrong = self.apart_from.iter().find(|other| ServiceRef::read("self", other).is_none())?;
         Some(("placement.apart_from", format!("'{wrong}' is neither SERVICE nor APP/SERVICE")))
     }
 }
 
 /// A reference to a service of any app in the same namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Other {
+pub struct ServiceRef {
     pub app: String,
     pub service: String,
 }
 
-impl Other {
+impl ServiceRef {
     /// Parses `SERVICE`, which is relative to `app`, or `APP/SERVICE`. Returns `None` for any other text.
     pub fn read(app: &str, text: &str) -> Option<Self> {
         let (app, service) = text.split_once('/').unwrap_or((app, text));
@@ -70,7 +70,7 @@ impl Other {
     }
 }
 
-impl std::fmt::Display for Other {
+impl std::fmt::Display for ServiceRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.app, self.service)
     }
@@ -87,13 +87,17 @@ pub enum OnHeal {
     KeepReplacement,
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::ServiceRef as Other;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_service_reference_defaults_to_the_same_app() {
-        let read = |text| Other::read("shop", text).map(|other| other.to_string());
+        let read = |text| ServiceRef::read("shop", text).map(|other| other.to_string());
         assert_eq!(read("db").as_deref(), Some("shop/db"));
         assert_eq!(read("bank/db").as_deref(), Some("bank/db"));
         for text in ["", "/", "a/b/c", "A", "shop/"] {

@@ -129,16 +129,16 @@ impl RolloutPolicy {
 
 /// A command for a rollout. It applies only to the revision that it names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RolloutOrder {
+pub struct RolloutRequest {
     /// The [`crate::model::ServiceSpec::revision`] that is being rolled out.
     pub revision: u64,
-    pub word: OrderWord,
+    pub word: RolloutCommand,
 }
 
 /// A command that controls a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OrderWord {
+pub enum RolloutCommand {
     /// Pause the rollout.
     Pause,
     /// Continue, ignoring the failures so far.
@@ -149,13 +149,13 @@ pub enum OrderWord {
     Back,
 }
 
-impl OrderWord {
+impl RolloutCommand {
     pub fn name(self) -> &'static str {
         match self {
-            OrderWord::Pause => "pause",
-            OrderWord::Resume => "resume",
-            OrderWord::Promote => "promote",
-            OrderWord::Back => "roll back",
+            RolloutCommand::Pause => "pause",
+            RolloutCommand::Resume => "resume",
+            RolloutCommand::Promote => "promote",
+            RolloutCommand::Back => "roll back",
         }
     }
 }
@@ -205,7 +205,7 @@ pub struct Progress {
     pub back: bool,
     /// The command that let the rollout continue past its canaries or failures. A later pause does not revoke it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub word: Option<OrderWord>,
+    pub word: Option<RolloutCommand>,
     /// The number of slots on the new revision, out of `total`. `failed` counts the slots where it failed during
     /// monitoring.
     pub updated: u32,
@@ -216,3 +216,7 @@ pub struct Progress {
     /// Increases with each step. If two stewards wrote progress, the higher value is the newer one.
     pub turn: u64,
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{RolloutCommand as OrderWord, RolloutRequest as RolloutOrder};

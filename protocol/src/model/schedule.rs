@@ -42,27 +42,27 @@ pub struct Schedule {
     pub since: u64,
     /// A cache, which is ignored by comparison and serialization.
     #[serde(skip)]
-    pub read: Read,
+    pub read: ScheduleCache,
 }
 
 /// Caches the parsed expression and time zone, which a steward needs in every reconciliation.
 #[derive(Debug, Default)]
-pub struct Read(OnceLock<Option<Instants>>);
+pub struct ScheduleCache(OnceLock<Option<ParsedSchedule>>);
 
 /// A clone starts empty, because the cloned schedule may be modified.
-impl Clone for Read {
+impl Clone for ScheduleCache {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-impl PartialEq for Read {
+impl PartialEq for ScheduleCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Read {}
+impl Eq for ScheduleCache {}
 
 /// The policy for a run that is due while an earlier run is still active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,8 +97,8 @@ impl Schedule {
     }
 
     /// The parsed schedule. `None` if it is invalid (see [`Self::fault`]).
-    pub fn instants(&self) -> Option<&Instants> {
-        self.read.0.get_or_init(|| Instants::of(self).ok()).as_ref()
+    pub fn instants(&self) -> Option<&ParsedSchedule> {
+        self.read.0.get_or_init(|| ParsedSchedule::of(self).ok()).as_ref()
     }
 
     /// Returns an error message if the schedule is invalid.
@@ -106,7 +106,7 @@ impl Schedule {
         if self.starting_deadline_ms.is_some_and(|ms| ms == 0 || ms > TIME_MS_MAX) {
             return Some("the starting deadline must be between 1 ms and 30 days".into());
         }
-        match Instants::of(self) {
+        match ParsedSchedule::of(self) {
             Err(fault) => Some(fault),
             // An expression that is not due within a thousand years, such as 30 February, is a typo.
             Ok(instants) => instants.after(0).is_none().then(|| format!("'{}' never matches a date", self.cron)),
@@ -141,12 +141,12 @@ fn wrong_field(parser: &CronParser, text: &str) -> Option<String> {
 
 /// A parsed schedule, which computes scheduled times.
 #[derive(Debug)]
-pub struct Instants {
+pub struct ParsedSchedule {
     cron: Cron,
     zone: TimeZone,
 }
 
-impl Instants {
+impl ParsedSchedule {
     /// Parses the expression and looks up the time zone.
     ///
     /// # Errors
@@ -226,6 +226,10 @@ pub fn instant_of(slot: &str) -> Option<u64> {
     u64::try_from(at.as_millisecond()).ok()
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{ParsedSchedule as Instants, ScheduleCache as Read};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -248,7 +252,7 @@ mod tests {
             ("@daily", "America/New_York", "2026-07-01T00:00:00Z", "2026-07-01T04:00:00Z"),
             ("0 0 29 2 *", "", "2026-01-01T00:00:00Z", "2028-02-29T00:00:00Z"),
         ] {
-            let instants = Instants::of(&schedule(cron, zone)).unwrap();
+            let instants = ParsedSchedule::of(&schedule(cron, zone)).unwrap();
             assert_eq!(instants.after(ms(after)), Some(ms(first)), "{cron} {zone}");
             assert_eq!(instants.through(ms(first)), Some(ms(first)), "{cron} {zone}");
         }
@@ -257,7 +261,7 @@ mod tests {
     #[test]
     fn a_daily_job_runs_once_on_daylight_saving_days() {
         // In Berlin 02:30 does not exist on 29 March 2026 and comes twice on 25 October.
-        let instants = Instants::of(&schedule("30 2 * * *", "Europe/Berlin")).unwrap();
+        let instants = ParsedSchedule::of(&schedule("30 2 * * *", "Europe/Berlin")).unwrap();
         for day in ["2026-03-28T12:00:00Z", "2026-10-24T12:00:00Z"] {
             let until = ms(day) + 24 * 3_600_000;
             let mut at = ms(day);

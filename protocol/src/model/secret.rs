@@ -71,7 +71,7 @@ pub struct Sealed(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
 /// The key maintenance that a peer must perform for the cluster. The fields are independent of each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Duty {
+pub struct KeyMaintenance {
     /// Create a new key, encrypt it for these peers, and re-encrypt all secrets with it. This is needed when a departed
     /// peer knows the current key, or when the first secret is set.
     pub new_key: Option<Vec<PeerId>>,
@@ -81,10 +81,10 @@ pub struct Duty {
     pub stale: Vec<Secret>,
 }
 
-impl Duty {
+impl KeyMaintenance {
     /// Whether there is nothing to do.
     pub fn is_none(&self) -> bool {
-        *self == Duty::default()
+        *self == KeyMaintenance::default()
     }
 }
 
@@ -99,11 +99,11 @@ const DOCKER_HUB_TOO: [&str; 3] = ["index.docker.io", "registry-1.docker.io", "r
 
 /// The name of the secret that holds the credentials for a registry (`HOST[:PORT]`).
 pub fn login_name(registry: &str) -> String {
-    format!("{LOGIN}{}", registry_asked(registry))
+    format!("{LOGIN}{}", canonical_registry(registry))
 }
 
 /// The canonical name of a registry, which is the one used in image references.
-pub fn registry_asked(registry: &str) -> &str {
+pub fn canonical_registry(registry: &str) -> &str {
     if DOCKER_HUB_TOO.contains(&registry) { DOCKER_HUB } else { registry }
 }
 
@@ -145,6 +145,10 @@ pub fn registry_fault(registry: &str) -> Option<String> {
     (!is_one)
         .then(|| format!("invalid registry '{}': use HOST or HOST:PORT", registry.chars().take(99).collect::<String>()))
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{KeyMaintenance as Duty, canonical_registry as registry_asked};
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::score::Ask;
+use super::score::Demand;
 use crate::model::Resources;
 
 /// The maximum number of task classes in a mix. The most frequent are kept.
@@ -16,13 +16,13 @@ pub const COUNTED_MAX: usize = 1_024;
 /// The weight of one task, on the scale of [`PRIOR`].
 const TASK: u64 = 20;
 /// The prior, as (whole GPUs, thousandths of one more GPU, weight). A weight of [`TASK`] equals one task.
-const GUESS: [(u64, u64, u64); 7] =
+const PRIOR: [(u64, u64, u64); 7] =
     [(0, 250, 30), (0, 500, 30), (0, 750, 20), (1, 0, 80), (2, 0, 20), (4, 0, 10), (8, 0, 10)];
 
 /// The number of tasks in each class, updated as claims start and end.
 #[derive(Clone, Debug, Default)]
 pub struct Needs {
-    classes: BTreeMap<Ask, u64>,
+    classes: BTreeMap<Demand, u64>,
     /// The number of tasks added or removed since the mix was last computed.
     changes: u64,
     tasks: u64,
@@ -31,12 +31,12 @@ pub struct Needs {
 impl Needs {
     /// Adds `count` tasks with this request, whether or not it is bound to specific GPUs.
     pub fn add(&mut self, need: &Resources, count: u64) {
-        let ask = Ask::of(need);
-        if count == 0 || !ask.wants_gpus() {
+        let demand = Demand::of(need);
+        if count == 0 || !demand.wants_gpus() {
             return;
         }
-        if self.classes.len() < COUNTED_MAX || self.classes.contains_key(&ask) {
-            *self.classes.entry(ask).or_default() += count;
+        if self.classes.len() < COUNTED_MAX || self.classes.contains_key(&demand) {
+            *self.classes.entry(demand).or_default() += count;
             self.tasks += count;
             self.changes += count;
         }
@@ -44,15 +44,15 @@ impl Needs {
 
     /// Removes `count` tasks with this request.
     pub fn sub(&mut self, need: &Resources, count: u64) {
-        let ask = Ask::of(need);
-        if !ask.wants_gpus() {
+        let demand = Demand::of(need);
+        if !demand.wants_gpus() {
             return;
         }
-        let Some(held) = self.classes.get_mut(&ask) else { return };
+        let Some(held) = self.classes.get_mut(&demand) else { return };
         let gone = count.min(*held);
         *held -= gone;
         if *held == 0 {
-            self.classes.remove(&ask);
+            self.classes.remove(&demand);
         }
         self.tasks -= gone;
         self.changes += gone;
@@ -83,9 +83,9 @@ impl Cluster {
     pub fn add(&mut self, capacity: &Resources) {
         let gpus = capacity.gpus(&Resources::default()).count() as u64;
         if gpus > 0 {
-            let ask = Ask::of(capacity);
-            self.cpu_millis = self.cpu_millis.saturating_add(ask.cpu_millis);
-            self.memory_bytes = self.memory_bytes.saturating_add(ask.memory_bytes);
+            let demand = Demand::of(capacity);
+            self.cpu_millis = self.cpu_millis.saturating_add(demand.cpu_millis);
+            self.memory_bytes = self.memory_bytes.saturating_add(demand.memory_bytes);
             self.gpus += gpus;
         }
     }
@@ -94,7 +94,7 @@ impl Cluster {
 /// Typical task sizes and their weights.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mix {
-    pub(super) classes: Vec<(Ask, u64)>,
+    pub(super) classes: Vec<(Demand, u64)>,
     /// The sum of the weights.
     pub(super) weight: u64,
     /// The cluster's CPU per GPU. `memory_bytes` is its memory per GPU.
@@ -103,15 +103,15 @@ pub struct Mix {
 }
 
 impl Mix {
-    fn new(counted: &BTreeMap<Ask, u64>, cluster: &Cluster) -> Self {
+    fn new(counted: &BTreeMap<Demand, u64>, cluster: &Cluster) -> Self {
         let (cpu_millis, memory_bytes) =
             (cluster.cpu_millis / cluster.gpus.max(1), cluster.memory_bytes / cluster.gpus.max(1));
-        let guess = GUESS.iter().map(|(whole, share, weight)| {
+        let prior = PRIOR.iter().map(|(whole, share, weight)| {
             let cpu = (cpu_millis / 2).saturating_mul(whole * 1000 + share) / 1000;
-            (Ask { cpu_millis: cpu, memory_bytes: 0, whole: *whole, share: *share }, *weight)
+            (Demand { cpu_millis: cpu, memory_bytes: 0, whole: *whole, share: *share }, *weight)
         });
-        let counted = counted.iter().map(|(ask, count)| (ask.clone(), count.saturating_mul(TASK)));
-        let mut classes: Vec<(Ask, u64)> = counted.chain(guess).collect();
+        let counted = counted.iter().map(|(demand, count)| (demand.clone(), count.saturating_mul(TASK)));
+        let mut classes: Vec<(Demand, u64)> = counted.chain(prior).collect();
         classes.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
         classes.truncate(CLASSES_MAX);
         let weight = classes.iter().map(|(_, weight)| weight).sum();

@@ -20,7 +20,7 @@ pub struct Cost {
 }
 
 /// Whether work of this priority may preempt the claim.
-pub fn is_prey(claim: &Claim, priority: i32) -> bool {
+pub fn is_preemptible(claim: &Claim, priority: i32) -> bool {
     i64::from(claim.priority) + i64::from(PREEMPTS_BY) <= i64::from(priority)
 }
 
@@ -32,14 +32,14 @@ pub fn victims<'a>(
     capacity: &Resources,
     taken: &Resources,
     need: &Resources,
-    prey: impl Iterator<Item = &'a Claim>,
+    preemptible: impl Iterator<Item = &'a Claim>,
 ) -> Option<Vec<&'a Claim>> {
-    let mut prey: Vec<&Claim> = prey.collect();
-    prey.sort_by_key(|claim| (claim.priority, std::cmp::Reverse(claim.accepted_at), claim.id));
+    let mut preemptible: Vec<&Claim> = preemptible.collect();
+    preemptible.sort_by_key(|claim| (claim.priority, std::cmp::Reverse(claim.accepted_at), claim.id));
     let mut left = taken.clone();
     let mut chosen = Vec::new();
     let fits = |left: &Resources| capacity.copies(left, need, 1) > 0;
-    for claim in prey {
+    for claim in preemptible {
         if fits(&left) {
             break;
         }
@@ -79,6 +79,10 @@ pub fn names(claims: &[&Claim]) -> Vec<ClaimId> {
     claims.iter().map(|claim| claim.id).collect()
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::is_preemptible as is_prey;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,8 +119,8 @@ mod tests {
 
     #[test]
     fn preemption_needs_a_priority_difference_of_ten() {
-        assert!(is_prey(&claim(1, 0, 1), 10) && !is_prey(&claim(1, 0, 1), 9));
-        assert!(!is_prey(&claim(1, i32::MAX, 1), i32::MAX));
+        assert!(is_preemptible(&claim(1, 0, 1), 10) && !is_preemptible(&claim(1, 0, 1), 9));
+        assert!(!is_preemptible(&claim(1, i32::MAX, 1), i32::MAX));
     }
 
     #[test]

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::mix::Mix;
-use super::score::{Ask, Room, place};
+use super::score::{Demand, FreeResources, place};
 use crate::base::ids::{ClaimId, PeerId, TaskId};
 use crate::model::Resources;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES};
@@ -21,13 +21,13 @@ pub const MOVES_MAX: usize = 100;
 /// restart.
 pub const COST: i64 = 100;
 /// The penalty for each other task of the same service on a machine, in the same unit.
-const DOUBLED: i64 = 150;
+const COLOCATION_PENALTY: i64 = 150;
 /// The number of fullest machines considered as sources, and of emptiest machines considered as destinations.
-const LOOKED_AT: usize = 12;
+const CANDIDATES: usize = 12;
 
 /// The capacity and usage of one machine.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct MachineLoad {
     pub capacity: Resources,
     pub used: Resources,
     /// The number of tasks on the machine, by app and service.
@@ -66,7 +66,7 @@ pub struct Evenness {
     pub stranded: u64,
 }
 
-impl Place {
+impl MachineLoad {
     /// The free share of the scarcest of CPU, memory and disk, in thousandths. Countable resources such as licences are
     /// meant to be used up, so they are left out.
     fn free(&self) -> u64 {
@@ -87,10 +87,10 @@ impl Place {
 }
 
 /// Measures how evenly the machines are loaded.
-pub fn evenness(places: &BTreeMap<PeerId, Place>, mix: &Mix) -> Evenness {
-    let taken = |place: &Place| 1000 - place.free().min(1000);
+pub fn evenness(places: &BTreeMap<PeerId, MachineLoad>, mix: &Mix) -> Evenness {
+    let taken = |place: &MachineLoad| 1000 - place.free().min(1000);
     let gpus = places.values().filter(|place| place.capacity.has_gpus());
-    let stranded: u64 = gpus.map(|place| Room::of(&place.capacity, &place.used).fragments(mix)).sum();
+    let stranded: u64 = gpus.map(|place| FreeResources::of(&place.capacity, &place.used).fragments(mix)).sum();
     Evenness {
         fullest: places.values().map(taken).max().unwrap_or(0),
         emptiest: places.values().map(taken).min().unwrap_or(0),
@@ -101,18 +101,18 @@ pub fn evenness(places: &BTreeMap<PeerId, Place>, mix: &Mix) -> Evenness {
 /// Returns the worthwhile moves in execution order, and applies them to `places`. `may` decides whether a machine is
 /// eligible for a task.
 pub fn plan(
-    places: &mut BTreeMap<PeerId, Place>,
+    places: &mut BTreeMap<PeerId, MachineLoad>,
     mut tasks: Vec<Movable>,
     mix: &Mix,
-    may: impl Fn(&Movable, &PeerId, &Place) -> bool,
+    may: impl Fn(&Movable, &PeerId, &MachineLoad) -> bool,
 ) -> Vec<Move> {
     let mut moves = Vec::new();
     tasks.sort_by(|one, two| one.task.cmp(&two.task));
     while moves.len() < MOVES_MAX {
         let mut by_load: Vec<(u64, PeerId)> = places.iter().map(|(peer, place)| (place.free(), *peer)).collect();
         by_load.sort_unstable();
-        let fullest: Vec<PeerId> = by_load.iter().take(LOOKED_AT).map(|(_, peer)| *peer).collect();
-        let emptiest: Vec<PeerId> = by_load.iter().rev().take(LOOKED_AT).map(|(_, peer)| *peer).collect();
+        let fullest: Vec<PeerId> = by_load.iter().take(CANDIDATES).map(|(_, peer)| *peer).collect();
+        let emptiest: Vec<PeerId> = by_load.iter().rev().take(CANDIDATES).map(|(_, peer)| *peer).collect();
         let mut best: Option<(i64, usize, PeerId)> = None;
         let mut alike = BTreeSet::new();
         for (at, task) in tasks.iter().enumerate().filter(|(_, task)| fullest.contains(&task.owner)) {
@@ -150,39 +150,39 @@ pub fn plan(
 }
 
 /// The task's price on its current machine, computed as if it were being placed there now.
-fn price_here(place: &Place, task: &Movable, mix: &Mix) -> Option<i64> {
+fn price_here(place: &MachineLoad, task: &Movable, mix: &Mix) -> Option<i64> {
     let mut used = place.used.clone();
     used.sub(&task.takes);
-    let without = Place { capacity: place.capacity.clone(), used, services: BTreeMap::new() };
+    let without = MachineLoad { capacity: place.capacity.clone(), used, services: BTreeMap::new() };
     price(&without, task, place.tasks_of(task).saturating_sub(1), mix)
 }
 
 /// The task's price on a machine that runs `others` tasks of its service. `None` if it does not fit.
-fn price(place: &Place, task: &Movable, others: u32, mix: &Mix) -> Option<i64> {
+fn price(place: &MachineLoad, task: &Movable, others: u32, mix: &Mix) -> Option<i64> {
     if place.capacity.copies(&place.used, &task.need, 1) == 0 {
         return None;
     }
-    let doubled = DOUBLED * i64::from(others);
+    let doubled = COLOCATION_PENALTY * i64::from(others);
     if place.capacity.has_gpus() {
         // The score is in millionths of a GPU.
-        let cost = self::place(&Room::of(&place.capacity, &place.used), &Ask::of(&task.need), mix)?.cost;
+        let cost = self::place(&FreeResources::of(&place.capacity, &place.used), &Demand::of(&task.need), mix)?.cost;
         return Some(cost / 1000 + doubled);
     }
     let free = task.need.0.iter().filter_map(|(name, more)| place.share(name, *more)).min();
     Some(1000 - free.unwrap_or(1000).min(1000) as i64 + doubled)
 }
 
-fn leave(place: &mut Place, task: &Movable) {
+fn leave(place: &mut MachineLoad, task: &Movable) {
     place.used.sub(&task.takes);
     if let Some(count) = place.services.get_mut(&service_of(task)) {
         *count = count.saturating_sub(1);
     }
 }
 
-fn arrive(place: &mut Place, task: &Movable, mix: &Mix) {
-    let ask = Ask::of(&task.need);
-    if ask.wants_gpus() {
-        let placement = self::place(&Room::of(&place.capacity, &place.used), &ask, mix);
+fn arrive(place: &mut MachineLoad, task: &Movable, mix: &Mix) {
+    let demand = Demand::of(&task.need);
+    if demand.wants_gpus() {
+        let placement = self::place(&FreeResources::of(&place.capacity, &place.used), &demand, mix);
         let names: Vec<String> = place.capacity.gpus(&place.used).map(|(name, _)| name.to_string()).collect();
         for (gpu, taken) in placement.into_iter().flat_map(|placement| placement.gpus) {
             let held = place.used.get(&names[gpu]);
@@ -199,6 +199,10 @@ fn service_of(task: &Movable) -> (String, String) {
     (task.task.app.name.clone(), task.task.service.clone())
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::MachineLoad as Place;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,13 +212,13 @@ mod tests {
         PeerId([n; 32])
     }
 
-    fn cluster(capacity: &Resources, count: u8) -> BTreeMap<PeerId, Place> {
-        let place = Place { capacity: capacity.clone(), used: Resources::default(), services: BTreeMap::new() };
+    fn cluster(capacity: &Resources, count: u8) -> BTreeMap<PeerId, MachineLoad> {
+        let place = MachineLoad { capacity: capacity.clone(), used: Resources::default(), services: BTreeMap::new() };
         (1..=count).map(|n| (peer(n), place.clone())).collect()
     }
 
     /// Places a task on a machine and returns it with the resources that it was allocated.
-    fn put(places: &mut BTreeMap<PeerId, Place>, at: u8, service: &str, slot: u8, need: Resources) -> Movable {
+    fn put(places: &mut BTreeMap<PeerId, MachineLoad>, at: u8, service: &str, slot: u8, need: Resources) -> Movable {
         let app = AppId { namespace: "default".into(), name: "shop".into(), generation: 1 };
         let task = TaskId { app, service: service.into(), slot: slot.to_string() };
         let place = places.get_mut(&peer(at)).unwrap();

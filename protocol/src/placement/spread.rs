@@ -7,7 +7,7 @@ use crate::model::Placement;
 
 /// The task counts of one service, by machine and by the values of its spread labels.
 #[derive(Clone, Debug, Default)]
-pub struct Crowd {
+pub struct SpreadCounts {
     spread: Vec<String>,
     /// Counts for each prefix of the spread labels' values.
     places: BTreeMap<Vec<String>, u32>,
@@ -16,21 +16,21 @@ pub struct Crowd {
     packs: bool,
 }
 
-impl Crowd {
+impl SpreadCounts {
     /// Builds the counts from the number of tasks on each machine.
     pub fn of<'a>(
         placement: &Placement,
         has: &BTreeMap<PeerId, u32>,
         labels: impl Fn(&PeerId) -> Option<&'a BTreeMap<String, String>>,
     ) -> Self {
-        let mut crowd = Self { spread: placement.spread.clone(), ..Self::default() };
+        let mut counts = Self { spread: placement.spread.clone(), ..Self::default() };
         for (peer, count) in has {
-            crowd.machines.insert(*peer, *count);
+            counts.machines.insert(*peer, *count);
             if let Some(labels) = labels(peer) {
-                crowd.count(labels, *count);
+                counts.count(labels, *count);
             }
         }
-        crowd
+        counts
     }
 
     /// Counts for tasks that are not spread. Adding a task has no effect.
@@ -55,10 +55,10 @@ impl Crowd {
     /// The sort key of a machine, where lower is better. It lists the tasks that share the machine's first label value,
     /// then its first two, and so on, and finally the tasks on the machine itself.
     pub fn at(&self, peer: &PeerId, labels: &BTreeMap<String, String>) -> Vec<u32> {
-        let mut crowd: Vec<u32> =
+        let mut counts: Vec<u32> =
             self.keys(labels).map(|place| self.places.get(&place).copied().unwrap_or(0)).collect();
-        crowd.push(self.machines.get(peer).copied().unwrap_or(0));
-        crowd
+        counts.push(self.machines.get(peer).copied().unwrap_or(0));
+        counts
     }
 
     fn count(&mut self, labels: &BTreeMap<String, String>, count: u32) {
@@ -74,3 +74,7 @@ impl Crowd {
         (1..=values.len()).map(move |depth| values[..depth].to_vec())
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::SpreadCounts as Crowd;

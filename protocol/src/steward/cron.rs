@@ -29,24 +29,24 @@ const SETTLED_MS: u64 = 30 * 60_000;
 /// A clock that has not jumped for this long is trusted, in ms. Claims are kept for longer than this.
 const STEADY_MS: u64 = 10 * 60_000;
 /// A clock that moves forward or back by more than this has jumped, in ms.
-const LEAP_MS: u64 = 5_000;
+const JUMP_MS: u64 = 5_000;
 
 /// Tracks how long the wall clock has run without a jump. A cursor that was written from a briefly wrong clock would be
 /// permanent.
 #[derive(Debug, Default)]
-pub struct Steady {
+pub struct ClockStability {
     /// The offset from the monotonic clock at the last check, in ms.
     ahead_ms: u64,
     /// The time of the last jump, in monotonic ms.
     since_ms: Option<u64>,
 }
 
-impl Steady {
+impl ClockStability {
     /// Samples the clock and returns whether it can be trusted.
     pub fn look(&mut self, now: Now) -> bool {
         let ahead_ms = now.wall.saturating_sub(now.ms);
-        let has_leapt = std::mem::replace(&mut self.ahead_ms, ahead_ms).abs_diff(ahead_ms) > LEAP_MS;
-        let since_ms = self.since_ms.filter(|_| !has_leapt).unwrap_or(now.ms);
+        let has_jumped = std::mem::replace(&mut self.ahead_ms, ahead_ms).abs_diff(ahead_ms) > JUMP_MS;
+        let since_ms = self.since_ms.filter(|_| !has_jumped).unwrap_or(now.ms);
         self.since_ms = Some(since_ms);
         now.ms >= since_ms.saturating_add(STEADY_MS)
     }
@@ -152,7 +152,7 @@ pub fn due(
     }
     due.next = due.next.or_else(|| instants.after(wall));
     let through = if fresh.len() < DUE_MAX { wall } else { from };
-    sift(wall, schedule, &earlier, &begun, fresh, &mut due);
+    apply_policies(wall, schedule, &earlier, &begun, fresh, &mut due);
     let first_open = due.run.iter().chain(&due.replaced).chain(&due.waits).min().map(|first| first - 1);
     due.settled = first_open.unwrap_or(through).min(through).max(cursor);
     // Write the cursor only if it passes a scheduled time.
@@ -164,7 +164,7 @@ pub fn due(
 }
 
 /// Applies the overlap and deadline policies, oldest scheduled time first.
-fn sift(
+fn apply_policies(
     wall: u64,
     schedule: &Schedule,
     earlier: &BTreeMap<u64, Run>,
@@ -269,13 +269,17 @@ pub fn run_id(app: &crate::base::ids::AppId, service: &str, run: &str) -> String
     crate::base::ids::hex(&blake3::hash(name.as_bytes()).as_bytes()[..16])
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::ClockStability as Steady;
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
     use crate::base::ids::{AppId, ClaimId, TaskId};
-    use crate::model::schedule::Instants;
+    use crate::model::schedule::ParsedSchedule;
     use crate::model::{Claim, ClaimState, Restart};
 
     const DAY_MS: u64 = 86_400_000;
@@ -369,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_clock_is_trusted_ten_minutes_after_a_jump() {
-        let mut steady = Steady::default();
+        let mut steady = ClockStability::default();
         let (start, hour) = (1_700_000_000_000, 3_600_000);
         // Each row has the time in seconds, the clock's offset, and whether it is trusted.
         for (second, ahead, is_steady) in [
@@ -510,7 +514,7 @@ mod tests {
     fn judge(cron: &str, days: u64) -> usize {
         let (runs, splits, writes) = year(cron, days);
         let (_, schedule) = spec(cron, CatchUp::All, Overlap::Allow);
-        let instants = Instants::of(&schedule).unwrap();
+        let instants = ParsedSchedule::of(&schedule).unwrap();
         let (mut at, mut count, mut twice) = (1_767_225_600_000, 0, 0);
         let last = *runs.keys().next_back().unwrap();
         while let Some(next) = instants.after(at).filter(|next| *next <= last) {

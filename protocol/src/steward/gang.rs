@@ -17,7 +17,7 @@ use super::reconcile::Plan;
 
 /// Adapts a plan for individual tasks to a gang. `finished` returns whether a slot's work is done, and `loss` the
 /// status of a claim's machine.
-pub(super) fn gather(
+pub(super) fn plan_gang(
     spec: &ServiceSpec,
     claims: &Slots,
     given: &BTreeSet<String>,
@@ -106,7 +106,7 @@ mod tests {
             let missing = ["1", "2"].map(|slot| Slot { slot: slot.into(), attempt: 3, of: 0 }).into();
             let mut plan = Plan { missing, ..Plan::default() };
             let loss = |entry: &ClaimEntry| if entry.owner == first { of_first } else { Loss::No };
-            gather(&spec, &claims, &BTreeSet::new(), |_| false, loss, &mut Vec::new(), &mut plan);
+            plan_gang(&spec, &claims, &BTreeSet::new(), |_| false, loss, &mut Vec::new(), &mut plan);
             assert_eq!((plan.together, plan.missing.len()), (together, 2), "{of_first:?}");
         }
     }

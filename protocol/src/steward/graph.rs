@@ -13,7 +13,7 @@ use crate::model::{ClaimState, Condition, Outcome, ServiceSpec};
 use super::array;
 
 /// The state of a service that another service depends on.
-pub struct Other<'a> {
+pub struct Dependency<'a> {
     pub name: &'a str,
     pub spec: &'a ServiceSpec,
     pub revision: u64,
@@ -38,7 +38,7 @@ pub fn has_begun(revision: u64, claims: &Slots, outcomes: &BTreeMap<String, Outc
 }
 
 /// Describes what the dependent service is waiting for. `None` if the condition is met.
-pub fn unmet(condition: Condition, other: &Other<'_>) -> Option<String> {
+pub fn unmet(condition: Condition, other: &Dependency<'_>) -> Option<String> {
     let missing = other.slots.iter().filter(|slot| !holds(condition, other, slot)).count();
     let (name, of) = (other.name, other.slots.len());
     if missing == 0 {
@@ -55,7 +55,7 @@ pub fn unmet(condition: Condition, other: &Other<'_>) -> Option<String> {
     })
 }
 
-fn holds(condition: Condition, other: &Other<'_>, slot: &str) -> bool {
+fn holds(condition: Condition, other: &Dependency<'_>, slot: &str) -> bool {
     let entries = other.claims.get(slot).map_or(&[][..], Vec::as_slice);
     let (outcome, earlier) = match other.outcomes.and_then(|all| all.get(slot)) {
         Some(outcome) if outcome.revision == other.revision => (Some(outcome), 0),
@@ -85,7 +85,7 @@ fn holds(condition: Condition, other: &Other<'_>, slot: &str) -> bool {
 }
 
 /// The slot and exit code of a task that has failed permanently.
-fn failure(condition: Condition, other: &Other<'_>, slot: &str) -> Option<(String, i32)> {
+fn failure(condition: Condition, other: &Dependency<'_>, slot: &str) -> Option<(String, i32)> {
     if condition != Condition::ServiceCompletedSuccessfully {
         return None;
     }
@@ -98,6 +98,10 @@ fn failure(condition: Condition, other: &Other<'_>, slot: &str) -> Option<(Strin
 pub fn own_slots(spec: &ServiceSpec) -> Vec<String> {
     array::slots(None, spec.replicas).collect()
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::Dependency as Other;
 
 #[cfg(test)]
 mod tests {
@@ -146,7 +150,8 @@ mod tests {
             let (claims, outcomes) = (claims(revisions, runs), outcomes(noted));
             let (slots, outcomes) = (own_slots(&spec), Some(&outcomes));
             let is_away = &|_: &PeerId| false;
-            let other = Other { name: "migrate", spec: &spec, revision: 1, claims: &claims, outcomes, slots, is_away };
+            let other =
+                Dependency { name: "migrate", spec: &spec, revision: 1, claims: &claims, outcomes, slots, is_away };
             let missing = unmet(Condition::ServiceCompletedSuccessfully, &other);
             assert_eq!(missing.is_none(), is_met, "{revisions:?} {noted:?}: {missing:?}");
         }
@@ -158,7 +163,7 @@ mod tests {
         for is_down in [false, true] {
             let (slots, outcomes) = (own_slots(&spec), None);
             let is_away = &|_: &PeerId| is_down;
-            let other = Other { name: "db", spec: &spec, revision: 1, claims: &claims, outcomes, slots, is_away };
+            let other = Dependency { name: "db", spec: &spec, revision: 1, claims: &claims, outcomes, slots, is_away };
             assert_eq!(unmet(Condition::ServiceHealthy, &other).is_some(), is_down);
             assert_eq!(unmet(Condition::ServiceStarted, &other), None, "it has been started");
         }

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{self, Due};
-use super::rollout::{self, Scene, Watch};
-use super::slot::{Lens, Outdated, Seen, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
+use super::rollout::{self, RolloutInput, RolloutTimers};
+use super::slot::{Outdated, SlotContext, SlotStatus, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
 use super::{array, gang};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
 use crate::model::rollout::Progress;
-use crate::model::{Asked, Claim, ClaimState, Mode, Outcome, RolloutOrder, ServiceSpec};
+use crate::model::{Claim, ClaimState, Mode, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
@@ -21,7 +21,7 @@ use crate::wire::market::Slot;
 const TRIES: u32 = 9;
 
 /// The cluster state that reconciliation needs in addition to the claims.
-pub trait Sight {
+pub trait ClusterState {
     /// Whether a machine counts as lost for tasks with this replacement delay.
     fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss;
     /// The time until which to wait for a machine that was switched off, in monotonic ms.
@@ -41,7 +41,7 @@ pub struct Work<'a> {
     pub revision: u64,
     pub outcomes: &'a BTreeMap<String, Outcome>,
     /// The runs that users requested.
-    pub runs: Option<&'a BTreeMap<String, Asked>>,
+    pub runs: Option<&'a BTreeMap<String, RequestedRun>>,
     /// For a schedule, the time up to which everything is settled, in ms since the Unix epoch.
     pub cursor: u64,
     /// A description of the unmet dependency, if the service has not started yet.
@@ -50,9 +50,9 @@ pub struct Work<'a> {
     pub machines: Option<&'a BTreeMap<String, PeerId>>,
     /// The slots that have an auction or award in progress.
     pub given: &'a BTreeSet<String>,
-    pub order: Option<&'a RolloutOrder>,
+    pub order: Option<&'a RolloutRequest>,
     pub progress: Option<&'a Progress>,
-    pub watch: Watch,
+    pub watch: RolloutTimers,
 }
 
 /// The actions to take for one service.
@@ -86,7 +86,7 @@ pub struct Plan {
     pub twice: Vec<String>,
     /// The rollout progress. `watch` holds this steward's timers for it.
     pub progress: Option<Progress>,
-    pub watch: Watch,
+    pub watch: RolloutTimers,
     /// The revision to roll back to.
     pub revert: Option<u64>,
 }
@@ -116,7 +116,7 @@ impl Plan {
 
 /// Compares a service's desired state with the claims of its slots. `work` is `None` if the service or its app was
 /// removed.
-pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, sight: &impl Sight) -> Plan {
+pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, cluster: &impl ClusterState) -> Plan {
     let mut plan = Plan::default();
     let Some(work) = work else {
         unwanted(claims.values().flatten(), &mut plan);
@@ -124,7 +124,7 @@ pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, sight: &impl 
     };
     let leaving = || {
         let stays_on = |entry: &&ClaimEntry| entry.claim.state < ClaimState::Stopping;
-        claims.values().flatten().filter(stays_on).filter(|entry| sight.draining(&entry.owner)).count() as u32
+        claims.values().flatten().filter(stays_on).filter(|entry| cluster.draining(&entry.owner)).count() as u32
     };
     let mut work = work;
     if work.watch.is_followed() {
@@ -135,35 +135,35 @@ pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, sight: &impl 
     let mut count = Count::default();
     let mut outdated = Vec::new();
     for name in &own {
-        look_at(now, &work, name, 0, claims, sight, &mut plan, &mut count, &mut outdated);
+        reconcile_slot(now, &work, name, 0, claims, cluster, &mut plan, &mut count, &mut outdated);
     }
     // Do not stop a running gang for a revision that cannot start yet.
     if spec.gang && work.gate.is_none() {
         let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
-        let loss = |entry: &ClaimEntry| sight.loss(&entry.owner, spec.lost_after_ms());
+        let loss = |entry: &ClaimEntry| cluster.loss(&entry.owner, spec.lost_after_ms());
         let mut leaving = outdated.iter().map(|one| (one.owner, one.claim, one.why)).collect();
-        gang::gather(spec, claims, work.given, finished, loss, &mut leaving, &mut plan);
+        gang::plan_gang(spec, claims, work.given, finished, loss, &mut leaving, &mut plan);
         outdated.retain(|one| leaving.iter().any(|(_, claim, _)| *claim == one.claim));
     }
     let mut of_own = count;
     of_own.turns = plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
     of_own.moving -= of_own.turns;
-    let mut others = asked_for(&work);
+    let mut others = requested_slots(&work);
     if let Some(schedule) = &spec.schedule {
-        let is_lost = |machine: &PeerId| sight.loss(machine, spec.lost_after_ms()) == Loss::Lost;
+        let is_lost = |machine: &PeerId| cluster.loss(machine, spec.lost_after_ms()) == Loss::Lost;
         let due = cron::due(now, spec, schedule, work.cursor, claims, is_lost);
-        follow_schedule(now, &work, &due, claims, sight, &mut plan, &mut count);
+        follow_schedule(now, &work, &due, claims, cluster, &mut plan, &mut count);
         others.extend(due.run.iter().chain(&due.replaced).flat_map(|instant| due.slots(*instant, spec)));
         plan.due = Some(due);
     }
     for (run, asked) in work.runs.into_iter().flatten() {
         for name in array::slots(Some(run), asked.size) {
-            look_at(now, &work, &name, asked.size, claims, sight, &mut plan, &mut count, &mut Vec::new());
+            reconcile_slot(now, &work, &name, asked.size, claims, cluster, &mut plan, &mut count, &mut Vec::new());
         }
     }
     let wanted: BTreeSet<&str> = own.iter().map(String::as_str).chain(others.iter().map(String::as_str)).collect();
-    surplus(&work, &wanted, claims, sight, &mut plan);
-    change(now, &work, &own, of_own, outdated, claims, sight, &mut plan);
+    surplus(&work, &wanted, claims, cluster, &mut plan);
+    change(now, &work, &own, of_own, outdated, claims, cluster, &mut plan);
     plan.watch.follow(plan.follows.then(|| work.watch.follows_since(now)));
     if plan.follows && !work.watch.is_followed() {
         plan.watch.leave(now, leaving());
@@ -195,7 +195,7 @@ fn own_slots(work: &Work<'_>) -> Vec<String> {
 }
 
 /// The slots of requested runs.
-fn asked_for(work: &Work<'_>) -> Vec<String> {
+fn requested_slots(work: &Work<'_>) -> Vec<String> {
     let runs = work.runs.into_iter().flatten();
     runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)).collect()
 }
@@ -203,13 +203,13 @@ fn asked_for(work: &Work<'_>) -> Vec<String> {
 /// Reconciles one slot. `of` is the size of the slot's run, which newer revisions do not affect, or 0 for one of the
 /// service's own slots.
 #[allow(clippy::too_many_arguments)]
-fn look_at(
+fn reconcile_slot(
     now: Now,
     work: &Work<'_>,
     name: &str,
     of: u32,
     claims: &Slots,
-    sight: &impl Sight,
+    cluster: &impl ClusterState,
     plan: &mut Plan,
     count: &mut Count,
     outdated: &mut Vec<Outdated>,
@@ -227,9 +227,9 @@ fn look_at(
     }
     let floor = outcome.map_or(0, |outcome| outcome.attempt);
     let overdue = work.watch.overdue_ms(spec).is_some_and(|due| due <= now.ms);
-    let lens = Lens { now, spec, revision, any_revision: apart, floor, of, machine, overdue, sight };
-    match lens.look(name, entries, plan) {
-        Seen::Runs { serves, outdated: why } => {
+    let context = SlotContext { now, spec, revision, any_revision: apart, floor, of, machine, overdue, cluster };
+    match context.look(name, entries, plan) {
+        SlotStatus::Runs { serves, outdated: why } => {
             count.serving += u32::from(serves);
             count.live += 1;
             // A replacement is already being placed.
@@ -238,19 +238,19 @@ fn look_at(
                 false => outdated.extend(why),
             }
         }
-        Seen::Waits { serves } => {
+        SlotStatus::Waits { serves } => {
             count.serving += u32::from(serves);
             count.moving += 1;
             count.live += 1;
         }
-        Seen::Missing(attempt) => {
+        SlotStatus::Missing(attempt) => {
             count.moving += 1;
             match work.given.contains(name) {
                 true => count.live += 1,
                 false => plan.missing.push(Slot { slot: name.to_string(), attempt, of }),
             }
         }
-        Seen::Finished => count.finished += 1,
+        SlotStatus::Finished => count.finished += 1,
     }
 }
 
@@ -260,7 +260,7 @@ fn follow_schedule(
     work: &Work<'_>,
     due: &Due,
     claims: &Slots,
-    sight: &impl Sight,
+    cluster: &impl ClusterState,
     plan: &mut Plan,
     count: &mut Count,
 ) {
@@ -268,7 +268,7 @@ fn follow_schedule(
     for instant in &due.run {
         let of = due.size(*instant, work.spec);
         for name in due.slots(*instant, work.spec) {
-            look_at(now, work, &name, of, claims, sight, plan, count, &mut Vec::new());
+            reconcile_slot(now, work, &name, of, claims, cluster, plan, count, &mut Vec::new());
         }
     }
     plan.outcomes.truncate(before);
@@ -298,12 +298,12 @@ fn follow_schedule(
 }
 
 /// Stops the claims that belong to no desired slot.
-fn surplus(work: &Work<'_>, wanted: &BTreeSet<&str>, claims: &Slots, sight: &impl Sight, plan: &mut Plan) {
+fn surplus(work: &Work<'_>, wanted: &BTreeSet<&str>, claims: &Slots, cluster: &impl ClusterState, plan: &mut Plan) {
     let spec = work.spec;
     let is_surplus = |slot: &str, entry: &ClaimEntry| match spec.mode {
         // Leave the claims of absent machines alone. The machine may return with its task, or be long gone and have
         // shared the slot's name.
-        Mode::Global => sight.loss(&entry.owner, 0) == Loss::No,
+        Mode::Global => cluster.loss(&entry.owner, 0) == Loss::No,
         // A scheduled run that has started continues even if the schedule changes.
         Mode::Replicated => spec.schedule.is_none() || array::instant(slot).is_none(),
     };
@@ -321,14 +321,14 @@ fn change(
     count: Count,
     outdated: Vec<Outdated>,
     claims: &Slots,
-    sight: &impl Sight,
+    cluster: &impl ClusterState,
     plan: &mut Plan,
 ) {
     let Work { spec, revision, order, progress, watch, .. } = *work;
     plan.progress = progress.cloned();
     plan.watch = watch;
     let is_on = progress.is_some_and(Progress::is_on);
-    let is_lost = |entry: &ClaimEntry| sight.loss(&entry.owner, spec.lost_after_ms()) == Loss::Lost;
+    let is_lost = |entry: &ClaimEntry| cluster.loss(&entry.owner, spec.lost_after_ms()) == Loss::Lost;
     let was = |slot: &Slot| claims.get(&slot.slot).and_then(|entries| was_up_as(spec, entries, is_lost));
     if work.gate.is_some() {
         plan.gated = true;
@@ -359,7 +359,8 @@ fn change(
         plan.watch.nothing_leaves();
         return;
     }
-    let back = order.is_some_and(|order| order.revision == revision && order.word == crate::model::OrderWord::Back);
+    let back =
+        order.is_some_and(|order| order.revision == revision && order.word == crate::model::RolloutCommand::Back);
     let current = |entry: &&ClaimEntry| entry.claim.revision == revision;
     let began = rollout::began(progress, revision, now);
     let has_failed = |entries: &[ClaimEntry]| rollout::any_failed(now, spec, back, revision, began, entries);
@@ -383,7 +384,7 @@ fn change(
     let (serving, moving) = (count.serving, count.moving);
     // The slots that have the new revision or are about to get it.
     let changed = (wanted as usize).saturating_sub(outdated.len() + plan.missing.len());
-    let scene = Scene {
+    let input = RolloutInput {
         now,
         spec,
         revision,
@@ -400,12 +401,12 @@ fn change(
         progress,
         watch,
     };
-    let step = rollout::step(scene);
+    let step = rollout::step(input);
     plan.stop.extend(step.stop);
     plan.missing.extend(step.follow);
     step.look_ms.into_iter().for_each(|ms| plan.look(ms));
     if let Some((former, most)) = step.restore {
-        come_back(now, work, former, (most as usize).saturating_sub(changed), was, claims, plan);
+        restore_former(now, work, former, (most as usize).saturating_sub(changed), was, claims, plan);
     }
     plan.missing.extend(step.start);
     (plan.progress, plan.watch, plan.revert) = (step.progress, step.watch, step.revert);
@@ -438,7 +439,7 @@ fn gone(work: &Work<'_>, own: &[String], claims: &Slots, is_lost: impl Fn(&Claim
 
 /// Restores missing slots at the old revision while the rollout is paused or on its canaries. Up to `new` of them may
 /// get the new revision.
-fn come_back(
+fn restore_former(
     now: Now,
     work: &Work<'_>,
     former: u64,
@@ -485,6 +486,10 @@ fn hold_back(work: &Work<'_>, count: Count, plan: &mut Plan) {
         plan.waits.insert(slot.slot, Wait::Turn);
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::ClusterState as Sight;
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::ClaimEntry;
-use crate::model::{ClaimState, FailureAction, OrderWord, RolloutOrder, Sequence, ServiceSpec};
+use crate::model::{ClaimState, FailureAction, RolloutCommand, RolloutRequest, Sequence, ServiceSpec};
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
@@ -30,7 +30,7 @@ impl Progress {
 
 /// The timers of a service's rollout, which only the current steward has. Times are in monotonic ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watch {
+pub struct RolloutTimers {
     to: u64,
     /// Whether a batch has been started.
     stepped: bool,
@@ -49,7 +49,7 @@ pub struct Watch {
     leaving: u32,
 }
 
-impl Watch {
+impl RolloutTimers {
     /// Since when some task has been waiting for its replacement, or the current time if the wait starts now.
     pub fn follows_since(&self, now: Now) -> u64 {
         self.follows_since.unwrap_or(now.ms)
@@ -73,12 +73,12 @@ impl Watch {
     }
 
     /// Resets the timers for a rollout that begins or reopens.
-    fn anew(self, now: Now, to: u64, updated: u32) -> Self {
-        let Watch { leaves_since, follows_since, leaving, .. } = self;
+    fn reset(self, now: Now, to: u64, updated: u32) -> Self {
+        let RolloutTimers { leaves_since, follows_since, leaving, .. } = self;
         let (mark, mark_ms) = (updated, now.ms);
         // A steward that takes over midway waits as if a batch had just ended.
         let stepped = updated > 0;
-        Watch { to, stepped, mark, mark_ms, leaves_since, follows_since, leaving, ..Watch::default() }
+        RolloutTimers { to, stepped, mark, mark_ms, leaves_since, follows_since, leaving, ..RolloutTimers::default() }
     }
 
     /// When pending replacements exceed their start deadline.
@@ -106,7 +106,7 @@ impl Watch {
 }
 
 /// The state of one service, as input to a rollout step.
-pub struct Scene<'a> {
+pub struct RolloutInput<'a> {
     pub now: Now,
     pub spec: &'a ServiceSpec,
     pub revision: u64,
@@ -126,9 +126,9 @@ pub struct Scene<'a> {
     pub whole: Option<u64>,
     /// The claims to replace, in slot order.
     pub outdated: Vec<Outdated>,
-    pub order: Option<&'a RolloutOrder>,
+    pub order: Option<&'a RolloutRequest>,
     pub progress: Option<&'a Progress>,
-    pub watch: Watch,
+    pub watch: RolloutTimers,
 }
 
 /// The next actions of a rollout.
@@ -142,7 +142,7 @@ pub struct Step {
     pub follow: Vec<Slot>,
     pub look_ms: Option<u64>,
     pub progress: Option<Progress>,
-    pub watch: Watch,
+    pub watch: RolloutTimers,
     /// The revision to roll back to.
     pub revert: Option<u64>,
     /// The revision at which its lost tasks are restored, and the maximum number of slots that may have the new
@@ -157,40 +157,40 @@ impl Step {
 }
 
 /// Computes the next step. It never leaves fewer tasks serving than the desired number minus one batch.
-pub fn step(scene: Scene<'_>) -> Step {
-    let Scene { now, spec, revision, wanted, serving, moving, .. } = scene;
+pub fn step(input: RolloutInput<'_>) -> Step {
+    let RolloutInput { now, spec, revision, wanted, serving, moving, .. } = input;
     let mut step = Step::default();
     // Drains proceed regardless of the rollout's phase.
     let (leaving, outdated): (Vec<Outdated>, Vec<Outdated>) =
-        scene.outdated.into_iter().partition(|one| one.why == StopReason::Draining);
+        input.outdated.into_iter().partition(|one| one.why == StopReason::Draining);
     let is_settled = leaving.is_empty();
-    let mut watch = scene.watch;
+    let mut watch = input.watch;
     leave(now, spec, moving, leaving, &mut watch, &mut step);
-    let held = scene.progress.filter(|progress| progress.to == revision);
-    let is_on = !outdated.is_empty() || scene.gone.is_some() || scene.progress.is_some_and(Progress::is_on);
+    let held = input.progress.filter(|progress| progress.to == revision);
+    let is_on = !outdated.is_empty() || input.gone.is_some() || input.progress.is_some_and(Progress::is_on);
     if !is_on || wanted == 0 {
-        step.progress = scene.progress.cloned();
+        step.progress = input.progress.cloned();
         // Clear the target, so that the next rollout resets the timers.
-        step.watch = Watch { to: 0, ..watch };
+        step.watch = RolloutTimers { to: 0, ..watch };
         return step;
     }
-    let order = scene.order.filter(|order| order.revision == revision).map(|order| order.word);
-    let back = order == Some(OrderWord::Back) || held.is_some_and(|held| held.back);
+    let order = input.order.filter(|order| order.revision == revision).map(|order| order.word);
+    let back = order == Some(RolloutCommand::Back) || held.is_some_and(|held| held.back);
     let pace = spec.rollout.pace(back);
     // A revision on which all tasks serve takes precedence over the record of a steward that may have missed a change.
-    let before = scene.progress.filter(|before| before.to != revision);
-    let before = before.map(|before| scene.whole.filter(|_| !before.is_on()).unwrap_or(before.last_done()));
-    let from = held.map(|held| held.from).or(before).or(scene.older).or(scene.gone).unwrap_or(revision);
-    let turn = scene.progress.map_or(1, |progress| progress.turn.saturating_add(u64::from(held.is_none())));
+    let before = input.progress.filter(|before| before.to != revision);
+    let before = before.map(|before| input.whole.filter(|_| !before.is_on()).unwrap_or(before.last_done()));
+    let from = held.map(|held| held.from).or(before).or(input.older).or(input.gone).unwrap_or(revision);
+    let turn = input.progress.map_or(1, |progress| progress.turn.saturating_add(u64::from(held.is_none())));
     // Claims are garbage-collected, so keep the recorded failure count.
-    let told = held.filter(|held| held.phase == Phase::Failed).map_or(0, |held| held.failed);
-    let (updated, failed, total) = (scene.updated, scene.failed.max(told), wanted);
-    let began = began(scene.progress, revision, now);
-    let (to, phase, word, reason) = (revision, Phase::Going, goes_on_by(order, held), None);
+    let recorded_failures = held.filter(|held| held.phase == Phase::Failed).map_or(0, |held| held.failed);
+    let (updated, failed, total) = (input.updated, input.failed.max(recorded_failures), wanted);
+    let began = began(input.progress, revision, now);
+    let (to, phase, word, reason) = (revision, Phase::Going, continuing_command(order, held), None);
     let mut progress = Progress { from, to, phase, began, back, word, updated, total, failed, reason, turn };
 
     if watch.to != revision || held.is_some_and(|held| !held.is_on()) {
-        watch = watch.anew(now, revision, updated);
+        watch = watch.reset(now, revision, updated);
     }
     if updated > watch.mark {
         (watch.mark, watch.mark_ms) = (updated, now.ms);
@@ -212,7 +212,7 @@ pub fn step(scene: Scene<'_>) -> Step {
     let over_ms = watch.mark_ms.saturating_add(spec.rollout.progress_deadline_ms());
     // Batch tasks start and finish continually, so a batch service is updated once no old task is left.
     let is_whole =
-        outdated.is_empty() && if spec.is_batch() { scene.older.is_none() } else { moving == 0 && serving >= wanted };
+        outdated.is_empty() && if spec.is_batch() { input.older.is_none() } else { moving == 0 && serving >= wanted };
     // A revision that is being restored has worked before and needs no canaries.
     let is_proven = back || from == revision;
     let has_canaries = spec.rollout.canary > 0 && !is_proven && word.is_none();
@@ -225,8 +225,8 @@ pub fn step(scene: Scene<'_>) -> Step {
     } else {
         (now.ms >= over_ms && !is_whole && !pauses).then(|| "no progress before the deadline".to_string())
     };
-    progress.phase = match fault.filter(|_| word != Some(OrderWord::Resume)) {
-        _ if order == Some(OrderWord::Pause) => {
+    progress.phase = match fault.filter(|_| word != Some(RolloutCommand::Resume)) {
+        _ if order == Some(RolloutCommand::Pause) => {
             // Keep the failure reason, so that continuing requires an explicit resume.
             progress.reason = held.and_then(|held| held.reason.clone());
             Phase::Paused
@@ -266,7 +266,7 @@ pub fn step(scene: Scene<'_>) -> Step {
             let is_full = spec.is_batch() && spec.batch.parallelism > 0;
             let order = if is_full { Sequence::StopFirst } else { pace.order };
             let batch = Batch { parallelism: pace.parallelism, delay_ms: pace.delay_ms, order, left };
-            batch.go_on(now, wanted, serving, moving, &outdated, &mut watch, &mut step);
+            batch.advance(now, wanted, serving, moving, &outdated, &mut watch, &mut step);
         }
         if !is_whole && now.ms < over_ms {
             step.look(over_ms);
@@ -280,10 +280,10 @@ pub fn step(scene: Scene<'_>) -> Step {
 }
 
 /// The command, current or earlier, that lets a rollout continue.
-fn goes_on_by(order: Option<OrderWord>, held: Option<&Progress>) -> Option<OrderWord> {
-    let said = order.filter(|word| matches!(word, OrderWord::Promote | OrderWord::Resume));
+fn continuing_command(order: Option<RolloutCommand>, held: Option<&Progress>) -> Option<RolloutCommand> {
+    let said = order.filter(|word| matches!(word, RolloutCommand::Promote | RolloutCommand::Resume));
     // A rollout that finished once needs no canaries when it reopens.
-    let done = held.filter(|held| !held.is_on()).map(|_| OrderWord::Promote);
+    let done = held.filter(|held| !held.is_on()).map(|_| RolloutCommand::Promote);
     said.or(held.and_then(|held| held.word)).or(done)
 }
 
@@ -301,7 +301,14 @@ fn may_be_new(spec: &ServiceSpec, phase: Phase, canaries: u32) -> u32 {
 ///
 /// If two copies may overlap and a machine is found in time, a task stops once its replacement is ready. Otherwise
 /// tasks stop one at a time and then start elsewhere.
-fn leave(now: Now, spec: &ServiceSpec, moving: u32, leaving: Vec<Outdated>, watch: &mut Watch, step: &mut Step) {
+fn leave(
+    now: Now,
+    spec: &ServiceSpec,
+    moving: u32,
+    leaving: Vec<Outdated>,
+    watch: &mut RolloutTimers,
+    step: &mut Step,
+) {
     let Some(first) = leaving.first() else { return watch.nothing_leaves() };
     let until = watch.follows_since(now).saturating_add(LEAVE_MS);
     if spec.may_overlap() && now.ms < until {
@@ -327,14 +334,14 @@ struct Batch {
 
 impl Batch {
     #[allow(clippy::too_many_arguments)]
-    fn go_on(
+    fn advance(
         &self,
         now: Now,
         wanted: u32,
         serving: u32,
         moving: u32,
         outdated: &[Outdated],
-        watch: &mut Watch,
+        watch: &mut RolloutTimers,
         step: &mut Step,
     ) {
         let most = if self.parallelism == 0 { wanted } else { self.parallelism };
@@ -406,6 +413,8 @@ fn has_failed(spec: &ServiceSpec, back: bool, entry: &ClaimEntry) -> bool {
 }
 
 // Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{RolloutInput as Scene, RolloutTimers as Watch};
 #[doc(hidden)]
 pub use crate::model::rollout::{Phase, Progress};
 

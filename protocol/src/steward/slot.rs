@@ -11,7 +11,7 @@ use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
 use super::array;
-use super::reconcile::{Plan, Sight, Wait};
+use super::reconcile::{ClusterState, Plan, Wait};
 
 /// The initial back-off after a quick exit, in ms. It doubles with each further one.
 const BACKOFF_MS: u64 = 100;
@@ -37,7 +37,7 @@ pub struct Outdated {
 }
 
 /// The status of a slot.
-pub enum Seen {
+pub enum SlotStatus {
     /// A claim has the slot.
     Runs {
         serves: bool,
@@ -52,7 +52,7 @@ pub enum Seen {
 }
 
 /// The context in which a slot is evaluated.
-pub struct Lens<'a, S> {
+pub struct SlotContext<'a, S> {
     pub now: Now,
     pub spec: &'a ServiceSpec,
     pub revision: u64,
@@ -67,10 +67,10 @@ pub struct Lens<'a, S> {
     pub machine: Option<PeerId>,
     /// Whether pending replacements have exceeded their start deadline.
     pub overdue: bool,
-    pub sight: &'a S,
+    pub cluster: &'a S,
 }
 
-impl<S: Sight> Lens<'_, S> {
+impl<S: ClusterState> SlotContext<'_, S> {
     fn is_current(&self, entry: &ClaimEntry) -> bool {
         self.any_revision || entry.claim.revision == self.revision
     }
@@ -82,23 +82,23 @@ impl<S: Sight> Lens<'_, S> {
 
     /// Whether a claim has ended or may still be running, that is, it is not on a lost machine.
     fn stands(&self, entry: &ClaimEntry) -> bool {
-        entry.claim.state.has_ended() || self.sight.loss(&entry.owner, self.spec.lost_after_ms()) != Loss::Lost
+        entry.claim.state.has_ended() || self.cluster.loss(&entry.owner, self.spec.lost_after_ms()) != Loss::Lost
     }
 
     /// Evaluates one slot and adds its actions to `plan`.
-    pub fn look(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> Seen {
-        let Lens { now, spec, .. } = *self;
+    pub fn look(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> SlotStatus {
+        let SlotContext { now, spec, .. } = *self;
         if let Some(done) = array::last(spec, entries.iter().filter(|entry| self.counts(entry) && self.stands(entry))) {
             plan.outcomes.push(outcome(slot, done, self.revision, false));
             end(entries, StopReason::Duplicate, plan);
-            return Seen::Finished;
+            return SlotStatus::Finished;
         }
         let lost_after_ms = spec.lost_after_ms();
         let mut live: Vec<&ClaimEntry> = Vec::new();
         let mut absent = false;
         let mut lost = Vec::new();
         for entry in entries.iter().filter(|entry| !entry.claim.state.has_ended()) {
-            match self.sight.loss(&entry.owner, lost_after_ms) {
+            match self.cluster.loss(&entry.owner, lost_after_ms) {
                 // The claim is on another machine with the same name, which has its own slot.
                 loss if self.machine.is_some_and(|machine| machine != entry.owner) => {
                     let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
@@ -119,7 +119,7 @@ impl<S: Sight> Lens<'_, S> {
             }
         }
         let (astray, live): (Vec<_>, Vec<_>) =
-            live.into_iter().partition(|one| self.sight.astray(&one.owner, &one.claim));
+            live.into_iter().partition(|one| self.cluster.astray(&one.owner, &one.claim));
         let doomed = astray.iter().filter(|entry| entry.claim.state != ClaimState::Stopping);
         plan.stop.extend(doomed.map(|entry| (entry.owner, entry.claim.id, StopReason::Astray)));
         let attempts = entries.iter().map(|entry| entry.claim.attempt);
@@ -132,17 +132,17 @@ impl<S: Sight> Lens<'_, S> {
             return self.keep_one(Slot { slot: slot.into(), attempt, of: self.of }, live, not_before_ms, plan);
         }
         if absent || !astray.is_empty() {
-            return Seen::Waits { serves: false };
+            return SlotStatus::Waits { serves: false };
         }
         let lost_now = lost.iter().filter(|entry| self.is_current(entry)).count() as u32;
         if let (OnLost::Retry(times), Some(last)) = (spec.on_lost, lost.last())
             && lost_now > times
         {
             plan.outcomes.push(outcome(slot, last, self.revision, true));
-            return Seen::Finished;
+            return SlotStatus::Finished;
         }
         let failed = |last: &&&ClaimEntry| {
-            spec.restart == Restart::No && spec.batch.retries.is_none() && self.broke_off(&last.claim)
+            spec.restart == Restart::No && spec.batch.retries.is_none() && self.was_interrupted(&last.claim)
         };
         if let Some(last) = ended.first().filter(failed) {
             // Either the task never ran, or its machine went down during the run and has returned.
@@ -154,27 +154,27 @@ impl<S: Sight> Lens<'_, S> {
             };
             if !interrupted || !again {
                 plan.outcomes.push(outcome(slot, last, self.revision, interrupted));
-                return Seen::Finished;
+                return SlotStatus::Finished;
             }
         }
         if now.ms < not_before_ms {
             plan.look(not_before_ms);
             plan.waits.insert(slot.into(), Wait::BackOff { times: quick, until_ms: not_before_ms });
-            return Seen::Waits { serves: false };
+            return SlotStatus::Waits { serves: false };
         }
         if let Some(machine) = last_machine(entries)
-            && let Some(until_ms) = self.sight.awaited(&machine)
+            && let Some(until_ms) = self.cluster.awaited(&machine)
         {
             plan.look(until_ms);
             plan.waits.insert(slot.into(), Wait::SwitchedOff { machine, until_ms });
-            return Seen::Waits { serves: false };
+            return SlotStatus::Waits { serves: false };
         }
-        Seen::Missing(attempt)
+        SlotStatus::Missing(attempt)
     }
 
     /// Whether a task failed or went down with its machine. A graceful shutdown also counts as an attempt if retries
     /// are limited.
-    fn broke_off(&self, claim: &Claim) -> bool {
+    fn was_interrupted(&self, claim: &Claim) -> bool {
         let is_drained = claim.reason.as_deref() == Some(StopReason::Draining.words());
         match claim.state {
             ClaimState::Failed => true,
@@ -192,9 +192,9 @@ impl<S: Sight> Lens<'_, S> {
     ///
     /// The choice uses the acceptance time and then the owner, which never change. The other claims are stopped once
     /// the winner is ready.
-    fn keep_one(&self, slot: Slot, mut live: Vec<&ClaimEntry>, not_before_ms: u64, plan: &mut Plan) -> Seen {
+    fn keep_one(&self, slot: Slot, mut live: Vec<&ClaimEntry>, not_before_ms: u64, plan: &mut Plan) -> SlotStatus {
         let is_old = |entry: &ClaimEntry| !self.is_current(entry);
-        let leaves = |entry: &ClaimEntry| self.sight.draining(&entry.owner);
+        let leaves = |entry: &ClaimEntry| self.cluster.draining(&entry.owner);
         let age = |accepted_at: u64| match self.spec.on_heal {
             OnHeal::KeepOriginal => accepted_at,
             OnHeal::KeepReplacement => u64::MAX - accepted_at,
@@ -203,16 +203,16 @@ impl<S: Sight> Lens<'_, S> {
             let claim = &entry.claim;
             // Only the holder of the latest lease may run.
             let fence = Reverse(claim.fence);
-            let gives_way = self.sight.gives_way(claim);
+            let gives_way = self.cluster.gives_way(claim);
             (is_old(entry), leaves(entry), gives_way, fence, age(claim.accepted_at), entry.owner, claim.id)
         });
         let is_rival = |entry: &&&ClaimEntry| is_old(entry) == is_old(live[0]) && leaves(entry) == leaves(live[0]);
         let rivals = live.iter().take_while(is_rival).count();
-        let heir = self.heir(&live[..rivals]);
-        live[..=heir.unwrap_or(0)].rotate_right(1);
+        let survivor = self.survivor(&live[..rivals]);
+        live[..=survivor.unwrap_or(0)].rotate_right(1);
         let winner = live[0];
         let is_followed = |entry: &ClaimEntry| !is_old(winner) && is_old(entry) || !leaves(winner) && leaves(entry);
-        plan.follows |= rivals > 1 && heir.is_none();
+        plan.follows |= rivals > 1 && survivor.is_none();
         plan.follows |= live.iter().any(|entry| leaves(entry) && entry.claim.state != ClaimState::Stopping);
         // A claim that runs until its replacement is ready is not a duplicate.
         plan.overlaps += live[1..].iter().filter(|entry| !is_followed(entry)).count() as u32;
@@ -221,7 +221,7 @@ impl<S: Sight> Lens<'_, S> {
                 // A machine drains even if the replacement never becomes ready.
                 true if leaves(loser) => (serves(winner) || !serves(loser) || self.overdue, StopReason::Draining),
                 true => (serves(winner) || !serves(loser), StopReason::Outdated),
-                false => (heir.is_some(), StopReason::Duplicate),
+                false => (survivor.is_some(), StopReason::Duplicate),
             };
             // Strict singletons never overlap, so there is no handover.
             if over || self.spec.guard() == Some(Guard::Lease) {
@@ -239,18 +239,18 @@ impl<S: Sight> Lens<'_, S> {
             None
         };
         match (winner.claim.state, why) {
-            (ClaimState::Stopping, _) => Seen::Waits { serves: false },
+            (ClaimState::Stopping, _) => SlotStatus::Waits { serves: false },
             (_, Some(why)) => {
                 let (owner, claim, serves) = (winner.owner, winner.claim.id, serves(winner));
                 let outdated = Outdated { owner, claim, why, slot, serves, not_before_ms };
-                Seen::Runs { serves: some_serves, outdated: Some(outdated) }
+                SlotStatus::Runs { serves: some_serves, outdated: Some(outdated) }
             }
             // The replacement is running next to the old task and is not ready yet.
             (ClaimState::Running, None) if winner.claim.health == Health::Starting && live.len() > 1 => {
-                Seen::Waits { serves: some_serves }
+                SlotStatus::Waits { serves: some_serves }
             }
-            (ClaimState::Running, None) => Seen::Runs { serves: some_serves, outdated: None },
-            _ => Seen::Waits { serves: some_serves },
+            (ClaimState::Running, None) => SlotStatus::Runs { serves: some_serves, outdated: None },
+            _ => SlotStatus::Waits { serves: some_serves },
         }
     }
 
@@ -258,7 +258,7 @@ impl<S: Sight> Lens<'_, S> {
     ///
     /// It is the first ready copy, provided that all before it are unfit or overdue. If no copy is or can become ready,
     /// it is the first.
-    fn heir(&self, copies: &[&ClaimEntry]) -> Option<usize> {
+    fn survivor(&self, copies: &[&ClaimEntry]) -> Option<usize> {
         let goes_on = |entry: &ClaimEntry| entry.claim.state < ClaimState::Stopping;
         let may_come = |entry: &ClaimEntry| goes_on(entry) && entry.claim.health != Health::Unhealthy && !self.overdue;
         match copies.iter().position(|entry| serves(entry) || may_come(entry)) {
@@ -316,12 +316,12 @@ pub fn was_up_as(spec: &ServiceSpec, entries: &[ClaimEntry], is_lost: impl Fn(&C
     // A lost machine's claim stays `running` forever. A later attempt that outlived the start deadline has taken over
     // from it.
     let took_over = |entry: &&ClaimEntry| ran_ms(&entry.claim) > spec.start_deadline_ms();
-    let heir = entries.iter().filter(took_over).map(|entry| entry.claim.attempt).max();
+    let survivor = entries.iter().filter(took_over).map(|entry| entry.claim.attempt).max();
     let until = |entry: &&ClaimEntry| {
         let claim = &entry.claim;
         let ended_at = match claim.state.has_ended() {
             true => claim.ended_at.unwrap_or(0),
-            false if Some(claim.attempt) < heir && is_lost(entry) => 0,
+            false if Some(claim.attempt) < survivor && is_lost(entry) => 0,
             false => u64::MAX,
         };
         (ended_at, claim.attempt)

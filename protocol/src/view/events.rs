@@ -6,7 +6,7 @@ use super::View;
 use crate::api::AppEvent;
 use crate::base::ids::PeerId;
 use crate::base::time::rfc3339;
-use crate::model::event_log::Happening;
+use crate::model::event_log::EventRecord;
 
 impl View<'_> {
     /// What happened to an app, the oldest first by the clocks of most. What of it is new to somebody a
@@ -14,7 +14,7 @@ impl View<'_> {
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
         let mut all: Vec<_> = self.brain.index().happenings.get(app).into_iter().flatten().collect();
         all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
-        let row = |((owner, _), one): (&(PeerId, u64), &Arc<Happening>)| AppEvent {
+        let row = |((owner, _), one): (&(PeerId, u64), &Arc<EventRecord>)| AppEvent {
             id: format!("{:013}-{}-{:08}", one.at, &owner.hex()[..8], one.number),
             at: rfc3339(one.at),
             machine: self.brain.state().machine_name(owner),

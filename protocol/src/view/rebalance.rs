@@ -6,20 +6,20 @@ use crate::api::{EvennessRow, MoveRow, Rebalance};
 use crate::base::ids::PeerId;
 use crate::event::Relocation;
 use crate::membership::State;
-use crate::model::{ClaimState, Executor, Mode, Other, ServiceSpec};
-use crate::placement::rebalance::{Evenness, Movable, Place, evenness, plan};
+use crate::model::{ClaimState, Executor, Mode, ServiceRef, ServiceSpec};
+use crate::placement::rebalance::{Evenness, MachineLoad, Movable, evenness, plan};
 use crate::view::View;
 
 impl View<'_> {
     /// The moves that would pay, in words and as orders. Only what may run beside its replacement for a while moves.
     pub fn rebalance(&self) -> (Rebalance, Vec<Relocation>) {
         let brain = self.brain;
-        let mut places: BTreeMap<PeerId, Place> = BTreeMap::new();
+        let mut places: BTreeMap<PeerId, MachineLoad> = BTreeMap::new();
         for (peer, machine) in brain.index().machines.iter() {
             let runs = !matches!(machine.executor, Executor::None(_)) && !machine.draining;
             if runs && brain.members().state(peer) == State::Alive {
                 let (capacity, used) = (machine.capacity.clone(), brain.index().used(peer).clone());
-                places.insert(*peer, Place { capacity, used, services: BTreeMap::new() });
+                places.insert(*peer, MachineLoad { capacity, used, services: BTreeMap::new() });
             }
         }
         let mut tasks = Vec::new();
@@ -39,7 +39,7 @@ impl View<'_> {
         }
         let mix = brain.index().mix_now();
         let before = evenness(&places, &mix);
-        let may = |task: &Movable, to: &PeerId, place: &Place| self.may_go(task, to, place).unwrap_or(false);
+        let may = |task: &Movable, to: &PeerId, place: &MachineLoad| self.may_go(task, to, place).unwrap_or(false);
         let moves = plan(&mut places, tasks, &mix, may);
         let row = |evenness: Evenness| EvennessRow {
             fullest_permille: evenness.fullest,
@@ -60,13 +60,13 @@ impl View<'_> {
 
     /// Whether a machine would be asked to take a task, as things stand there, and is as good a place for it: what is
     /// spread over labels stays where it is counted.
-    fn may_go(&self, task: &Movable, to: &PeerId, place: &Place) -> Option<bool> {
+    fn may_go(&self, task: &Movable, to: &PeerId, place: &MachineLoad) -> Option<bool> {
         let (brain, app, service) = (self.brain, &task.task.app, self.service_of(&task.task)?);
         let (here, there) = (brain.index().machines.get(&task.owner)?, brain.index().machines.get(to)?);
         let count = |app: &str, service: &str| {
             place.services.get(&(app.to_string(), service.to_string())).copied().unwrap_or(0)
         };
-        let is_apart = |other: &Other| count(&other.app, &other.service) == 0;
+        let is_apart = |other: &ServiceRef| count(&other.app, &other.service) == 0;
         let has = count(&app.name, &task.task.service);
         Some(
             service.placement.spread.iter().all(|label| here.labels.get(label) == there.labels.get(label))

@@ -3,13 +3,15 @@ use crate::api::ServiceExplained;
 use crate::base::codec::encode;
 use crate::base::ids::{ChangeId, ClaimId, ClusterId, TaskId};
 use crate::event::{Event, Request};
-use crate::ledger::document::Hand;
+use crate::ledger::document::EditorId;
 use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
 use crate::ledger::{ChangeValue, Edit};
 use crate::membership::Member;
 use crate::model::app::STEWARD;
 use crate::model::volume::{Named, VolumeMount};
-use crate::model::{AppSpec, Asked, Claim, OrderWord, Outcome, Restart, RolloutOrder, Schedule, ServiceSpec};
+use crate::model::{
+    AppSpec, Claim, Outcome, RequestedRun, Restart, RolloutCommand, RolloutRequest, Schedule, ServiceSpec,
+};
 use crate::view::explain::Subject;
 use crate::wire::Stamp;
 use crate::{Config, FORGET_AFTER_MS, Restored};
@@ -57,10 +59,10 @@ fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Cl
     let mut brain = Brain::new(config, Restored::default(), NOW).0;
     let mut document = Document::new(app());
     let spec = AppSpec { services: [("work".to_string(), service.clone())].into(), single_run: false };
-    document.edit(Hand::new(&ME, 1), &Edit::Spec(spec));
+    document.edit(EditorId::new(&ME, 1), &Edit::Spec(spec));
     if let Some(outcome) = outcome {
         if outcome.slot == RUN {
-            document.runs.insert("work".into(), [(RUN.to_string(), Asked { at: 0, size: 1 })].into());
+            document.runs.insert("work".into(), [(RUN.to_string(), RequestedRun { at: 0, size: 1 })].into());
         }
         document.outcomes.insert("work".into(), [(outcome.slot.clone(), outcome)].into());
     }
@@ -153,10 +155,10 @@ fn what_a_steward_changes_by_itself_is_not_lost_with_its_app() {
     for (author, conflicts) in [("ada", 1), (STEWARD, 0)] {
         let mut brain = peer(&work(1), None, vec![]);
         let mut here = Document::clone(&brain.documents()[&app()]);
-        let order = RolloutOrder { revision: work(2).revision(), word: OrderWord::Back };
+        let order = RolloutRequest { revision: work(2).revision(), word: RolloutCommand::Back };
         let back = Edit::Back { service: "work".into(), spec: Box::new(work(2)), order };
-        let bytes = here.clone().edit(Hand::new(&GONE, 1), &back).unwrap();
-        here.edit(Hand::new(&ME, 1), &Edit::Delete);
+        let bytes = here.clone().edit(EditorId::new(&GONE, 1), &back).unwrap();
+        here.edit(EditorId::new(&ME, 1), &Edit::Delete);
         here.apply(&bytes).unwrap();
         brain.documents_mut().insert(app(), Arc::new(here));
         let key = RecordKey { kind: Kind::CHANGE, id: "1".into() };

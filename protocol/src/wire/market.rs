@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::model::constraint::Constraint;
 use crate::model::rank::Rank;
-use crate::model::{Container, Guard, NetworkMode, OnLost, Other, PortSpec, PullPolicy, Resources};
+use crate::model::{Container, Guard, NetworkMode, OnLost, PortSpec, PullPolicy, Resources, ServiceRef};
 
 /// A steward's request for bids on a number of identical tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct Solicit {
     pub max_per_machine: u32,
     /// Services whose tasks must not be on the same machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub apart_from: Vec<Other>,
+    pub apart_from: Vec<ServiceRef>,
     /// The named volumes that the tasks use, each with whether it must already exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<(String, bool)>,
@@ -218,7 +218,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// A machine's final response to an award. It is sent after the claims are durable.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct AwardResult {
     pub auction: u64,
     pub bid: BidId,
     /// The claim for each slot, in the order of the award, or the reason why there are none.
@@ -259,5 +259,7 @@ impl std::fmt::Display for NackReason {
 }
 
 // Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::AwardResult as Verdict;
 #[doc(hidden)]
 pub use crate::placement::preemption::Cost;

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use self::market::{Award, Bid, Decline, Offer, Release, Solicit, Verdict};
+use self::market::{Award, AwardResult, Bid, Decline, Offer, Release, Solicit};
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::record::{Frame, Stored};
+use crate::ledger::sync::OwnerDigest;
 
 /// The protocol version. A machine publishes it in its record, and sends it in `hello` when it joins.
 pub const PROTOCOL: u32 = 2;
@@ -39,7 +41,7 @@ pub enum Message {
     /// New records of one owner, pushed once over each persistent link.
     Frame(Arc<Frame>),
     /// New clock reports.
-    Vitals(Vec<Arc<SignedVitals>>),
+    Vitals(Vec<Arc<SignedClockReport>>),
     /// Asks the receiver to send only [`Message::Have`] over this link.
     Prune,
     /// Announces the sequence numbers that the sender has.
@@ -63,7 +65,7 @@ pub enum Message {
     Digest {
         of: u16,
         ranges: Vec<u16>,
-        owners: Vec<(PeerId, Stand)>,
+        owners: Vec<(PeerId, OwnerDigest)>,
     },
     /// Requests each listed owner's records after the given sequence number.
     Pull {
@@ -90,7 +92,7 @@ pub enum Message {
     Decline(Decline),
     Release(Release),
     Award(Arc<Award>),
-    Verdict(Verdict),
+    Verdict(AwardResult),
     Offer(Offer),
     /// From a steward: start this task of a gang, because all its members are accepted.
     Go {
@@ -238,7 +240,7 @@ impl StopReason {
 
 /// A decoded message from a peer.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Came {
+pub enum Incoming {
     Message(Message),
     /// A well-formed message whose kind or contents only a later version knows. It holds the start of the kind's name.
     Unknown(String),
@@ -246,9 +248,9 @@ pub enum Came {
 
 /// Decodes a message from a peer. A message from a later version is not an error: it is returned as
 /// [`Incoming::Unknown`].
-pub fn receive(bytes: &[u8]) -> Result<Came, DecodeError> {
-    decode(bytes).map(Came::Message).or_else(|unread| match decode::<Shape>(bytes) {
-        Ok(Shape(name)) => Ok(Came::Unknown(name.chars().take(NAME_CHARS_MAX).collect())),
+pub fn receive(bytes: &[u8]) -> Result<Incoming, DecodeError> {
+    decode(bytes).map(Incoming::Message).or_else(|unread| match decode::<Shape>(bytes) {
+        Ok(Shape(name)) => Ok(Incoming::Unknown(name.chars().take(NAME_CHARS_MAX).collect())),
         Err(_) => Err(unread),
     })
 }
@@ -290,11 +292,13 @@ impl<'de> Deserialize<'de> for Shape {
 
 // Names of release 0.1.0.
 #[doc(hidden)]
+pub use self::Incoming as Came;
+#[doc(hidden)]
 pub use crate::base::codec::{DecodeError, MESSAGE_BYTES_MAX, decode, encode, encode_to};
 #[doc(hidden)]
-pub use crate::ledger::sync::{Mark, Records, Stand};
+pub use crate::ledger::clock_report::{SignedClockReport as SignedVitals, clock_report_to_sign as vitals_to_sign};
 #[doc(hidden)]
-pub use crate::ledger::vitals::{SignedVitals, vitals_to_sign};
+pub use crate::ledger::sync::{Mark, OwnerDigest as Stand, Records};
 
 #[cfg(test)]
 mod tests {
@@ -323,11 +327,11 @@ mod tests {
             (Later::Stop { claim: ClaimId([1; 16]), app, why: "bored" }, "stop"),
         ];
         for (message, name) in unknown {
-            assert_eq!(receive(&encode(&message)).unwrap(), Came::Unknown(name.into()));
+            assert_eq!(receive(&encode(&message)).unwrap(), Incoming::Unknown(name.into()));
         }
         let long = "x".repeat(10_000);
-        assert_eq!(receive(&encode(&long)).unwrap(), Came::Unknown("x".repeat(NAME_CHARS_MAX)));
-        assert_eq!(receive(&encode(&Message::Unfreeze)).unwrap(), Came::Message(Message::Unfreeze));
+        assert_eq!(receive(&encode(&long)).unwrap(), Incoming::Unknown("x".repeat(NAME_CHARS_MAX)));
+        assert_eq!(receive(&encode(&Message::Unfreeze)).unwrap(), Incoming::Message(Message::Unfreeze));
         let two: BTreeMap<&str, u8> = [("prune", 1), ("want", 2)].into();
         let whole = encode(&Later::Sing { verses: vec![1] });
         for nonsense in [&b""[..], b"\xff", &encode(&7u8), &encode(&two), &whole[..whole.len() - 1]] {

@@ -8,7 +8,7 @@ use super::tasks::spec_key;
 use super::{Agent, GANG_HOLD_MS, HOST_IMAGE};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::base::time::rfc3339;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
@@ -17,13 +17,13 @@ use crate::brain::state::State;
 use crate::brain::steward::revision_of;
 use crate::effect::Effect;
 use crate::ledger::store_op::Local;
-use crate::market::bidder::{Answer, Doors, Images, Mine, Reservation, Waiting};
+use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
 use crate::model::app::registry_of;
 use crate::model::container::unallowed;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
 use crate::steward::{array, cron};
-use crate::wire::market::{Award, Decline, DeclineReason, NackReason, Release, Slot, Solicit, Verdict};
+use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
 use crate::wire::{Message, StopReason};
 
 /// No steward waits longer than this for a bid, ms.
@@ -49,7 +49,7 @@ impl Agent {
             && self.bidder.may_start(id)
         {
             match spec.guard {
-                Some(guard) if !cx.has(Plant::StartUnleased) => self.ask_for_lease(cx, state, id, guard),
+                Some(guard) if !cx.has(InjectedBug::StartUnleased) => self.ask_for_lease(cx, state, id, guard),
                 _ => cx.hold(Effect::Start { claim: *id, spec }),
             }
         }
@@ -64,17 +64,17 @@ impl Brain {
 
     fn solicited_until(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
         match self.answer_to(from, solicit, until_ms) {
-            Answer::Bid(bid) => self.cx.send(from, Message::Bid(bid)),
-            Answer::Decline(decline) => self.cx.send(from, Message::Decline(decline)),
-            Answer::Later => {}
+            BidResponse::Bid(bid) => self.cx.send(from, Message::Bid(bid)),
+            BidResponse::Decline(decline) => self.cx.send(from, Message::Decline(decline)),
+            BidResponse::Later => {}
         }
     }
 
     /// What this machine's account says to a solicitation.
-    pub(super) fn answer_to(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> Answer {
+    pub(super) fn answer_to(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
         let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
         if let Some(reason) = astray.or_else(|| self.has_too_many_volumes(solicit)) {
-            return Answer::Decline(Decline { auction: solicit.auction, reason });
+            return BidResponse::Decline(Decline { auction: solicit.auction, reason });
         }
         let (known, present) = self.agent.images_of(&self.state, &solicit.image);
         let bid = BidId(self.cx.draw16());
@@ -106,9 +106,9 @@ impl Brain {
     /// An award: claims first, durable; then the answer, and then the start.
     pub(in crate::brain) fn awarded(&mut self, from: PeerId, award: &Arc<Award>) {
         let (auction, bid) = (award.auction, award.bid);
-        let nack = |reason| Message::Verdict(Verdict { auction, bid, answer: Err(reason) });
+        let nack = |reason| Message::Verdict(AwardResult { auction, bid, answer: Err(reason) });
         if let Some(claims) = self.agent.bidder.claims_of(&bid).cloned() {
-            let answer = Message::Verdict(Verdict { auction, bid, answer: Ok(claims) });
+            let answer = Message::Verdict(AwardResult { auction, bid, answer: Ok(claims) });
             return self.cx.hold(Effect::Send { to: from, message: answer });
         }
         let Some(reservation) =
@@ -146,7 +146,7 @@ impl Brain {
         };
         let answer = claims.iter().map(|(claim, _)| (claim.task.slot.clone(), claim.id)).collect();
         let records: Vec<(Claim, TaskSpec)> = claims.clone();
-        let waits = award.gang && !self.cx.has(Plant::StartHalfGangs);
+        let waits = award.gang && !self.cx.has(InjectedBug::StartHalfGangs);
         let hold_until_ms = waits.then_some(self.cx.now().ms + GANG_HOLD_MS);
         self.agent.bidder.accept(award, claims, hold_until_ms);
         // What was offered was taken: of more room more may be offered at once.
@@ -157,7 +157,7 @@ impl Brain {
             self.cx.write_local(local, Urgency::Now);
             self.write_claim(&claim, Urgency::Now);
         }
-        let verdict = Message::Verdict(Verdict { auction, bid, answer: Ok(answer) });
+        let verdict = Message::Verdict(AwardResult { auction, bid, answer: Ok(answer) });
         self.cx.hold(Effect::Send { to: from, message: verdict });
         for claim in &started {
             // A gang may not come together: nobody ends for it before that.
@@ -176,7 +176,7 @@ impl Brain {
 
     /// Ends those whose room a claim takes over; it starts when they are gone.
     pub(super) fn displace(&mut self, heir: &ClaimId) {
-        let waits = |mine: &&Mine| mine.claim.state <= ClaimState::Starting;
+        let waits = |mine: &&LocalClaim| mine.claim.state <= ClaimState::Starting;
         let victims = self.agent.bidder.claims.get(heir).filter(waits).map(|mine| mine.claim.takes_over.clone());
         victims.into_iter().flatten().for_each(|victim| self.stop_asked(victim, StopReason::Preempted));
     }
@@ -224,7 +224,7 @@ impl Brain {
         let is_earlier =
             |of: &AppId| (&of.namespace, &of.name) == (&app.namespace, &app.name) && of.generation < app.generation;
         let is_gone = |of: &TaskId| of.app == *app && !self.knows_of(app, &of.service);
-        let has_one = |mine: &&Mine| {
+        let has_one = |mine: &&LocalClaim| {
             let held = mine.spec.iter().flat_map(|spec| spec.volumes.values());
             !mine.claim.state.has_ended()
                 && (is_earlier(&mine.claim.task.app) || is_gone(&mine.claim.task))
@@ -233,8 +233,8 @@ impl Brain {
         self.agent.bidder.claims.values().filter(has_one).map(|mine| mine.claim.id).collect()
     }
 
-    fn claim_for(&mut self, award: &Award, slot: &Slot, mut need: Resources, doors: Doors) -> Claim {
-        let Doors { address, ports } = doors;
+    fn claim_for(&mut self, award: &Award, slot: &Slot, mut need: Resources, doors: NetworkAllocation) -> Claim {
+        let NetworkAllocation { address, ports } = doors;
         ports.iter().filter(|port| !port.ingress).for_each(|port| need.set(Resources::port(port.host), 1));
         // Of two copies the older one stays: by a clock that was put back this one would be it.
         let others = self.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
@@ -262,7 +262,7 @@ impl Brain {
             return;
         }
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
-        for Mine { claim, spec, .. } in self.agent.bidder.claims.values() {
+        for LocalClaim { claim, spec, .. } in self.agent.bidder.claims.values() {
             let Some(service) = self.service_run_by(claim) else { continue };
             once.push((claim.id, service.on_lost == OnLost::Retry(0)));
             if claim.priority != service.priority {
@@ -418,7 +418,7 @@ mod tests {
             brain.agent.bidder.closed = None;
             let me = brain.cx.me();
             let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), ..Solicit::default() };
-            let Answer::Bid(bid) = brain.answer_to(me, &Arc::new(solicit), 0) else { panic!("no bid") };
+            let BidResponse::Bid(bid) = brain.answer_to(me, &Arc::new(solicit), 0) else { panic!("no bid") };
             let container = Container { privileged, ..Container::default() };
             let slots = vec![Slot::default()];
             let award = Award { auction: bid.auction, bid: bid.bid, slots, container, ..Award::default() };
@@ -440,7 +440,7 @@ mod tests {
             let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
             brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
             brain.machine_turn();
-            let Mine { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else { panic!("it runs") };
+            let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else { panic!("it runs") };
             assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
         }
     }
@@ -459,7 +459,7 @@ mod tests {
             let volumes = names.map(|name| (name.to_string(), false)).into();
             let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), volumes, ..Solicit::default() };
             let answer = brain.answer_to(me, &Arc::new(solicit), 0);
-            assert_eq!(matches!(answer, Answer::Bid(_)), fits, "{answer:?}");
+            assert_eq!(matches!(answer, BidResponse::Bid(_)), fits, "{answer:?}");
         }
     }
 }

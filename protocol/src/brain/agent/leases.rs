@@ -10,7 +10,7 @@ use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::state::State;
 use crate::effect::Effect;
-use crate::lease::{Need, Word};
+use crate::lease::{LeaseReport, Need};
 use crate::model::singleton::Guard;
 use crate::model::volume::{Content, FileMount};
 use crate::model::{Claim, ClaimState, TaskSpec};
@@ -35,7 +35,7 @@ impl Agent {
     pub(super) fn keep_leases(&mut self, cx: &mut Context, state: &State) {
         let runs = self.bidder.claims.values().filter(|mine| !mine.claim.state.has_ended());
         let leased = runs.filter(|mine| mine.claim.fence.is_some());
-        let guarded = |mine: &crate::market::bidder::Mine| mine.spec.as_ref().and_then(|spec| spec.guard);
+        let guarded = |mine: &crate::market::bidder::LocalClaim| mine.spec.as_ref().and_then(|spec| spec.guard);
         let leased: Vec<ClaimId> =
             leased.filter(|mine| guarded(mine) == Some(Guard::Lease)).map(|mine| mine.claim.id).collect();
         for id in leased {
@@ -60,17 +60,19 @@ impl Agent {
 
 impl Brain {
     /// Something is heard of what a task needs.
-    pub(in crate::brain) fn lease_told(&mut self, id: ClaimId, word: Word) {
+    pub(in crate::brain) fn lease_told(&mut self, id: ClaimId, word: LeaseReport) {
         let Some(mine) = self.agent.bidder.claims.get(&id) else { return };
         let state = mine.claim.state;
         let has_begun = mine.started || mine.claim.fence.is_some();
         match word {
-            Word::Granted { token } if !has_begun && self.agent.bidder.may_start(&id) => self.start_fenced(id, token),
-            Word::Waits(why) if !has_begun && state == ClaimState::Accepted => {
+            LeaseReport::Granted { token } if !has_begun && self.agent.bidder.may_start(&id) => {
+                self.start_fenced(id, token)
+            }
+            LeaseReport::Waits(why) if !has_begun && state == ClaimState::Accepted => {
                 self.say_of(id, Some(format!("waits for the lock group: {why}")));
             }
-            Word::Lost(_) if !state.has_ended() => self.stop_asked(id, StopReason::Unleased),
-            Word::Spent(by) if !has_begun && state == ClaimState::Accepted => self.never_runs(id, &by),
+            LeaseReport::Lost(_) if !state.has_ended() => self.stop_asked(id, StopReason::Unleased),
+            LeaseReport::Spent(by) if !has_begun && state == ClaimState::Accepted => self.never_runs(id, &by),
             _ => {}
         }
     }

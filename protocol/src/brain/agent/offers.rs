@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, PeerId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::ledger::index::Queued;
-use crate::market::bidder::Answer;
+use crate::market::bidder::BidResponse;
 use crate::membership::State;
 use crate::model::rank::Rank;
-use crate::model::{Machine, Mode, Other, ServiceSpec};
+use crate::model::{Machine, Mode, ServiceRef, ServiceSpec};
 use crate::wire::Message;
 use crate::wire::market::{Offer, Solicit};
 
@@ -47,7 +47,7 @@ impl Brain {
         let now = self.cx.now().ms;
         self.agent.offered.retain(|_, until_ms| *until_ms > now);
         let mut waits = self.first_in_queue(before);
-        if self.cx.has(Plant::JumpTheQueue) {
+        if self.cx.has(InjectedBug::JumpTheQueue) {
             waits.reverse();
         }
         let mut offers = 0;
@@ -107,14 +107,14 @@ impl Brain {
         let auction = self.cx.draw() | 1 << 63;
         // Nobody is ended for work that did not ask for it.
         let solicit = Solicit { priority: i32::MIN, rank, ..self.solicit_for(auction, app, service, spec, count) };
-        let Answer::Bid(bid) = self.answer_to(steward, &Arc::new(solicit), self.cx.now().ms) else { return None };
+        let BidResponse::Bid(bid) = self.answer_to(steward, &Arc::new(solicit), self.cx.now().ms) else { return None };
         self.agent.bidder.keep_for_offer(&bid.bid, self.cx.now().ms);
         Some(Offer { app: app.clone(), service: service.to_string(), revision: spec.revision(), bid })
     }
 
     /// Whether a service that is to be on each machine is not on this one, and would be taken.
     fn lacks_own(&self, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
-        let own = Other { app: app.name.clone(), service: name.to_string() };
+        let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
         let takes = |machine: &Arc<Machine>| self.passed_over(app, &self.cx.me(), machine, service, 0).is_none();
         self.agent.bidder.tasks_of(&app.namespace, &own) == 0
             && self.state.index().machines.get(&self.cx.me()).is_some_and(takes)

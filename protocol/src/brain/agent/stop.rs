@@ -2,12 +2,12 @@
 
 use super::Agent;
 use crate::base::ids::{ClaimId, PeerId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::brain::state::State;
-use crate::effect::{Bad, Effect, Refusal, Reply};
-use crate::market::bidder::Mine;
+use crate::effect::{BadInput, Effect, Reply, RequestError};
+use crate::market::bidder::LocalClaim;
 use crate::model::{ClaimState, ServiceSpec};
 use crate::wire::StopReason;
 
@@ -30,10 +30,13 @@ impl Brain {
     /// cannot be the steward is not heard.
     pub(in crate::brain) fn stop_told(&mut self, by: PeerId, id: ClaimId, why: StopReason) {
         let app = self.agent.bidder.claims.get(&id).map(|mine| mine.claim.task.app.clone());
-        if by == self.cx.me() || self.cx.has(Plant::AnyoneStops) || app.is_none_or(|app| self.may_steward(&app, &by)) {
+        if by == self.cx.me()
+            || self.cx.has(InjectedBug::AnyoneStops)
+            || app.is_none_or(|app| self.may_steward(&app, &by))
+        {
             self.stop_asked(id, why);
         } else {
-            self.cx.report(Some(by), Bad::Usurped);
+            self.cx.report(Some(by), BadInput::Usurped);
         }
     }
 
@@ -47,7 +50,7 @@ impl Brain {
         mine.stopping = Some(why);
         mine.claim.state = ClaimState::Stopping;
         mine.claim.reason = Some(why.words().into());
-        if self.cx.has(Plant::EndEarly) {
+        if self.cx.has(InjectedBug::EndEarly) {
             mine.claim.state = ClaimState::Stopped;
         }
         let claim = mine.claim.clone();
@@ -56,7 +59,7 @@ impl Brain {
             0 => self.order_stop(&id),
             _ => drop(self.agent.draining.insert(id, self.cx.now().ms + drain_ms)),
         }
-        if self.cx.has(Plant::FreeRoomEarly) {
+        if self.cx.has(InjectedBug::FreeRoomEarly) {
             self.agent.bidder.ended(&id);
         }
     }
@@ -73,7 +76,7 @@ impl Brain {
     }
 
     /// Whether a task was started whose end nobody takes for finished work: it is kept up, or its app was removed.
-    fn leaves_no_work(&self, mine: &Mine) -> bool {
+    fn leaves_no_work(&self, mine: &LocalClaim) -> bool {
         let task = &mine.claim.task;
         let document = self.state.documents().get(&task.app).filter(|document| !document.deleted);
         let service = document.and_then(|document| document.spec.services.get(&task.service));
@@ -100,10 +103,10 @@ impl Brain {
     }
 
     /// Somebody wants a task started anew. It is still wanted when it has ended, and so its steward places it again.
-    pub(in crate::brain) fn restart(&mut self, request: u64, id: ClaimId) -> Result<(), Refusal> {
-        let lives = |mine: &&Mine| mine.claim.state < ClaimState::Stopping;
+    pub(in crate::brain) fn restart(&mut self, request: u64, id: ClaimId) -> Result<(), RequestError> {
+        let lives = |mine: &&LocalClaim| mine.claim.state < ClaimState::Stopping;
         if self.agent.bidder.claims.get(&id).filter(lives).is_none() {
-            return Err(Refusal::NotFound(format!("the task of claim {id} here")));
+            return Err(RequestError::NotFound(format!("the task of claim {id} here")));
         }
         self.stop_asked(id, StopReason::Restarted);
         self.cx.reply_when_durable(request, Reply::Done);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Agent, GANG_HOLD_MS};
 use crate::base::codec::{decode, encode};
 use crate::base::ids::ClaimId;
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::state::State;
@@ -320,7 +320,7 @@ impl Brain {
 
     /// Of the simulator alone.
     fn revive_planted(&mut self) {
-        if self.cx.has(Plant::ReviveEnded) {
+        if self.cx.has(InjectedBug::ReviveEnded) {
             let ended = self.agent.bidder.claims.values().filter(|mine| mine.claim.state.has_ended());
             for mut claim in ended.map(|mine| mine.claim.clone()).collect::<Vec<_>>() {
                 claim.state = ClaimState::Running;
@@ -385,7 +385,7 @@ impl Brain {
             .map(|mine| (mine.claim.ended_at.unwrap_or(0), mine.claim.id))
             .collect();
         finished.sort_unstable();
-        let forgetful = self.cx.has(Plant::ForgetFinished);
+        let forgetful = self.cx.has(InjectedBug::ForgetFinished);
         let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
         let is_old = |(ended, _): &(u64, ClaimId)| self.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
         let count = surplus.max(finished.partition_point(is_old));

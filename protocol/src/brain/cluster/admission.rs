@@ -10,7 +10,7 @@ use crate::base::ids::{ClusterId, InvitationId, PeerId};
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::state::State;
-use crate::effect::{Effect, Refusal, Reply};
+use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::index::Admission;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
@@ -64,9 +64,9 @@ impl Brain {
         secret_hash: [u8; 32],
         uses: u32,
         ttl_ms: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         if uses == 0 || ttl_ms == 0 {
-            return Err(Refusal::Invalid("an invitation needs at least one use and some time".into()));
+            return Err(RequestError::Invalid("an invitation needs at least one use and some time".into()));
         }
         let now = self.cx.now().wall;
         let stale: Vec<InvitationId> = self
@@ -82,7 +82,7 @@ impl Brain {
             self.write_invitation(&id, None);
         }
         if self.cluster.admitting.invitations.len() >= INVITATIONS_MAX {
-            return Err(Refusal::Denied(format!("{INVITATIONS_MAX} invitations are open; let some expire")));
+            return Err(RequestError::Denied(format!("{INVITATIONS_MAX} invitations are open; let some expire")));
         }
         let invitation = Invitation { secret_hash, uses, expires: now.saturating_add(ttl_ms) };
         self.write_invitation(&id, Some(&invitation));
@@ -103,8 +103,8 @@ impl Brain {
         cluster: ClusterId,
         id: InvitationId,
         secret_hash: [u8; 32],
-    ) -> Result<(), Refusal> {
-        let denied = |reason: &str| Err(Refusal::Denied(reason.into()));
+    ) -> Result<(), RequestError> {
+        let denied = |reason: &str| Err(RequestError::Denied(reason.into()));
         if cluster != self.cx.config().cluster {
             return denied("the invitation is for another cluster");
         }

@@ -152,9 +152,9 @@ mod tests {
     use super::*;
     use crate::brain::test_support::founder;
     use crate::effect::Effect;
-    use crate::ledger::index::Heard;
+    use crate::ledger::clock_report::SignedClockReport;
+    use crate::ledger::index::ReceivedClockReport;
     use crate::ledger::record::Signature;
-    use crate::ledger::vitals::SignedVitals;
     use crate::membership::Member;
     use crate::model::Resources;
 
@@ -258,8 +258,8 @@ mod tests {
             let (id, wall) = (OTHER, now.wall);
             let member = Member { id, rack: None, life: 1, restarting_until: None, wall, draining: false };
             far.members_mut().upsert(now, member);
-            let signed = Arc::new(SignedVitals::new(id, vitals, Signature([0; 64])));
-            far.index_mut().vitals.insert(id, Heard { signed, read_ms: now.ms });
+            let signed = Arc::new(SignedClockReport::new(id, vitals, Signature([0; 64])));
+            far.index_mut().vitals.insert(id, ReceivedClockReport { signed, read_ms: now.ms });
             assert_eq!(far.clock_offset_ms(now, &OTHER, 0), known, "{ahead_ms} ms ahead");
         }
     }

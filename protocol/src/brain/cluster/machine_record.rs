@@ -5,16 +5,16 @@ use std::sync::Arc;
 use crate::base::codec::encode;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::effect::{Refusal, Reply};
+use crate::effect::{Reply, RequestError};
 use crate::event::Description;
 use crate::ledger::record::Kind;
 use crate::model::Machine;
 use crate::wire::PROTOCOL;
 
 impl Brain {
-    pub(in crate::brain) fn drain(&mut self, request: u64, on: bool) -> Result<(), Refusal> {
+    pub(in crate::brain) fn drain(&mut self, request: u64, on: bool) -> Result<(), RequestError> {
         let Some(mut machine) = self.own_machine() else {
-            return Err(Refusal::Invalid("this machine has not described itself yet".into()));
+            return Err(RequestError::Invalid("this machine has not described itself yet".into()));
         };
         if machine.draining != on || machine.switched_off {
             (machine.draining, machine.switched_off) = (on, false);
@@ -24,7 +24,7 @@ impl Brain {
         Ok(())
     }
 
-    pub(in crate::brain) fn describe(&mut self, request: u64, description: Description) -> Result<(), Refusal> {
+    pub(in crate::brain) fn describe(&mut self, request: u64, description: Description) -> Result<(), RequestError> {
         self.resources.set_range(description.network);
         self.dirty.mark_subnets();
         let held = self.state.index().machines.get(&self.cx.me()).map(Arc::as_ref);

@@ -8,11 +8,11 @@ use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::state::State;
 use crate::effect::Effect;
-use crate::ledger::index::Verdict;
+use crate::ledger::index::SuspicionRecord;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::membership;
-use crate::membership::{Member, Order};
+use crate::membership::{Action, Member};
 use crate::wire::Message;
 
 /// Where membership keeps its reference on disk.
@@ -60,27 +60,27 @@ impl Brain {
         }
         for order in self.cluster.members.tick(self.cx.now()) {
             match order {
-                Order::Heartbeat { to, life } => {
+                Action::Heartbeat { to, life } => {
                     let clock = self.cluster.clocks.stamp(self.cx.now(), &to);
                     self.cx.send(to, Message::Heartbeat { life, clock });
                 }
-                Order::Accuse { subject, life } => {
-                    let value = encode(&Verdict { subject, life });
+                Action::Accuse { subject, life } => {
+                    let value = encode(&SuspicionRecord { subject, life });
                     self.cx.write(Kind::VERDICT, &subject.hex(), Some(value), Urgency::Now);
                 }
-                Order::Withdraw { subject } => self.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary),
-                Order::Slept => {
+                Action::Withdraw { subject } => self.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary),
+                Action::Slept => {
                     self.cluster.clocks.woke_ms = self.cx.now().ms;
                     self.settle_again();
                 }
-                Order::Held(_) => self.steward.members_changed(),
-                Order::Refute { life } => self.refute(life),
-                Order::Links(peers) => {
+                Action::Held(_) => self.steward.members_changed(),
+                Action::Refute { life } => self.refute(life),
+                Action::Links(peers) => {
                     self.cluster.links.wanted = peers;
                     self.cluster.links.stale = true;
                 }
-                Order::Changed { peer, state } => self.member_changed(peer, state),
-                Order::Remember(bytes) => {
+                Action::Changed { peer, state } => self.member_changed(peer, state),
+                Action::Remember(bytes) => {
                     let local = Local { key: REMEMBERED.into(), value: Some(bytes) };
                     self.cx.write_local(local, Urgency::Ordinary);
                 }

@@ -6,7 +6,7 @@ use crate::base::codec::{decode, encode};
 use crate::base::ids::{ChangeId, PeerId};
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::effect::{Refusal, Reply};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::ChangeValue;
 use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
@@ -20,19 +20,19 @@ impl Brain {
         peer: PeerId,
         force: bool,
         last: Option<u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let name = self.state.machine_name(&peer);
         if peer == self.cx.me() {
-            return Err(Refusal::Invalid(format!("{name} cannot remove itself: ask another machine")));
+            return Err(RequestError::Invalid(format!("{name} cannot remove itself: ask another machine")));
         }
         // One that was drained and has said goodbye is as good as gone, though it is not held for down yet.
         let machine = self.state.index().machines.get(&peer);
         let is_done = machine.is_some_and(|machine| machine.draining && machine.restarting_until.is_some());
         if !force && !is_done && self.cluster.members.state(&peer) <= State::Suspect {
-            return Err(Refusal::Denied(format!("{name} is up: drain it and stop its peer first, or force it")));
+            return Err(RequestError::Denied(format!("{name} is up: drain it and stop its peer first, or force it")));
         }
         if last.is_some_and(|last| self.is_let_in_by(&self.cx.me(), &peer, last)) {
-            return Err(Refusal::Invalid(format!("{name} let this machine in after that: ask another machine")));
+            return Err(RequestError::Invalid(format!("{name} let this machine in after that: ask another machine")));
         }
         let mut going = vec![(peer, last)];
         while let Some((peer, last)) = going.pop() {

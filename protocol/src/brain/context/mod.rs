@@ -15,12 +15,12 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use self::writer::{Durable, Writer};
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::{Config, later};
-use crate::effect::{Bad, Effect, Local, Note, Reply};
+use crate::effect::{BadInput, Effect, Note, Reply};
 use crate::ledger::record::{Kind, RECORD_BYTES, RecordKey, Signature, Stored, VALUE_BYTES_MAX};
-use crate::ledger::store_op::StoreOp;
+use crate::ledger::store_op::{Local, StoreOp};
 use crate::wire::Message;
 pub(super) use writer::Urgency;
 
@@ -38,7 +38,7 @@ pub(super) struct Context {
     /// Another process has written under this identity, so this one must stop writing.
     retired: bool,
     /// Bugs that the simulator injected.
-    planted: BTreeSet<Plant>,
+    planted: BTreeSet<InjectedBug>,
 }
 
 impl Context {
@@ -79,7 +79,7 @@ impl Context {
     }
 
     /// Whether the simulator injected this bug.
-    pub(super) fn has(&self, plant: Plant) -> bool {
+    pub(super) fn has(&self, plant: InjectedBug) -> bool {
         self.planted.contains(&plant)
     }
 
@@ -94,8 +94,8 @@ impl Context {
     }
 
     /// Injects a bug for the simulator.
-    pub(super) fn inject(&mut self, plant: Plant) {
-        if plant == Plant::RewriteOnRestart {
+    pub(super) fn inject(&mut self, plant: InjectedBug) {
+        if plant == InjectedBug::RewriteOnRestart {
             self.writer.rewind();
         }
         self.planted.insert(plant);
@@ -181,9 +181,9 @@ impl Context {
     /// Writes an own record. One that is too large stays unwritten: others would not take it, nor what stands beside it.
     pub(super) fn write(&mut self, kind: Kind, id: &str, mut value: Option<Vec<u8>>, urgency: Urgency) {
         if value.as_ref().is_some_and(|value| value.len() + id.len() + RECORD_BYTES > VALUE_BYTES_MAX) {
-            return self.report(Some(self.me()), Bad::Malformed);
+            return self.report(Some(self.me()), BadInput::Malformed);
         }
-        if self.has(Plant::LaterVersion) {
+        if self.has(InjectedBug::LaterVersion) {
             value = value.map(later::with_a_new_field);
             self.writer.write(self.now, later::new_record(kind, id), Some(vec![0xf6]), Urgency::Ordinary);
         }
@@ -192,7 +192,7 @@ impl Context {
 
     /// Performs an effect when everything written so far is durable.
     pub(super) fn hold(&mut self, effect: Effect) {
-        if self.has(Plant::AnswerTwice) && matches!(effect, Effect::Reply { .. }) {
+        if self.has(InjectedBug::AnswerTwice) && matches!(effect, Effect::Reply { .. }) {
             self.out.push(effect.clone());
         }
         let at_once = self.writer.hold(effect);
@@ -203,7 +203,7 @@ impl Context {
         self.out.push(Effect::Send { to, message });
     }
 
-    pub(super) fn report(&mut self, peer: Option<PeerId>, what: Bad) {
+    pub(super) fn report(&mut self, peer: Option<PeerId>, what: BadInput) {
         self.out.push(Effect::Report { peer, what });
     }
 

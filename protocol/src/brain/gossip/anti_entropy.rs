@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Gossip;
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::cluster::Cluster;
 use crate::brain::context::Context;
 use crate::brain::state::State;
 use crate::ledger::replica::EXCHANGE_BYTES_MAX;
-use crate::ledger::sync::{Mark, Records, Stand};
+use crate::ledger::sync::{Mark, OwnerDigest, Records};
 use crate::membership;
 use crate::wire::Message;
 
@@ -215,10 +215,16 @@ impl Brain {
 
     /// What two hold differently is exchanged both ways: what is missing after a number, or, where the numbers are the
     /// same and what is held is not, everything.
-    pub(in crate::brain) fn take_digest(&mut self, from: PeerId, of: u16, ranges: &[u16], theirs: &[(PeerId, Stand)]) {
+    pub(in crate::brain) fn take_digest(
+        &mut self,
+        from: PeerId,
+        of: u16,
+        ranges: &[u16],
+        theirs: &[(PeerId, OwnerDigest)],
+    ) {
         // What jumped a gap would be found by this, too.
-        let numbers_alone = self.cx.has(Plant::NumbersAlone) || self.cx.has(Plant::JumpGaps);
-        let disagree = |one: &Stand, other: &Stand| {
+        let numbers_alone = self.cx.has(InjectedBug::NumbersAlone) || self.cx.has(InjectedBug::JumpGaps);
+        let disagree = |one: &OwnerDigest, other: &OwnerDigest| {
             !numbers_alone && (one.complete, one.loose) == (other.complete, other.loose) && one.held != other.held
         };
         let (mut pull, mut apart) = (Vec::new(), BTreeSet::new());
@@ -250,7 +256,7 @@ impl Brain {
             self.cx.send(from, Message::Pull { after: pull, on: false });
         }
         self.gossip.ask_owners(&mut self.cx, &self.cluster, from, &apart);
-        let theirs: BTreeMap<PeerId, Stand> = theirs.iter().copied().collect();
+        let theirs: BTreeMap<PeerId, OwnerDigest> = theirs.iter().copied().collect();
         // Each range once, however often it is named.
         let ranges: BTreeSet<u16> = ranges.iter().copied().filter(|range| *range < of).collect();
         let ranges: Vec<u16> = ranges.into_iter().collect();

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use super::Gossip;
 use crate::base::codec::decode;
 use crate::base::ids::PeerId;
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::cluster::Cluster;
 use crate::brain::context::Context;
 use crate::brain::state::{State, Value, app_of_change};
-use crate::effect::{Bad, Effect};
+use crate::effect::{BadInput, Effect};
 use crate::ledger::record::{Entry, Frame, Hash, Kind, Record, RecordKey, Stored, VALUE_BYTES_MAX};
-use crate::ledger::replica::Taken;
+use crate::ledger::replica::MergeResult;
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::{Mark, Records};
-use crate::ledger::{ChangeValue, Teller};
+use crate::ledger::{ChangeValue, Responder};
 use crate::model::app::STEWARD;
 use crate::wire::Message;
 
@@ -116,10 +116,11 @@ impl Gossip {
         // What travels apart costs when it comes. It may never, and its hash goes on with the frame all the same.
         let hashes = frame.filter(|frame| count > 0 || self.is_first_word(frame)).map_or(0, Frame::apart);
         let (bytes, count) = (bytes + hashes * size_of::<Hash>(), count + hashes);
-        let granted =
-            count == 0 || cx.has(Plant::IgnoreBudgets) || self.budgets.spend(cx.now().ms, owner, bytes, count, in_all);
+        let granted = count == 0
+            || cx.has(InjectedBug::IgnoreBudgets)
+            || self.budgets.spend(cx.now().ms, owner, bytes, count, in_all);
         if !granted {
-            cx.report(Some(*owner), Bad::OverBudget);
+            cx.report(Some(*owner), BadInput::OverBudget);
         }
         granted
     }
@@ -190,13 +191,13 @@ impl Brain {
     pub(in crate::brain) fn take_frame(&mut self, from: PeerId, frame: &Arc<Frame>) {
         let unfit = |record: &Record| record.size() > VALUE_BYTES_MAX || !self.spares_members(record);
         if !frame.is_sound() || frame.entries.iter().any(|entry| matches!(entry, Entry::Whole(one) if unfit(one))) {
-            return self.cx.report(Some(from), Bad::Malformed);
+            return self.cx.report(Some(from), BadInput::Malformed);
         }
         if frame.owner == self.cx.me() {
             return self.heard_own(frame.stored());
         }
         if !self.state.ledger().is_admitted(&frame.owner) {
-            self.cx.report(Some(from), Bad::Unadmitted);
+            self.cx.report(Some(from), BadInput::Unadmitted);
             return self.gossip.comparing.with(from);
         }
         if !self.state.ledger().is_news(frame) {
@@ -216,7 +217,7 @@ impl Brain {
             self.gossip.push(&mut self.cx, &self.cluster, frame, &from);
         }
         let gap = taken.gap;
-        if gap && self.cx.has(Plant::JumpGaps) {
+        if gap && self.cx.has(InjectedBug::JumpGaps) {
             self.state.skip_gap(frame.owner, frame.last());
         }
         self.digest_taken(&frame.owner, taken, Some(from));
@@ -233,7 +234,7 @@ impl Brain {
         }
         let unfit = |one: &Arc<Stored>| one.record.owner != answer.owner || one.record.size() > VALUE_BYTES_MAX;
         if answer.through < answer.after || answer.records.iter().any(unfit) {
-            return self.cx.report(Some(from), Bad::Malformed);
+            return self.cx.report(Some(from), BadInput::Malformed);
         }
         if !self.state.ledger().is_admitted(&answer.owner) {
             return self.gossip.comparing.with(from);
@@ -242,13 +243,13 @@ impl Brain {
         let all = answer.records.len();
         answer.records.retain(|one| self.spares_members(&one.record));
         if answer.records.len() < all {
-            self.cx.report(Some(answer.owner), Bad::Malformed);
+            self.cx.report(Some(answer.owner), BadInput::Malformed);
         }
         if !self.gossip.is_within_budget(&mut self.cx, &self.state, &answer.owner, &answer.records, None) {
             return;
         }
-        let blindly = self.cx.has(Plant::TrustThrough);
-        let teller = Teller { peer: from, sole: self.cluster.members().live_count() <= 2, blindly };
+        let blindly = self.cx.has(InjectedBug::TrustThrough);
+        let teller = Responder { peer: from, sole: self.cluster.members().live_count() <= 2, blindly };
         let taken = self.state.insert_records(&answer, teller);
         let gap = taken.gap;
         if taken.doubt {
@@ -289,7 +290,7 @@ impl Brain {
             && self.state.ledger().is_admitted(&owner)
             && self.gossip.is_within_budget(&mut self.cx, &self.state, &owner, std::slice::from_ref(one), None);
         let before = self.state.complete(&owner);
-        let taken = if fits { self.state.insert_single(one) } else { Taken::default() };
+        let taken = if fits { self.state.insert_single(one) } else { MergeResult::default() };
         let is_news = !taken.news.is_empty();
         if is_news {
             self.digest_taken(&owner, taken, None);
@@ -303,8 +304,8 @@ impl Brain {
     }
 
     /// What was taken goes to disk and is read.
-    fn digest_taken(&mut self, owner: &PeerId, mut taken: Taken, from: Option<PeerId>) {
-        if self.cx.has(Plant::DropUnknown) {
+    fn digest_taken(&mut self, owner: &PeerId, mut taken: MergeResult, from: Option<PeerId>) {
+        if self.cx.has(InjectedBug::DropUnknown) {
             taken.news.retain(|one| one.record.key.kind.name() != "unknown");
         }
         let (changes, others): (Vec<_>, Vec<_>) =

@@ -12,11 +12,11 @@ use crate::brain::cluster::Cluster;
 use crate::brain::context::Context;
 use crate::brain::state::State;
 use crate::brain::steward::{CLOCKS_MS, maturity_ms};
-use crate::effect::{Bad, Effect};
-use crate::ledger::index::Heard;
+use crate::effect::{BadInput, Effect};
+use crate::ledger::clock_report::SignedClockReport;
+use crate::ledger::index::ReceivedClockReport;
 use crate::ledger::record::Signature;
-use crate::ledger::vitals::SignedVitals;
-use crate::model::Vitals;
+use crate::model::ClockReport;
 use crate::wire::{Have, Message};
 
 /// Vitals are made this often, ms; in large clusters less, see [`VITALS_MS_PER_PEER`].
@@ -49,7 +49,7 @@ pub(super) struct Spreading {
     /// The clocks as the last were made.
     shown: Now,
     /// Made, and not signed yet.
-    unsigned: Option<Vitals>,
+    unsigned: Option<ClockReport>,
     counter: u64,
     /// Wall clock at the start, ms, or what goes beyond the vitals of earlier starts.
     started: u64,
@@ -105,12 +105,12 @@ pub(in crate::brain) fn every_ms(members: usize) -> u64 {
 }
 
 /// Where vitals stand among those of the same peer: a later start goes before any count.
-pub(super) fn age(vitals: &Vitals) -> u64 {
+pub(super) fn age(vitals: &ClockReport) -> u64 {
     vitals.started.saturating_add(vitals.counter)
 }
 
 impl Gossip {
-    pub(in crate::brain) fn is_newer(&self, cx: &Context, state: &State, signed: &SignedVitals) -> bool {
+    pub(in crate::brain) fn is_newer(&self, cx: &Context, state: &State, signed: &SignedClockReport) -> bool {
         let held = state.ledger().index_of(&signed.owner).map_or(0, |peer| self.vitals.age(peer));
         signed.owner != cx.me() && held < age(&signed.vitals)
     }
@@ -183,12 +183,12 @@ impl Brain {
         self.gossip.vitals.counter += 1;
         self.gossip.vitals.shown = self.cx.now();
         let right_ms = self.cluster.majority_offset_ms(self.cx.now());
-        let vitals = Vitals {
+        let vitals = ClockReport {
             started: self.gossip.vitals.started,
             counter: self.gossip.vitals.counter,
             at: self.cx.now().wall,
             ahead_ms: Some(right_ms.saturating_neg()).filter(|ahead_ms| *ahead_ms != 0),
-            ..Vitals::default()
+            ..ClockReport::default()
         };
         self.gossip.vitals.unsigned = Some(vitals.clone());
         self.cx.emit(Effect::SignVitals { vitals });
@@ -197,12 +197,12 @@ impl Brain {
     pub(in crate::brain) fn vitals_signed(&mut self, counter: u64, signature: Signature) {
         let unsigned = &mut self.gossip.vitals.unsigned;
         let Some(vitals) = unsigned.take_if(|vitals| vitals.counter == counter) else { return };
-        let signed = Arc::new(SignedVitals::new(self.cx.me(), vitals, signature));
+        let signed = Arc::new(SignedClockReport::new(self.cx.me(), vitals, signature));
         self.hear_vitals(signed);
     }
 
     /// Takes vitals, and announces them with the next flush.
-    fn hear_vitals(&mut self, signed: Arc<SignedVitals>) {
+    fn hear_vitals(&mut self, signed: Arc<SignedClockReport>) {
         self.gossip.gather(self.cx.now().ms, self.cluster.members().live_count());
         let ring = signed.owner.ring();
         self.gossip.vitals.asked.remove(&ring);
@@ -214,7 +214,7 @@ impl Brain {
         // They were gathered on each hop, these longer than those before, or less long.
         let late_ms = 2 * gather_ms(self.cluster.members().live_count());
         let shows = signed.vitals.at;
-        let before = self.state.record_vitals(owner, Heard { signed, read_ms: self.cx.now().ms });
+        let before = self.state.record_vitals(owner, ReceivedClockReport { signed, read_ms: self.cx.now().ms });
         let believed = before.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
         // A clock that shows another time than was believed makes its machine's life older or younger, and others the
         // stewards.
@@ -230,12 +230,12 @@ impl Brain {
         self.state.index().vitals.get(owner).is_some_and(|heard| self.cx.now().ms < heard.read_ms + TAKEN_MS)
     }
 
-    pub(in crate::brain) fn take_vitals(&mut self, from: PeerId, all: Vec<Arc<SignedVitals>>) {
+    pub(in crate::brain) fn take_vitals(&mut self, from: PeerId, all: Vec<Arc<SignedClockReport>>) {
         for signed in all.into_iter().take(VITALS_MAX) {
             if signed.vitals.images.len() > IMAGES_MAX {
-                self.cx.report(Some(from), Bad::Malformed);
+                self.cx.report(Some(from), BadInput::Malformed);
             } else if age(&signed.vitals) == 0 {
-                self.cx.report(Some(signed.owner), Bad::Unreadable);
+                self.cx.report(Some(signed.owner), BadInput::Unreadable);
             } else if self.gossip.is_newer(&self.cx, &self.state, &signed)
                 && self.state.ledger().is_admitted(&signed.owner)
                 && !self.is_rash(&signed.owner)
@@ -248,7 +248,7 @@ impl Brain {
     pub(in crate::brain) fn vitals_wanted(&mut self, from: PeerId, rings: &[u64]) {
         let held = |ring: &u64| self.state.index().vitals.get(self.state.ledger().peer_at(*ring)?.0);
         let held = rings.iter().take(VITALS_MAX).filter_map(held).map(|heard| heard.signed.clone());
-        let mut parts: Vec<(usize, Vec<Arc<SignedVitals>>)> = Vec::new();
+        let mut parts: Vec<(usize, Vec<Arc<SignedClockReport>>)> = Vec::new();
         for one in held.collect::<Vec<_>>() {
             let bytes = VITALS_BYTES + one.vitals.images.iter().map(|name| name.len() + 8).sum::<usize>();
             match parts.last_mut().filter(|(sum, _)| sum + bytes <= MESSAGE_BYTES_MAX) {

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::base::ids::PeerId;
     use crate::brain::test_support::{app, founder};
-    use crate::ledger::document::Hand;
+    use crate::ledger::document::EditorId;
     use crate::ledger::{Document, Edit};
 
     fn with(image: &str, digest: Option<&str>) -> AppSpec {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_name_keeps_its_digest_unless_two_were_set_at_once() {
         let (mut brain, shop) = (founder(), app("shop"));
-        let [mine, theirs] = [1, 2].map(|peer| Hand::new(&PeerId([peer; 32]), 1));
+        let [mine, theirs] = [1, 2].map(|peer| EditorId::new(&PeerId([peer; 32]), 1));
         let deploy = |image, digest| Edit::Spec(with(image, Some(digest)));
         let first = brain.state.document_mut(&shop).edit(mine, &deploy("web:1", "sha256:01")).unwrap();
         let mut other = Document::new(shop.clone());

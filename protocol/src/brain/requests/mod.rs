@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
 use crate::base::ids::{AppId, ChangeId, PeerId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
-use crate::effect::{Effect, Refusal, Reply};
+use crate::effect::{Effect, Reply, RequestError};
 use crate::event::Request;
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
-use crate::ledger::document::{ChangeValue, Hand};
+use crate::ledger::document::{ChangeValue, EditorId};
 use crate::ledger::index::Image;
 use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
@@ -153,7 +153,7 @@ impl Brain {
         name: &str,
         spec: AppSpec,
         is_back: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let app = match self.state.app_named(name) {
             Some(app) => app.clone(),
             None => {
@@ -162,16 +162,16 @@ impl Brain {
                 let app = AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
                 if app.is_drawn() != spec.single_run {
                     let message = format!("app {name} has had its last generation: choose another name");
-                    return Err(Refusal::Invalid(message));
+                    return Err(RequestError::Invalid(message));
                 }
                 app
             }
         };
         if let Some(clash) = self.port_clash(&app, &spec) {
-            return Err(Refusal::Invalid(clash));
+            return Err(RequestError::Invalid(clash));
         }
         if let Some(fault) = spec.dependency_fault() {
-            return Err(Refusal::Invalid(fault.message));
+            return Err(RequestError::Invalid(fault.message));
         }
         let spec = self.with_digests(&app, self.with_restarts(&app, spec));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
@@ -214,12 +214,12 @@ impl Brain {
         name: &str,
         service: Option<String>,
         replicas: u32,
-    ) -> Result<(), Refusal> {
-        let app = self.state.app_named(name).cloned().ok_or_else(|| Refusal::NotFound(format!("app {name}")))?;
+    ) -> Result<(), RequestError> {
+        let app = self.state.app_named(name).cloned().ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
         if let Some(service) = &service
             && !self.state.documents()[&app].spec.services.contains_key(service)
         {
-            return Err(Refusal::NotFound(format!("service {service} of app {name}")));
+            return Err(RequestError::NotFound(format!("service {service} of app {name}")));
         }
         let services = self.state.documents()[&app].spec.services.iter();
         let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
@@ -227,32 +227,39 @@ impl Brain {
             if spec.mode == Mode::Global && replicas > 1 {
                 let said =
                     format!("{name} runs on each machine that meets its constraints: it has no number of replicas");
-                return Err(Refusal::Invalid(said));
+                return Err(RequestError::Invalid(said));
             }
             let scaled = ServiceSpec { replicas, ..spec.clone() };
             if let Some((_, fault)) = scaled.guard_fault() {
-                return Err(Refusal::Invalid(format!("{name}: {fault}")));
+                return Err(RequestError::Invalid(format!("{name}: {fault}")));
             }
         }
         let at = self.civil_now().wall;
         self.change(request, change, author, app, &Edit::Replicas { service, replicas, at }, "scaled")
     }
 
-    fn roll_back(&mut self, request: u64, change: ChangeId, author: &str, name: &str, to: &str) -> Result<(), Refusal> {
+    fn roll_back(
+        &mut self,
+        request: u64,
+        change: ChangeId,
+        author: &str,
+        name: &str,
+        to: &str,
+    ) -> Result<(), RequestError> {
         let spec = self.spec_after(name, to)?;
         let Some(app) = self.state.app_named(name).cloned() else {
             // What is deleted stays so: the next generation begins with what this one was.
             return self.deploy(request, change, author, name, spec, true);
         };
         if let Some(clash) = self.port_clash(&app, &spec) {
-            return Err(Refusal::Invalid(clash));
+            return Err(RequestError::Invalid(clash));
         }
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
         self.change(request, change, author, app, &Edit::Again(spec), "rolled back")
     }
 
     /// What an app was after the revision whose name begins so, in whatever generation that was.
-    fn spec_after(&mut self, name: &str, to: &str) -> Result<AppSpec, Refusal> {
+    fn spec_after(&mut self, name: &str, to: &str) -> Result<AppSpec, RequestError> {
         let living = self.state.app_named(name);
         // No single run is an earlier state of an app, nor the other way round.
         let is_alike = |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn());
@@ -264,22 +271,22 @@ impl Brain {
         meant.dedup_by(|(_, one), (_, other)| one.id == other.id);
         let (owner, key) = match meant[..] {
             [found] => found.clone(),
-            [] => return Err(Refusal::NotFound(format!("revision {to} of app {name}"))),
-            _ => return Err(Refusal::Invalid(format!("{to} begins several revisions of {name}"))),
+            [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),
+            _ => return Err(RequestError::Invalid(format!("{to} begins several revisions of {name}"))),
         };
         let value = self.state.ledger().get(&owner, &key).and_then(|stored| stored.record.value.clone());
         let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
         let unreadable =
-            || Refusal::Invalid(format!("revision {to} of {name} cannot be read: deploy the app's file again"));
+            || RequestError::Invalid(format!("revision {to} of {name} cannot be read: deploy the app's file again"));
         let ChangeValue { app, bytes, .. } = value.ok_or_else(unreadable)?;
         self.state.spec_at(&app, &bytes).ok_or_else(unreadable)
     }
 
-    fn remove(&mut self, request: u64, change: ChangeId, author: &str, name: &str) -> Result<(), Refusal> {
+    fn remove(&mut self, request: u64, change: ChangeId, author: &str, name: &str) -> Result<(), RequestError> {
         let Some(app) = self.state.app_named(name).cloned() else {
             // Sent twice: the first has removed it.
             let gone = self.state.generations_of(name).find(|app| self.state.is_made(app, &change)).cloned();
-            let app = gone.ok_or_else(|| Refusal::NotFound(format!("app {name}")))?;
+            let app = gone.ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
             self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies: 1, changed: false }) });
             return Ok(());
         };
@@ -295,9 +302,9 @@ impl Brain {
         app: AppId,
         edit: &Edit,
         word: &'static str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         if self.requests.copying.len() >= WAITING_MAX {
-            return Err(Refusal::Busy);
+            return Err(RequestError::Busy);
         }
         // Of a run that was removed meanwhile it may be forgotten that this was asked for.
         let is_gone = self.state.documents().get(&app).is_some_and(|document| document.deleted);
@@ -310,7 +317,7 @@ impl Brain {
             return Ok(());
         }
         self.note(word, app.name.clone(), format!("{author} {word} {}", app.name));
-        if self.cx.has(Plant::AnswerEarly) {
+        if self.cx.has(InjectedBug::AnswerEarly) {
             let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
             self.cx.emit(Effect::Reply { request, reply });
             return Ok(());
@@ -334,10 +341,10 @@ impl Brain {
 
     /// A change has to fit beside what this peer has written, and into one record: what is near that is tried on a
     /// copy.
-    fn fits(&self, app: &AppId, edit: &Edit) -> Result<(), Refusal> {
+    fn fits(&self, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
         let written = self.state.ledger().owner(&self.cx.me()).map_or(0, |own| own.bytes);
         if written > CHANGED_BYTES_MAX && !matches!(edit, Edit::Delete) {
-            return Err(Refusal::Invalid(format!(
+            return Err(RequestError::Invalid(format!(
                 "this peer's records take {} MiB, and others keep {} of one peer: ask another one for this change",
                 written >> 20,
                 HELD_BYTES_MAX >> 20
@@ -350,17 +357,18 @@ impl Brain {
         // An award carries a service whole, in one message.
         let is_large = |service: &ServiceSpec| encode(service).len() > MESSAGE_BYTES_MAX / 2;
         if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_large(service)) {
-            return Err(Refusal::Invalid(format!(
+            return Err(RequestError::Invalid(format!(
                 "service {name} is too large: large files belong into images or volumes"
             )));
         }
         let known = self.state.documents().get(app).map(|document| Document::clone(document));
         let mut trial = known.unwrap_or_else(|| Document::new(app.clone()));
-        let bytes = trial.edit(Hand::new(&self.cx.me(), self.cx.config().seed), edit).map_or(0, |change| change.len());
+        let bytes =
+            trial.edit(EditorId::new(&self.cx.me(), self.cx.config().seed), edit).map_or(0, |change| change.len());
         if bytes + CHANGE_BYTES <= VALUE_BYTES_MAX {
             return Ok(());
         }
-        Err(Refusal::Invalid(format!(
+        Err(RequestError::Invalid(format!(
             "the app is too large: this change of it takes {} KiB, and {} are the most; large files belong into images or \
              volumes",
             bytes >> 10,

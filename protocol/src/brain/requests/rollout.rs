@@ -2,10 +2,10 @@
 
 use crate::base::ids::{AppId, ChangeId};
 use crate::brain::Brain;
-use crate::effect::Refusal;
+use crate::effect::RequestError;
 use crate::ledger::Edit;
 use crate::model::rollout::{Phase, Progress};
-use crate::model::{Asked, OrderWord, RolloutOrder};
+use crate::model::{RequestedRun, RolloutCommand, RolloutRequest};
 use crate::steward::array::run_name;
 
 impl Brain {
@@ -17,17 +17,17 @@ impl Brain {
         author: &str,
         app: &str,
         service: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let app = self.known_service(app, service)?;
         let spec = &self.state.documents()[&app].spec.services[service];
         if !spec.is_batch() {
             let way_out = "only what runs to its end (restart: no or on-failure) can be run once more";
-            return Err(Refusal::Invalid(format!("{}.{service} is kept up: {way_out}", app.name)));
+            return Err(RequestError::Invalid(format!("{}.{service} is kept up: {way_out}", app.name)));
         }
         if spec.gang {
-            return Err(Refusal::Invalid(format!("{}.{service} is a gang: deploy it again", app.name)));
+            return Err(RequestError::Invalid(format!("{}.{service} is a gang: deploy it again", app.name)));
         }
-        let asked = Asked { at: self.cx.now().wall, size: spec.run_size() };
+        let asked = RequestedRun { at: self.cx.now().wall, size: spec.run_size() };
         let edit = Edit::Run { service: service.into(), id: run_name(&change), asked };
         self.change(request, change, author, app, &edit, "dispatched")
     }
@@ -40,7 +40,7 @@ impl Brain {
         author: &str,
         app: &str,
         service: Option<String>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let app = match &service {
             Some(service) => self.known_service(app, service)?,
             None => self.known(app)?,
@@ -56,8 +56,8 @@ impl Brain {
         author: &str,
         app: &str,
         service: Option<&str>,
-        word: OrderWord,
-    ) -> Result<(), Refusal> {
+        word: RolloutCommand,
+    ) -> Result<(), RequestError> {
         let (app, service) = match service {
             Some(service) => (self.known_service(app, service)?, service.to_string()),
             None => self.only_rollout(app)?,
@@ -66,16 +66,16 @@ impl Brain {
         let revision = self.state.documents()[&app].revisions.get(&service).copied().unwrap_or_default();
         let progress = self.state.progress_of(&app, &service);
         let is_on = progress.as_ref().is_some_and(|held| held.to == revision && held.phase != Phase::Done);
-        if word != OrderWord::Back {
+        if word != RolloutCommand::Back {
             if !is_on {
-                return Err(Refusal::Invalid(format!("{name} is not being changed: see rialto rollout status")));
+                return Err(RequestError::Invalid(format!("{name} is not being changed: see rialto rollout status")));
             }
             // What has not failed goes on as it did before its pause. A word for no revision takes the last one back.
             let has_failed = progress.is_some_and(|held| {
                 held.phase == Phase::Failed || held.phase == Phase::Paused && held.reason.is_some()
             });
-            let revision = if word == OrderWord::Resume && !has_failed { 0 } else { revision };
-            let order = RolloutOrder { revision, word };
+            let revision = if word == RolloutCommand::Resume && !has_failed { 0 } else { revision };
+            let order = RolloutRequest { revision, word };
             return self.change(request, change, author, app, &Edit::Order { service, order }, "ordered");
         }
         // Of a change that its steward has not spoken of yet the last one tells, or else the document.
@@ -86,30 +86,30 @@ impl Brain {
         };
         let from = from.filter(|from| *from != revision);
         let unknown = || {
-            Refusal::Invalid(format!(
+            RequestError::Invalid(format!(
                 "nothing is known that {name} was before: see rialto history, rialto rollback --to"
             ))
         };
         let from = from.ok_or_else(unknown)?;
         let spec = Box::new(self.service_again(&app, &service, from).ok_or_else(unknown)?);
-        let order = RolloutOrder { revision: from, word };
+        let order = RolloutRequest { revision: from, word };
         self.change(request, change, author, app, &Edit::Back { service, spec, order }, "rolled back")
     }
 
-    fn known(&self, app: &str) -> Result<AppId, Refusal> {
-        self.state.app_named(app).cloned().ok_or_else(|| Refusal::NotFound(format!("app {app}")))
+    fn known(&self, app: &str) -> Result<AppId, RequestError> {
+        self.state.app_named(app).cloned().ok_or_else(|| RequestError::NotFound(format!("app {app}")))
     }
 
-    fn known_service(&self, app: &str, service: &str) -> Result<AppId, Refusal> {
+    fn known_service(&self, app: &str, service: &str) -> Result<AppId, RequestError> {
         let id = self.known(app)?;
         match self.state.documents()[&id].spec.services.contains_key(service) {
             true => Ok(id),
-            false => Err(Refusal::NotFound(format!("service {service} of app {app}"))),
+            false => Err(RequestError::NotFound(format!("service {service} of app {app}"))),
         }
     }
 
     /// The service that is being changed, where there is one alone, or that was changed last.
-    fn only_rollout(&self, app: &str) -> Result<(AppId, String), Refusal> {
+    fn only_rollout(&self, app: &str) -> Result<(AppId, String), RequestError> {
         let id = self.known(app)?;
         let services = self.state.documents()[&id].spec.services.keys();
         let held = services.filter_map(|name| Some((name.clone(), self.state.progress_of(&id, name)?)));
@@ -118,8 +118,8 @@ impl Brain {
         match (&on[..], &all[..]) {
             ([one], _) => Ok((id, (*one).clone())),
             ([], [(one, _)]) => Ok((id, one.clone())),
-            ([], []) => Err(Refusal::Invalid(format!("nothing of {app} has been changed since it was deployed"))),
-            _ => Err(Refusal::Invalid(format!("several services of {app} are meant: name one, {app}.SERVICE"))),
+            ([], []) => Err(RequestError::Invalid(format!("nothing of {app} has been changed since it was deployed"))),
+            _ => Err(RequestError::Invalid(format!("several services of {app} are meant: name one, {app}.SERVICE"))),
         }
     }
 }

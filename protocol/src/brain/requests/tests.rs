@@ -15,6 +15,6 @@ fn who_has_written_as_much_as_others_keep_takes_removals_alone() {
         let proof = Proof { prev: 0, path: Vec::new(), signature: Signature([0; 64]) };
         brain.ledger_mut().restore(Arc::new(Stored::new(Arc::new(record), proof)));
     }
-    assert!(matches!(brain.fits(&shop, &scale), Err(Refusal::Invalid(_))));
+    assert!(matches!(brain.fits(&shop, &scale), Err(RequestError::Invalid(_))));
     assert_eq!(brain.fits(&shop, &Edit::Delete), Ok(()));
 }

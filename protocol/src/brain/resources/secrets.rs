@@ -5,10 +5,10 @@ use crate::base::codec::encode;
 use crate::base::ids::PeerId;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::effect::{Refusal, Reply};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
-use crate::model::secret::{Duty, SEALED_TO_MAX, Seal, Secret};
+use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Secret};
 use crate::model::volume::STAMP_MS_MAX;
 
 /// The most secrets.
@@ -38,17 +38,22 @@ impl Brain {
 
     /// Takes a sealed secret, or that one is removed, into the ledger. A person's word is the last one; what is only
     /// sealed anew keeps its stamp.
-    pub(in crate::brain) fn secret_put(&mut self, request: u64, mut secret: Secret, anew: bool) -> Result<(), Refusal> {
+    pub(in crate::brain) fn secret_put(
+        &mut self,
+        request: u64,
+        mut secret: Secret,
+        anew: bool,
+    ) -> Result<(), RequestError> {
         if let Some(fault) = secret.fault() {
-            return Err(Refusal::Invalid(fault));
+            return Err(RequestError::Invalid(fault));
         }
         if !anew {
             let held = self.state.index().secrets.get(&secret.name);
             if held.is_none() && secret.sealed.is_none() {
-                return Err(Refusal::NotFound(format!("secret {}", secret.name)));
+                return Err(RequestError::NotFound(format!("secret {}", secret.name)));
             }
             if held.is_none() && self.state.index().secrets.iter().count() >= SECRETS_MAX {
-                return Err(Refusal::Denied(format!("there are {SECRETS_MAX} secrets, and no more can be")));
+                return Err(RequestError::Denied(format!("there are {SECRETS_MAX} secrets, and no more can be")));
             }
             secret.at = self.cx.now().wall.max(self.state.index().secrets.after(&secret.name)).min(STAMP_MS_MAX);
         }
@@ -60,7 +65,7 @@ impl Brain {
     }
 
     /// Takes a key, sealed to some, into the ledger.
-    pub(in crate::brain) fn seal_put(&mut self, request: u64, mut seal: Seal) -> Result<(), Refusal> {
+    pub(in crate::brain) fn seal_put(&mut self, request: u64, mut seal: Seal) -> Result<(), RequestError> {
         if seal.at == 0 {
             seal.at = self.cx.now().wall.max(self.state.index().secrets.after_keys()).min(STAMP_MS_MAX);
         }
@@ -87,7 +92,7 @@ impl Brain {
     }
 
     /// What this peer has to seal for the others.
-    pub(crate) fn duty(&self) -> Duty {
+    pub(crate) fn duty(&self) -> KeyMaintenance {
         let is_live = |peer: &PeerId| *peer == self.cx.me() || self.cluster.members().state(peer) == State::Alive;
         self.state.index().secrets.duty(&self.cx.me(), &self.state.readers(), is_live)
     }

@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 
 use super::ResourceState;
 use crate::base::ids::{AppId, ClaimId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Context;
 use crate::brain::state::State;
@@ -54,8 +54,9 @@ impl Brain {
     /// The subnet that this machine has, or should have; `None`: all are taken.
     fn subnet_in(&self, range: Range) -> Option<Subnet> {
         let held = self.state.index().machines.get(&self.cx.me()).and_then(|machine| machine.network?.subnet);
-        let is_own =
-            |held: &Subnet| self.cx.has(Plant::KeepSubnet) || self.state.index().owner_of(*held) == Some(self.cx.me());
+        let is_own = |held: &Subnet| {
+            self.cx.has(InjectedBug::KeepSubnet) || self.state.index().owner_of(*held) == Some(self.cx.me())
+        };
         if let Some(held) = held.filter(|held| range.has(*held) && is_own(held)) {
             return Some(held);
         }
@@ -209,7 +210,7 @@ mod tests {
     use crate::base::ids::TaskId;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Description, Event, Request};
-    use crate::ledger::document::Hand;
+    use crate::ledger::document::EditorId;
     use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
     use crate::ledger::{Document, Edit};
     use crate::model::{Claim, ClaimState, PortMode, PortSpec, Resources, ServiceSpec};
@@ -286,7 +287,7 @@ mod tests {
             ] {
                 let services = services.into_iter().map(publishes).collect();
                 let mut document = Document::new(app(name));
-                document.edit(Hand::new(&brain.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
+                document.edit(EditorId::new(&brain.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
                 // Something of each has finished: only a single run is over by that.
                 document.outcomes.insert("run".into(), BTreeMap::new());
                 brain.documents_mut().insert(app(name), Arc::new(document));

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, ClaimId, PeerId, VolumeId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::effect::{Refusal, Reply};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
-use crate::market::bidder::Mine;
+use crate::market::bidder::LocalClaim;
 use crate::membership::State;
 use crate::model::volume::{Released, whole_name_fault};
 use crate::model::{AppSpec, Claim, Container, ServiceSpec, Volume};
@@ -33,7 +33,7 @@ const MAKER_AWAITED_MS: u64 = 10_000;
 impl Brain {
     /// The machine that holds the volume of this name, and the volume.
     pub(crate) fn holder(&self, name: &str) -> Option<(PeerId, &Volume)> {
-        if self.cx.has(Plant::ForgetVolumes) {
+        if self.cx.has(InjectedBug::ForgetVolumes) {
             return None;
         }
         self.state.index().volumes.holder(name, |peer| self.state.index().departed.contains_key(peer))
@@ -88,7 +88,7 @@ impl Brain {
         };
         let Some(wanted) = spec.services.get(service) else { return };
         let new: Vec<String> = names(app, wanted).into_iter().filter(|name| self.holder(name).is_none()).collect();
-        if new.is_empty() || self.cx.has(Plant::ForgetVolumes) {
+        if new.is_empty() || self.cx.has(InjectedBug::ForgetVolumes) {
             return;
         }
         let makes = |(app, service): (&AppId, &String)| {
@@ -188,7 +188,7 @@ impl Brain {
             let holder = self.holder(&volume.name).map(|(holder, held)| (holder, held.id));
             let why = match holder {
                 Some((_, id)) if id == volume.id => continue,
-                _ if self.cx.has(Plant::ForgetVolumes) => continue,
+                _ if self.cx.has(InjectedBug::ForgetVolumes) => continue,
                 Some((holder, _)) if self.state.index().volumes.counts(&volume) => {
                     format!("{} made it first, while the cluster was split", self.state.machine_name(&holder))
                 }
@@ -220,10 +220,10 @@ impl Brain {
             .filter(|volume| volume.given_up)
             .map(|volume| volume.id)
             .collect();
-        if given_up.is_empty() || self.cx.has(Plant::ForgetVolumes) {
+        if given_up.is_empty() || self.cx.has(InjectedBug::ForgetVolumes) {
             return;
         }
-        let uses = |mine: &&Mine| {
+        let uses = |mine: &&LocalClaim| {
             let spec = mine.spec.as_ref().filter(|_| !mine.claim.state.has_ended());
             spec.is_some_and(|spec| spec.volumes.values().any(|volume| given_up.contains(volume)))
         };
@@ -232,20 +232,21 @@ impl Brain {
     }
 
     /// Makes a volume here, or finds that it is here.
-    pub(in crate::brain) fn volume_make(&mut self, request: u64, name: &str) -> Result<(), Refusal> {
+    pub(in crate::brain) fn volume_make(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
         if let Some(fault) = whole_name_fault(name) {
-            return Err(Refusal::Invalid(fault));
+            return Err(RequestError::Invalid(fault));
         }
         let volume = match self.holder(name).map(|(holder, volume)| (holder, volume.clone())) {
             Some((holder, volume)) if holder == self.cx.me() => volume,
             Some((holder, _)) => {
-                return Err(Refusal::Denied(format!(
+                return Err(RequestError::Denied(format!(
                     "volume {name} is on {} already",
                     self.state.machine_name(&holder)
                 )));
             }
             None => {
-                let full = || Refusal::Denied(format!("this machine has {VOLUMES_MAX} volumes, and no more can be"));
+                let full =
+                    || RequestError::Denied(format!("this machine has {VOLUMES_MAX} volumes, and no more can be"));
                 self.make_volume(name).ok_or_else(full)?
             }
         };
@@ -254,20 +255,25 @@ impl Brain {
     }
 
     /// Removes a volume of this machine that nothing uses; `force`: though an app names it.
-    pub(in crate::brain) fn volume_remove(&mut self, request: u64, id: &VolumeId, force: bool) -> Result<(), Refusal> {
+    pub(in crate::brain) fn volume_remove(
+        &mut self,
+        request: u64,
+        id: &VolumeId,
+        force: bool,
+    ) -> Result<(), RequestError> {
         let found = self.state.index().volumes.of(&self.cx.me()).find(|volume| volume.id == *id).cloned();
-        let volume = found.ok_or_else(|| Refusal::NotFound(format!("volume {} on this machine", id.hex())))?;
+        let volume = found.ok_or_else(|| RequestError::NotFound(format!("volume {} on this machine", id.hex())))?;
         let name = &volume.name;
         if let Some(claim) = self.user_of(id) {
             let task = &self.agent.bidder().claims[&claim].claim.task;
-            return Err(Refusal::Denied(format!("volume {name} is in use by {task}: stop that first")));
+            return Err(RequestError::Denied(format!("volume {name} is in use by {task}: stop that first")));
         }
         if !force
             && self.volume_counts(&self.cx.me(), &volume)
             && let Some(service) = self.state.services_with(name).first()
         {
             let way_out = "remove that first, or force it";
-            return Err(Refusal::Denied(format!("volume {name} is named by {service}: {way_out}")));
+            return Err(RequestError::Denied(format!("volume {name} is named by {service}: {way_out}")));
         }
         self.read_own(Kind::VOLUME, &id.hex(), None);
         self.cx.write(Kind::VOLUME, &id.hex(), None, Urgency::Now);
@@ -284,13 +290,13 @@ impl Brain {
     }
 
     /// Gives up a volume whose machine cannot be asked: the next task that uses it begins with an empty one.
-    pub(in crate::brain) fn volume_release(&mut self, request: u64, name: &str) -> Result<(), Refusal> {
+    pub(in crate::brain) fn volume_release(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
         let held = self.holder(name).map(|(holder, volume)| (holder, volume.id));
-        let (holder, id) = held.ok_or_else(|| Refusal::NotFound(format!("volume {name}")))?;
+        let (holder, id) = held.ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
         let machine = self.state.machine_name(&holder);
         if self.cluster.members().state(&holder) <= State::Suspect {
             let way_out = format!("`rialto volume rm {name}` removes it, `rialto volume backup {name}` saves it");
-            return Err(Refusal::Denied(format!("volume {name} is on {machine}, which is up: {way_out}")));
+            return Err(RequestError::Denied(format!("volume {name} is on {machine}, which is up: {way_out}")));
         }
         let released = Released { id, name: name.into(), holder, at: self.cx.now().wall };
         let value = encode(&released);

@@ -12,7 +12,7 @@ use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::{Effect, Note};
 use crate::ledger::record::Kind;
-use crate::model::event_log::{EVENTS_MAX, Happening};
+use crate::model::event_log::{EVENTS_MAX, EventRecord};
 
 /// Events that may be written at once, and how many more each second.
 const BURST: u64 = 100;
@@ -24,9 +24,9 @@ const OLD_MS: u64 = 30 * 86_400_000;
 
 /// What one owner saw happen to an app.
 fn of_owner(
-    events: &BTreeMap<(PeerId, u64), Arc<Happening>>,
+    events: &BTreeMap<(PeerId, u64), Arc<EventRecord>>,
     owner: PeerId,
-) -> impl Iterator<Item = &Happening> + Clone + use<'_> {
+) -> impl Iterator<Item = &EventRecord> + Clone + use<'_> {
     events.range((owner, 0)..(owner, EVENTS_MAX)).map(|(_, one)| one.as_ref())
 }
 
@@ -69,7 +69,7 @@ impl Brain {
         let id = format!("{app}/{}", number % EVENTS_MAX);
         let (what, subject) = (note.what.to_string(), note.subject.clone());
         let at = self.civil_now().wall;
-        let value = encode(&Happening { app, number, at, what, subject, text });
+        let value = encode(&EventRecord { app, number, at, what, subject, text });
         self.read_own(Kind::EVENT, &id, Some(&value));
         self.cx.write(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
     }
@@ -87,8 +87,8 @@ impl Brain {
         let mut old: Vec<String> = Vec::new();
         for (app, events) in &self.state.index().happenings {
             let own = of_owner(events, self.cx.me());
-            let since = |one: &Happening| wall.saturating_sub(one.at);
-            let mut forget = |one: &Happening| old.push(format!("{app}/{}", one.number % EVENTS_MAX));
+            let since = |one: &EventRecord| wall.saturating_sub(one.at);
+            let mut forget = |one: &EventRecord| old.push(format!("{app}/{}", one.number % EVENTS_MAX));
             if self.state.app_named(app).is_some() {
                 // The last stays: it says how many there were.
                 let last = own.clone().map(|one| one.number).max();

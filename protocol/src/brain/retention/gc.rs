@@ -1,7 +1,7 @@
 //! Apps that were removed are forgotten in the end, or the ledger would grow with everything that ever ran.
 //!
 //! Nobody decides that for others, and nobody has to agree: each peer forgets its own changes of such an app, and says so in
-//! a record, which all hold (see [`Forgotten`]). Whoever was away, for however long, hears of it when it is back; so
+//! a record, which all hold (see [`PurgeMarker`]). Whoever was away, for however long, hears of it when it is back; so
 //! nothing that is forgotten returns.
 //!
 //! The change that removed an app is not forgotten with the others: as long as one of them can be read somewhere, it says
@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{AppId, ClaimId, PeerId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::brain::steward::Agenda;
-use crate::ledger::forgotten::Forgotten;
 use crate::ledger::index::Slots;
+use crate::ledger::purge::PurgeMarker;
 use crate::ledger::record::{Kind, Stored};
 use crate::ledger::{ChangeValue, Document};
 use crate::wire::{PROTOCOL_FORGETS, StopReason};
@@ -78,7 +78,7 @@ impl Brain {
             .state
             .ledger()
             .owner(&self.cx.me())
-            .map(|own| Forgotten::words(own, &forgotten, &self.retention.gc.going));
+            .map(|own| PurgeMarker::words(own, &forgotten, &self.retention.gc.going));
         for (key, word) in words.into_iter().flatten() {
             self.cx.write(key.kind, &key.id, Some(encode(&word)), Urgency::Ordinary);
         }
@@ -150,7 +150,7 @@ impl Brain {
             some.iter().filter(|one| one.record.owner == self.cx.me()).map(|one| one.record.seq).collect()
         };
         let (ends, rest) = (own(ends), own(rest));
-        if self.cx.has(Plant::ForgetRemovals) {
+        if self.cx.has(InjectedBug::ForgetRemovals) {
             return [ends, rest].concat();
         }
         if !app.is_drawn() || ends.is_empty() {

@@ -9,18 +9,18 @@ use super::State;
 use crate::api::plan;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, KeyId, PeerId, VolumeId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::steward::SETTLE_MS;
 use crate::brain::{Brain, Restored};
-use crate::effect::Bad;
-use crate::ledger::document::{DocumentError, Hand};
-use crate::ledger::index::{Admission, Departure, Image, Reading, Stewardship, Verdict};
+use crate::effect::BadInput;
+use crate::ledger::document::{DocumentError, EditorId};
+use crate::ledger::index::{Admission, DecodedValue, Departure, Image, Stewardship, SuspicionRecord};
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::app::rolled_back;
-use crate::model::event_log::{EVENTS_MAX, Happening};
+use crate::model::event_log::{EVENTS_MAX, EventRecord};
 use crate::model::secret::{Seal, Secret};
 use crate::model::volume::{Released, whole_name_fault};
 use crate::model::{Machine, Volume};
@@ -44,10 +44,10 @@ impl<'a> Value<'a> {
         }
     }
 
-    fn reading(self, kind: Kind) -> Reading {
+    fn reading(self, kind: Kind) -> DecodedValue {
         match self {
-            Value::Gone => Reading::Gone,
-            Value::Own(bytes) => Reading::of_value(kind, bytes),
+            Value::Gone => DecodedValue::Gone,
+            Value::Own(bytes) => DecodedValue::of_value(kind, bytes),
             Value::Stored(stored) => stored.reading().clone(),
         }
     }
@@ -181,7 +181,7 @@ impl Brain {
     pub(in crate::brain) fn read(&mut self, owner: PeerId, key: &RecordKey, value: Value<'_>, from: Option<PeerId>) {
         match key.kind {
             Kind::MACHINE => match value.reading(Kind::MACHINE) {
-                Reading::Machine(machine) => {
+                DecodedValue::Machine(machine) => {
                     let is_relief = self.cluster.members().is_relief(&owner, machine.life);
                     // The mesh is told of all members at once: not for each drain and each refutation.
                     if self.state.addresses(&owner) != machine.addresses {
@@ -194,12 +194,12 @@ impl Brain {
                         self.gossip.pass_on(&mut self.cx, &self.state, owner, key, from);
                     }
                 }
-                Reading::Gone => {}
-                _ => self.cx.report(Some(owner), Bad::Unreadable),
+                DecodedValue::Gone => {}
+                _ => self.cx.report(Some(owner), BadInput::Unreadable),
             },
             Kind::CLAIM => self.read_claim(owner, &key.id, value),
             Kind::VERDICT => {
-                if let Some(verdict) = self.typed::<Verdict>(owner, value.bytes()) {
+                if let Some(verdict) = self.typed::<SuspicionRecord>(owner, value.bytes()) {
                     let is_charge = self.cluster.members().is_charge(&verdict.subject, verdict.life);
                     self.cluster.record_suspicion(self.cx.now(), &owner, &verdict.subject, verdict.life);
                     if is_charge {
@@ -217,10 +217,10 @@ impl Brain {
             Kind::SECRET => self.read_secret(owner, &key.id, value.bytes()),
             Kind::SEAL => self.read_seal(owner, &key.id, value.bytes()),
             Kind::EVENT => match value.reading(Kind::EVENT) {
-                Reading::Event(happening) => self.read_event(owner, &key.id, Some(happening)),
-                Reading::Gone => self.read_event(owner, &key.id, None),
+                DecodedValue::Event(happening) => self.read_event(owner, &key.id, Some(happening)),
+                DecodedValue::Gone => self.read_event(owner, &key.id, None),
                 _ => {
-                    self.cx.report(Some(owner), Bad::Unreadable);
+                    self.cx.report(Some(owner), BadInput::Unreadable);
                     self.read_event(owner, &key.id, None);
                 }
             },
@@ -270,17 +270,17 @@ impl Brain {
     fn typed<T: DeserializeOwned>(&mut self, owner: PeerId, value: Option<&[u8]>) -> Option<T> {
         let read = decode(value?);
         if read.is_err() {
-            self.cx.report(Some(owner), Bad::Unreadable);
+            self.cx.report(Some(owner), BadInput::Unreadable);
         }
         read.ok()
     }
 
     fn read_claim(&mut self, owner: PeerId, id: &str, value: Value<'_>) {
-        let Some(id) = ClaimId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let Some(id) = ClaimId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
         let claim = match value.reading(Kind::CLAIM) {
-            Reading::Gone => None,
-            Reading::Claim(claim) if claim.id == id => Some(claim),
-            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+            DecodedValue::Gone => None,
+            DecodedValue::Claim(claim) if claim.id == id => Some(claim),
+            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
         };
         let ends = claim.as_ref().is_none_or(|claim| claim.state.has_ended());
         let frees = ends && self.state.index.find(&owner, &id).is_some_and(|held| !held.claim.state.has_ended());
@@ -316,7 +316,7 @@ impl Brain {
                 if self.state.documents.get(&change.app).is_some_and(empty) {
                     self.state.remove_document(&change.app);
                 }
-                self.cx.report(Some(owner), Bad::Inapplicable);
+                self.cx.report(Some(owner), BadInput::Inapplicable);
             }
         }
     }
@@ -333,7 +333,7 @@ impl Brain {
     fn read_admission(&mut self, owner: PeerId, value: Option<&[u8]>, from: Option<PeerId>) {
         let Some(admission) = self.typed::<Admission>(owner, value) else { return };
         if !self.counts(owner, &admission) {
-            return self.cx.report(Some(owner), Bad::Unadmitted);
+            return self.cx.report(Some(owner), BadInput::Unadmitted);
         }
         let peer = admission.peer;
         self.state.index.admission(owner, admission);
@@ -381,7 +381,7 @@ impl Brain {
         change: ChangeId,
         urgency: Urgency,
     ) -> bool {
-        let hand = Hand::new(&self.cx.me(), self.cx.config().seed);
+        let hand = EditorId::new(&self.cx.me(), self.cx.config().seed);
         let document = self.state.document(app);
         let before = document.spec.clone();
         let Some(bytes) = document.edit(hand, edit) else { return false };
@@ -418,11 +418,11 @@ impl Brain {
     }
 
     fn read_volume(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
-        let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
         let volume = match value.map(decode::<Volume>) {
             Some(Ok(volume)) if volume.id == id && volume.fault().is_none() => Some(volume),
             None => None,
-            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
         };
         let shared = volume.as_ref().is_some_and(|volume| !volume.name.contains('/'));
         self.state.index.volumes.take(owner, id, volume);
@@ -434,11 +434,11 @@ impl Brain {
     }
 
     fn read_release(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
-        let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
         let released = match value.map(decode::<Released>) {
             Some(Ok(released)) if released.id == id && whole_name_fault(&released.name).is_none() => Some(released),
             None => None,
-            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
         };
         self.state.index.volumes.release(owner, id, released);
         self.volumes_changed();
@@ -448,25 +448,25 @@ impl Brain {
         let secret = match value.map(decode::<Secret>) {
             Some(Ok(secret)) if secret.name == name && secret.fault().is_none() => Some(secret),
             None => None,
-            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
         };
         self.state.index.secrets.take(owner, name, secret);
         self.secrets_changed();
     }
 
     fn read_seal(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
-        let Some(key) = KeyId::from_hex(id) else { return self.cx.report(Some(owner), Bad::Unreadable) };
+        let Some(key) = KeyId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
         let seal = match value.map(decode::<Seal>) {
             Some(Ok(seal)) if seal.key == key && seal.fault().is_none() => Some(seal),
             None => None,
-            _ => return self.cx.report(Some(owner), Bad::Unreadable),
+            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
         };
         self.state.index.secrets.seal(owner, key, seal);
         self.secrets_changed();
     }
 
     /// Reads what somebody saw happen.
-    fn read_event(&mut self, owner: PeerId, id: &str, happening: Option<Arc<Happening>>) {
+    fn read_event(&mut self, owner: PeerId, id: &str, happening: Option<Arc<EventRecord>>) {
         let Some((app, place)) = id.rsplit_once('/') else { return };
         let place: u64 = place.parse().unwrap_or(0);
         let events = self.state.index.happenings.entry(app.to_string()).or_default();
@@ -489,7 +489,7 @@ impl Brain {
         mut value: Option<Vec<u8>>,
         urgency: Urgency,
     ) {
-        if kind == Kind::MACHINE && self.cx.has(Plant::EarlierVersion) {
+        if kind == Kind::MACHINE && self.cx.has(InjectedBug::EarlierVersion) {
             let own = value.and_then(|value| decode::<Machine>(&value).ok());
             value = own.map(|own| encode(&Machine { protocol: PROTOCOL_MIN, ..own }));
         }

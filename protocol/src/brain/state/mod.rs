@@ -15,12 +15,12 @@ use std::sync::Arc;
 use crate::base::ids::{AppId, KeyId, PeerId};
 use crate::base::table::Table;
 use crate::ledger::document::DocumentError;
-use crate::ledger::index::{Heard, Queued, Readings, Stewardship};
+use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport, Stewardship};
 use crate::ledger::record::{Edition, Frame, RecordKey, Stored};
-use crate::ledger::replica::Taken;
+use crate::ledger::replica::MergeResult;
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::Records;
-use crate::ledger::{ChangeValue, Document, Ledger, Teller};
+use crate::ledger::{ChangeValue, Document, Ledger, Responder};
 use crate::model::{AppSpec, ServiceSpec};
 use crate::placement::mix::Mix;
 pub(super) use apply::{Value, app_of_change};
@@ -32,7 +32,7 @@ const OPEN_DOCUMENTS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct State {
     ledger: Ledger,
-    index: Readings,
+    index: LedgerIndex,
     documents: Table<AppId, Arc<Document>>,
     /// Documents that are open in memory, least recently used first.
     open: VecDeque<AppId>,
@@ -47,7 +47,7 @@ impl State {
         &self.ledger
     }
 
-    pub(super) fn index(&self) -> &Readings {
+    pub(super) fn index(&self) -> &LedgerIndex {
         &self.index
     }
 
@@ -80,17 +80,17 @@ impl State {
     }
 
     /// Adds a pushed frame to the ledger.
-    pub(super) fn insert_frame(&mut self, frame: &Frame) -> Taken {
+    pub(super) fn insert_frame(&mut self, frame: &Frame) -> MergeResult {
         self.ledger.take_frame(frame)
     }
 
     /// Adds an anti-entropy response to the ledger.
-    pub(super) fn insert_records(&mut self, records: &Records, sender: Teller) -> Taken {
+    pub(super) fn insert_records(&mut self, records: &Records, sender: Responder) -> MergeResult {
         self.ledger.take_records(records, sender)
     }
 
     /// Adds a record that arrived outside a frame to the ledger.
-    pub(super) fn insert_single(&mut self, stored: &Arc<Stored>) -> Taken {
+    pub(super) fn insert_single(&mut self, stored: &Arc<Stored>) -> MergeResult {
         self.ledger.take_alone(stored)
     }
 
@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Records a peer's latest vitals. Returns the previous ones.
-    pub(super) fn record_vitals(&mut self, owner: PeerId, vitals: Heard) -> Option<Heard> {
+    pub(super) fn record_vitals(&mut self, owner: PeerId, vitals: ReceivedClockReport) -> Option<ReceivedClockReport> {
         self.index.vitals.insert(owner, vitals)
     }
 
@@ -250,7 +250,7 @@ impl State {
         &mut self.ledger
     }
 
-    pub(super) fn index_mut(&mut self) -> &mut Readings {
+    pub(super) fn index_mut(&mut self) -> &mut LedgerIndex {
         &mut self.index
     }
 

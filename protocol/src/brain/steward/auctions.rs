@@ -14,16 +14,16 @@ use crate::market::auction::{
     ASKED_MAX, AWARD_RETRY_MS, Auction, BIDS_MS, Candidate, Outstanding, choose, cost_by, decide, summary, wanted,
     wanted_for_all,
 };
-use crate::market::reasons::PassedOver;
+use crate::market::reasons::FilterReason;
 use crate::membership::{Loss, State};
 use crate::model::app::SERVICE_LOST_AFTER_MS;
 use crate::model::rank::Rank;
-use crate::model::{ClaimState, Mode, Other, Resources, ServiceSpec};
-use crate::placement::preemption::is_prey;
-use crate::placement::score::Ask;
-use crate::placement::spread::Crowd;
+use crate::model::{ClaimState, Mode, Resources, ServiceRef, ServiceSpec};
+use crate::placement::preemption::is_preemptible;
+use crate::placement::score::Demand;
+use crate::placement::spread::SpreadCounts;
 use crate::wire::Message;
-use crate::wire::market::{Award, Bid, Decline, DeclineReason, NackReason, Offer, Release, Slot, Solicit, Verdict};
+use crate::wire::market::{Award, AwardResult, Bid, Decline, DeclineReason, NackReason, Offer, Release, Slot, Solicit};
 
 /// What does not fit is tried again after this at the latest, ms.
 const RETRY_MAX_MS: u64 = 10_000;
@@ -117,11 +117,11 @@ impl Brain {
             let Some(machine) = self.state.index().machines.get(&peer) else { continue };
             match self.passed_over(app, &peer, machine, service, has.get(&peer).copied().unwrap_or(0)) {
                 None => {}
-                Some(PassedOver::Unfit(DeclineReason::Constraint(constraint))) => {
+                Some(FilterReason::Unfit(DeclineReason::Constraint(constraint))) => {
                     unmet = Some(constraint);
                     continue;
                 }
-                Some(PassedOver::Unfit(crowded @ (DeclineReason::Crowded(_) | DeclineReason::Volume { .. }))) => {
+                Some(FilterReason::Unfit(crowded @ (DeclineReason::Crowded(_) | DeclineReason::Volume { .. }))) => {
                     unmet = Some(crowded.to_string());
                     continue;
                 }
@@ -193,7 +193,7 @@ impl Brain {
             begun_ms: self.cx.now().ms,
             round_ms: self.cx.now().ms,
             deadline_ms: self.cx.now().ms + BIDS_MS,
-            alone: alone && !Ask::of(&need).wants_gpus(),
+            alone: alone && !Demand::of(&need).wants_gpus(),
             over_others,
             moves: false,
         };
@@ -204,8 +204,11 @@ impl Brain {
     fn with_prey(&mut self, candidates: &[Candidate], need: &Resources, priority: i32) -> Vec<PeerId> {
         let could = |peer: &PeerId| {
             let mut left = self.state.index().used(peer).clone();
-            let prey =
-                self.state.index().claims_of(peer).filter(|claim| !claim.state.has_ended() && is_prey(claim, priority));
+            let prey = self
+                .state
+                .index()
+                .claims_of(peer)
+                .filter(|claim| !claim.state.has_ended() && is_preemptible(claim, priority));
             prey.for_each(|claim| left.sub(&claim.need));
             self.state.index().machines.get(peer).is_some_and(|machine| machine.capacity.copies(&left, need, 1) > 0)
         };
@@ -253,14 +256,14 @@ impl Brain {
     }
 
     /// The services whose tasks a service must be apart from: those that it names, and those of its app that name it.
-    pub(crate) fn apart_from(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<Other> {
-        let named = service.placement.apart_from.iter().filter_map(|other| Other::read(&app.name, other));
-        let own = Other { app: app.name.clone(), service: name.to_string() };
-        let mut all: BTreeSet<Other> = named.collect();
+    pub(crate) fn apart_from(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<ServiceRef> {
+        let named = service.placement.apart_from.iter().filter_map(|other| ServiceRef::read(&app.name, other));
+        let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
+        let mut all: BTreeSet<ServiceRef> = named.collect();
         for (other, spec) in self.state.documents().get(app).into_iter().flat_map(|doc| &doc.spec.services) {
-            let names_it = |text: &String| Other::read(&app.name, text).is_some_and(|read| read == own);
+            let names_it = |text: &String| ServiceRef::read(&app.name, text).is_some_and(|read| read == own);
             if spec.placement.apart_from.iter().any(names_it) {
-                all.insert(Other { app: app.name.clone(), service: other.clone() });
+                all.insert(ServiceRef { app: app.name.clone(), service: other.clone() });
             }
         }
         // To be apart from its own kind is to be one on a machine, which has a word of its own.
@@ -299,12 +302,12 @@ impl Brain {
     }
 
     /// Where a service's tasks are. A machine that could not start one counts as if it had it: another is tried first.
-    fn crowd_of(&self, app: &AppId, name: &str, spec: &ServiceSpec, has: &BTreeMap<PeerId, u32>) -> Crowd {
+    fn crowd_of(&self, app: &AppId, name: &str, spec: &ServiceSpec, has: &BTreeMap<PeerId, u32>) -> SpreadCounts {
         // Were each of many GPUs to have a part of such work, none would be left whole for who needs one.
-        let packs = spec.is_batch() && spec.placement.spread.is_empty() && Ask::of(&spec.need()).wants_gpus();
+        let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
         let mut crowd = match packs {
-            true => Crowd::packed(),
-            false => Crowd::of(&spec.placement, has, |peer| self.labels(peer)),
+            true => SpreadCounts::packed(),
+            false => SpreadCounts::of(&spec.placement, has, |peer| self.labels(peer)),
         };
         for entry in self.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten() {
             if entry.claim.state == ClaimState::Failed {
@@ -498,7 +501,7 @@ impl Brain {
     }
 
     /// The machine's last word on an award.
-    pub(in crate::brain) fn verdict_came(&mut self, from: PeerId, verdict: Verdict) {
+    pub(in crate::brain) fn verdict_came(&mut self, from: PeerId, verdict: AwardResult) {
         let Some(out) = self.steward.outstanding.get_mut(&verdict.bid).filter(|out| out.machine == from) else {
             return;
         };

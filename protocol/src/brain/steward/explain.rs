@@ -7,7 +7,7 @@ use super::{Steward, Waiting};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::Brain;
 use crate::market::auction::Auction;
-use crate::market::reasons::{Answers, PassedOver};
+use crate::market::reasons::{AuctionResponses, FilterReason};
 use crate::membership::State;
 use crate::model::container::unallowed;
 use crate::model::{AppSpec, Executor, Machine, ServiceSpec, constraint};
@@ -28,7 +28,7 @@ pub(crate) struct Efforts<'a> {
     /// Slots that a machine was chosen for whose word is awaited.
     pub awarded: BTreeMap<&'a str, PeerId>,
     pub waiting: Option<&'a Waiting>,
-    pub answers: Option<&'a Answers>,
+    pub answers: Option<&'a AuctionResponses>,
     /// Tasks of the service by machine.
     pub has: BTreeMap<PeerId, u32>,
 }
@@ -37,7 +37,7 @@ impl Steward {
     /// An auction left tasks without a place: what the machines said is kept until the next one.
     pub(super) fn keep_answers(&mut self, auction: &Auction) {
         if let Some(tended) = self.tended.get_mut(&auction.app) {
-            tended.answers.insert(auction.service.clone(), Answers::of(auction));
+            tended.answers.insert(auction.service.clone(), AuctionResponses::of(auction));
         }
     }
 }
@@ -51,32 +51,32 @@ impl Brain {
         machine: &Machine,
         service: &ServiceSpec,
         has: u32,
-    ) -> Option<PassedOver> {
+    ) -> Option<FilterReason> {
         match self.cluster.members().state(peer) {
             State::Alive => {}
-            State::Suspect => return Some(PassedOver::Suspect),
-            State::Down | State::Left => return Some(PassedOver::Down),
+            State::Suspect => return Some(FilterReason::Suspect),
+            State::Down | State::Left => return Some(FilterReason::Down),
         }
         if let Executor::None(reason) = &machine.executor {
-            return Some(PassedOver::Unfit(DeclineReason::NoExecutor(reason.clone())));
+            return Some(FilterReason::Unfit(DeclineReason::NoExecutor(reason.clone())));
         }
         if machine.draining {
-            return Some(PassedOver::Unfit(DeclineReason::Draining));
+            return Some(FilterReason::Unfit(DeclineReason::Draining));
         }
         if machine.restarting_until.is_some() {
-            return Some(PassedOver::Restarting);
+            return Some(FilterReason::Restarting);
         }
         if let Some(unmet) = constraint::unmet(&service.constraints, &machine.name, &machine.labels) {
-            return Some(PassedOver::Unfit(DeclineReason::Constraint(unmet.to_string())));
+            return Some(FilterReason::Unfit(DeclineReason::Constraint(unmet.to_string())));
         }
         if let Some(ask) = unallowed(&service.container.asks(), &machine.allows) {
-            return Some(PassedOver::Unfit(DeclineReason::Forbidden(ask.into())));
+            return Some(FilterReason::Unfit(DeclineReason::Forbidden(ask.into())));
         }
         if let Some(reason) = self.astray(peer, service.container.mounts.names(app)) {
-            return Some(PassedOver::Unfit(reason));
+            return Some(FilterReason::Unfit(reason));
         }
         let most = service.placement.max_per_machine;
-        (most > 0 && has >= most).then_some(PassedOver::Unfit(DeclineReason::Crowded(most)))
+        (most > 0 && has >= most).then_some(FilterReason::Unfit(DeclineReason::Crowded(most)))
     }
 
     /// What this peer is at with one service.

@@ -25,7 +25,7 @@ use self::migration::Order;
 use self::plan::Mind;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
@@ -34,11 +34,11 @@ use crate::effect::Effect;
 use crate::ledger::index::{Slots, Stewardship};
 use crate::ledger::record::{Kind, RecordKey};
 use crate::market::auction::{Auction, Outstanding};
-use crate::market::reasons::Answers;
+use crate::market::reasons::AuctionResponses;
 use crate::membership::Loss;
 use crate::model::rank::Rank;
 use crate::model::{AppSpec, Claim};
-use crate::steward::reconcile::{Plan, Sight};
+use crate::steward::reconcile::{ClusterState, Plan};
 use crate::wire::market::Release;
 use crate::wire::{Message, StopReason};
 pub(super) use assignment::{CLOCKS_MS, maturity_ms};
@@ -90,7 +90,7 @@ struct Tended {
     /// What did not fit, by service.
     waiting: BTreeMap<String, Waiting>,
     /// What the machines said in the last auction that left something of a service waiting.
-    answers: BTreeMap<String, Answers>,
+    answers: BTreeMap<String, AuctionResponses>,
     /// Tasks that are to be moved, one after the other.
     orders: VecDeque<Order>,
     /// What was said of claims lately, and when it may be said again: monotonic, ms. `true`: that it may start.
@@ -398,7 +398,7 @@ impl Brain {
     /// Compares what one app wants with what runs, and acts on the difference.
     fn look(&mut self, app: &AppId) {
         let now = self.cx.now();
-        if self.cx.has(Plant::NeedMajority)
+        if self.cx.has(InjectedBug::NeedMajority)
             && self.cluster.members().live_count() * 2 <= self.cluster.members().known_count()
         {
             return;
@@ -455,7 +455,7 @@ impl Brain {
     fn carry_out(&mut self, app: &AppId, spec: &AppSpec, service: &str, plan: Plan, in_auction: bool) {
         let now = self.cx.now().ms;
         for (owner, claim, why) in plan.stop {
-            if why == StopReason::Duplicate && self.cx.has(Plant::KeepDuplicates) {
+            if why == StopReason::Duplicate && self.cx.has(InjectedBug::KeepDuplicates) {
                 continue;
             }
             self.steward.tell(&mut self.cx, app, owner, claim, Message::Stop { claim, app: app.clone(), why });
@@ -505,7 +505,7 @@ impl Brain {
     }
 }
 
-impl Sight for Brain {
+impl ClusterState for Brain {
     fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss {
         self.cluster.members().loss(self.cx.now(), machine, lost_after_ms)
     }

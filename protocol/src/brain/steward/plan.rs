@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use super::Steward;
 use crate::base::ids::{AppId, ChangeId, PeerId};
-use crate::base::injected_bug::Plant;
+use crate::base::injected_bug::InjectedBug;
 use crate::base::time::{Now, rfc3339};
 use crate::brain::Brain;
 use crate::brain::cluster::ALIKE_WITHIN_MS;
 use crate::brain::context::Urgency;
 use crate::ledger::index::Slots;
 use crate::ledger::{Document, Edit};
-use crate::market::reasons::PassedOver;
+use crate::market::reasons::FilterReason;
 use crate::membership::Loss;
 use crate::model::app::STEWARD;
 use crate::model::rollout::{Phase, Progress};
-use crate::model::{AppSpec, Mode, OrderWord, Outcome, Pace, RolloutOrder, ServiceSpec};
+use crate::model::{AppSpec, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
 use crate::steward::reconcile::{Plan, Work, reconcile};
-use crate::steward::rollout::Watch;
+use crate::steward::rollout::RolloutTimers;
 use crate::steward::{array, cron, global, graph};
 
 static NO_SLOTS: Slots = Slots::new();
@@ -30,7 +30,7 @@ pub(super) type Given = BTreeMap<String, BTreeSet<String>>;
 /// What a steward has in mind of one service.
 #[derive(Debug, Default)]
 pub(super) struct Mind {
-    pub watch: Watch,
+    pub watch: RolloutTimers,
     pub progress: Option<Progress>,
     /// Instants through here that nothing ran at were told of: wall clock, ms.
     passed: u64,
@@ -39,7 +39,7 @@ pub(super) struct Mind {
     /// What was settled last: wall clock, ms.
     pub settled: u64,
     /// Whether that clock can be relied on.
-    clock: cron::Steady,
+    clock: cron::ClockStability,
     /// What the service was before a change that rests.
     former: Option<(u64, Arc<ServiceSpec>)>,
 }
@@ -71,7 +71,7 @@ impl Brain {
             return reconcile(self.cx.now(), None, claims, self);
         };
         let revision = revision_of(document, name, service);
-        let outcomes = document.outcomes.get(name).filter(|_| !self.cx.has(Plant::ForgetFinished));
+        let outcomes = document.outcomes.get(name).filter(|_| !self.cx.has(InjectedBug::ForgetFinished));
         let outcomes = outcomes.unwrap_or(&NO_OUTCOMES);
         let machines = (service.mode == Mode::Global).then(|| self.machine_slots(app, name, service));
         let gate = self.gate(app, spec, service, revision, claims, outcomes);
@@ -84,7 +84,7 @@ impl Brain {
             revision,
             outcomes,
             runs: document.runs.get(name),
-            cursor: if self.cx.has(Plant::ForgetInstants) {
+            cursor: if self.cx.has(InjectedBug::ForgetInstants) {
                 self.cx.now().wall.saturating_sub(1_000).max(cursor)
             } else {
                 cursor
@@ -102,7 +102,7 @@ impl Brain {
 
     /// Of the simulator alone.
     fn planted_for(&self, service: &ServiceSpec) -> Option<ServiceSpec> {
-        let (at_once, holds) = (self.cx.has(Plant::RollAllAtOnce), self.cx.has(Plant::HoldChanges));
+        let (at_once, holds) = (self.cx.has(InjectedBug::RollAllAtOnce), self.cx.has(InjectedBug::HoldChanges));
         let mut planted = (at_once || holds).then(|| service.clone())?;
         if at_once {
             planted.rollout.update = Some(Pace { parallelism: 0, ..Pace::unsaid() });
@@ -125,7 +125,7 @@ impl Brain {
     ) -> Option<String> {
         if service.depends_on.is_empty()
             || graph::has_begun(revision, claims, outcomes)
-            || self.cx.has(Plant::JumpGates)
+            || self.cx.has(InjectedBug::JumpGates)
         {
             return None;
         }
@@ -134,7 +134,7 @@ impl Brain {
         service.depends_on.iter().find_map(|(name, condition)| {
             let Some(other) = spec.services.get(name) else { return Some(format!("it waits for {name}")) };
             let slots = self.wanted_slots(app, name, other);
-            let other = graph::Other {
+            let other = graph::Dependency {
                 name,
                 spec: other,
                 revision: revision_of(document, name, other),
@@ -197,7 +197,7 @@ impl Brain {
             let machine = self.state.index().machines.get(&peer)?;
             let fits = match self.passed_over(app, &peer, machine, service, 0) {
                 // It is away for a moment, and its task is where it was.
-                None | Some(PassedOver::Suspect | PassedOver::Restarting) => true,
+                None | Some(FilterReason::Suspect | FilterReason::Restarting) => true,
                 Some(_) => false,
             };
             fits.then_some((peer, machine.name.as_str()))
@@ -254,7 +254,7 @@ impl Brain {
         let wall = self.civil_now().wall;
         let Some(tended) = self.steward.tended.get_mut(app) else { return };
         let (progress, due, twice) = (plan.progress.take(), plan.due.take(), std::mem::take(&mut plan.twice));
-        let is_idle = progress.is_none() && due.is_none() && plan.watch == Watch::default();
+        let is_idle = progress.is_none() && due.is_none() && plan.watch == RolloutTimers::default();
         if is_idle && !tended.minds.contains_key(name) {
             return;
         }
@@ -287,7 +287,7 @@ impl Brain {
         // What is not known any more cannot come to be told again.
         let before = std::mem::replace(&mut mind.twice, twice.into_iter().collect());
         let fresh: Vec<String> = mind.twice.difference(&before).cloned().collect();
-        let hushed = self.cx.has(Plant::HushOverlaps);
+        let hushed = self.cx.has(InjectedBug::HushOverlaps);
         for task in fresh.into_iter().map(|slot| format!("{}.{name}.{slot}", app.name)).filter(|_| !hushed) {
             // The steward before this one may have told of it.
             if !self.is_written("overlap", &task) {
@@ -339,7 +339,7 @@ impl Brain {
             let text = format!("the rollback settles what several had changed at once: {}", settled.join(", "));
             self.note("conflict", format!("{}.{name}", app.name), text);
         }
-        let order = RolloutOrder { revision, word: OrderWord::Back };
+        let order = RolloutRequest { revision, word: RolloutCommand::Back };
         let edit = Edit::Back { service: name.to_string(), spec: Box::new(spec), order };
         let change = ChangeId(self.cx.draw16());
         self.edit(app, &edit, STEWARD, change, Urgency::Urgent);

@@ -43,7 +43,7 @@ pub(super) fn find(doc: &Automerge) -> Vec<String> {
 
 /// Whether a change touches only the stewards' maps. There can be thousands of these, and they never create or resolve
 /// a conflict.
-pub(super) fn is_beside(doc: &Automerge, change: &Change) -> bool {
+pub(super) fn is_steward_note(doc: &Automerge, change: &Change) -> bool {
     notes_only(change, &ids_of(doc, &STEWARDS_NOTES))
 }
 

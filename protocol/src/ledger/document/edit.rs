@@ -8,7 +8,7 @@ use automerge::{AutomergeError, ObjId, ObjType, ROOT, ScalarValue, Value, hydrat
 use serde_json::Value as Json;
 
 use super::{RUNS_MAX, to_json};
-use crate::model::{AppSpec, Asked, Outcome, RolloutOrder, ServiceSpec};
+use crate::model::{AppSpec, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
 
 /// An edit that a user or a steward makes to a document.
 #[derive(Clone, Debug)]
@@ -41,18 +41,18 @@ pub enum Edit {
     Run {
         service: String,
         id: String,
-        asked: Asked,
+        asked: RequestedRun,
     },
     /// Gives a command to a rollout.
     Order {
         service: String,
-        order: RolloutOrder,
+        order: RolloutRequest,
     },
     /// Rolls a service back to an earlier specification.
     Back {
         service: String,
         spec: Box<ServiceSpec>,
-        order: RolloutOrder,
+        order: RolloutRequest,
     },
 }
 
@@ -101,7 +101,7 @@ pub(super) fn write<T: Transactable>(doc: &mut T, edit: &Edit) -> Result<(), Aut
         Edit::Run { service, id, asked } => {
             let Some((_, map)) = doc.get(ROOT, "runs")? else { return Ok(()) };
             let own = |key: &String| key.split_once('/').is_some_and(|(of, _)| of == service);
-            let mut held: Vec<(Asked, String)> = Vec::new();
+            let mut held: Vec<(RequestedRun, String)> = Vec::new();
             for key in doc.keys(&map).filter(own).collect::<Vec<_>>() {
                 let text = doc.get(&map, key.as_str())?.and_then(|(value, _)| Some(value.as_str()?.to_string()));
                 held.push((text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default(), key));
@@ -214,7 +214,7 @@ fn maps_at<T: Transactable>(doc: &T, map: &ObjId, key: &str) -> Result<Vec<ObjId
     Ok(maps.collect::<Option<_>>().unwrap_or_default())
 }
 
-fn give_order<T: Transactable>(doc: &mut T, service: &str, order: &RolloutOrder) -> Result<(), AutomergeError> {
+fn give_order<T: Transactable>(doc: &mut T, service: &str, order: &RolloutRequest) -> Result<(), AutomergeError> {
     note(doc, "orders", service, &Json::String(serde_json::to_string(order).unwrap_or_default()))
 }
 

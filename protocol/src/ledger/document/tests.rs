@@ -6,14 +6,14 @@ use automerge::transaction::Transactable;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Asked, PortSpec, ServiceSpec};
+use crate::model::{PortSpec, RequestedRun, ServiceSpec};
 
 fn app() -> AppId {
     AppId { namespace: "default".into(), name: "shop".into(), generation: 1 }
 }
 
-fn hand(of: u8) -> Hand {
-    Hand([of; 16])
+fn editor(of: u8) -> EditorId {
+    EditorId([of; 16])
 }
 
 fn spec(replicas: u32) -> AppSpec {
@@ -44,19 +44,19 @@ fn the_genesis_equals_the_change_that_edits_would_produce() {
 #[test]
 fn a_spec_round_trips_and_repeating_it_is_no_change() {
     let mut document = Document::new(app());
-    assert!(document.edit(hand(1), &Edit::Spec(spec(3))).is_some());
+    assert!(document.edit(editor(1), &Edit::Spec(spec(3))).is_some());
     assert_eq!(*document.spec, spec(3));
-    assert!(document.edit(hand(1), &Edit::Spec(spec(3))).is_none());
+    assert!(document.edit(editor(1), &Edit::Spec(spec(3))).is_none());
 }
 
 #[test]
 fn edits_after_a_disk_restore_merge_with_earlier_edits() {
     let (me, scale) = (PeerId([1; 32]), |replicas| Edit::Replicas { service: None, replicas, at: 0 });
     let mut before = Document::new(app());
-    let first = before.edit(Hand::new(&me, 1), &Edit::Spec(spec(3))).unwrap();
+    let first = before.edit(EditorId::new(&me, 1), &Edit::Spec(spec(3))).unwrap();
     let mut put_back = before.clone();
-    let five = before.edit(Hand::new(&me, 1), &scale(5)).unwrap();
-    let seven = put_back.edit(Hand::new(&me, 2), &scale(7)).unwrap();
+    let five = before.edit(EditorId::new(&me, 1), &scale(5)).unwrap();
+    let seven = put_back.edit(EditorId::new(&me, 2), &scale(7)).unwrap();
     let read = |changes: [&[u8]; 3]| {
         let mut other = Document::new(app());
         changes.iter().for_each(|change| assert!(other.apply(change).unwrap()));
@@ -68,13 +68,13 @@ fn edits_after_a_disk_restore_merge_with_earlier_edits() {
 #[test]
 fn concurrent_edits_of_different_fields_both_survive() {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(spec(3))).unwrap();
     let mut two = Document::new(app());
     two.apply(&first).unwrap();
-    let scaled = one.edit(hand(1), &Edit::Replicas { service: None, replicas: 5, at: 0 }).unwrap();
+    let scaled = one.edit(editor(1), &Edit::Replicas { service: None, replicas: 5, at: 0 }).unwrap();
     let mut other = spec(3);
     other.services.get_mut("web").unwrap().image = "web:2".into();
-    let imaged = two.edit(hand(2), &Edit::Spec(other)).unwrap();
+    let imaged = two.edit(editor(2), &Edit::Spec(other)).unwrap();
     one.apply(&imaged).unwrap();
     two.apply(&scaled).unwrap();
     assert_eq!(one.spec, two.spec);
@@ -84,12 +84,12 @@ fn concurrent_edits_of_different_fields_both_survive() {
 #[test]
 fn a_field_set_concurrently_conflicts_until_it_is_set_again() {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(spec(3))).unwrap();
     let mut two = Document::new(app());
     two.apply(&first).unwrap();
     let scale = |replicas| Edit::Replicas { service: None, replicas, at: 0 };
-    let five = one.edit(hand(1), &scale(5)).unwrap();
-    let seven = two.edit(hand(2), &scale(7)).unwrap();
+    let five = one.edit(editor(1), &scale(5)).unwrap();
+    let seven = two.edit(editor(2), &scale(7)).unwrap();
     one.apply(&seven).unwrap();
     two.apply(&five).unwrap();
     assert_eq!((&one.spec, &one.conflicts), (&two.spec, &two.conflicts));
@@ -99,23 +99,23 @@ fn a_field_set_concurrently_conflicts_until_it_is_set_again() {
     assert_eq!([&first, &five, &seven].map(|change| replicas(&mut one, change)), [3, 5, 7]);
     assert_eq!(one.spec_at(b"another's"), None);
     let seven = one.spec.services["web"].replicas;
-    assert!(one.edit(hand(1), &scale(seven)).is_some());
+    assert!(one.edit(editor(1), &scale(seven)).is_some());
     assert_eq!(one.conflicts, [""; 0]);
-    assert!(one.edit(hand(1), &scale(seven)).is_none());
+    assert!(one.edit(editor(1), &scale(seven)).is_none());
     assert!(Document::place(&first) < Document::place(&five));
 }
 
 #[test]
 fn conflicts_do_not_depend_on_the_order_of_changes() {
     let mut first = Document::new(app());
-    let begun = first.edit(hand(9), &Edit::Spec(spec(3))).unwrap();
+    let begun = first.edit(editor(9), &Edit::Spec(spec(3))).unwrap();
     let changes: Vec<Vec<u8>> = [1, 2, 3]
         .into_iter()
         .map(|author| {
             let mut document = Document::new(app());
             document.apply(&begun).unwrap();
             let scale = Edit::Replicas { service: None, replicas: 4 + u32::from(author), at: 0 };
-            document.edit(hand(author), &scale).unwrap()
+            document.edit(editor(author), &scale).unwrap()
         })
         .collect();
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
@@ -129,9 +129,9 @@ fn conflicts_do_not_depend_on_the_order_of_changes() {
 #[test]
 fn a_change_waits_for_its_dependencies() {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(spec(3))).unwrap();
     let scale = Edit::Replicas { service: None, replicas: 4, at: 0 };
-    let second = one.edit(hand(1), &scale).unwrap();
+    let second = one.edit(editor(1), &scale).unwrap();
     let mut two = Document::new(app());
     assert!(!two.apply(&second).unwrap());
     assert!(two.has_waiting() && two.is_empty());
@@ -145,8 +145,8 @@ fn a_change_waits_for_its_dependencies() {
 #[test]
 fn a_deletion_takes_effect_without_its_dependencies() {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
-    let last = one.edit(hand(1), &Edit::Delete).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(spec(3))).unwrap();
+    let last = one.edit(editor(1), &Edit::Delete).unwrap();
     assert!(Document::is_deletion(&last) && !Document::is_deletion(&first));
     let mut two = Document::new(app());
     assert!(two.apply(&last).unwrap());
@@ -186,10 +186,10 @@ fn outcomes_of_several_stewards_are_merged() {
         cursors: BTreeMap::from([("nightly".to_string(), if batch == "a" { 9 } else { 5 })]),
     };
     let lost = |slot| Outcome { exit_code: None, lost: true, ..outcome(slot, 1) };
-    let a = one.edit(hand(1), &edit("a", vec![outcome("1", 1), outcome("2", 1), lost("3")])).unwrap();
-    let b = two.edit(hand(2), &edit("b", vec![outcome("2", 2), outcome("3", 1)])).unwrap();
+    let a = one.edit(editor(1), &edit("a", vec![outcome("1", 1), outcome("2", 1), lost("3")])).unwrap();
+    let b = two.edit(editor(2), &edit("b", vec![outcome("2", 2), outcome("3", 1)])).unwrap();
     // A faulty member reuses another steward's batch name.
-    let c = two.edit(hand(2), &edit("a", vec![outcome("1", 9)])).unwrap();
+    let c = two.edit(editor(2), &edit("a", vec![outcome("1", 9)])).unwrap();
     for change in [&b, &c] {
         one.apply(change).unwrap();
     }
@@ -214,7 +214,7 @@ fn outcomes_are_stored_compactly() {
     let outcomes = BTreeMap::from([("web".to_string(), (1..=500).map(ended).collect())]);
     let edit = Edit::Outcomes { batch: "a".into(), by: "me".into(), outcomes, cursors: BTreeMap::new() };
     let (mut one, mut two) = (Document::new(app()), Document::new(app()));
-    let change = one.edit(hand(1), &edit).unwrap();
+    let change = one.edit(editor(1), &edit).unwrap();
     assert!(change.len() < 500 * 50, "{} bytes", change.len());
     two.apply(&change).unwrap();
     assert_eq!((two.outcomes["web"].len(), &two.outcomes), (500, &one.outcomes));
@@ -222,8 +222,8 @@ fn outcomes_are_stored_compactly() {
 
 #[test]
 fn notes_leave_the_services_unchanged_and_earlier_revisions_are_found() {
-    use crate::model::OrderWord;
-    let me = hand(1);
+    use crate::model::RolloutCommand;
+    let me = editor(1);
     let mut one = Document::new(app());
     one.edit(me, &Edit::Spec(spec(3)));
     let old = one.revisions["web"];
@@ -231,9 +231,9 @@ fn notes_leave_the_services_unchanged_and_earlier_revisions_are_found() {
     other.services.get_mut("web").unwrap().image = "web:2".into();
     one.edit(me, &Edit::Spec(other));
     let spec = one.spec.clone();
-    let asked = Asked { at: 7, size: 2 };
+    let asked = RequestedRun { at: 7, size: 2 };
     one.edit(me, &Edit::Run { service: "web".into(), id: "ab".into(), asked });
-    let order = RolloutOrder { revision: one.revisions["web"], word: OrderWord::Pause };
+    let order = RolloutRequest { revision: one.revisions["web"], word: RolloutCommand::Pause };
     one.edit(me, &Edit::Order { service: "web".into(), order: order.clone() });
     assert!(Arc::ptr_eq(&spec, &one.spec), "the spec was not decoded again");
     assert_eq!((one.runs["web"]["ab"], &one.orders["web"]), (asked, &order));
@@ -245,19 +245,19 @@ fn notes_leave_the_services_unchanged_and_earlier_revisions_are_found() {
     one.close();
     let before = one.service_at("web", old).unwrap();
     assert_eq!((before.image.as_str(), one.service_at("web", 1)), ("web", None));
-    let order = RolloutOrder { revision: old, word: OrderWord::Back };
+    let order = RolloutRequest { revision: old, word: RolloutCommand::Back };
     one.edit(me, &Edit::Back { service: "web".into(), spec: Box::new(before), order });
-    assert_eq!((one.revisions["web"], one.orders["web"].word), (old, OrderWord::Back));
+    assert_eq!((one.revisions["web"], one.orders["web"].word), (old, RolloutCommand::Back));
 }
 
 /// Two peers edit one app concurrently and exchange their changes. Returns the first change, both documents and both
 /// changes.
 fn at_once(before: AppSpec, edits: [Edit; 2]) -> (Vec<u8>, [Document; 2], [Vec<u8>; 2]) {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(before)).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(before)).unwrap();
     let mut two = Document::new(app());
     two.apply(&first).unwrap();
-    let changes = [one.edit(hand(1), &edits[0]).unwrap(), two.edit(hand(2), &edits[1]).unwrap()];
+    let changes = [one.edit(editor(1), &edits[0]).unwrap(), two.edit(editor(2), &edits[1]).unwrap()];
     one.apply(&changes[1]).unwrap();
     two.apply(&changes[0]).unwrap();
     (first, [one, two], changes)
@@ -310,7 +310,7 @@ fn an_invalid_merge_falls_back_to_one_state_until_the_next_edit() {
     // A steward's notes do not resolve the conflict, and a late peer gets the same result.
     let cursors = [("web".to_string(), 7)].into();
     let noted = Edit::Outcomes { batch: "a".into(), by: "me".into(), outcomes: BTreeMap::new(), cursors };
-    let noted = one.edit(hand(1), &noted).unwrap();
+    let noted = one.edit(editor(1), &noted).unwrap();
     let mut late = Document::new(app());
     for change in [&noted, &changes[1], &changes[0], &first] {
         late.apply(change).unwrap();
@@ -319,7 +319,7 @@ fn an_invalid_merge_falls_back_to_one_state_until_the_next_edit() {
     // A partial edit applies to the specification that is shown.
     let mut wanted = AppSpec::clone(&one.spec);
     wanted.services.values_mut().for_each(|web| web.replicas = 5);
-    let scaled = one.edit(hand(1), &Edit::Replicas { service: None, replicas: 5, at: 0 }).unwrap();
+    let scaled = one.edit(editor(1), &Edit::Replicas { service: None, replicas: 5, at: 0 }).unwrap();
     for change in [&noted, &scaled] {
         two.apply(change).unwrap();
     }
@@ -334,7 +334,7 @@ fn a_merged_state_can_be_restored() {
     let told = Edit::Spec(with(|web| web.command = vec!["other".into()]));
     let (_, [mut one, _], _) = at_once(spec(3), [imaged, told]);
     let (both, merged) = (one.revisions["web"], one.spec.services["web"].clone());
-    one.edit(hand(1), &Edit::Spec(with(|web| web.image = "web:3".into()))).unwrap();
+    one.edit(editor(1), &Edit::Spec(with(|web| web.image = "web:3".into()))).unwrap();
     let last = one.revisions["web"];
     assert_eq!(one.revision_before("web", last), Some(both));
     assert_eq!(one.service_at("web", both), Some(merged));
@@ -342,7 +342,7 @@ fn a_merged_state_can_be_restored() {
 
 #[test]
 fn a_restart_undoes_nothing_and_concurrent_restarts_count_once() {
-    use crate::model::OrderWord;
+    use crate::model::RolloutCommand;
     let restart = || Edit::Restart { service: Some("web".into()) };
     let imaged = Edit::Spec(with(|web| web.image = "web:2".into()));
     let (_, [one, _], _) = at_once(spec(3), [imaged, restart()]);
@@ -351,9 +351,9 @@ fn a_restart_undoes_nothing_and_concurrent_restarts_count_once() {
     assert_eq!((one.spec.services["web"].restarts, &one.conflicts[..]), (1, &[][..]));
     assert_eq!(one.conflicts, two.conflicts);
     // A command for the previous rollout does not apply to this one.
-    let order = RolloutOrder { revision: one.revisions["web"], word: OrderWord::Pause };
-    one.edit(hand(1), &Edit::Order { service: "web".into(), order });
-    one.edit(hand(1), &Edit::Restart { service: None });
+    let order = RolloutRequest { revision: one.revisions["web"], word: RolloutCommand::Pause };
+    one.edit(editor(1), &Edit::Order { service: "web".into(), order });
+    one.edit(editor(1), &Edit::Restart { service: None });
     assert_eq!((one.spec.services["web"].restarts, one.orders.len()), (2, 0));
 }
 
@@ -361,8 +361,8 @@ fn a_restart_undoes_nothing_and_concurrent_restarts_count_once() {
 fn the_oldest_requested_runs_are_dropped() {
     let mut one = Document::new(app());
     for at in 0..RUNS_MAX as u64 + 3 {
-        let asked = Asked { at, size: 1 };
-        one.edit(hand(1), &Edit::Run { service: "load".into(), id: format!("{at:08x}"), asked });
+        let asked = RequestedRun { at, size: 1 };
+        one.edit(editor(1), &Edit::Run { service: "load".into(), id: format!("{at:08x}"), asked });
     }
     assert_eq!((one.runs["load"].len(), one.runs["load"].values().map(|asked| asked.at).min()), (RUNS_MAX, Some(3)));
 }
@@ -383,7 +383,7 @@ proptest! {
                 peers[peer].apply(heard.get::<Vec<u8>>(&changes)).unwrap();
             } else {
                 let edit = some_edit(at, what, number, &peers[peer]);
-                changes.extend(peers[peer].edit(hand(peer as u8 + 1), &edit));
+                changes.extend(peers[peer].edit(editor(peer as u8 + 1), &edit));
             }
         }
         for document in &mut peers {
@@ -409,14 +409,14 @@ fn said(document: &Document) -> String {
 }
 
 fn some_edit(at: usize, what: u32, number: u32, document: &Document) -> Edit {
-    use crate::model::OrderWord;
+    use crate::model::RolloutCommand;
     let service = "web".to_string();
     let mut wanted = if document.spec.services.is_empty() { spec(1) } else { AppSpec::clone(&document.spec) };
     match what {
         1 => Edit::Replicas { service: None, replicas: number, at: 0 },
-        2 => Edit::Run { service, id: at.to_string(), asked: Asked { at: at as u64, size: 1 } },
+        2 => Edit::Run { service, id: at.to_string(), asked: RequestedRun { at: at as u64, size: 1 } },
         3 => {
-            let order = RolloutOrder { revision: u64::from(number), word: OrderWord::Pause };
+            let order = RolloutRequest { revision: u64::from(number), word: RolloutCommand::Pause };
             Edit::Order { service, order }
         }
         4 => {

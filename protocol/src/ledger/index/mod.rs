@@ -15,13 +15,13 @@ use crate::base::codec::decode;
 use crate::base::ids::{AppId, ClaimId, ClusterId, InvitationId, PeerId, TaskId};
 use crate::base::table::Table;
 use crate::base::time::Now;
-use crate::ledger::forgotten::Forgotten;
+use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::index::secrets::Secrets;
 use crate::ledger::index::volumes::Volumes;
 use crate::ledger::memo::Memo;
+use crate::ledger::purge::PurgeMarker;
 use crate::ledger::record::{Kind, Record, RecordKey};
-use crate::ledger::vitals::SignedVitals;
-use crate::model::event_log::{Happening, Happenings};
+use crate::model::event_log::{EventLogs, EventRecord};
 use crate::model::rank::Rank;
 use crate::model::rollout::Progress;
 use crate::model::{Claim, Machine, Resources, Subnet};
@@ -29,29 +29,33 @@ use crate::placement::mix::{Cluster, Mix, Needs};
 
 /// The decoded value of a record, for the most numerous kinds. All holders of the record share it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum DecodedValue {
     Machine(Arc<Machine>),
     Claim(Arc<Claim>),
-    Event(Arc<Happening>),
-    Forgotten(Arc<Forgotten>),
+    Event(Arc<EventRecord>),
+    Forgotten(Arc<PurgeMarker>),
     /// A record of another kind, which is decoded where it is needed.
     Other,
     Gone,
     Unreadable,
 }
 
-impl Reading {
+impl DecodedValue {
     pub fn of(record: &Record) -> Self {
-        record.value.as_ref().map_or(Reading::Gone, |value| Self::of_value(record.key.kind, value))
+        record.value.as_ref().map_or(DecodedValue::Gone, |value| Self::of_value(record.key.kind, value))
     }
 
     pub fn of_value(kind: Kind, value: &[u8]) -> Self {
         match kind {
-            Kind::MACHINE => decode(value).map_or(Reading::Unreadable, |read| Reading::Machine(Arc::new(read))),
-            Kind::CLAIM => decode(value).map_or(Reading::Unreadable, |read| Reading::Claim(Arc::new(read))),
-            Kind::EVENT => decode(value).map_or(Reading::Unreadable, |read| Reading::Event(Arc::new(read))),
-            Kind::FORGOTTEN => decode(value).map_or(Reading::Unreadable, |read| Reading::Forgotten(Arc::new(read))),
-            _ => Reading::Other,
+            Kind::MACHINE => {
+                decode(value).map_or(DecodedValue::Unreadable, |read| DecodedValue::Machine(Arc::new(read)))
+            }
+            Kind::CLAIM => decode(value).map_or(DecodedValue::Unreadable, |read| DecodedValue::Claim(Arc::new(read))),
+            Kind::EVENT => decode(value).map_or(DecodedValue::Unreadable, |read| DecodedValue::Event(Arc::new(read))),
+            Kind::FORGOTTEN => {
+                decode(value).map_or(DecodedValue::Unreadable, |read| DecodedValue::Forgotten(Arc::new(read)))
+            }
+            _ => DecodedValue::Other,
         }
     }
 }
@@ -74,7 +78,7 @@ pub struct Admission {
 /// The value of a `verdict` record: its owner suspects that `subject` has failed. Its key is the subject's ID in
 /// hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct SuspicionRecord {
     pub subject: PeerId,
     /// The incarnation under suspicion.
     pub life: u64,
@@ -174,13 +178,13 @@ impl Posting {
 
 /// The newest clock report of a machine.
 #[derive(Clone, Debug)]
-pub struct Heard {
-    pub signed: Arc<SignedVitals>,
+pub struct ReceivedClockReport {
+    pub signed: Arc<SignedClockReport>,
     /// When the report arrived, in monotonic ms.
     pub read_ms: u64,
 }
 
-impl Heard {
+impl ReceivedClockReport {
     /// An estimate of the machine's current wall clock, in ms.
     pub fn wall(&self, now_ms: u64) -> u64 {
         self.signed.vitals.at.saturating_add(now_ms.saturating_sub(self.read_ms))
@@ -195,13 +199,13 @@ pub type Queued = (Rank, AppId, String, PeerId);
 
 /// The decoded contents of the ledger. Clones in one process share the data of apps and machines that are equal.
 #[derive(Clone, Debug, Default)]
-pub struct Readings {
+pub struct LedgerIndex {
     pub machines: Table<PeerId, Arc<Machine>>,
     /// The peers that claim each subnet, excluding departed ones.
     pub(crate) subnets: BTreeMap<Subnet, BTreeSet<PeerId>>,
     /// Members that have an admission but no `machine` record yet.
     pub strangers: BTreeSet<PeerId>,
-    pub vitals: Table<PeerId, Heard>,
+    pub vitals: Table<PeerId, ReceivedClockReport>,
     /// By app, service and slot.
     pub claims: Table<AppId, Arc<BTreeMap<String, Slots>>>,
     tasks: Table<PeerId, Arc<BTreeMap<ClaimId, Arc<Claim>>>>,
@@ -224,7 +228,7 @@ pub struct Readings {
     /// The [`crate::membership::Membership::epoch`] at the last check for returned stewards.
     epoch: u64,
     /// The event log of each app.
-    pub(crate) happenings: Happenings,
+    pub(crate) happenings: EventLogs,
     /// The change records of each app.
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
     /// The sizes of running and pending GPU tasks.
@@ -237,7 +241,7 @@ pub struct Readings {
 /// The maximum number of pending tasks per service that count towards the workload mix.
 const PENDING_MAX: u32 = 1_000;
 
-impl Readings {
+impl LedgerIndex {
     /// Shares the memory of the entries that are equal in both indexes.
     pub fn share(&mut self, other: &Self) {
         self.machines.share(&other.machines);
@@ -532,3 +536,9 @@ fn entry<'a, K: Ord + Clone, V: Default>(map: &'a mut BTreeMap<K, V>, key: &K) -
     }
     map.get_mut(key).expect("the key was just inserted")
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    DecodedValue as Reading, LedgerIndex as Readings, ReceivedClockReport as Heard, SuspicionRecord as Verdict,
+};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{KeyId, PeerId};
-use crate::model::secret::{Duty, SEALED_TO_MAX, Seal, Sealed, Secret};
+use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Sealed, Secret};
 
 /// How long the removal of a secret is remembered: 30 days, in ms.
 const REMOVED_MS: u64 = 30 * 86_400_000;
@@ -91,13 +91,13 @@ impl Secrets {
     /// The live holder of the current key with the lowest ID encrypts it for new members, and rotates it when a holder
     /// has departed. A secret under an older key is re-encrypted by the lowest peer that holds both keys, because new
     /// members hold only the current one.
-    pub fn duty(&self, me: &PeerId, members: &BTreeSet<PeerId>, is_live: impl Fn(&PeerId) -> bool) -> Duty {
-        let Some(current) = self.current(members) else { return Duty::default() };
+    pub fn duty(&self, me: &PeerId, members: &BTreeSet<PeerId>, is_live: impl Fn(&PeerId) -> bool) -> KeyMaintenance {
+        let Some(current) = self.current(members) else { return KeyMaintenance::default() };
         let readers = self.readers(&current);
         let is_first = |mut readers: std::collections::btree_set::Iter<'_, PeerId>| {
             readers.find(|peer| members.contains(peer) && is_live(peer)) == Some(me)
         };
-        let mut duty = Duty::default();
+        let mut duty = KeyMaintenance::default();
         if !readers.is_subset(members) {
             duty.new_key = is_first(readers.iter()).then(|| members.iter().copied().collect());
             return duty;

@@ -37,21 +37,21 @@ fn contents(ledger: &Ledger) -> Vec<(RecordKey, u64)> {
         .map_or(Vec::new(), |owner| owner.live.values().map(|one| (one.record.key.clone(), one.record.seq)).collect())
 }
 
-/// Merges the response of `from` to a pull for everything after `after`. It responds as peer `teller`, which is not the
+/// Merges the response of `from` to a pull for everything after `after`. It responds as peer `responder`, which is not the
 /// only peer.
-fn tell(from: &Ledger, teller: u8, to: &mut Ledger, after: u64) {
+fn respond(from: &Ledger, responder: u8, to: &mut Ledger, after: u64) {
     for part in from.answer(&OWNER, after, false, &mut usize::MAX.clone()) {
-        to.take_records(&part, Teller { peer: PeerId([teller; 32]), sole: false, blindly: false });
+        to.take_records(&part, Responder { peer: PeerId([responder; 32]), sole: false, blindly: false });
     }
 }
 
 fn exchange(from: &Ledger, to: &mut Ledger) {
-    for teller in [8, 9] {
+    for responder in [8, 9] {
         let after = to.owner(&OWNER).map_or(0, |owner| owner.complete);
-        tell(from, teller, to, after);
+        respond(from, responder, to, after);
         // A deletion needs the agreement of two peers, or the owner.
         if to.owner(&OWNER).map(Owner::stand) != from.owner(&OWNER).map(Owner::stand) {
-            tell(from, teller, to, 0);
+            respond(from, responder, to, 0);
         }
     }
 }
@@ -124,8 +124,8 @@ proptest! {
         prop_assert!(frames.iter().all(|frame| frame.last() <= last || !ledger.is_news(frame)));
         source.cut(&OWNER, last);
         // An invalid later version may have displaced a record on one peer that another still has.
-        tell(&ledger, 8, &mut source, 0);
-        tell(&source, 8, &mut ledger, 0);
+        respond(&ledger, 8, &mut source, 0);
+        respond(&source, 8, &mut ledger, 0);
         prop_assert_eq!(source.sums(), ledger.sums());
     }
 
@@ -144,7 +144,7 @@ proptest! {
         let ranges = other.differing(&sums);
         let named = one.digest(&ranges, sums.len() as u16);
         for (n, (mine, theirs)) in numbers.iter().enumerate() {
-            let stand = Stand { complete: *mine, ..Stand::default() };
+            let stand = OwnerDigest { complete: *mine, ..OwnerDigest::default() };
             prop_assert!(mine == theirs || *mine == 0 || named.contains(&(id(n), stand)));
         }
         let same = numbers.iter().all(|(mine, theirs)| mine == theirs);
@@ -159,16 +159,16 @@ fn whole(frames: &[Frame]) -> Ledger {
     ledger
 }
 
-fn stand(ledger: &Ledger) -> Stand {
+fn stand(ledger: &Ledger) -> OwnerDigest {
     ledger.owner(&OWNER).map(Owner::stand).unwrap_or_default()
 }
 
 /// Merges a false response from peer 6, which includes only the records with these sequence numbers.
-fn lie(source: &Ledger, to: &mut Ledger, (after, through, floor): (u64, u64, u64), numbers: &[u64]) -> Taken {
+fn lie(source: &Ledger, to: &mut Ledger, (after, through, floor): (u64, u64, u64), numbers: &[u64]) -> MergeResult {
     let all = source.owner(&OWNER).unwrap().records();
     let records = all.filter(|one| numbers.contains(&one.record.seq)).cloned().collect();
     let answer = Records { owner: OWNER, after, through, replaces_below: floor, records, more: false, cut: false };
-    to.take_records(&answer, Teller { peer: PeerId([6; 32]), sole: false, blindly: false })
+    to.take_records(&answer, Responder { peer: PeerId([6; 32]), sole: false, blindly: false })
 }
 
 /// A change, admission or departure survives when two peers omit it from their listings, and is accepted below the
@@ -196,11 +196,11 @@ fn stays_whoever_says_otherwise(kind: Kind) {
     });
     let source = whole(&frames);
     let mut ledger = whole(&frames);
-    for teller in [6, 7] {
+    for responder in [6, 7] {
         let records = source.owner(&OWNER).unwrap().records().filter(|one| one.record.seq == 3).cloned().collect();
         let answer =
             Records { owner: OWNER, after: 0, through: 3, replaces_below: 3, records, more: false, cut: false };
-        ledger.take_records(&answer, Teller { peer: PeerId([teller; 32]), sole: false, blindly: false });
+        ledger.take_records(&answer, Responder { peer: PeerId([responder; 32]), sole: false, blindly: false });
     }
     let held: Vec<u64> = ledger.owner(&OWNER).unwrap().records().map(|one| one.record.seq).collect();
     assert_eq!(held.len(), 2, "the first record, and the one that both peers listed: {held:?}");
@@ -208,12 +208,12 @@ fn stays_whoever_says_otherwise(kind: Kind) {
     // A peer that never had the record accepts it, although it is below the floor.
     let mut late = whole(&frames[1..]);
     late.restore_owner(OWNER, 3, 2);
-    tell(&source, 8, &mut late, 0);
+    respond(&source, 8, &mut late, 0);
     assert!(late.get(&OWNER, &RecordKey { kind, id: "a".into() }).is_some());
     // Other records are restored only by their owner.
-    tell(&source, 8, &mut ledger, 0);
+    respond(&source, 8, &mut ledger, 0);
     assert_ne!(stand(&ledger), stand(&source));
-    tell(&source, 1, &mut ledger, 0);
+    respond(&source, 1, &mut ledger, 0);
     assert_eq!(stand(&ledger), stand(&source));
 }
 
@@ -226,8 +226,8 @@ fn peers_converge_after_a_sequence_number_is_reused() {
     let fork = [before[0].clone(), again[1].clone(), again[2].clone()];
     let (mut one, mut other) = (whole(&before), whole(&fork));
     assert_ne!(one.sums(), other.sums());
-    tell(&one, 8, &mut other, 0);
-    tell(&other, 9, &mut one, 0);
+    respond(&one, 8, &mut other, 0);
+    respond(&other, 9, &mut one, 0);
     assert_eq!(stand(&one), stand(&other));
     assert_eq!(contents(&one), contents(&other));
     assert_eq!(contents(&one).len(), 4, "keys 0 to 3, of which 1 and 3 share a sequence number");
@@ -240,14 +240,14 @@ fn a_truncated_listing_is_resumed() {
     let mut source = whole(&frames(&[(0, true), (1, true), (2, true), (1, false), (3, true), (4, true)]));
     source.forget(&OWNER, &key(1), 4);
     let mut ledger = whole(&frames(&[(0, true), (1, true)]));
-    let teller = Teller { peer: OWNER, sole: false, blindly: false };
+    let responder = Responder { peer: OWNER, sole: false, blindly: false };
     let (mut after, mut on) = (2, false);
     for _ in 0..10 {
         // The budget allows one part, which holds one record.
         let mut parts = source.answer_in(&OWNER, after, on, &mut 1, 1);
         assert_eq!(parts.len(), 1);
         let part = parts.remove(0);
-        ledger.take_records(&part, teller);
+        ledger.take_records(&part, responder);
         (after, on) = (part.through, true);
         if !part.cut {
             break;
@@ -267,8 +267,9 @@ fn concurrent_listings_of_one_owner_do_not_interfere() {
     let again = [0, 1, 0].into_iter().chain(2..parts.len()).map(|nth| (8, nth));
     for order in [in_turn.collect::<Vec<(u8, usize)>>(), again.collect()] {
         let mut ledger = Ledger::default();
-        for (teller, nth) in &order {
-            ledger.take_records(&parts[*nth], Teller { peer: PeerId([*teller; 32]), sole: false, blindly: false });
+        for (responder, nth) in &order {
+            ledger
+                .take_records(&parts[*nth], Responder { peer: PeerId([*responder; 32]), sole: false, blindly: false });
         }
         assert_eq!(stand(&ledger), stand(&source), "{order:?}");
     }
@@ -282,7 +283,7 @@ fn completeness_is_trusted_only_up_to_a_signed_number() {
     assert_eq!(stand(&ledger).complete, 1);
     lie(&source, &mut ledger, (0, u64::MAX, 0), &[]);
     assert_eq!(stand(&ledger).complete, 1);
-    tell(&source, 8, &mut ledger, 1);
+    respond(&source, 8, &mut ledger, 1);
     assert_eq!(stand(&ledger), stand(&source));
 }
 
@@ -295,7 +296,7 @@ fn omitted_records_arrive_from_the_next_honest_peer() {
         assert_eq!((stand(&ledger).complete, ledger.owner(&OWNER).unwrap().len()), (4, 1));
         assert_ne!(stand(&ledger).held, stand(&source).held, "the digest reveals the omission");
         assert_ne!(ledger.sums(), source.sums());
-        tell(&source, 8, &mut ledger, 0);
+        respond(&source, 8, &mut ledger, 0);
         assert_eq!(stand(&ledger), stand(&source), "floor {floor}");
     }
 }
@@ -308,7 +309,7 @@ fn a_deletion_needs_two_peers_or_the_owner() {
     assert!(taken.dropped.is_empty() && taken.doubt);
     lie(&source, &mut ledger, (0, 4, 4), &[4]);
     assert_eq!(stand(&ledger), stand(&source), "repeating the listing changes nothing");
-    tell(&source, 8, &mut ledger, 0);
+    respond(&source, 8, &mut ledger, 0);
     assert_eq!(stand(&ledger), stand(&source), "an honest peer does not confirm the deletion");
 
     // Key 0 really was removed, and all peers but one have collected its tombstone.
@@ -317,14 +318,14 @@ fn a_deletion_needs_two_peers_or_the_owner() {
     let away = whole(&frames[..2]);
     assert_eq!(source.forget(&OWNER, &key(0), 3).len(), 2);
     let mut ledger = away.clone();
-    tell(&source, 8, &mut ledger, 2);
+    respond(&source, 8, &mut ledger, 2);
     assert_eq!(ledger.owner(&OWNER).unwrap().len(), 3, "one peer reports the deletion");
-    tell(&source, 9, &mut ledger, 0);
+    respond(&source, 9, &mut ledger, 0);
     assert_eq!(stand(&ledger), stand(&source), "two peers report it");
-    tell(&away, 6, &mut ledger, 0);
+    respond(&away, 6, &mut ledger, 0);
     assert_eq!(stand(&ledger), stand(&source), "a deleted record is not restored");
     let mut ledger = away.clone();
-    tell(&source, 1, &mut ledger, 2);
+    respond(&source, 1, &mut ledger, 2);
     assert_eq!(stand(&ledger), stand(&source), "the owner is trusted");
 }
 
@@ -333,7 +334,7 @@ fn the_last_tombstone_is_kept_to_prove_the_last_number() {
     let mut source = whole(&frames(&[(0, true), (0, false)]));
     assert!(source.is_last(&OWNER, 2) && source.forget(&OWNER, &key(0), 2).is_empty());
     let mut newcomer = Ledger::default();
-    tell(&source, 8, &mut newcomer, 0);
+    respond(&source, 8, &mut newcomer, 0);
     assert_eq!(stand(&newcomer), stand(&source));
 }
 

@@ -3,19 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use super::{Bidder, COUNT_MAX, GANG_RESERVATION_MS, Images, Mine, RESERVATION_MS, Reservation};
+use super::{Bidder, COUNT_MAX, GANG_RESERVATION_MS, Images, LocalClaim, RESERVATION_MS, Reservation};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::model::container::unallowed;
 use crate::model::resources::CPU_MILLIS;
-use crate::model::{Claim, ClaimState, Other, Resources, constraint};
-use crate::placement::preemption::{self, is_prey, victims};
-use crate::placement::score::{Ask, Room, place};
+use crate::model::{Claim, ClaimState, Resources, ServiceRef, constraint};
+use crate::placement::preemption::{self, is_preemptible, victims};
+use crate::placement::score::{Demand, FreeResources, place};
 use crate::wire::market::{DeclineReason, Solicit};
 
 impl Bidder {
     /// The maximum number of copies that may run here regardless of free capacity, or the reason why none may.
-    pub(super) fn suits(&self, solicit: &Solicit, images: Images<'_>) -> Result<u32, DeclineReason> {
+    pub(super) fn max_copies(&self, solicit: &Solicit, images: Images<'_>) -> Result<u32, DeclineReason> {
         if let Some(reason) = &self.closed {
             return Err(reason.clone());
         }
@@ -38,7 +38,7 @@ impl Bidder {
         let most = match solicit.max_per_machine {
             0 => count,
             most => {
-                let own = Other { app: solicit.app.name.clone(), service: solicit.service.clone() };
+                let own = ServiceRef { app: solicit.app.name.clone(), service: solicit.service.clone() };
                 count.min(most.saturating_sub(self.tasks_of(&solicit.app.namespace, &own)))
             }
         };
@@ -61,7 +61,7 @@ impl Bidder {
     }
 
     /// The number of a service's tasks that are claimed or reserved on this machine.
-    pub fn tasks_of(&self, namespace: &str, other: &Other) -> u32 {
+    pub fn tasks_of(&self, namespace: &str, other: &ServiceRef) -> u32 {
         let is = |app: &AppId, service: &str| {
             app.namespace == namespace && app.name == other.app && service == other.service
         };
@@ -100,9 +100,9 @@ impl Bidder {
         if !self.capacity.has_gpus() {
             reservation.score += self.score(&solicit.need);
         } else {
-            let ask = Ask::of(&solicit.need);
+            let ask = Demand::of(&solicit.need);
             let names: Vec<&str> = self.capacity.gpus(taken).map(|(name, _)| name).collect();
-            let mut room = Room::of(&self.capacity, taken);
+            let mut room = FreeResources::of(&self.capacity, taken);
             let first = place(&room, &ask, &self.mix)?;
             reservation.score -= first.cost;
             let mut next = Some(first).filter(|_| ask.wants_gpus());
@@ -124,7 +124,7 @@ impl Bidder {
 
     /// Reserves capacity by preempting claims of a lower priority that are not already stopping. It reserves as many
     /// copies as possible, each with its own victims.
-    pub(super) fn reserve_over_others(
+    pub(super) fn reserve_by_preemption(
         &self,
         now: Now,
         steward: PeerId,
@@ -135,28 +135,30 @@ impl Bidder {
     ) -> Option<Reservation> {
         let spoken_for: BTreeSet<ClaimId> =
             self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied().collect();
-        let heirs = self.claims.values().filter(|mine| !mine.claim.state.has_ended());
+        let successors = self.claims.values().filter(|mine| !mine.claim.state.has_ended());
         let spoken_for: BTreeSet<ClaimId> =
-            heirs.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
-        let prey = |mine: &&Mine| {
+            successors.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
+        let preemptible = |mine: &&LocalClaim| {
             let claim = &mine.claim;
             // A claim that is still waiting for its own victims has no capacity to release yet.
-            let has_room = !self.heirs.contains(&claim.id) && !spoken_for.contains(&claim.id);
-            claim.state < ClaimState::Stopping && !mine.once && is_prey(claim, solicit.priority) && has_room
+            let has_room = !self.successors.contains(&claim.id) && !spoken_for.contains(&claim.id);
+            claim.state < ClaimState::Stopping && !mine.once && is_preemptible(claim, solicit.priority) && has_room
         };
-        let mut prey: Vec<&Claim> = self.claims.values().filter(prey).map(|mine| &mine.claim).collect();
+        let mut preemptible: Vec<&Claim> = self.claims.values().filter(preemptible).map(|mine| &mine.claim).collect();
         let mut whole: Option<Reservation> = None;
         let mut left = taken.clone();
         let mut ended: Vec<&Claim> = Vec::new();
-        while whole.as_ref().is_none_or(|whole| whole.count < most) && !prey.is_empty() {
-            let Some(chosen) = victims(&self.capacity, &left, &solicit.need, prey.iter().copied()) else { break };
+        while whole.as_ref().is_none_or(|whole| whole.count < most) && !preemptible.is_empty() {
+            let Some(chosen) = victims(&self.capacity, &left, &solicit.need, preemptible.iter().copied()) else {
+                break;
+            };
             let mut without = left.clone();
             chosen.iter().for_each(|claim| without.sub(&claim.need));
             let Some(one) = self.reserve(now, steward, solicit, 1, &without, images) else { break };
             without.add(&one.held);
             // The victims' surplus becomes free only when they have ended, and other copies do not wait for that.
             left = left.most(&without);
-            prey.retain(|claim| !chosen.iter().any(|other| other.id == claim.id));
+            preemptible.retain(|claim| !chosen.iter().any(|other| other.id == claim.id));
             let whole = whole.get_or_insert_with(|| Reservation { count: 0, gpus: Vec::new(), ..one.clone() });
             whole.count += 1;
             whole.gpus.extend(one.gpus);

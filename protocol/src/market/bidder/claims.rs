@@ -12,7 +12,7 @@ use crate::wire::market::Award;
 
 /// One of this machine's own claims.
 #[derive(Clone, Debug)]
-pub struct Mine {
+pub struct LocalClaim {
     pub claim: Claim,
     /// `None` once the claim has ended.
     pub spec: Option<Arc<TaskSpec>>,
@@ -28,7 +28,7 @@ pub struct Mine {
     pub once: bool,
 }
 
-impl Mine {
+impl LocalClaim {
     fn new(claim: Claim, spec: Option<Arc<TaskSpec>>) -> Self {
         Self { claim, spec, stopping: None, started: false, hold_until_ms: None, due_ms: None, once: false }
     }
@@ -63,13 +63,13 @@ impl Bidder {
         let once = award.on_lost == OnLost::Retry(0);
         for (claim, spec) in claims {
             self.by_bid.entry(claim.bid).or_default().push((claim.task.slot.clone(), claim.id));
-            self.take_room(&claim);
+            self.allocate(&claim);
             let id = claim.id;
             if spec.deadline_ms.is_some() {
                 self.timed.insert(id);
             }
             let spec = Some(Arc::new(spec));
-            self.claims.insert(id, Mine { hold_until_ms, once, ..Mine::new(claim, spec) });
+            self.claims.insert(id, LocalClaim { hold_until_ms, once, ..LocalClaim::new(claim, spec) });
             if hold_until_ms.is_some() {
                 self.holds.insert(id);
             }
@@ -80,7 +80,7 @@ impl Bidder {
     /// Restores one of this machine's claims from the store.
     pub fn restore(&mut self, claim: Claim, spec: Option<TaskSpec>) {
         if !claim.state.has_ended() {
-            self.take_room(&claim);
+            self.allocate(&claim);
             if spec.as_ref().is_some_and(|spec| spec.deadline_ms.is_some()) {
                 self.timed.insert(claim.id);
             }
@@ -90,14 +90,14 @@ impl Bidder {
         let whys = [StopReason::Duplicate, StopReason::Preempted, StopReason::Overdue];
         let is_why = |why: &StopReason| claim.reason.as_deref() == Some(why.words());
         let stopping = whys.into_iter().find(is_why).filter(|_| claim.state == ClaimState::Stopping);
-        self.claims.insert(claim.id, Mine { stopping, ..Mine::new(claim, spec.map(Arc::new)) });
+        self.claims.insert(claim.id, LocalClaim { stopping, ..LocalClaim::new(claim, spec.map(Arc::new)) });
     }
 
-    fn take_room(&mut self, claim: &Claim) {
+    fn allocate(&mut self, claim: &Claim) {
         self.used.add(&claim.need);
         self.addresses.extend(claim.address);
         if !claim.takes_over.is_empty() {
-            self.heirs.insert(claim.id);
+            self.successors.insert(claim.id);
         }
     }
 
@@ -113,15 +113,18 @@ impl Bidder {
             mine.spec = None;
             mine.hold_until_ms = None;
         }
-        let before: Vec<ClaimId> = self.heirs.iter().copied().collect();
+        let before: Vec<ClaimId> = self.successors.iter().copied().collect();
         self.recount_inherited();
-        before.into_iter().filter(|heir| !self.heirs.contains(heir) && self.may_start(heir)).collect()
+        before
+            .into_iter()
+            .filter(|successor| !self.successors.contains(successor) && self.may_start(successor))
+            .collect()
     }
 
     /// Whether an accepted claim can start: it waits neither for its gang nor for its victims.
     pub fn may_start(&self, claim: &ClaimId) -> bool {
         let Some(mine) = self.claims.get(claim) else { return false };
-        mine.claim.state <= ClaimState::Starting && mine.hold_until_ms.is_none() && !self.heirs.contains(claim)
+        mine.claim.state <= ClaimState::Starting && mine.hold_until_ms.is_none() && !self.successors.contains(claim)
     }
 
     /// Makes a gang member wait for the start signal.
@@ -141,7 +144,7 @@ impl Bidder {
     }
 
     /// The claims that have a maximum run time.
-    pub fn timed(&self) -> impl Iterator<Item = &Mine> {
+    pub fn timed(&self) -> impl Iterator<Item = &LocalClaim> {
         self.timed.iter().filter_map(|id| self.claims.get(id))
     }
 
@@ -157,13 +160,13 @@ impl Bidder {
     pub fn recount_inherited(&mut self) {
         let live = |id: &ClaimId| self.claims.get(id).filter(|mine| !mine.claim.state.has_ended());
         let mut shared = Resources::default();
-        let mut heirs = BTreeSet::new();
+        let mut successors = BTreeSet::new();
         let mut left: BTreeMap<ClaimId, Resources> = BTreeMap::new();
-        for heir in &self.heirs {
-            let Some(mine) = live(heir) else { continue };
+        for successor in &self.successors {
+            let Some(mine) = live(successor) else { continue };
             let mut need = mine.claim.need.clone();
             for victim in mine.claim.takes_over.iter().filter_map(live) {
-                heirs.insert(*heir);
+                successors.insert(*successor);
                 let left = left.entry(victim.claim.id).or_insert_with(|| victim.claim.need.clone());
                 let both = left.least(&need);
                 left.sub(&both);
@@ -171,7 +174,7 @@ impl Bidder {
                 shared.add(&both);
             }
         }
-        self.heirs = heirs;
+        self.successors = successors;
         self.shared = shared;
     }
 

@@ -12,7 +12,7 @@ pub const PORTS: std::ops::RangeInclusive<u16> = 20_000..=29_999;
 
 /// The address and the ports allocated to one task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Doors {
+pub struct NetworkAllocation {
     /// The task's own address. `None` if it uses the host network.
     pub address: Option<Ipv4Addr>,
     pub ports: Vec<PortBinding>,
@@ -27,7 +27,7 @@ impl Bidder {
         wanted: &[PortSpec],
         start: u16,
         taken: &mut BTreeSet<u16>,
-    ) -> Option<Doors> {
+    ) -> Option<NetworkAllocation> {
         let address = match (mode, self.subnet) {
             (NetworkMode::Task, Some(subnet)) => Some(self.address_of(subnet)?),
             _ => None,
@@ -58,7 +58,7 @@ impl Bidder {
         if let Some(address) = address {
             self.last_address = Some(address);
         }
-        Some(Doors { address, ports })
+        Some(NetworkAllocation { address, ports })
     }
 
     /// The number of free task addresses. It is unlimited if tasks use the host network.
@@ -152,7 +152,7 @@ mod tests {
         let mut taken = BTreeSet::new();
         assert_eq!(bidder.doors(NetworkMode::Task, &wanted, 7, &mut taken).map(|doors| doors.ports.len()), Some(4));
         assert_eq!(bidder.doors(NetworkMode::Task, &wanted, 7, &mut taken), None, "8080 can be allocated only once");
-        assert_eq!(bidder.doors(NetworkMode::Task, &[], 0, &mut taken), Some(Doors::default()));
+        assert_eq!(bidder.doors(NetworkMode::Task, &[], 0, &mut taken), Some(NetworkAllocation::default()));
         bidder.used.set(Resources::port(8080), 1);
         assert_eq!(bidder.ports_free(&[81, 8080]), Err(DeclineReason::Full("port:8080".into())));
     }

@@ -14,7 +14,7 @@ fn solicit(auction: u64, count: u32) -> Arc<Solicit> {
     Arc::new(Solicit { auction, app, service, count, need, image, deadline_ms: 150, ..Solicit::default() })
 }
 
-fn ask(bidder: &mut Bidder, now_ms: u64, auction: u64, count: u32) -> Answer {
+fn ask(bidder: &mut Bidder, now_ms: u64, auction: u64, count: u32) -> BidResponse {
     let images = Images { known: true, present: true, name: "host" };
     let now = Now { ms: now_ms, wall: now_ms };
     bidder.solicited(now, STEWARD, &solicit(auction, count), now_ms + 150, images, BidId([auction as u8; 16]))
@@ -23,17 +23,17 @@ fn ask(bidder: &mut Bidder, now_ms: u64, auction: u64, count: u32) -> Answer {
 #[test]
 fn reservations_never_exceed_the_capacity() {
     let mut bidder = Bidder { capacity: Resources::of(2000, 1000), ..Default::default() };
-    assert!(matches!(ask(&mut bidder, 0, 1, 3), Answer::Bid(Bid { count: 3, .. })));
-    assert!(matches!(ask(&mut bidder, 0, 1, 3), Answer::Bid(Bid { count: 3, .. })), "asked again");
-    assert!(matches!(ask(&mut bidder, 0, 2, 3), Answer::Bid(Bid { count: 1, .. })));
-    assert!(matches!(ask(&mut bidder, 0, 3, 1), Answer::Later), "reserved is not full");
+    assert!(matches!(ask(&mut bidder, 0, 1, 3), BidResponse::Bid(Bid { count: 3, .. })));
+    assert!(matches!(ask(&mut bidder, 0, 1, 3), BidResponse::Bid(Bid { count: 3, .. })), "asked again");
+    assert!(matches!(ask(&mut bidder, 0, 2, 3), BidResponse::Bid(Bid { count: 1, .. })));
+    assert!(matches!(ask(&mut bidder, 0, 3, 1), BidResponse::Later), "reserved is not full");
     assert_eq!(bidder.released(&BidId([1; 16])).len(), 1);
-    assert!(matches!(ask(&mut bidder, 0, 3, 1), Answer::Bid(Bid { count: 1, .. })));
+    assert!(matches!(ask(&mut bidder, 0, 3, 1), BidResponse::Bid(Bid { count: 1, .. })));
     bidder.expire(RESERVATION_MS);
-    assert!(matches!(ask(&mut bidder, RESERVATION_MS, 4, 9), Answer::Bid(Bid { count: 4, .. })));
+    assert!(matches!(ask(&mut bidder, RESERVATION_MS, 4, 9), BidResponse::Bid(Bid { count: 4, .. })));
 }
 
-fn ask_for(bidder: &mut Bidder, auction: u64, count: u32, need: Resources) -> Answer {
+fn ask_for(bidder: &mut Bidder, auction: u64, count: u32, need: Resources) -> BidResponse {
     let solicit = Arc::new(Solicit { need, ..Solicit::clone(&solicit(auction, count)) });
     let images = Images { known: true, present: true, name: "host" };
     bidder.solicited(Now::default(), STEWARD, &solicit, 150, images, BidId([auction as u8; 16]))
@@ -50,9 +50,9 @@ fn a_copy_relies_only_on_its_own_victims() {
     let wanted = Arc::new(Solicit { need: Resources::of(300, 1), priority: 20, ..Solicit::clone(&solicit(1, 2)) });
     let images = Images { known: true, present: true, name: "host" };
     let answer = bidder.solicited(Now::default(), STEWARD, &wanted, 150, images, BidId([1; 16]));
-    assert!(matches!(answer, Answer::Bid(Bid { count: 2, .. })), "{answer:?}");
+    assert!(matches!(answer, BidResponse::Bid(Bid { count: 2, .. })), "{answer:?}");
     assert!(
-        matches!(ask_for(&mut bidder, 2, 1, Resources::of(100, 1)), Answer::Later),
+        matches!(ask_for(&mut bidder, 2, 1, Resources::of(100, 1)), BidResponse::Later),
         "the free capacity is reserved"
     );
 }
@@ -63,7 +63,7 @@ fn gpus_are_bound_when_they_are_reserved() {
     (0..2).for_each(|gpu| bidder.capacity.set(format!("gpu_milli:{gpu}"), 1000));
     let mut share = Resources::of(1, 1);
     share.set("gpu_milli", 400);
-    assert!(matches!(ask_for(&mut bidder, 1, 9, share.clone()), Answer::Bid(Bid { count: 4, .. })));
+    assert!(matches!(ask_for(&mut bidder, 1, 9, share.clone()), BidResponse::Bid(Bid { count: 4, .. })));
     let reservation = bidder.reservation(&BidId([1; 16])).unwrap().clone();
     for copy in 0..4 {
         let need = reservation.need_of(copy);
@@ -71,22 +71,27 @@ fn gpus_are_bound_when_they_are_reserved() {
     }
     let mut whole = Resources::of(1, 1);
     whole.set("gpu", 1);
-    assert!(matches!(ask_for(&mut bidder, 2, 1, whole.clone()), Answer::Later), "all are reserved in part");
+    assert!(matches!(ask_for(&mut bidder, 2, 1, whole.clone()), BidResponse::Later), "all are reserved in part");
     bidder.released(&BidId([1; 16]));
-    assert!(matches!(ask_for(&mut bidder, 3, 9, whole.clone()), Answer::Bid(Bid { count: 2, .. })));
+    assert!(matches!(ask_for(&mut bidder, 3, 9, whole.clone()), BidResponse::Bid(Bid { count: 2, .. })));
     whole.set("gpu", 3);
-    let Answer::Decline(decline) = ask_for(&mut bidder, 4, 1, whole) else { panic!("three GPUs do not fit into two") };
+    let BidResponse::Decline(decline) = ask_for(&mut bidder, 4, 1, whole) else {
+        panic!("three GPUs do not fit into two")
+    };
     assert_eq!(decline.reason, DeclineReason::TooSmall("gpu".into()));
     let mut numbered = Resources::of(1, 1);
     numbered.set("gpu_milli:0", 10);
-    assert!(matches!(ask_for(&mut bidder, 5, 1, numbered), Answer::Decline(_)), "a GPU cannot be requested by index");
+    assert!(
+        matches!(ask_for(&mut bidder, 5, 1, numbered), BidResponse::Decline(_)),
+        "a GPU cannot be requested by index"
+    );
 }
 
 #[test]
 fn measured_load_lowers_the_score() {
     let bid = |load_millis: u64, need: Resources| {
         let mut bidder = Bidder { capacity: Resources::of(4000, 1000), load_millis, ..Default::default() };
-        let Answer::Bid(bid) = ask_for(&mut bidder, 1, 1, need) else { panic!("there is free capacity") };
+        let BidResponse::Bid(bid) = ask_for(&mut bidder, 1, 1, need) else { panic!("there is free capacity") };
         bid.score
     };
     for need in [Resources::of(500, 100), Resources::default()] {
@@ -102,17 +107,17 @@ fn an_unmet_constraint_is_the_decline_reason() {
     let solicit = Arc::new(Solicit { constraints, ..Solicit::clone(&solicit(1, 1)) });
     let images = Images { known: true, present: true, name: "host" };
     let ask = |bidder: &mut Bidder| bidder.solicited(Now::default(), STEWARD, &solicit, 150, images, BidId([1; 16]));
-    let Answer::Decline(decline) = ask(&mut bidder) else { panic!("it has no such label") };
+    let BidResponse::Decline(decline) = ask(&mut bidder) else { panic!("it has no such label") };
     assert_eq!(decline.reason.to_string(), "not node.labels.disk == ssd");
     bidder.labels.insert("disk".into(), "ssd".into());
-    assert!(matches!(ask(&mut bidder), Answer::Bid(_)));
+    assert!(matches!(ask(&mut bidder), BidResponse::Bid(_)));
 }
 
 #[test]
 fn a_waiting_solicitation_is_declined_at_its_deadline() {
     let mut bidder = Bidder { capacity: Resources::of(500, 1000), ..Default::default() };
     ask(&mut bidder, 0, 1, 1);
-    assert!(matches!(ask(&mut bidder, 0, 2, 1), Answer::Later));
+    assert!(matches!(ask(&mut bidder, 0, 2, 1), BidResponse::Later));
     assert_eq!(bidder.deadline(), Some(150));
     assert_eq!(bidder.expire(150).0.len(), 1);
 }

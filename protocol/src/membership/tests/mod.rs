@@ -51,7 +51,7 @@ fn no_live_peer_goes_down_when_a_third_of_the_links_are_cut() {
             let mut world = settled(count, seed);
             for one in 0..count {
                 for other in one + 1..count {
-                    if world.throw(100) < 30 {
+                    if world.random_below(100) < 30 {
                         world.cut(one, other);
                     }
                 }
@@ -61,8 +61,11 @@ fn no_live_peer_goes_down_when_a_third_of_the_links_are_cut() {
                 let node = world.nodes[n].as_ref().unwrap();
                 assert_eq!(node.downs, [], "{count} peers, seed {seed}, as {n} saw it");
             }
-            let accused: usize = world.running().iter().map(|n| world.nodes[*n].as_ref().unwrap().accused).sum();
-            assert!(accused <= count * 5 * 5, "link back-off keeps false suspicions rare: {accused} for {count} peers");
+            let suspicions: usize = world.running().iter().map(|n| world.nodes[*n].as_ref().unwrap().suspicions).sum();
+            assert!(
+                suspicions <= count * 5 * 5,
+                "link back-off keeps false suspicions rare: {suspicions} for {count} peers"
+            );
         }
     }
 }
@@ -78,7 +81,7 @@ fn a_paused_peer_goes_down_and_suspects_no_peer_when_it_resumes() {
         world.run(20_000);
         assert!(world.all_alive());
         let woken = world.nodes[3].as_ref().unwrap();
-        assert_eq!((woken.accused, &woken.downs), (0, &Vec::new()));
+        assert_eq!((woken.suspicions, &woken.downs), (0, &Vec::new()));
     }
 }
 
@@ -210,9 +213,9 @@ fn peers_converge_after_random_faults() {
         let count = 3 + (seed % 8) as usize;
         let mut world = settled(count, seed);
         for _ in 0..25 {
-            let (one, other) = (world.throw(count as u64) as usize, world.throw(count as u64) as usize);
-            let ms = world.throw(9000);
-            match world.throw(5) {
+            let (one, other) = (world.random_below(count as u64) as usize, world.random_below(count as u64) as usize);
+            let ms = world.random_below(9000);
+            match world.random_below(5) {
                 0 | 1 if world.nodes[one].is_some() => world.kill(one),
                 0 | 1 => world.start(one),
                 2 if world.nodes[one].is_some() => world.pause(one, ms),
@@ -283,8 +286,8 @@ fn departures_and_drains_are_not_a_loss() {
     let (now, gone) = (world.time(), world.ids[1]);
     let brain = &mut world.nodes[0].as_mut().unwrap().brain;
     brain.depart(now, &gone);
-    let orders = brain.tick(now);
-    assert!(orders.contains(&Order::Changed { peer: gone, state: State::Left }));
+    let actions = brain.tick(now);
+    assert!(actions.contains(&Action::Changed { peer: gone, state: State::Left }));
     assert_eq!((brain.state(&gone), brain.known_count(), brain.live_count()), (State::Left, 4, 2));
 }
 
@@ -354,41 +357,41 @@ fn actions_when_one_peer_falls_silent() {
     let mut peer = Membership::new(me, Tuning::default(), None, at(0));
     peer.upsert(at(0), machine(me, 7));
     peer.upsert(at(0), machine(other, 4));
-    assert_eq!(peer.tick(at(0)), [Order::Changed { peer: other, state: State::Alive }, Order::Links(vec![other]),]);
+    assert_eq!(peer.tick(at(0)), [Action::Changed { peer: other, state: State::Alive }, Action::Links(vec![other]),]);
     peer.link(at(300), &other, true);
-    assert_eq!(peer.tick(at(300)), [Order::Heartbeat { to: other, life: 7 }]);
+    assert_eq!(peer.tick(at(300)), [Action::Heartbeat { to: other, life: 7 }]);
     peer.heard(at(400), &other, 4);
     for second in 1..=3 {
         assert_eq!(peer.next_deadline(), second * 1000);
-        assert_eq!(peer.tick(at(second * 1000)), [Order::Heartbeat { to: other, life: 7 }]);
+        assert_eq!(peer.tick(at(second * 1000)), [Action::Heartbeat { to: other, life: 7 }]);
     }
     assert_eq!(peer.next_deadline(), 3400);
     assert_eq!(
         peer.tick(at(3400)),
-        [Order::Accuse { subject: other, life: 4 }, Order::Changed { peer: other, state: State::Suspect },]
+        [Action::Accuse { subject: other, life: 4 }, Action::Changed { peer: other, state: State::Suspect },]
     );
     // When suspected, it refutes once with the next incarnation.
     peer.verdict(at(3500), &other, &me, 7);
     peer.verdict(at(3500), &other, &me, 7);
-    assert_eq!(peer.tick(at(3500)), [Order::Refute { life: 8 }]);
+    assert_eq!(peer.tick(at(3500)), [Action::Refute { life: 8 }]);
     peer.upsert(at(3510), machine(me, 8));
-    assert_eq!(peer.tick(at(4000)), [Order::Heartbeat { to: other, life: 8 }]);
+    assert_eq!(peer.tick(at(4000)), [Action::Heartbeat { to: other, life: 8 }]);
     // The other peer shows a higher incarnation, which voids the suspicion and lengthens the timeout.
     peer.heard(at(4100), &other, 5);
     peer.upsert(at(4100), machine(other, 5));
     assert_eq!(
         peer.tick(at(4100)),
-        [Order::Withdraw { subject: other }, Order::Changed { peer: other, state: State::Alive },]
+        [Action::Withdraw { subject: other }, Action::Changed { peer: other, state: State::Alive },]
     );
     for second in 5..=14 {
-        assert!(peer.tick(at(second * 1000)).iter().all(|order| matches!(order, Order::Heartbeat { .. })));
+        assert!(peer.tick(at(second * 1000)).iter().all(|order| matches!(order, Action::Heartbeat { .. })));
     }
-    assert!(peer.tick(at(15_000)).contains(&Order::Accuse { subject: other, life: 5 }));
-    assert!(peer.tick(at(16_000)).iter().all(|order| matches!(order, Order::Heartbeat { .. })));
+    assert!(peer.tick(at(15_000)).contains(&Action::Accuse { subject: other, life: 5 }));
+    assert!(peer.tick(at(16_000)).iter().all(|order| matches!(order, Action::Heartbeat { .. })));
     let down = peer.tick(at(17_000));
-    assert!(down.contains(&Order::Changed { peer: other, state: State::Down }));
-    assert!(down.iter().any(|order| matches!(order, Order::Remember(_))));
-    assert!(!down.iter().any(|order| matches!(order, Order::Held(_))));
+    assert!(down.contains(&Action::Changed { peer: other, state: State::Down }));
+    assert!(down.iter().any(|order| matches!(order, Action::Remember(_))));
+    assert!(!down.iter().any(|order| matches!(order, Action::Held(_))));
     assert_eq!(peer.live().collect::<Vec<_>>(), [me]);
     assert_eq!(peer.loss(at(18_000), &other, 2000), Loss::Waits { until_ms: 19_000 });
     assert_eq!(peer.loss(at(19_000), &other, 2000), Loss::Lost, "the half with the lowest identity");
@@ -404,7 +407,7 @@ fn an_unrecorded_incarnation_counts_only_while_heartbeats_arrive() {
     let mut peer = Membership::new(me, alone, None, at(0));
     [me, observer, other].iter().for_each(|id| peer.upsert(at(0), machine(*id, 4)));
     peer.verdict(at(1000), &observer, &other, 4);
-    assert!(peer.tick(at(1000)).contains(&Order::Changed { peer: other, state: State::Suspect }));
+    assert!(peer.tick(at(1000)).contains(&Action::Changed { peer: other, state: State::Suspect }));
     for second in 2..30 {
         if second <= 20 {
             peer.heard(at(second * 1000), &other, 5);
@@ -436,7 +439,7 @@ fn a_heartbeat_without_a_link_is_answered_once_per_interval() {
     while std::mem::take(&mut on_its_way) {
         let to = sent % 2;
         pair[to].heard(now(1000), &ids[1 - to], 1);
-        on_its_way = pair[to].tick(now(1000)).iter().any(|order| matches!(order, Order::Heartbeat { .. }));
+        on_its_way = pair[to].tick(now(1000)).iter().any(|order| matches!(order, Action::Heartbeat { .. }));
         sent += 1;
         assert!(sent < 4, "two peers without a link stop replying");
     }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::{Loss, Member, Membership, Order, State, Tuning};
+use super::super::{Action, Loss, Member, Membership, State, Tuning};
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::time::Now;
 
@@ -32,7 +32,7 @@ pub struct Node {
     inbox: Vec<(usize, Message)>,
     /// When which peer was marked down.
     pub downs: Vec<(u64, usize)>,
-    pub accused: usize,
+    pub suspicions: usize,
     pub life_asked: u64,
 }
 
@@ -46,9 +46,9 @@ pub struct World {
     /// The links that are up, with the time at which each last worked.
     up: BTreeMap<(usize, usize), u64>,
     /// The (peer, remote) pairs that were notified that their link is up. Only peers that want a link are notified.
-    told: BTreeSet<(usize, usize)>,
+    notified: BTreeSet<(usize, usize)>,
     flying: BTreeMap<u64, Vec<(usize, usize, Message)>>,
-    dice: u64,
+    rng: u64,
 }
 
 impl World {
@@ -62,12 +62,12 @@ impl World {
             tuning,
             cut: BTreeSet::new(),
             up: BTreeMap::new(),
-            told: BTreeSet::new(),
+            notified: BTreeSet::new(),
             flying: BTreeMap::new(),
-            dice: seed,
+            rng: seed,
         };
         let mut ids: Vec<PeerId> =
-            (0..count).map(|_| PeerId(std::array::from_fn(|_| world.throw(256) as u8))).collect();
+            (0..count).map(|_| PeerId(std::array::from_fn(|_| world.random_below(256) as u8))).collect();
         ids.sort();
         world.ids = ids;
         for n in 0..count {
@@ -83,7 +83,7 @@ impl World {
                 paused_until: 0,
                 inbox: Vec::new(),
                 downs: Vec::new(),
-                accused: 0,
+                suspicions: 0,
                 life_asked: 0,
             };
             world.nodes.push(None);
@@ -93,9 +93,9 @@ impl World {
         world
     }
 
-    pub fn throw(&mut self, sides: u64) -> u64 {
-        self.dice = rendezvous(self.dice, 0xd1ce);
-        self.dice % sides
+    pub fn random_below(&mut self, sides: u64) -> u64 {
+        self.rng = rendezvous(self.rng, 0xd1ce);
+        self.rng % sides
     }
 
     pub fn time(&self) -> Now {
@@ -256,13 +256,13 @@ impl World {
                     if !wanted || *last_whole + LINK_TIMEOUT < self.now {
                         self.drop_link(pair);
                     }
-                } else if whole && wanted && self.throw(3) == 0 {
+                } else if whole && wanted && self.random_below(3) == 0 {
                     self.up.insert(pair, self.now);
                 }
                 for (n, of) in [pair, (other, one)] {
                     if self.up.contains_key(&pair) {
                         let wants = wants(self, n, of);
-                        self.tell(n, of, wants);
+                        self.notify(n, of, wants);
                     }
                 }
             }
@@ -271,15 +271,15 @@ impl World {
 
     fn drop_link(&mut self, pair: (usize, usize)) {
         if self.up.remove(&pair).is_some() {
-            self.tell(pair.0, pair.1, false);
-            self.tell(pair.1, pair.0, false);
+            self.notify(pair.0, pair.1, false);
+            self.notify(pair.1, pair.0, false);
         }
     }
 
-    fn tell(&mut self, n: usize, of: usize, up: bool) {
-        let news = if up { self.told.insert((n, of)) } else { self.told.remove(&(n, of)) };
+    fn notify(&mut self, n: usize, of: usize, up: bool) {
+        let changed = if up { self.notified.insert((n, of)) } else { self.notified.remove(&(n, of)) };
         let (now, id) = (self.time(), self.ids[of]);
-        if news && let Some(node) = self.nodes[n].as_mut() {
+        if changed && let Some(node) = self.nodes[n].as_mut() {
             node.brain.link(now, &id, up);
             self.tick(n);
             if up {
@@ -304,13 +304,13 @@ impl World {
     fn send(&mut self, from: usize, to: usize, message: Message) {
         let pair = (from.min(to), from.max(to));
         if self.up.contains_key(&pair) && !self.cut.contains(&pair) && self.nodes[to].is_some() {
-            let at = self.now + 2 + self.throw(40);
+            let at = self.now + 2 + self.random_below(40);
             self.flying.entry(at).or_default().push((from, to, message));
         }
     }
 
     fn flood(&mut self, n: usize, except: usize, message: &Message) {
-        let links: Vec<usize> = self.told.range((n, 0)..(n + 1, 0)).map(|(_, to)| *to).collect();
+        let links: Vec<usize> = self.notified.range((n, 0)..(n + 1, 0)).map(|(_, to)| *to).collect();
         for to in links.into_iter().filter(|to| *to != except) {
             self.send(n, to, message.clone());
         }
@@ -348,34 +348,34 @@ impl World {
         }
         for order in node.brain.tick(now) {
             match order {
-                Order::Heartbeat { to, life } => self.send(n, at(self, &to), Message::Heartbeat(life)),
-                Order::Accuse { subject, life } => {
-                    self.nodes[n].as_mut().unwrap().accused += 1;
+                Action::Heartbeat { to, life } => self.send(n, at(self, &to), Message::Heartbeat(life)),
+                Action::Accuse { subject, life } => {
+                    self.nodes[n].as_mut().unwrap().suspicions += 1;
                     self.learn(n, n, Message::Verdict(self.ids[n], subject, life));
                 }
-                Order::Withdraw { subject } => {
+                Action::Withdraw { subject } => {
                     let id = self.ids[n];
                     assert!(
                         self.nodes[n].as_mut().unwrap().verdicts.remove(&(id, subject)).is_some(),
                         "the suspicion exists"
                     );
                 }
-                Order::Refute { life } => {
+                Action::Refute { life } => {
                     self.nodes[n].as_mut().unwrap().life_asked = life;
                     self.announce(n, |member| member.life = member.life.max(life));
                 }
-                Order::Links(peers) => {
+                Action::Links(peers) => {
                     let wanted = peers.iter().map(|id| at(self, id)).collect();
                     self.nodes[n].as_mut().unwrap().wanted = wanted;
                 }
-                Order::Changed { peer, state } => {
+                Action::Changed { peer, state } => {
                     let subject = at(self, &peer);
                     if state == State::Down {
                         self.nodes[n].as_mut().unwrap().downs.push((self.now, subject));
                     }
                 }
-                Order::Held(_) | Order::Slept => {}
-                Order::Remember(bytes) => self.nodes[n].as_mut().unwrap().remembered = Some(bytes),
+                Action::Held(_) | Action::Slept => {}
+                Action::Remember(bytes) => self.nodes[n].as_mut().unwrap().remembered = Some(bytes),
             }
         }
     }

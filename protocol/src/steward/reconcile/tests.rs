@@ -7,7 +7,7 @@ use crate::model::{Batch, Restart};
 /// A cluster in which every machine is up and none is draining.
 struct Calm;
 
-impl Sight for Calm {
+impl ClusterState for Calm {
     fn loss(&self, _: &PeerId, _: u64) -> Loss {
         Loss::No
     }
@@ -52,7 +52,7 @@ fn plan(spec: &ServiceSpec, gate: Option<&str>, progress: Option<&Progress>, cla
         given: &BTreeSet::new(),
         order: None,
         progress,
-        watch: Watch::default(),
+        watch: RolloutTimers::default(),
     };
     reconcile(Now { ms: 1, wall: 1 }, Some(work), claims, &Calm)
 }

@@ -14,8 +14,8 @@ fn old(n: u8) -> Outdated {
     Outdated { owner, claim, why: StopReason::Outdated, slot, serves: true, not_before_ms: 0 }
 }
 
-fn scene(spec: &ServiceSpec, updated: u32, moving: u32, ms: u64) -> Scene<'_> {
-    Scene {
+fn input(spec: &ServiceSpec, updated: u32, moving: u32, ms: u64) -> RolloutInput<'_> {
+    RolloutInput {
         now: Now { ms, wall: ms },
         spec,
         revision: 2,
@@ -30,7 +30,7 @@ fn scene(spec: &ServiceSpec, updated: u32, moving: u32, ms: u64) -> Scene<'_> {
         outdated: (updated as u8 + 1..=6).map(old).collect(),
         order: None,
         progress: None,
-        watch: Watch { to: 2, ..Watch::default() },
+        watch: RolloutTimers { to: 2, ..RolloutTimers::default() },
     }
 }
 
@@ -44,7 +44,7 @@ fn a_batch_is_as_large_as_allowed_and_limits_unavailable_tasks() {
         [(1, 0, 6, 1), (2, 0, 6, 2), (2, 1, 5, 1), (2, 2, 4, 0), (0, 0, 6, 6), (2, 0, 5, 1), (2, 0, 3, 0)]
     {
         let spec = spec(Pace { parallelism, ..Pace::default() }, 0);
-        let step = step(Scene { serving, ..scene(&spec, 0, moving, 0) });
+        let step = step(RolloutInput { serving, ..input(&spec, 0, moving, 0) });
         assert_eq!(step.stop.len(), stops, "{parallelism} {moving} {serving}");
     }
 }
@@ -52,17 +52,17 @@ fn a_batch_is_as_large_as_allowed_and_limits_unavailable_tasks() {
 #[test]
 fn start_first_starts_the_new_task_before_stopping_the_old() {
     let spec = spec(Pace { parallelism: 2, order: Sequence::StartFirst, ..Pace::default() }, 0);
-    let step = step(scene(&spec, 0, 0, 0));
+    let step = step(input(&spec, 0, 0, 0));
     assert_eq!((step.start.len(), step.stop.len()), (2, 0));
 }
 
 #[test]
 fn the_delay_between_batches_does_not_count_against_the_progress_deadline() {
     let spec = spec(Pace { delay_ms: 900_000, ..Pace::default() }, 0);
-    let first = step(scene(&spec, 0, 0, 0));
+    let first = step(input(&spec, 0, 0, 0));
     let mut watch = first.watch;
     for (ms, stops) in [(1_000, 0), (800_000, 0), (901_000, 1)] {
-        let step = step(Scene { watch, progress: first.progress.as_ref(), ..scene(&spec, 1, 0, ms) });
+        let step = step(RolloutInput { watch, progress: first.progress.as_ref(), ..input(&spec, 1, 0, ms) });
         assert_eq!((phase(&step), step.stop.len()), (Phase::Going, stops), "{ms}");
         assert!(step.look_ms.is_none_or(|look| look > ms), "{ms}: {:?}", step.look_ms);
         watch = step.watch;
@@ -77,9 +77,9 @@ fn leaving(n: u8) -> Outdated {
 fn a_drained_task_is_replaced_first_if_a_machine_is_found_in_time() {
     let spec = spec(Pace::default(), 0);
     let at = |ms: u64| {
-        let mut watch = Watch::default();
+        let mut watch = RolloutTimers::default();
         watch.follow(Some(1_000));
-        step(Scene { outdated: vec![leaving(1), leaving(2)], watch, ..scene(&spec, 0, 0, ms) })
+        step(RolloutInput { outdated: vec![leaving(1), leaving(2)], watch, ..input(&spec, 0, 0, ms) })
     };
     for (ms, starts, stops) in [(1_000, 2, 0), (999 + LEAVE_MS, 2, 0), (1_000 + LEAVE_MS, 0, 1)] {
         let step = at(ms);
@@ -90,11 +90,11 @@ fn a_drained_task_is_replaced_first_if_a_machine_is_found_in_time() {
 #[test]
 fn tasks_that_cannot_overlap_drain_one_by_one_with_a_bounded_wait() {
     let spec = ServiceSpec { singleton: Singleton::Strict, ..spec(Pace::default(), 0) };
-    let at = |moving: u32, ms: u64, watch: Watch| {
+    let at = |moving: u32, ms: u64, watch: RolloutTimers| {
         let outdated = vec![leaving(1), leaving(2)];
-        step(Scene { outdated, watch, ..scene(&spec, 0, moving, ms) })
+        step(RolloutInput { outdated, watch, ..input(&spec, 0, moving, ms) })
     };
-    let first = at(0, 1_000, Watch::default());
+    let first = at(0, 1_000, RolloutTimers::default());
     assert_eq!(first.stop.len(), 1);
     let waits = at(1, 2_000, first.watch);
     assert_eq!((waits.stop.len(), waits.look_ms), (0, Some(1_000 + LEAVE_MS)));
@@ -106,33 +106,33 @@ fn tasks_that_cannot_overlap_drain_one_by_one_with_a_bounded_wait() {
 #[test]
 fn batches_are_separated_by_the_delay() {
     let spec = spec(Pace { parallelism: 2, delay_ms: 1_000, ..Pace::default() }, 0);
-    let first = step(scene(&spec, 0, 0, 0));
+    let first = step(input(&spec, 0, 0, 0));
     assert_eq!(first.stop.len(), 2);
-    let under_way = step(Scene { watch: first.watch, ..scene(&spec, 0, 2, 100) });
+    let under_way = step(RolloutInput { watch: first.watch, ..input(&spec, 0, 2, 100) });
     assert_eq!(under_way.stop.len(), 0);
-    let calm = step(Scene { watch: under_way.watch, ..scene(&spec, 2, 0, 300) });
+    let calm = step(RolloutInput { watch: under_way.watch, ..input(&spec, 2, 0, 300) });
     assert_eq!((calm.stop.len(), calm.look_ms), (0, Some(1_300)));
-    assert_eq!(step(Scene { watch: calm.watch, ..scene(&spec, 2, 0, 1_300) }).stop.len(), 2);
+    assert_eq!(step(RolloutInput { watch: calm.watch, ..input(&spec, 2, 0, 1_300) }).stop.len(), 2);
 }
 
 #[test]
 fn canaries_wait_for_promotion() {
     let spec = spec(Pace { parallelism: 4, ..Pace::default() }, 2);
-    assert_eq!(step(scene(&spec, 0, 0, 0)).stop.len(), 2);
-    let waits = step(scene(&spec, 2, 0, 0));
+    assert_eq!(step(input(&spec, 0, 0, 0)).stop.len(), 2);
+    let waits = step(input(&spec, 2, 0, 0));
     assert_eq!((waits.stop.len(), phase(&waits)), (0, Phase::Canary));
-    let order = |word| RolloutOrder { revision: 2, word };
-    let promote = order(OrderWord::Promote);
-    let goes_on = step(Scene { order: Some(&promote), ..scene(&spec, 2, 0, 0) });
+    let order = |word| RolloutRequest { revision: 2, word };
+    let promote = order(RolloutCommand::Promote);
+    let goes_on = step(RolloutInput { order: Some(&promote), ..input(&spec, 2, 0, 0) });
     assert_eq!(goes_on.stop.len(), 4);
-    let pause = order(OrderWord::Pause);
+    let pause = order(RolloutCommand::Pause);
     let promoted = goes_on.progress.as_ref();
-    let paused = step(Scene { order: Some(&pause), progress: promoted, ..scene(&spec, 3, 0, 0) });
-    let later = step(Scene { progress: paused.progress.as_ref(), ..scene(&spec, 3, 0, 0) });
+    let paused = step(RolloutInput { order: Some(&pause), progress: promoted, ..input(&spec, 3, 0, 0) });
+    let later = step(RolloutInput { progress: paused.progress.as_ref(), ..input(&spec, 3, 0, 0) });
     assert_eq!((phase(&paused), phase(&later)), (Phase::Paused, Phase::Going));
-    assert_eq!(phase(&step(Scene { order: Some(&pause), ..scene(&spec, 0, 0, 0) })), Phase::Paused);
-    let other = RolloutOrder { revision: 7, word: OrderWord::Pause };
-    assert_eq!(step(Scene { order: Some(&other), ..scene(&spec, 0, 0, 0) }).stop.len(), 2);
+    assert_eq!(phase(&step(RolloutInput { order: Some(&pause), ..input(&spec, 0, 0, 0) })), Phase::Paused);
+    let other = RolloutRequest { revision: 7, word: RolloutCommand::Pause };
+    assert_eq!(step(RolloutInput { order: Some(&other), ..input(&spec, 0, 0, 0) }).stop.len(), 2);
 }
 
 #[test]
@@ -141,9 +141,9 @@ fn a_proven_revision_needs_no_canaries() {
     // One canary of another revision is running when the previous revision is deployed again.
     for (from, phase_now, stops) in [(2, Phase::Going, 1), (1, Phase::Canary, 0)] {
         let other = Progress { from, to: 7, phase: Phase::Canary, ..Progress::default() };
-        let back = step(Scene { progress: Some(&other), ..scene(&spec, 5, 0, 0) });
+        let back = step(RolloutInput { progress: Some(&other), ..input(&spec, 5, 0, 0) });
         assert_eq!((phase(&back), back.stop.len()), (phase_now, stops), "{from}");
-        let later = step(Scene { progress: back.progress.as_ref(), ..scene(&spec, 5, 0, 100) });
+        let later = step(RolloutInput { progress: back.progress.as_ref(), ..input(&spec, 5, 0, 100) });
         assert_eq!(phase(&later), phase_now, "{from}");
     }
 }
@@ -157,19 +157,19 @@ fn failures_pause_continue_or_roll_back() {
         (FailureAction::Rollback, 200_000, Phase::Going, None),
     ] {
         let spec = spec(Pace { failure_action, max_failure_ppm: ppm, ..Pace::default() }, 0);
-        let step = step(Scene { failed: 1, ..scene(&spec, 1, 0, 0) });
+        let step = step(RolloutInput { failed: 1, ..input(&spec, 1, 0, 0) });
         assert_eq!((phase(&step), step.revert), (expected, revert), "{failure_action:?} {ppm}");
     }
     let spec = spec(Pace::default(), 0);
-    let resume = RolloutOrder { revision: 2, word: OrderWord::Resume };
-    assert_eq!(phase(&step(Scene { failed: 1, order: Some(&resume), ..scene(&spec, 1, 0, 0) })), Phase::Going);
+    let resume = RolloutRequest { revision: 2, word: RolloutCommand::Resume };
+    assert_eq!(phase(&step(RolloutInput { failed: 1, order: Some(&resume), ..input(&spec, 1, 0, 0) })), Phase::Going);
 }
 
 #[test]
 fn the_progress_deadline_applies_even_when_failures_are_tolerated() {
     let rollout = RolloutPolicy { progress_deadline_ms: Some(30_000), ..RolloutPolicy::default() };
     let spec = ServiceSpec { rollout, ..spec(Pace::default(), 0) };
-    let at = |ms: u64, moving: u32| step(Scene { failed: 1, ..scene(&spec, 0, moving, ms) });
+    let at = |ms: u64, moving: u32| step(RolloutInput { failed: 1, ..input(&spec, 0, moving, ms) });
     assert_eq!(phase(&at(29_999, 1)), Phase::Going);
     let failed = at(30_000, 1);
     assert_eq!(phase(&failed), Phase::Failed);
@@ -177,9 +177,9 @@ fn the_progress_deadline_applies_even_when_failures_are_tolerated() {
     assert_eq!(phase(&at(30_000, 0)), Phase::Failed);
     // A new steward restarts its timers, but the rollout stays failed until a user resumes it.
     let held = failed.progress.unwrap();
-    let later = |order| step(Scene { progress: Some(&held), order, ..scene(&spec, 1, 0, 0) });
+    let later = |order| step(RolloutInput { progress: Some(&held), order, ..input(&spec, 1, 0, 0) });
     assert_eq!((phase(&later(None)), later(None).progress.unwrap().reason), (Phase::Failed, held.reason.clone()));
-    let resume = RolloutOrder { revision: 2, word: OrderWord::Resume };
+    let resume = RolloutRequest { revision: 2, word: RolloutCommand::Resume };
     assert_eq!(phase(&later(Some(&resume))), Phase::Going);
 }
 
@@ -198,22 +198,22 @@ fn rollback_picks_a_proven_revision_and_lost_tasks_keep_theirs() {
     ] {
         let spec = spec(pace.clone(), 0);
         let (older, progress) = (Some(older), progress.as_ref());
-        let scene = Scene { failed: 1, older, whole, progress, ..scene(&spec, 1, 0, 0) };
-        assert_eq!(step(scene).revert, Some(from), "{progress:?} {whole:?}");
+        let input = RolloutInput { failed: 1, older, whole, progress, ..input(&spec, 1, 0, 0) };
+        assert_eq!(step(input).revert, Some(from), "{progress:?} {whole:?}");
     }
     // The revision to roll back to is no longer known.
     let rolls_back = spec(pace.clone(), 0);
-    let rests = step(Scene { failed: 1, progress: Some(&failed(2)), ..scene(&rolls_back, 1, 0, 0) });
+    let rests = step(RolloutInput { failed: 1, progress: Some(&failed(2)), ..input(&rolls_back, 1, 0, 0) });
     assert_eq!((phase(&rests), rests.revert), (Phase::Failed, None));
     let spec = spec(Pace { failure_action: FailureAction::Pause, ..pace }, 0);
     let before = done(7);
-    let rests = step(Scene { failed: 1, progress: Some(&before), ..scene(&spec, 1, 0, 0) });
+    let rests = step(RolloutInput { failed: 1, progress: Some(&before), ..input(&spec, 1, 0, 0) });
     assert_eq!((phase(&rests), rests.restore), (Phase::Failed, Some((7, 0))));
-    let going = step(Scene { progress: Some(&before), ..scene(&spec, 1, 0, 0) });
+    let going = step(RolloutInput { progress: Some(&before), ..input(&spec, 1, 0, 0) });
     assert_eq!((phase(&going), going.restore), (Phase::Going, None));
     // The failed claims have been garbage-collected.
     let held = rests.progress.unwrap();
-    assert_eq!(phase(&step(Scene { progress: Some(&held), ..scene(&spec, 1, 0, 0) })), Phase::Failed);
+    assert_eq!(phase(&step(RolloutInput { progress: Some(&held), ..input(&spec, 1, 0, 0) })), Phase::Failed);
 }
 
 #[test]
@@ -255,12 +255,12 @@ fn a_reopened_rollout_gets_a_fresh_deadline() {
     let spec = spec(Pace::default(), 0);
     let done = Progress { from: 1, to: 2, phase: Phase::Done, began: 1, ..Progress::default() };
     // An old task reappears long after the rollout finished.
-    let again = step(Scene { progress: Some(&done), ..scene(&spec, 5, 0, 700_000) });
+    let again = step(RolloutInput { progress: Some(&done), ..input(&spec, 5, 0, 700_000) });
     assert_eq!((phase(&again), again.progress.as_ref().unwrap().began), (Phase::Going, 700_000));
     // The service is scaled to zero for just as long.
     let progress = again.progress.as_ref();
-    let stopped = step(Scene { wanted: 0, progress, watch: again.watch, ..scene(&spec, 6, 0, 800_000) });
-    let later = step(Scene { progress, watch: stopped.watch, ..scene(&spec, 5, 0, 1_500_000) });
+    let stopped = step(RolloutInput { wanted: 0, progress, watch: again.watch, ..input(&spec, 6, 0, 800_000) });
+    let later = step(RolloutInput { progress, watch: stopped.watch, ..input(&spec, 5, 0, 1_500_000) });
     assert_eq!(phase(&later), Phase::Going);
 }
 
@@ -268,10 +268,10 @@ fn a_reopened_rollout_gets_a_fresh_deadline() {
 fn a_rollout_finishes_after_monitoring_and_fails_without_progress() {
     let spec = spec(Pace::default(), 0);
     let held = Progress { from: 1, to: 2, turn: 3, ..Progress::default() };
-    let watched = step(Scene { progress: Some(&held), ..scene(&spec, 6, 0, 0) });
+    let watched = step(RolloutInput { progress: Some(&held), ..input(&spec, 6, 0, 0) });
     assert_eq!((phase(&watched), watched.look_ms), (Phase::Going, Some(5_000)));
-    let done = step(Scene { progress: Some(&held), watch: watched.watch, ..scene(&spec, 6, 0, 5_000) });
+    let done = step(RolloutInput { progress: Some(&held), watch: watched.watch, ..input(&spec, 6, 0, 5_000) });
     assert_eq!((phase(&done), done.progress.unwrap().turn), (Phase::Done, 3));
-    let stuck = step(Scene { progress: Some(&held), watch: watched.watch, ..scene(&spec, 5, 1, 600_000) });
+    let stuck = step(RolloutInput { progress: Some(&held), watch: watched.watch, ..input(&spec, 5, 1, 600_000) });
     assert_eq!(phase(&stuck), Phase::Failed);
 }

@@ -7,7 +7,7 @@ use super::words::{amount, dimension, of, time};
 use crate::api::MachineReason;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::Efforts;
-use crate::market::reasons::PassedOver;
+use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::resources::PORT_PREFIX;
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
@@ -84,14 +84,14 @@ impl View<'_> {
         rows
     }
 
-    fn passed_over_words(&self, peer: &PeerId, passed_over: PassedOver) -> Why {
+    fn passed_over_words(&self, peer: &PeerId, passed_over: FilterReason) -> Why {
         let since_ms = self.brain.members().since(peer).map_or(0, |since| self.now.ms.saturating_sub(since));
         let away = |code, text| Why::Away { code, text };
         match passed_over {
-            PassedOver::Down => away("down", format!("down for {}", time(since_ms))),
-            PassedOver::Suspect => away("suspect", "does not answer, and is about to be held for down".into()),
-            PassedOver::Restarting => away("restarting", "about to be restarted".into()),
-            PassedOver::Unfit(reason) => declined(reason),
+            FilterReason::Down => away("down", format!("down for {}", time(since_ms))),
+            FilterReason::Suspect => away("suspect", "does not answer, and is about to be held for down".into()),
+            FilterReason::Restarting => away("restarting", "about to be restarted".into()),
+            FilterReason::Unfit(reason) => declined(reason),
         }
     }
 

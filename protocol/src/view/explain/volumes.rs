@@ -6,7 +6,7 @@ use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::membership::State;
 use crate::model::container::unallowed;
-use crate::model::secret::{Duty, Sealed, Secret, registry_of};
+use crate::model::secret::{KeyMaintenance, Sealed, Secret, registry_of};
 use crate::model::{AppSpec, Executor, Machine, ServiceSpec, Volume};
 use crate::view::View;
 
@@ -280,7 +280,7 @@ impl View<'_> {
     }
 
     /// What this peer has to seal for others.
-    pub fn secret_duty(&self) -> Duty {
+    pub fn secret_duty(&self) -> KeyMaintenance {
         self.brain.duty()
     }
 }

@@ -21,7 +21,7 @@ fn an_award_that_may_be_refused_for_ever_is_not_given_again_at_once() {
         let (app, award) = (app.clone(), Arc::new(award));
         let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
         brain.steward.outstanding.insert(bid, out);
-        brain.verdict_came(machine, Verdict { auction: 0, bid, answer: Err(reason) });
+        brain.verdict_came(machine, AwardResult { auction: 0, bid, answer: Err(reason) });
         let tended = brain.steward.tended.values().next().unwrap();
         let waiting = tended.waiting.get("web").filter(|waiting| waiting.again_ms > brain.cx.now().ms);
         assert_eq!(waiting.is_some(), waits, "{:?}", tended.waiting);

@@ -86,8 +86,8 @@ fn identical_concurrent_edits_never_conflict() {
         assert_eq!((one.conflicts.len(), &one.conflicts), (0, &two.conflicts));
         let mut wanted = AppSpec::clone(&two.spec);
         wanted.services.get_mut("web").unwrap().image = "web:2".into();
-        let scaled = one.edit(hand(1), &scale("web", 5)).unwrap();
-        let imaged = two.edit(hand(2), &Edit::Spec(wanted.clone())).unwrap();
+        let scaled = one.edit(editor(1), &scale("web", 5)).unwrap();
+        let imaged = two.edit(editor(2), &Edit::Spec(wanted.clone())).unwrap();
         one.apply(&imaged).unwrap();
         two.apply(&scaled).unwrap();
         wanted.services.get_mut("web").unwrap().replicas = 5;
@@ -99,7 +99,7 @@ fn identical_concurrent_edits_never_conflict() {
         for document in [&one, &two, &late] {
             assert_eq!((&*document.spec, &document.conflicts[..]), (&wanted, &[][..]));
         }
-        assert_eq!(one.edit(hand(1), &Edit::Spec(wanted)), None);
+        assert_eq!(one.edit(editor(1), &Edit::Spec(wanted)), None);
     }
 }
 
@@ -109,7 +109,7 @@ fn different_concurrent_creations_conflict_until_the_next_deploy() {
     let (_, [mut one, mut two], _) = at_once(AppSpec::default(), edits);
     assert_eq!((one.conflicts.len(), &one.conflicts), (1, &two.conflicts));
     let again = Edit::Spec(AppSpec::clone(&one.spec));
-    two.apply(&one.edit(hand(1), &again).unwrap()).unwrap();
+    two.apply(&one.edit(editor(1), &again).unwrap()).unwrap();
     assert_eq!((&one.spec, one.conflicts.len(), two.conflicts.len()), (&two.spec, 0, 0));
 }
 
@@ -132,14 +132,14 @@ fn concurrent_removal_and_change_of_a_service_conflict_until_the_next_deploy() {
         assert!(!one.spec.services.contains_key("web"), "{case}");
         assert_eq!((&one.spec, [&one.conflicts, &two.conflicts]), (&two.spec, [&told; 2]), "{case}");
         // An edit of another service does not resolve the conflict.
-        let scaled = one.edit(hand(1), &scale("db", 7)).unwrap();
+        let scaled = one.edit(editor(1), &scale("db", 7)).unwrap();
         two.apply(&scaled).unwrap();
         assert_eq!([&one.conflicts, &two.conflicts], [&told; 2], "{case}");
         let again = Edit::Spec(AppSpec::clone(&one.spec));
-        let settled = one.edit(hand(1), &again);
+        let settled = one.edit(editor(1), &again);
         assert_eq!(settled.is_some(), is_told, "{case}");
         settled.iter().for_each(|change| assert!(two.apply(change).unwrap()));
-        assert_eq!((one.conflicts.len(), two.conflicts.len(), one.edit(hand(1), &again)), (0, 0, None), "{case}");
+        assert_eq!((one.conflicts.len(), two.conflicts.len(), one.edit(editor(1), &again)), (0, 0, None), "{case}");
     }
 }
 
@@ -147,7 +147,7 @@ fn concurrent_removal_and_change_of_a_service_conflict_until_the_next_deploy() {
 fn a_change_concurrent_with_the_removal_of_its_app_is_reported_as_lost() {
     let cursors = [("web".to_string(), 7)].into();
     let noted = Edit::Outcomes { batch: "a".into(), by: "me".into(), outcomes: BTreeMap::new(), cursors };
-    let asked = Edit::Run { service: "web".into(), id: "ab".into(), asked: Asked { at: 7, size: 1 } };
+    let asked = Edit::Run { service: "web".into(), id: "ab".into(), asked: RequestedRun { at: 7, size: 1 } };
     for (there, is_lost) in [
         (scale("web", 5), true),
         (Edit::Spec(services(&["db", "web"])), true),
@@ -232,8 +232,8 @@ fn concurrent_removal_and_change_of_a_field_conflict_until_the_next_deploy() {
         assert_eq!((&one.spec, &one.conflicts), (&two.spec, &vec![told.clone()]), "{told}");
         assert_eq!(one.conflicts, two.conflicts, "{told}");
         let again = Edit::Spec(AppSpec::clone(&one.spec));
-        two.apply(&one.edit(hand(1), &again).unwrap()).unwrap();
-        assert_eq!((one.conflicts.len(), two.conflicts.len(), two.edit(hand(2), &again)), (0, 0, None), "{told}");
+        two.apply(&one.edit(editor(1), &again).unwrap()).unwrap();
+        assert_eq!((one.conflicts.len(), two.conflicts.len(), two.edit(editor(2), &again)), (0, 0, None), "{told}");
     }
 }
 
@@ -245,18 +245,20 @@ fn no_image_has_the_digest_of_another() {
     };
     let moved = image("web:1", Some("sha256:03"));
     for other in [image("web:2", None), image("web:2", Some("sha256:02"))] {
-        for (hands, ahead) in [[1, 2], [2, 1]].into_iter().flat_map(|hands| (0..6).map(move |ahead| (hands, ahead))) {
+        for (editors, ahead) in
+            [[1, 2], [2, 1]].into_iter().flat_map(|editors| (0..6).map(move |ahead| (editors, ahead)))
+        {
             let mut one = Document::new(app());
-            let first = one.edit(hand(9), &Edit::Spec(image("web:1", Some("sha256:01")))).unwrap();
+            let first = one.edit(editor(9), &Edit::Spec(image("web:1", Some("sha256:01")))).unwrap();
             let mut two = Document::new(app());
             two.apply(&first).unwrap();
             let mut changes: Vec<Vec<u8>> =
-                (0..ahead).map(|more| one.edit(hand(hands[0]), &scale("web", 4 + more)).unwrap()).collect();
+                (0..ahead).map(|more| one.edit(editor(editors[0]), &scale("web", 4 + more)).unwrap()).collect();
             let scaled = one.spec.services["web"].replicas;
             let mut wanted = other.clone();
             wanted.services.get_mut("web").unwrap().replicas = scaled;
-            changes.push(one.edit(hand(hands[0]), &Edit::Spec(wanted)).unwrap());
-            one.apply(&two.edit(hand(hands[1]), &Edit::Spec(moved.clone())).unwrap()).unwrap();
+            changes.push(one.edit(editor(editors[0]), &Edit::Spec(wanted)).unwrap());
+            one.apply(&two.edit(editor(editors[1]), &Edit::Spec(moved.clone())).unwrap()).unwrap();
             changes.iter().for_each(|change| assert!(two.apply(change).unwrap()));
             assert_eq!((&one.spec, &one.conflicts), (&two.spec, &two.conflicts));
             let read = |spec: &AppSpec| (spec.services["web"].image.clone(), spec.services["web"].image_digest.clone());
@@ -269,15 +271,15 @@ fn no_image_has_the_digest_of_another() {
 #[test]
 fn a_recreated_service_does_not_receive_changes_to_the_removed_one() {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
     let mut two = Document::new(app());
     two.apply(&first).unwrap();
-    let scaled = two.edit(hand(2), &scale("web", 5)).unwrap();
-    one.edit(hand(1), &Edit::Spec(services(&["db"]))).unwrap();
-    one.edit(hand(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
+    let scaled = two.edit(editor(2), &scale("web", 5)).unwrap();
+    one.edit(editor(1), &Edit::Spec(services(&["db"]))).unwrap();
+    one.edit(editor(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
     one.apply(&scaled).unwrap();
     assert_eq!((one.spec.services["web"].replicas, &one.conflicts[..]), (3, &[REMOVED.to_string()][..]));
-    one.edit(hand(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
+    one.edit(editor(1), &Edit::Spec(services(&["db", "web"]))).unwrap();
     assert_eq!(one.conflicts, [""; 0]);
 }
 
@@ -285,9 +287,9 @@ fn a_recreated_service_does_not_receive_changes_to_the_removed_one() {
 #[test]
 fn a_service_written_by_an_earlier_version_decodes_and_merges() {
     let mut one = Document::new(app());
-    let first = one.edit(hand(1), &Edit::Spec(spec(3))).unwrap();
+    let first = one.edit(editor(1), &Edit::Spec(spec(3))).unwrap();
     let mut doc = one.take_open();
-    doc.set_actor(ActorId::from(hand(7).0));
+    doc.set_actor(ActorId::from(editor(7).0));
     let mut transaction = doc.transaction();
     let (_, services) = transaction.get(ROOT, "services").unwrap().unwrap();
     let (_, web) = transaction.get(&services, "web").unwrap().unwrap();
@@ -301,12 +303,12 @@ fn a_service_written_by_an_earlier_version_decodes_and_merges() {
     for document in [&mut one, &mut two] {
         document.apply(&earlier).unwrap();
         assert_eq!(*document.spec, spec(3));
-        assert_eq!(document.edit(hand(3), &Edit::Spec(spec(3))), None);
+        assert_eq!(document.edit(editor(3), &Edit::Spec(spec(3))), None);
     }
     // An empty health check differs from no health check.
     let checked = with(|web| web.container.health = Some(HealthCheck::default()));
-    let checked = one.edit(hand(1), &Edit::Spec(checked)).unwrap();
-    let imaged = two.edit(hand(2), &Edit::Spec(with(|web| web.image = "web:2".into()))).unwrap();
+    let checked = one.edit(editor(1), &Edit::Spec(checked)).unwrap();
+    let imaged = two.edit(editor(2), &Edit::Spec(with(|web| web.image = "web:2".into()))).unwrap();
     one.apply(&imaged).unwrap();
     two.apply(&checked).unwrap();
     let both = with(|web| (web.container.health, web.image) = (Some(HealthCheck::default()), "web:2".into()));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::gate::Sight;
+use super::mass_failure::Visibility;
 use super::peer::Peer;
-use super::{Membership, Order, State};
+use super::{Action, Membership, State};
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 
@@ -19,7 +19,7 @@ impl Membership {
         let above = life.saturating_add(1);
         if life >= self.peers[self.me as usize].life && above > self.refuted {
             self.refuted = above;
-            self.orders.push(Order::Refute { life: above });
+            self.actions.push(Action::Refute { life: above });
         }
     }
 
@@ -30,7 +30,7 @@ impl Membership {
         if life > peer.life {
             peer.life = life;
             // A new incarnation is evidence of life, however it arrived.
-            peer.heard_ms = now.ms;
+            peer.last_seen_ms = now.ms;
             if peer.mine.is_some() && peer.refuted_soon(now.ms, refute_ms) {
                 peer.doubted(now.ms);
                 self.health.worsen(now.ms);
@@ -40,7 +40,7 @@ impl Membership {
     }
 
     /// Re-evaluates every member that has new evidence or an expired timer.
-    pub(super) fn judge(&mut self, now: Now) {
+    pub(super) fn evaluate(&mut self, now: Now) {
         while let Some(alarm) = self.alarms.first().copied().filter(|alarm| alarm.0 <= now.ms) {
             self.alarms.remove(&alarm);
             self.touched.insert(alarm.1);
@@ -48,19 +48,19 @@ impl Membership {
         let refute_ms = self.refute_ms();
         let mut lost = Vec::new();
         if !self.touched.is_empty() {
-            self.accuse_ms = 0;
+            self.suspect_ms = 0;
         }
         for at in std::mem::take(&mut self.touched) {
             let peer = &mut self.peers[at as usize];
             if peer.mine.is_some_and(|life| life < peer.life || peer.left_ms.is_some()) {
                 peer.mine = None;
-                self.orders.push(Order::Withdraw { subject: peer.id });
+                self.actions.push(Action::Withdraw { subject: peer.id });
             }
             if !peer.known {
                 continue;
             }
-            self.alarms.extend(peer.hearsay(now.ms).map(|ms| (ms, at)));
-            let (state, again) = if at == self.me { peer.judged_self() } else { peer.judged(now.ms, refute_ms) };
+            self.alarms.extend(peer.unrecorded_expiry(now.ms).map(|ms| (ms, at)));
+            let (state, again) = if at == self.me { peer.evaluated_self() } else { peer.evaluated(now.ms, refute_ms) };
             self.alarms.extend(again.map(|ms| (ms, at)));
             if state == peer.state {
                 continue;
@@ -68,12 +68,12 @@ impl Membership {
             let (was_live, before) = (peer.is_live(), peer.state);
             peer.state = state;
             peer.since_ms = now.ms;
-            self.orders.push(Order::Changed { peer: peer.id, state });
+            self.actions.push(Action::Changed { peer: peer.id, state });
             if was_live && state == State::Down && !peer.draining {
                 lost.push(peer.id);
             }
             if state == State::Down {
-                self.down.insert(peer.id, peer.accused.map_or(peer.life, |accused| accused.life));
+                self.down.insert(peer.id, peer.suspicion.map_or(peer.life, |suspicion| suspicion.life));
                 self.remember_stale = true;
             } else if before == State::Down {
                 self.down.remove(&peer.id);
@@ -83,47 +83,47 @@ impl Membership {
             if was_live != is_live {
                 self.live = if is_live { self.live + 1 } else { self.live - 1 };
                 self.epoch += 1;
-                self.gate_stale = true;
+                self.guard_stale = true;
                 self.draw.present(at, is_live);
             }
             if state == State::Left {
                 self.known -= 1;
-                self.gate_stale = true;
+                self.guard_stale = true;
             }
         }
         if !lost.is_empty() {
             let before = || self.peers.iter().filter(|peer| peer.is_live()).map(|peer| peer.id);
-            self.gate.lose(now.ms, || before().chain(lost.iter().copied()).collect());
+            self.guard.lose(now.ms, || before().chain(lost.iter().copied()).collect());
         }
     }
 
     /// Re-evaluates the mass-failure guard if its inputs have changed or its deadline has passed.
     pub(super) fn review(&mut self, now: Now) {
-        if !self.gate_stale && self.gate.deadline().is_none_or(|ms| now.ms < ms) {
+        if !self.guard_stale && self.guard.deadline().is_none_or(|ms| now.ms < ms) {
             return;
         }
-        self.gate_stale = false;
-        let reference_before = self.gate.reference().map_or(0, BTreeSet::len);
+        self.guard_stale = false;
+        let reference_before = self.guard.reference().map_or(0, BTreeSet::len);
         let row = |id: &PeerId| self.index.get(id).map(|at| &self.peers[*at as usize]);
         // A draining member counts while it is up, but its shutdown is not a loss.
         let planned = |peer: &Peer| peer.left_ms.is_some() || peer.draining && !peer.is_live();
-        self.gate.plan(|id| row(id).is_some_and(planned));
+        self.guard.plan(|id| row(id).is_some_and(planned));
         let lately = now.ms.saturating_sub(self.tuning.loss_ms);
-        let mut sight = Sight::default();
-        for (nth, id) in self.gate.reference().into_iter().flatten().enumerate() {
+        let mut visibility = Visibility::default();
+        for (nth, id) in self.guard.reference().into_iter().flatten().enumerate() {
             let peer = row(id);
             let seen = peer.is_some_and(Peer::is_live);
-            sight.of += 1;
-            sight.sees += u32::from(seen);
-            sight.lowest |= nth == 0 && seen;
-            sight.lost_lately += u32::from(peer.is_some_and(|p| p.state == State::Down && p.since_ms >= lately));
+            visibility.of += 1;
+            visibility.sees += u32::from(seen);
+            visibility.lowest |= nth == 0 && seen;
+            visibility.lost_lately += u32::from(peer.is_some_and(|p| p.state == State::Down && p.since_ms >= lately));
         }
-        self.gate.review(now.ms, sight);
-        self.remember_stale |= self.gate.reference().map_or(0, BTreeSet::len) != reference_before;
-        let held = self.gate.held(now.ms);
+        self.guard.review(now.ms, visibility);
+        self.remember_stale |= self.guard.reference().map_or(0, BTreeSet::len) != reference_before;
+        let held = self.guard.held(now.ms);
         if held != self.held {
             self.held = held;
-            self.orders.push(Order::Held(held));
+            self.actions.push(Action::Held(held));
         }
     }
 }

@@ -15,7 +15,7 @@ use super::{Loss, Tuning};
 use crate::base::ids::PeerId;
 
 /// A mass failure is the loss of over a fifth of a reference set that has at least this many members.
-const GREAT_FROM: u32 = 10;
+const MASS_FAILURE_MIN: u32 = 10;
 
 /// The state of the guard while it holds back replacements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Pace {
 
 /// The membership state that survives a restart.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Remembered {
+pub(super) struct SavedState {
     /// The reference set of an unfinished loss.
     #[serde(default)]
     pub reference: Option<BTreeSet<PeerId>>,
@@ -51,7 +51,7 @@ pub(super) struct Remembered {
 
 /// How much of the reference set this peer can see.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sight {
+pub(super) struct Visibility {
     pub sees: u32,
     pub of: u32,
     /// Whether the member with the lowest ID is visible.
@@ -60,37 +60,37 @@ pub(super) struct Sight {
     pub lost_lately: u32,
 }
 
-impl Sight {
+impl Visibility {
     fn is_minority(&self) -> bool {
         2 * self.sees < self.of || (2 * self.sees == self.of && !self.lowest)
     }
 
-    fn is_great_loss(&self) -> bool {
-        self.of >= GREAT_FROM && 5 * self.lost_lately > self.of
+    fn is_mass_failure(&self) -> bool {
+        self.of >= MASS_FAILURE_MIN && 5 * self.lost_lately > self.of
     }
 }
 
 #[derive(Debug)]
-struct Storm {
+struct ActiveLoss {
     reference: BTreeSet<PeerId>,
     last_loss_ms: u64,
-    sight: Sight,
+    visibility: Visibility,
     /// The end of the hold, if there is one. `Some(None)` holds indefinitely.
-    shut: Option<Option<u64>>,
+    hold: Option<Option<u64>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct MassFailureGuard {
     hold_ms: Option<u64>,
     loss_ms: u64,
     quiet_ms: u64,
     spread_ms: u64,
-    storm: Option<Storm>,
+    active: Option<ActiveLoss>,
     /// After a mass failure, the time at which staggered replacement begins.
     paced_from: Option<u64>,
 }
 
-impl Gate {
+impl MassFailureGuard {
     /// `reference` is the reference set of a loss that was unfinished at shutdown. A starting peer sees no other member
     /// yet, so the full hold starts again.
     pub fn new(tuning: &Tuning, reference: Option<BTreeSet<PeerId>>, now_ms: u64) -> Self {
@@ -99,58 +99,58 @@ impl Gate {
             loss_ms: tuning.loss_ms,
             quiet_ms: tuning.quiet_ms,
             spread_ms: tuning.spread_ms.max(1),
-            storm: reference.map(|reference| Storm::new(reference, now_ms)),
+            active: reference.map(|reference| ActiveLoss::new(reference, now_ms)),
             paced_from: None,
         }
     }
 
     pub fn reference(&self) -> Option<&BTreeSet<PeerId>> {
-        self.storm.as_ref().map(|storm| &storm.reference)
+        self.active.as_ref().map(|active| &active.reference)
     }
 
     /// Records that members went down. `before` returns the members that were up until now.
     pub fn lose(&mut self, now_ms: u64, before: impl FnOnce() -> BTreeSet<PeerId>) {
-        let storm = self.storm.get_or_insert_with(|| Storm::new(before(), now_ms));
-        storm.last_loss_ms = now_ms;
+        let active = self.active.get_or_insert_with(|| ActiveLoss::new(before(), now_ms));
+        active.last_loss_ms = now_ms;
     }
 
     /// Removes planned absences from the reference set: members that departed, or drained before they went down.
     pub fn plan(&mut self, planned: impl Fn(&PeerId) -> bool) {
-        if let Some(storm) = &mut self.storm {
-            storm.reference.retain(|id| !planned(id));
+        if let Some(active) = &mut self.active {
+            active.reference.retain(|id| !planned(id));
         }
     }
 
     /// Starts or ends the hold, depending on how much of the reference set is visible.
-    pub fn review(&mut self, now_ms: u64, sight: Sight) {
-        if let Some(storm) = &mut self.storm {
-            storm.sight = sight;
-            if sight.is_great_loss() {
-                self.paced_from = Some(storm.last_loss_ms + self.quiet_ms);
+    pub fn review(&mut self, now_ms: u64, visibility: Visibility) {
+        if let Some(active) = &mut self.active {
+            active.visibility = visibility;
+            if visibility.is_mass_failure() {
+                self.paced_from = Some(active.last_loss_ms + self.quiet_ms);
             }
-            if sight.is_minority() {
-                let until = storm.shut.get_or_insert(self.hold_ms.map(|ms| now_ms + ms));
+            if visibility.is_minority() {
+                let until = active.hold.get_or_insert(self.hold_ms.map(|ms| now_ms + ms));
                 if until.is_some_and(|until| until <= now_ms) {
-                    self.storm = None;
+                    self.active = None;
                     self.paced_from = self.paced_from.map(|from| from.max(now_ms));
                 }
             } else {
-                storm.shut = None;
-                if now_ms >= storm.last_loss_ms + self.loss_ms {
-                    self.storm = None;
+                active.hold = None;
+                if now_ms >= active.last_loss_ms + self.loss_ms {
+                    self.active = None;
                 }
             }
         }
-        if self.storm.is_none() {
+        if self.active.is_none() {
             self.paced_from = self.paced_from.filter(|from| now_ms <= from + self.spread_ms);
         }
     }
 
     /// Extends all deadlines by the length of a pause, during which this peer could receive nothing.
     pub fn slept(&mut self, gap_ms: u64) {
-        if let Some(storm) = &mut self.storm {
-            storm.last_loss_ms += gap_ms;
-            storm.shut = storm.shut.map(|until| until.map(|ms| ms + gap_ms));
+        if let Some(active) = &mut self.active {
+            active.last_loss_ms += gap_ms;
+            active.hold = active.hold.map(|until| until.map(|ms| ms + gap_ms));
         }
         self.paced_from = self.paced_from.map(|from| from + gap_ms);
     }
@@ -158,7 +158,7 @@ impl Gate {
     /// Applies a user's override. After a mass failure, the first override skips the quiet period and the second skips
     /// the staggering.
     pub fn open(&mut self, now_ms: u64) {
-        self.storm = None;
+        self.active = None;
         self.paced_from = self.paced_from.filter(|from| now_ms < *from).map(|_| now_ms);
     }
 
@@ -175,9 +175,9 @@ impl Gate {
     }
 
     pub fn held(&self, now_ms: u64) -> Option<Held> {
-        let storm = self.storm.as_ref()?;
-        let until_ms = storm.shut?;
-        let Sight { sees, of, .. } = storm.sight;
+        let active = self.active.as_ref()?;
+        let until_ms = active.hold?;
+        let Visibility { sees, of, .. } = active.visibility;
         until_ms.is_none_or(|until| now_ms < until).then_some(Held { sees, of, until_ms })
     }
 
@@ -194,17 +194,17 @@ impl Gate {
     /// The time of the next review if nothing changes.
     pub fn deadline(&self) -> Option<u64> {
         let paced = self.paced_from.map(|from| from + self.spread_ms + 1);
-        match &self.storm {
-            Some(Storm { shut: Some(until), .. }) => *until,
-            Some(storm) => Some(storm.last_loss_ms + self.loss_ms),
+        match &self.active {
+            Some(ActiveLoss { hold: Some(until), .. }) => *until,
+            Some(active) => Some(active.last_loss_ms + self.loss_ms),
             None => paced,
         }
     }
 }
 
-impl Storm {
+impl ActiveLoss {
     fn new(reference: BTreeSet<PeerId>, now_ms: u64) -> Self {
-        Self { reference, last_loss_ms: now_ms, sight: Sight::default(), shut: None }
+        Self { reference, last_loss_ms: now_ms, visibility: Visibility::default(), hold: None }
     }
 }
 
@@ -214,14 +214,14 @@ mod tests {
 
     #[test]
     fn each_override_skips_one_stage_of_pacing() {
-        let mut gate = Gate::new(&Tuning::default(), None, 0);
-        gate.lose(1_000, BTreeSet::new);
-        gate.review(1_000, Sight { sees: 9, of: 12, lowest: true, lost_lately: 3 });
-        assert_eq!(gate.pace(2_000), Some(Pace { quiet_ms: Some(10_000), until_ms: 11_000 }));
-        gate.open(2_000);
-        assert_eq!(gate.pace(2_000), Some(Pace { quiet_ms: None, until_ms: 12_000 }));
-        assert_eq!(gate.loss(3_000, 9_999), Loss::Waits { until_ms: 11_999 });
-        gate.open(3_000);
-        assert_eq!((gate.pace(3_000), gate.loss(3_000, 9_999)), (None, Loss::Lost));
+        let mut guard = MassFailureGuard::new(&Tuning::default(), None, 0);
+        guard.lose(1_000, BTreeSet::new);
+        guard.review(1_000, Visibility { sees: 9, of: 12, lowest: true, lost_lately: 3 });
+        assert_eq!(guard.pace(2_000), Some(Pace { quiet_ms: Some(10_000), until_ms: 11_000 }));
+        guard.open(2_000);
+        assert_eq!(guard.pace(2_000), Some(Pace { quiet_ms: None, until_ms: 12_000 }));
+        assert_eq!(guard.loss(3_000, 9_999), Loss::Waits { until_ms: 11_999 });
+        guard.open(3_000);
+        assert_eq!((guard.pace(3_000), guard.loss(3_000, 9_999)), (None, Loss::Lost));
     }
 }

@@ -22,7 +22,7 @@ const SPAN: u64 = 16_384;
 
 /// The value of a `forgotten` record. Its key is the index of its span of sequence numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forgotten {
+pub struct PurgeMarker {
     /// The marker applies to changes in its span up to this sequence number.
     pub through: u64,
     /// The marker applies to changes made up to this time, by the owner's clock, in ms since the Unix epoch.
@@ -36,7 +36,7 @@ fn always() -> u64 {
     u64::MAX
 }
 
-impl Forgotten {
+impl PurgeMarker {
     /// The key of the marker whose span contains `seq`.
     pub fn key(seq: u64) -> RecordKey {
         RecordKey { kind: Kind::FORGOTTEN, id: (seq / SPAN).to_string().into() }
@@ -46,19 +46,19 @@ impl Forgotten {
     /// purged but still stores.
     pub fn words(owner: &Owner, forgotten: &BTreeSet<u64>, going: &BTreeSet<u64>) -> Vec<(RecordKey, Self)> {
         let spans: BTreeSet<u64> = forgotten.iter().map(|seq| seq / SPAN).collect();
-        let word = |span: u64| {
+        let marker = |span: u64| {
             let (first, last) = (span * SPAN, span * SPAN + SPAN - 1);
             let through = last.min(owner.complete);
             let (going, kept): (Vec<_>, Vec<_>) =
                 owner.changes(first, through).partition(|one| going.contains(&one.record.seq));
-            let said = owner.forgotten(first).map(|word| word.until);
+            let said = owner.forgotten(first).map(|marker| marker.until);
             let until = going.into_iter().map(|one| one.record.stamp).chain(said).max().unwrap_or(0);
             (
                 Self::key(first),
                 Self { through, until, kept: kept.into_iter().map(|one| place(one.record.seq)).collect() },
             )
         };
-        spans.into_iter().map(word).collect()
+        spans.into_iter().map(marker).collect()
     }
 
     /// Whether the marker purges a change in its span.
@@ -81,6 +81,10 @@ fn place(seq: u64) -> u16 {
     (seq % SPAN) as u16
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::PurgeMarker as Forgotten;
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -91,7 +95,7 @@ mod tests {
     use crate::base::codec::encode;
     use crate::base::ids::PeerId;
     use crate::ledger::record::{Draft, Frame, SCHEMA, Signature};
-    use crate::ledger::{Ledger, Teller};
+    use crate::ledger::{Ledger, Responder};
 
     const OWNER: PeerId = PeerId([1; 32]);
 
@@ -100,9 +104,9 @@ mod tests {
         let (mut ledger, mut frames) = (Ledger::default(), Vec::new());
         for (at, write) in writes.iter().enumerate() {
             let words = write.as_ref().zip(ledger.owner(&OWNER));
-            let word = words.and_then(|(forgotten, own)| Forgotten::words(own, forgotten, forgotten).pop());
-            let (key, value) = match word {
-                Some((key, word)) => (key, encode(&word)),
+            let marker = words.and_then(|(forgotten, own)| PurgeMarker::words(own, forgotten, forgotten).pop());
+            let (key, value) = match marker {
+                Some((key, marker)) => (key, encode(&marker)),
                 None => (RecordKey { kind: Kind::CHANGE, id: at.to_string().into() }, vec![7; 100]),
             };
             let seq = at as u64 + 1;
@@ -120,9 +124,9 @@ mod tests {
         draft.seal(Signature([stamp as u8; 64])).0
     }
 
-    fn tell(from: &Ledger, to: &mut Ledger, after: u64) {
+    fn respond(from: &Ledger, to: &mut Ledger, after: u64) {
         for part in from.answer(&OWNER, after, false, &mut usize::MAX.clone()) {
-            to.take_records(&part, Teller { peer: PeerId([8; 32]), sole: false, blindly: false });
+            to.take_records(&part, Responder { peer: PeerId([8; 32]), sole: false, blindly: false });
         }
     }
 
@@ -138,9 +142,9 @@ mod tests {
             let mut other = Ledger::default();
             heard.iter().for_each(|index| drop(other.take_frame(index.get(&frames))));
             let (away, after) = (other.clone(), other.owner(&OWNER).map_or(0, |held| held.complete));
-            tell(&source, &mut other, after);
+            respond(&source, &mut other, after);
             prop_assert_eq!(source.sums(), other.sums());
-            tell(&away, &mut source, 0);
+            respond(&away, &mut source, 0);
             prop_assert_eq!(source.sums(), other.sums());
             // The store returns records in any order.
             let mut restored = Ledger::default();
@@ -157,8 +161,8 @@ mod tests {
         let (ledger, frames) = written(&[None, None, None, Some([1, 3].into())]);
         let mut other = Ledger::default();
         frames[..3].iter().for_each(|frame| drop(other.take_frame(frame)));
-        let (held, word) = (other.owner(&OWNER).unwrap(), &frames[3].stored()[0]);
-        assert!(held.frees(word) > word.record.size() as u64);
+        let (held, marker) = (other.owner(&OWNER).unwrap(), &frames[3].stored()[0]);
+        assert!(held.frees(marker) > marker.record.size() as u64);
         let left = ledger.owner(&OWNER).unwrap().changes(0, 9);
         assert_eq!(left.map(|one| one.record.seq).collect::<Vec<_>>(), [2]);
     }
