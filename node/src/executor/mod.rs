@@ -1,24 +1,45 @@
-//! Runs tasks: each in a container of its own, held by a [shim](shim), which lives on when this
-//! process does not. The daemon never calls the container library itself.
+//! Runs tasks in containers.
 //!
-//! ```text
-//! Executor::container(config, images, fetch, reports) -> io::Result<Executor>   adopts what earlier lives left
-//! Executor::null(reports)                             -> Executor               does nothing, fast
-//!     .order(Order::{Start, Stop, Forget})     never waits; the same order twice is harmless
-//!     .logs() -> Option<LogStore>              .read(claim, lines, times) .follow(…) -> Stream<io::Result<Output>>
-//!     .images() -> Option<&Images>             .import .list .get .manifest .blob
-//!     .stop_all(grace_ms).await                ends every task; dropping the executor ends none
-//! probe() -> Result<(), String>                whether this process may run containers, or why not
-//! shim_main(args) -> !                         `rialtod shim FOLDER`, before the process has a second thread
-//! ```
+//! Each container belongs to a *shim*: a small process that keeps running when the daemon stops. The daemon never calls
+//! the container library itself.
 //!
-//! What becomes of tasks is told as [`Told`]: first everything that was found, then
-//! [`Told::Found`], then whatever happens. A `Start` of a task that is on the [roll](roll) already
-//! is answered by its last report, and so is a `Stop` of one that has ended; a `Stop` of one that
-//! was never here is answered by `Failed`. A task that ended keeps its log until it is forgotten.
+//! # Usage
 //!
-//! On the disk, below `DATA/executor`: `tasks/CLAIM/` ([`folder`]), `images/` ([`images`]), `etc/`
-//! (what tasks of the image `host` see as theirs), `bench/` (empty: where each shim mounts its own).
+//! [`Executor::container`] creates the executor and adopts the tasks of earlier runs. [`Executor::null`] creates one
+//! that only simulates tasks. [`probe()`] checks whether this process can run containers.
+//!
+//! [`Executor::order`] submits a [`Command`] without waiting, and repeating a command is harmless. The executor reports
+//! [`ExecutorEvent`]s: first the adopted tasks, then [`ExecutorEvent::Found`], then every change.
+//!
+//! - `Start` for a known task, or `Stop` for an ended one, repeats the task's last report.
+//! - `Stop` for an unknown task reports `Failed`.
+//! - An ended task keeps its log until `Forget`.
+//! - [`Executor::stop_all`] stops every task. Dropping the executor stops none.
+//!
+//! # Modules
+//!
+//! The code runs in three processes, all started from the `rialtod` binary. Each module imports only modules that are
+//! listed above it, and the three process modules do not import each other.
+//!
+//! | Module | Runs in | Purpose |
+//! |---|---|---|
+//! | `sys` | all | Linux interfaces: cgroups, pidfds, extended attributes |
+//! | `task` | all | The task directory, control protocol, log format, mounts and users |
+//! | [`images`] | daemon | The image store; `enter` shares its tar reader |
+//! | [`network`] | daemon | Namespaces, routes, firewall rules and published ports |
+//! | `oci` | shim | Creates the container; `enter` shares its resource limits |
+//! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`] |
+//! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
+//! | `daemon` | daemon | Supervises shims; implements [`Executor`] |
+//!
+//! # Files in `DATA/executor`
+//!
+//! | Path | Content |
+//! |---|---|
+//! | `tasks/CLAIM/` | The plan, state, log and control socket of one task |
+//! | `images/` | The image store |
+//! | `etc/` | The copy of the host's `/etc` for tasks of the image `host` |
+//! | `bench/` | An empty mount point for each shim's private staging directory |
 
 mod daemon;
 mod enter;

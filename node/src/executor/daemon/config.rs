@@ -12,42 +12,42 @@ use crate::executor::network::Network;
 use crate::executor::task::devices::DeviceClass;
 use crate::executor::task::userns::Remap;
 
-/// What an executor of containers must know of its machine.
+/// The settings of the container executor.
 #[derive(Clone)]
 pub struct Config {
-    /// The data folder; `executor/` in it is ours.
+    /// The data directory. The executor owns `executor/` in it.
     pub data: PathBuf,
-    /// Prefix of all cgroups, no other peer's on this kernel: `rialto/` and 12 digits of the peer's id.
+    /// The prefix of all task cgroups: `rialto/` and 12 digits of the peer ID. It must be unique on this kernel.
     pub prefix: String,
-    /// Never to be seen by tasks, wherever they lie; the data folder always is among them.
+    /// Paths that tasks must never see. The data directory is always added.
     pub hide: Vec<PathBuf>,
-    /// Of tasks with addresses of their own; `None`: all use the machine's.
+    /// The network for tasks with their own addresses. With `None`, all tasks use the host network.
     pub network: Option<Network>,
-    /// What of the machine tasks may have.
+    /// The host resources that tasks may use.
     pub provisions: Provisions,
-    /// Which users of the machine those of tasks are; `None`: the same.
+    /// The user namespace mapping for tasks. With `None`, tasks use the host's UIDs and GIDs.
     pub remap: Option<Remap>,
-    /// Until when tasks may run that have a lease.
+    /// The lease deadlines of tasks.
     pub deadlines: Deadlines,
-    /// Where this peer serves etcd's clients; tasks with addresses of their own find it at their machine's.
+    /// The address of this peer's etcd API. Tasks with their own addresses reach that port at their gateway.
     pub etcd: Option<SocketAddr>,
-    /// The program that is a shim when its first argument is `shim`: `/proc/self/exe`.
+    /// The executable to start for `shim` and `enter`, normally `/proc/self/exe`.
     pub shim: PathBuf,
 }
 
-/// What of this machine tasks may have beside what is every task's.
+/// Host resources that tasks may use in addition to the defaults.
 #[derive(Clone, Default)]
 pub struct Provisions {
-    /// As [`rialto_protocol::model::Machine::allows`].
+    /// The host access that this machine allows; see [`rialto_protocol::model::Machine::allows`].
     pub allows: Vec<String>,
-    /// By class.
+    /// The devices of this machine, by class name.
     pub devices: BTreeMap<String, DeviceClass>,
-    /// Opens secrets; `None`: there are none here.
+    /// Decrypts secrets. With `None`, secrets are unavailable on this machine.
     pub secrets: Option<Arc<dyn Unseal>>,
 }
 
-/// Opens what is kept sealed.
+/// Decrypts secrets for tasks.
 pub trait Unseal: Send + Sync {
-    /// What a secret says, or why that cannot be told.
+    /// Returns the plaintext of the secret `name`, or the reason why it is unavailable.
     fn unseal(&self, name: &str) -> BoxFuture<'_, Result<Vec<u8>, String>>;
 }

@@ -1,4 +1,4 @@
-//! Until when tasks may run that have a lease: told by whoever keeps the leases, heard by whoever holds the tasks.
+//! Passes lease deadlines from the lease renewer to the jobs that supervise tasks.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,24 +6,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rialto_protocol::ids::ClaimId;
 use tokio::sync::watch;
 
-/// The deadline of each task that has one, by the boot-time clock, ms. Their number is that of the machine's claims.
+/// The deadline of each leased task, in milliseconds of the boot-time clock. It has at most one entry per claim on this
+/// machine.
 #[derive(Clone, Default)]
 pub struct Deadlines(Arc<Mutex<BTreeMap<ClaimId, watch::Sender<Option<u64>>>>>);
 
 impl Deadlines {
-    /// A task may run until then.
+    /// Allows a task to run until `until_ms`.
     pub fn set(&self, claim: ClaimId, until_ms: u64) {
         self.with(claim, |told| {
             told.send_replace(Some(until_ms));
         });
     }
 
-    /// A task is gone.
+    /// Removes the deadline of a task that has ended.
     pub fn forget(&self, claim: &ClaimId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(claim);
     }
 
-    /// Hears of each new deadline of a task; `None` while it has none.
+    /// Subscribes to a task's deadline. The value is `None` until a deadline is set.
     pub fn of(&self, claim: ClaimId) -> watch::Receiver<Option<u64>> {
         self.with(claim, |told| told.subscribe())
     }

@@ -1,12 +1,14 @@
-//! The machine's `/etc` as tasks of the image `host` may see it: who is who, how names are found,
-//! whom to trust. No shadow, no keys, and only what everybody on the machine may read.
+//! Maintains the filtered copy of the host's `/etc` that tasks of the image `host` see.
+//!
+//! The copy has users and groups, resolver settings and CA certificates. It contains only world-readable files, and no
+//! shadow file or keys.
 
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
-/// Files and folders, by their names in `/etc`.
+/// The files and directories to copy, relative to `/etc`.
 const SHOWN: &[&str] = &[
     "alternatives",
     "bash.bashrc",
@@ -43,13 +45,13 @@ const SHOWN: &[&str] = &[
     "terminfo",
     "timezone",
 ];
-/// These are there even where the machine has none.
+/// Files that must exist as mount points, even if the host lacks them.
 const MOUNTED_OVER: [&str; 2] = ["hosts", "resolv.conf"];
 const FILE_BYTES_MAX: u64 = 8 << 20;
 const ENTRIES_MAX: usize = 8192;
 const DEPTH_MAX: usize = 8;
 
-/// Brings the copy in `to` up to date. What has not changed costs a look at its date.
+/// Updates the copy in `to`. An unchanged entry costs only a metadata check.
 pub fn refresh(to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     fs::set_permissions(to, fs::Permissions::from_mode(0o755))?;
@@ -60,10 +62,10 @@ pub fn refresh(to: &Path) -> io::Result<()> {
             fs::create_dir_all(parent)?;
         }
         let from = Path::new("/etc").join(name);
-        // A file that is a link, as resolv.conf may be one into /run, is shown as what it leads to.
+        // Follow top-level symlinks: `resolv.conf` often points into `/run`.
         match fs::metadata(&from) {
             Ok(found) => copy(&from, &found, &target, DEPTH_MAX, &mut left)?,
-            // A task with a network of its own has others in their places.
+            // A task with its own network mounts its own files over these.
             Err(_) if MOUNTED_OVER.contains(name) => drop(fs::File::create(&target)?),
             Err(_) => remove(&target),
         }
@@ -84,7 +86,7 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
         remove(to);
         return symlink(target, to);
     }
-    // Only what anybody may read: a key is never that.
+    // Copy only world-readable files, which excludes private keys.
     let open_to_all = if found.is_dir() { 0o005 } else { 0o004 };
     if found.mode() & open_to_all != open_to_all {
         remove(to);
@@ -96,7 +98,7 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
     if !found.is_file() || found.len() > FILE_BYTES_MAX || is_same(found, to) {
         return Ok(());
     }
-    // Another start may be at the same file: each writes its own and the last rename wins.
+    // Concurrent starts may copy the same file. Each writes its own temporary file, and the last rename wins.
     let temporary = to.with_extension(format!("new-{}-{:?}", std::process::id(), std::thread::current().id()));
     fs::copy(from, &temporary)?;
     fs::File::open(&temporary)?.set_modified(found.modified()?)?;
@@ -104,8 +106,8 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
 }
 
 fn copy_folder(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize) -> io::Result<()> {
-    // A folder's date changes with its entries; files that are rewritten in place are rare in
-    // folders of links and certificates, and are seen at the next start of the daemon.
+    // A directory's mtime changes with its entries. Files rewritten in place are rare in directories of links and
+    // certificates, and are picked up at the next daemon start.
     if is_same(found, to) {
         return Ok(());
     }
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_shows_who_is_who_and_no_secrets() {
+    fn the_copy_has_passwd_and_no_secrets() {
         let folder = tempfile::tempdir().unwrap();
         for _ in 0..2 {
             refresh(folder.path()).unwrap();

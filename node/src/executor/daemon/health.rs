@@ -1,5 +1,7 @@
-//! Looking after running tasks: each with a check has a job of its own here, in the daemon. It
-//! outlives no daemon; the next one goes on from what was written down last.
+//! Runs the health checks and pre-stop hooks of tasks.
+//!
+//! Each task with a check has its own job in the daemon. After a daemon restart, the check resumes from the last
+//! recorded status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +24,12 @@ const INTERVAL_MS: u64 = 30_000;
 const TIMEOUT_MS: u64 = 30_000;
 const RETRIES: u32 = 3;
 const START_INTERVAL_MS: u64 = 5_000;
-/// Nothing is checked more often.
+/// The shortest allowed interval or timeout.
 const INTERVAL_MS_MIN: u64 = 50;
-/// The head of an answer is shorter, or it is none.
+/// The most bytes to read while waiting for an HTTP status line.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// How a task is looked after, everything decided.
+/// A health check with all defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     test: HealthTest,
@@ -39,7 +41,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// What the service says goes before what the image says; none where neither says what to try.
+    /// Merges the service's check with the image's; the service takes precedence. Returns `None` if neither defines a
+    /// test.
     pub fn of(plan: &Plan) -> Option<Self> {
         let image = match &plan.image {
             Image::Host => None,
@@ -64,7 +67,7 @@ impl Check {
             start_period: time(|check| check.start_period_ms, 0),
             start_interval: time(|check| check.start_interval_ms, START_INTERVAL_MS).max(least),
         })
-        // Who says nothing of the start has an interval for it, in which failures do not count yet.
+        // Without a start period, failures during the first interval do not count.
         .map(|check| match check.start_period.is_zero() {
             true => {
                 Self { start_period: check.interval, start_interval: check.start_interval.min(check.interval), ..check }
@@ -74,11 +77,11 @@ impl Check {
     }
 }
 
-/// How a task was found to be.
+/// The current health of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     pub health: Health,
-    /// What the check that made it unhealthy has found, for people.
+    /// For an unhealthy task, a description of the failed check for users.
     pub ailment: Option<String>,
 }
 
@@ -88,7 +91,7 @@ impl From<Health> for Found {
     }
 }
 
-/// What many checks come to. Pure: the job below only tells it of results.
+/// The health that results from a series of checks. It does no I/O: [`watch()`] feeds it the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Verdict {
     health: Health,
@@ -99,7 +102,7 @@ impl Verdict {
     fn after(self, succeeded: bool, counts: bool, retries: u32) -> Self {
         match (succeeded, self.health) {
             (true, _) => Self { health: Health::Healthy, failures: 0 },
-            // While it starts, and until it has been healthy once.
+            // Failures do not count during the start period, unless the task has already been healthy.
             (false, Health::Starting) if !counts => self,
             (false, health) => {
                 let failures = self.failures.saturating_add(1);
@@ -109,7 +112,7 @@ impl Verdict {
     }
 }
 
-/// Looks after a task for as long as somebody listens; `said` is what an earlier life of the daemon found.
+/// Checks a task until the returned receiver is dropped. Starts from the status recorded in the task's directory.
 pub fn watch(
     containers: &Arc<Containers>,
     claim: ClaimId,
@@ -139,7 +142,7 @@ pub fn watch(
             let now = verdict.after(tried.is_ok(), counts, check.retries);
             if now.health != verdict.health {
                 if let Err(error) = folder.write_health(now.health) {
-                    tracing::debug!(%claim, %error, "the health of a task cannot be written down");
+                    tracing::debug!(%claim, %error, "cannot record the task's health");
                 }
                 let ailment = tried.err().filter(|_| now.health == Health::Unhealthy);
                 let _ = tell.send(Found { health: now.health, ailment });
@@ -152,7 +155,7 @@ pub fn watch(
     told
 }
 
-/// A task that starts is looked at soon: who waits for it need not wait an interval more.
+/// Returns the delay before the first check. It is short, so that dependents need not wait a full interval.
 fn first_wait(check: &Check, health: Health) -> Duration {
     const SOON: Duration = Duration::from_millis(500);
     match health {
@@ -161,7 +164,7 @@ fn first_wait(check: &Check, health: Health) -> Duration {
     }
 }
 
-/// `Err` with what is wrong, for people. Of what a command prints nothing is told: that goes to every machine.
+/// Runs one check. The error is a message for users. It omits the command's output, because every machine receives it.
 async fn try_once(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, check: &Check) -> Result<(), String> {
     let tried = async {
         match &check.test {
@@ -176,27 +179,30 @@ async fn try_once(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, che
                 let stream = connect(containers, claim, plan, *port).await?;
                 match answers(stream, path).await {
                     Some(200..400) => Ok(()),
-                    Some(status) => Err(format!("GET {path} at port {port} answers with {status}")),
-                    None => Err(format!("GET {path} at port {port} has no HTTP answer")),
+                    Some(status) => Err(format!("GET {path} on port {port} returned status {status}")),
+                    None => Err(format!("GET {path} on port {port} returned no valid HTTP response")),
                 }
             }
         }
     };
-    timeout(check.timeout, tried).await.unwrap_or_else(|_| Err(format!("no answer within {:?}", check.timeout)))
+    timeout(check.timeout, tried)
+        .await
+        .unwrap_or_else(|_| Err(format!("the check timed out after {:?}", check.timeout)))
 }
 
 async fn succeeds(containers: &Containers, claim: ClaimId, command: Vec<String>) -> Result<(), String> {
     match run(containers, claim, command).await? {
         0 => Ok(()),
-        126 => Err("its command ends with 126: it cannot be run".into()),
-        127 => Err("its command ends with 127: the image has no such command".into()),
-        code => Err(format!("its command ends with {code}")),
+        126 => Err("the command exited with code 126: it cannot be executed".into()),
+        127 => Err("the command exited with code 127: it was not found in the image".into()),
+        code => Err(format!("the command exited with code {code}")),
     }
 }
 
-/// Runs a command in the container; its code. Whoever gives up waiting ends it: the session goes with the connection.
+/// Runs a command in the container and returns its exit code. Dropping the future closes the session, which ends the
+/// command.
 pub(super) async fn run(containers: &Containers, claim: ClaimId, command: Vec<String>) -> Result<i32, String> {
-    const CUT: &str = "the task ends, or its shim does not answer";
+    const CUT: &str = "the session closed before the command finished; the task may be exiting";
     let cut = |_| CUT.to_string();
     let mut session = sessions::enter(containers, claim).map_err(|error| error.to_string())?;
     let exec = Exec { command, ..Exec::default() };
@@ -218,20 +224,20 @@ pub(super) async fn run(containers: &Containers, claim: ClaimId, command: Vec<St
     }
 }
 
-/// Connects to a port of the task, in its own network.
+/// Connects to a port of the task from inside its network namespace.
 async fn connect(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, own: u16) -> Result<TcpStream, String> {
-    // Where tasks share the machine's network, a port of the app file is another on the machine.
+    // On the host network, a port from the app file maps to a different host port.
     let port = plan.environment.get(&format!("RIALTO_PORT_{own}")).and_then(|text| text.parse().ok()).unwrap_or(own);
     let mut hosts = vec!["127.0.0.1".to_owned()];
     hosts.extend(plan.environment.get("RIALTO_ADDRESS").cloned());
     let folder = containers.folder(claim);
     let (send, receive) = tokio::sync::oneshot::channel();
-    // A thread of its own: one that has changed its network is of no use to anybody else.
+    // Use a dedicated thread: it cannot be reused after it has changed its network namespace.
     let spawned = std::thread::Builder::new().name("health".into()).stack_size(128 << 10).spawn(move || {
         let _ = send.send(connect_inside(&folder, &hosts, port));
     });
-    spawned.map_err(|error| format!("no thread to look from: {error}"))?;
-    let stream = receive.await.ok().flatten().ok_or_else(|| format!("nothing answers at port {own}"))?;
+    spawned.map_err(|error| format!("cannot start a thread for the check: {error}"))?;
+    let stream = receive.await.ok().flatten().ok_or_else(|| format!("cannot connect to port {own}"))?;
     let ready = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
     ready.map_err(|error| error.to_string())
 }
@@ -248,7 +254,7 @@ fn connect_inside(
     addresses.into_iter().find_map(|address| std::net::TcpStream::connect_timeout(&address, CONNECT_MAX).ok())
 }
 
-/// Asks for a path; the status.
+/// Sends a GET request for `path` and returns the response status.
 async fn answers(mut stream: TcpStream, path: &str) -> Option<u16> {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: rialto-health\r\nConnection: close\r\n\r\n");
@@ -262,18 +268,18 @@ async fn answers(mut stream: TcpStream, path: &str) -> Option<u16> {
     status(&answer)
 }
 
-/// `HTTP/1.1 200 OK`.
+/// Parses the status code from a line such as `HTTP/1.1 200 OK`.
 fn status(answer: &[u8]) -> Option<u16> {
     let line = answer.split(|byte| *byte == b'\n').next()?;
     let line = std::str::from_utf8(line).ok()?.strip_prefix("HTTP/1.")?;
     line.split(' ').nth(1)?.trim().parse().ok()
 }
 
-/// Runs what a service wants run before the stop signal, for as long as the grace allows.
+/// Runs a service's pre-stop command for at most the grace period.
 pub(super) async fn pre_stop(containers: &Containers, claim: ClaimId, command: Vec<String>, grace: Duration) {
     tokio::select! {
         done = succeeds(containers, claim, command) => if let Err(error) = done {
-            tracing::info!(%claim, error, "what was to be run before the stop did not succeed");
+            tracing::info!(%claim, error, "the task's pre-stop command failed");
         },
         () = sleep(grace) => {}
     }
@@ -284,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_goes_before_its_image() {
+    fn service_settings_override_the_image() {
         let image = HealthCheck {
             test: Some(HealthTest::Shell("a".into())),
             interval_ms: Some(5_000),
@@ -301,9 +307,9 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_several_failures_and_one_success() {
+    fn unhealthy_takes_several_failures_and_healthy_one_success() {
         let start = Verdict { health: Health::Starting, failures: 0 };
-        assert_eq!(start.after(false, false, 1).health, Health::Starting, "it may still take its time");
+        assert_eq!(start.after(false, false, 1).health, Health::Starting, "failures in the start period do not count");
         let failing = start.after(false, true, 2);
         assert_eq!(failing.health, Health::Starting);
         assert_eq!(failing.after(false, true, 2).health, Health::Unhealthy);

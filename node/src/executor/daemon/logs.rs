@@ -1,4 +1,4 @@
-//! Reading what tasks wrote, also while they write it and after they have ended.
+//! Reads and follows the logs of running and ended tasks.
 
 use std::io;
 use std::ops::Range;
@@ -17,11 +17,11 @@ use crate::executor::task::dir::Folder;
 pub use crate::executor::task::log_file::{Output, Stream};
 use crate::executor::task::log_file::{read, tail};
 
-/// The bound of one task's log; the oldest half goes first.
+/// The size limit of one task's log. When it is reached, the older half is dropped.
 pub const LOG_BYTES_MAX: u64 = 8 << 20;
 const READ_BYTES: u64 = 256 << 10;
 const FOLLOW_QUEUE: usize = 16;
-/// Everything, whenever it was written.
+/// The time range that matches all output.
 pub const ANY_TIME: Range<u64> = 0..u64::MAX;
 
 /// The logs of this machine's tasks.
@@ -32,24 +32,27 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Where the log of a task lies: `log` and the older `log.1`, in the frames of [`crate::executor::task::log_file`].
+    /// Returns the directory that holds a task's log files: `log` and the older `log.1`.
     pub fn path(&self, claim: ClaimId) -> PathBuf {
         self.tasks.join(claim.hex())
     }
 
-    /// Whether this machine has, or is about to have, a log of that task.
+    /// Returns whether this machine has, or is about to have, a log for the task.
     pub fn has(&self, claim: ClaimId) -> bool {
         self.roll.phase(claim).is_some() || self.path(claim).is_dir()
     }
 
-    /// What the task has written so far at these `times` (ms), or the last `lines` lines of that. `NotFound` where this
-    /// machine knows nothing of the task.
+    /// Returns the output written within `times` (wall-clock milliseconds), or only its last `lines` lines.
+    ///
+    /// Fails with `NotFound` if this machine does not know the task.
     pub async fn read(&self, claim: ClaimId, lines: Option<usize>, times: Range<u64>) -> io::Result<Vec<Output>> {
         let (outputs, ..) = self.read_all(claim, lines, &times).await?;
         Ok(outputs)
     }
 
-    /// The same, and then what the task writes, until it has ended or the time is over. Between the two comes an output without bytes.
+    /// Streams the same output as [`read`](Self::read), then new output until the task ends or `times` is over.
+    ///
+    /// An empty output marks the boundary between stored and new output.
     pub fn follow(
         &self,
         claim: ClaimId,
@@ -59,7 +62,7 @@ impl LogStore {
         let (send, receive) = mpsc::channel(FOLLOW_QUEUE);
         let store = self.clone();
         tokio::spawn(async move {
-            // An error of the channel means that nobody listens any more: no error of ours.
+            // A failed send only means that the reader is gone.
             if let Err(error) = store.follow_into(claim, lines, times, &send).await {
                 let _ = send.send(Err(error)).await;
             }
@@ -67,7 +70,7 @@ impl LogStore {
         ReceiverStream::new(receive)
     }
 
-    /// What is wanted of what was written so far, the position behind all of that, and when the last of it was written.
+    /// Returns the selected stored output, the position of the log's end, and the time of the last entry.
     async fn read_all(
         &self,
         claim: ClaimId,
@@ -75,7 +78,7 @@ impl LogStore {
         times: &Range<u64>,
     ) -> io::Result<(Vec<Output>, u64, u64)> {
         if !self.has(claim) {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "this machine has no log of that task"));
+            return Err(io::Error::new(io::ErrorKind::NotFound, "this machine has no log for the task"));
         }
         let path = self.path(claim);
         let (mut outputs, position) = blocking(move || read(&path, 0, u64::MAX)).await?;
@@ -109,7 +112,7 @@ impl LogStore {
             if is_over {
                 return Ok(());
             }
-            // Asked before reading: what is written in between is read now.
+            // Read the phase before the log, so that output written in between is not missed.
             let phase = phases.as_mut().map_or(Phase::Ended, |phases| *phases.borrow_and_update());
             let path = self.path(claim);
             let before = position;
@@ -135,7 +138,7 @@ impl LogStore {
                         None => false,
                     };
                     if !told {
-                        // The shim is gone, so the end is near: the roll will say so.
+                        // The shim is gone, so the task table will soon report the exit.
                         client = None;
                         changed(&mut phases, to).await;
                     }
@@ -146,7 +149,7 @@ impl LogStore {
     }
 }
 
-/// Waits until the task fares otherwise, or nobody listens any more.
+/// Waits until the task's phase changes or the reader is gone.
 async fn changed(phases: &mut Option<watch::Receiver<Phase>>, to: &mpsc::Sender<io::Result<Output>>) {
     if let Some(receiver) = phases {
         tokio::select! {

@@ -6,25 +6,25 @@ use rialto_protocol::event::TaskReport;
 use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::TaskSpec;
 
-/// Why a task that was never here has ended.
-pub(super) const NOTHING_HERE: &str = "this machine has no container of it";
+/// The failure reason for a task that this machine never started.
+pub(super) const NOTHING_HERE: &str = "this machine has no container for the task";
 
-/// Something to do.
+/// A command for an executor.
 #[derive(Clone, Debug)]
 pub enum Order {
-    /// Start a task, unless it was started already.
+    /// Starts a task, unless it was already started.
     Start { claim: ClaimId, spec: Arc<TaskSpec> },
-    /// Its stop signal now, SIGKILL after the grace. The shorter of two graces holds.
+    /// Sends the stop signal, then SIGKILL after the grace period. If sent twice, the earlier deadline applies.
     Stop { claim: ClaimId, grace_ms: u64 },
-    /// It is of no interest any more: end it if it runs, and drop its log.
+    /// Kills the task if it is running, and deletes its directory and log.
     Forget { claim: ClaimId },
 }
 
-/// Something that an executor tells.
+/// An event that an executor reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// What became of a task.
+    /// The state of a task changed.
     Task { claim: ClaimId, report: TaskReport },
-    /// All that earlier lives of this peer left has been told of. Once, after the start.
+    /// All tasks left by earlier runs of the daemon have been reported. Sent once, after startup.
     Found,
 }

@@ -1,4 +1,17 @@
 //! The part of the executor that runs in the daemon.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `config`, `messages` | Settings, commands and events |
+//! | `supervisor` | One job per task: prepares the image, starts the shim, follows it to the exit |
+//! | `task_table` | The phase, last report and stop request of each task |
+//! | `shim_client` | The client side of a shim's control socket |
+//! | `adopt` | Takes over the tasks of an earlier run |
+//! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
+//! | `deadlines` | Lease deadlines on their way to shims |
+//! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
+//! | `etc`, `resolv_conf` | The files that tasks see in `/etc` |
+//! | `null` | An executor that runs nothing |
 
 mod adopt;
 pub(super) mod config;
@@ -30,7 +43,7 @@ use messages::{Order, Told};
 use sessions::Sessions;
 use supervisor::Containers;
 
-/// Runs tasks. Dropping it leaves containers running, for the next one to adopt.
+/// Runs tasks. Dropping it leaves the containers running, so that the next executor can adopt them.
 pub struct Executor(Kind);
 
 enum Kind {
@@ -39,7 +52,7 @@ enum Kind {
 }
 
 impl Executor {
-    /// Runs tasks in containers. To be called within a tokio runtime.
+    /// Creates an executor that runs tasks in containers and adopts existing ones. Call it within a Tokio runtime.
     pub fn container(
         config: Config,
         images: Images,
@@ -51,24 +64,24 @@ impl Executor {
         Ok(Self(Kind::Container(containers)))
     }
 
-    /// Pretends to. To be called within a tokio runtime.
+    /// Creates an executor that only simulates tasks. Call it within a Tokio runtime.
     pub fn null(reports: mpsc::Sender<Told>) -> Self {
-        // Its length is bounded by the claims of this machine, as the market bounds them.
+        // The market limits this machine's claims, which bounds the queue.
         let (orders, received) = mpsc::unbounded_channel();
         tokio::spawn(null::run(received, reports));
         Self(Kind::Null(orders))
     }
 
-    /// Gives an order; it is carried out in the background.
+    /// Submits a command. It is executed in the background.
     pub fn order(&self, order: Order) {
         match &self.0 {
             Kind::Container(containers) => containers.order(order),
-            // It ends with its reports' receiver: then nobody wants to know.
+            // The null executor ends when its report receiver is dropped; commands no longer matter then.
             Kind::Null(orders) => drop(orders.send(order)),
         }
     }
 
-    /// The logs of its tasks; the null executor has none.
+    /// Returns the task logs, or `None` for the null executor.
     pub fn logs(&self) -> Option<LogStore> {
         match &self.0 {
             Kind::Container(containers) => Some(containers.logs()),
@@ -76,7 +89,7 @@ impl Executor {
         }
     }
 
-    /// The images of this machine; the null executor has none.
+    /// Returns the image store, or `None` for the null executor.
     pub fn images(&self) -> Option<&Images> {
         match &self.0 {
             Kind::Container(containers) => Some(&containers.images),
@@ -84,7 +97,7 @@ impl Executor {
         }
     }
 
-    /// Whether no task of this machine lives.
+    /// Returns whether no task is starting or running.
     pub fn is_idle(&self) -> bool {
         match &self.0 {
             Kind::Container(containers) => containers.roll.alive().is_empty(),
@@ -92,7 +105,7 @@ impl Executor {
         }
     }
 
-    /// Sessions with its containers; the null executor has none.
+    /// Returns the handle for container sessions, or `None` for the null executor.
     pub fn sessions(&self) -> Option<Sessions> {
         match &self.0 {
             Kind::Container(containers) => Some(Sessions(containers.clone())),
@@ -100,7 +113,7 @@ impl Executor {
         }
     }
 
-    /// Ends every task, and waits until the last container is gone.
+    /// Stops every task and waits until the last container is gone.
     pub async fn stop_all(&self, grace_ms: u64) {
         if let Kind::Container(containers) = &self.0 {
             containers.stop_all(Instant::now() + Duration::from_millis(grace_ms)).await;

@@ -1,5 +1,7 @@
-//! The executor that does nothing: a task ends at once, or after the time that its command names
-//! (`sleep 5`, `5s`, `250ms`), or never (`forever`). For simulation and benchmarks.
+//! The null executor, which runs no processes. It is for simulation and benchmarks.
+//!
+//! A task's command sets its duration: `sleep 5`, `5s`, `250ms` or `forever`. With any other command the task exits at
+//! once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +16,10 @@ use tokio_util::time::{DelayQueue, delay_queue::Key};
 use super::messages::{Order, Told};
 use crate::executor::sys::process::wall_ms;
 
-/// What a shell reports of a program that SIGTERM ended.
+/// The exit code that a shell reports for SIGTERM.
 const TERMINATED: i32 = 128 + 15;
 
-/// Serves orders until there can be no more.
+/// Executes commands until either channel closes.
 pub(super) async fn run(mut orders: mpsc::UnboundedReceiver<Order>, reports: mpsc::Sender<Told>) {
     let mut tasks: BTreeMap<ClaimId, Task> = BTreeMap::new();
     let mut ends: DelayQueue<ClaimId> = DelayQueue::new();
@@ -54,7 +56,7 @@ pub(super) async fn run(mut orders: mpsc::UnboundedReceiver<Order>, reports: mps
 
 struct Task {
     last: TaskReport,
-    /// Its place among the ends to come.
+    /// The timer for the task's exit.
     end: Option<Key>,
 }
 
@@ -111,14 +113,14 @@ fn lifetime(command: &[String]) -> Lifetime {
     Lifetime::Ends(named.unwrap_or_default())
 }
 
-/// `5`, `5s` or `250ms`.
+/// Parses `5`, `5s` or `250ms`.
 fn duration(text: &str) -> Option<Duration> {
     let (digits, unit) = match text.strip_suffix("ms") {
         Some(digits) => (digits, 0.001),
         None => (text.strip_suffix('s').unwrap_or(text), 1.0),
     };
     let seconds: f64 = digits.parse().ok()?;
-    // A timer reaches about two years; what is longer is as good as for ever.
+    // A timer supports about two years at most, so cap the duration at one.
     const SECONDS_MAX: f64 = 86_400.0 * 365.0;
     (seconds >= 0.0).then(|| Duration::from_secs_f64((seconds * unit).min(SECONDS_MAX)))
 }
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_names_its_time() {
+    fn the_command_sets_the_duration() {
         let of = |words: &[&str]| lifetime(&words.iter().map(|word| word.to_string()).collect::<Vec<_>>());
         assert_eq!(of(&[]), Lifetime::Ends(Duration::ZERO));
         assert_eq!(of(&["true"]), Lifetime::Ends(Duration::ZERO));

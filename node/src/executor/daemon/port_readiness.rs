@@ -1,5 +1,7 @@
-//! A service without a health check is sent to when it listens, and not as soon as its program runs: in between a
-//! connection would be refused. Nothing is said to the program for that: the kernel lists who listens.
+//! Readiness of tasks that have no health check.
+//!
+//! Such a task receives traffic only once it listens on its ports; earlier connections would be refused. The check
+//! reads the kernel's socket tables and never connects to the task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +16,14 @@ use super::supervisor::Containers;
 use crate::executor::sys::process::{Process, wall_ms};
 use crate::executor::task::dir::{Image, Plan};
 
-/// Whoever does not listen by then is sent to like any other: the app file may name a port that nobody opens.
+/// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
 const LISTENS_BY: Duration = Duration::from_secs(10);
-/// Between two looks, at first and at most.
+/// The initial and the maximum polling interval.
 const LOOKS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
-/// `LISTEN`, as the kernel writes the states of sockets.
+/// The socket state `LISTEN` in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// The ports that are waited for; none where the service or its image has said how it is looked after, if only that
-/// it is not.
+/// Returns the ports to wait for. There are none if the service or its image defines or disables a health check.
 pub fn ports(plan: &Plan) -> &[u16] {
     let image = match &plan.image {
         Image::Host => None,
@@ -32,7 +33,7 @@ pub fn ports(plan: &Plan) -> &[u16] {
     if said.next().is_some() { &[] } else { &plan.listens }
 }
 
-/// What is said of a task's health before anybody has looked.
+/// Returns the health to report before the first poll.
 pub fn first(plan: &Plan, started_at: u64) -> Health {
     match ports(plan) {
         [] => Health::None,
@@ -41,7 +42,7 @@ pub fn first(plan: &Plan, started_at: u64) -> Health {
     }
 }
 
-/// Looks until the task listens, or could have; for as long as somebody wants to know.
+/// Polls until the task listens, the timeout expires or the receiver is dropped.
 pub fn watch(
     containers: &Arc<Containers>,
     claim: ClaimId,
@@ -74,15 +75,15 @@ fn left(started_at: u64) -> Duration {
     LISTENS_BY.saturating_sub(Duration::from_millis(wall_ms().saturating_sub(started_at)))
 }
 
-/// Whether each of `ports` is listened at in the network of a process.
+/// Returns whether every port in `ports` has a listener in the network namespace of `init`.
 fn listens(init: Process, ports: &[u16]) -> bool {
     let table = |name: &str| std::fs::read_to_string(format!("/proc/{}/net/{name}", init.pid)).unwrap_or_default();
     let open: Vec<u16> = ["tcp", "tcp6"].iter().flat_map(|name| listening(&table(name))).collect();
-    // Only now: the process may have ended, and another have its number, while the tables were read.
+    // Verify the process last: its PID may have been reused while the tables were read.
     ports.iter().all(|port| open.contains(port)) && Process::of(init.pid) == Some(init)
 }
 
-/// The ports of a table of sockets that are listened at (proc_net_tcp.rst of the kernel's documentation).
+/// Returns the listening ports in a socket table. The kernel's `proc_net_tcp.rst` describes the format.
 fn listening(table: &str) -> Vec<u16> {
     let port = |line: &str| {
         let mut fields = line.split_ascii_whitespace().skip(1);
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_listens_is_read_from_the_kernels_table() {
+    fn listening_ports_are_parsed_from_the_socket_table() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid\n   \
             0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0\n   \
             1: 0100007F:1F91 0100007F:1F90 01 00000000:00000000 00:00000000 00000000     0\n   \
@@ -107,12 +108,15 @@ mod tests {
     }
 
     #[test]
-    fn a_port_counts_from_the_moment_it_is_listened_at() {
+    fn a_port_is_ready_while_it_has_a_listener() {
         let me = Process::of(std::process::id() as i32).unwrap();
         let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = held.local_addr().unwrap().port();
         assert!(listens(me, &[port]));
-        assert!(!listens(Process { start_time: me.start_time + 1, ..me }, &[port]), "another that has its number");
+        assert!(
+            !listens(Process { start_time: me.start_time + 1, ..me }, &[port]),
+            "another process with the same PID"
+        );
         drop(held);
         assert!(!listens(me, &[port]));
     }

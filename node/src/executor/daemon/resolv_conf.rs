@@ -1,4 +1,4 @@
-//! How a task with a network of its own finds names: what is in its `/etc/resolv.conf` and `/etc/hosts`.
+//! Writes `/etc/resolv.conf` and `/etc/hosts` for a task that has its own network.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rialto_protocol::model::{Subnet, TaskSpec};
 
-/// Writes both into a folder of the task's; the folder.
+/// Writes both files into a subdirectory of the task's directory and returns that subdirectory.
 pub fn write(folder: &Path, spec: &TaskSpec, hostname: &str, address: Ipv4Addr) -> io::Result<PathBuf> {
     let names = folder.join("names");
     fs::create_dir_all(&names)?;
@@ -17,8 +17,8 @@ pub fn write(folder: &Path, spec: &TaskSpec, hostname: &str, address: Ipv4Addr) 
     Ok(names)
 }
 
-/// Its app's services by their bare names, those of others by `SERVICE.APP`; both are looked for before the world is
-/// asked.
+/// Builds a `resolv.conf` that resolves `SERVICE` within the app and `SERVICE.APP` across apps, before it tries
+/// external names.
 fn resolv(app: &str, server: Ipv4Addr) -> String {
     format!("nameserver {server}\nsearch {app}.rialto.internal rialto.internal\noptions ndots:2 timeout:2\n")
 }

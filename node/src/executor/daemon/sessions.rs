@@ -1,5 +1,6 @@
-//! The daemon's side of sessions with containers: it starts the process that enters, and hands its
-//! connection to whoever asked. What is said on it is theirs.
+//! The daemon's side of exec, attach and copy sessions, and its operations on volumes.
+//!
+//! The daemon starts `rialtod enter` and returns the connection to the caller. It does not interpret the traffic.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -23,14 +24,15 @@ use crate::executor::task::volumes::VOLUME;
 pub struct Sessions(pub(super) Arc<Containers>);
 
 impl Sessions {
-    /// A connection to a new process that serves one session with a container: commands and copies. It ends with
-    /// the connection. `NotFound` where the task does not run here.
+    /// Starts a process that serves one exec or copy session in a container, and returns a connection to it.
+    ///
+    /// The process exits when the connection closes. Fails with `NotFound` if the task is not on this machine.
     pub async fn enter(&self, claim: ClaimId) -> io::Result<UnixStream> {
         self.check(claim)?;
         enter(&self.0, claim)
     }
 
-    /// A connection to the streams of the container's first process.
+    /// Returns a connection to the standard streams of the container's first process.
     pub async fn attach(&self, claim: ClaimId) -> io::Result<UnixStream> {
         self.check(claim)?;
         let folder = self.0.folder(claim);
@@ -41,24 +43,24 @@ impl Sessions {
         Ok(stream)
     }
 
-    /// A connection to a new process that serves one copy out of a volume, or into it. `name`: what the volume is
-    /// called; `user`: the task that has it, if one does.
+    /// Starts a process that serves one copy from or to a volume, and returns a connection to it.
+    ///
+    /// `name` is the volume's name. `user` is the task that uses the volume, if any.
     pub fn copy_volume(&self, id: VolumeId, name: &str, user: Option<&str>) -> io::Result<UnixStream> {
-        // One that was made by an order no task has used yet.
+        // A volume that no task has used yet has no directory, so create it.
         let folder = self.0.volumes.around(id, name)?;
         spawn(&self.0, &[VOLUME.as_ref(), folder.as_os_str(), user.unwrap_or_default().as_ref()])
     }
 
-    /// Writes down that a volume is about to be deleted, or that it stays: what a life that ends in between leaves is
-    /// found by the next.
+    /// Sets or clears a volume's deletion mark. If the daemon stops during the deletion, its next run finds the mark.
     pub async fn mark_volume(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
         let store = self.0.volumes.clone();
         tokio::task::spawn_blocking(move || store.mark(id, leaving)).await.map_err(io::Error::other)?
     }
 
-    /// Deletes the data of a volume that is no more. It may take long, and goes on when nobody waits for it any more.
+    /// Deletes the data of a removed volume. This may take long, and it continues if the future is dropped.
     pub async fn remove_volume(&self, id: VolumeId) -> io::Result<()> {
-        // Tasks that start need the other threads.
+        // Leave the other blocking threads to starting tasks.
         static DELETING: Semaphore = Semaphore::const_new(2);
         let store = self.0.volumes.clone();
         let (tell, told) = oneshot::channel();
@@ -67,15 +69,17 @@ impl Sessions {
             tokio::task::spawn_blocking(move || {
                 let _turn = turn;
                 if let Err(Err(error)) = tell.send(store.remove(id)) {
-                    tracing::warn!(%error, "the data of a volume cannot be deleted");
+                    tracing::warn!(%error, "cannot delete the data of a volume");
                 }
             });
         });
         told.await.map_err(io::Error::other)?
     }
 
-    /// Goes on with what earlier lives have left of volumes, on a thread of its own: that takes as long as it takes, and
-    /// nobody waits for it, not even who ends the peer. `known` tells of the volumes that there are, if that can be told.
+    /// Completes the volume deletions and cleanups that earlier runs left unfinished.
+    ///
+    /// The work runs on a detached thread, and shutdown does not wait for it. `known` returns the existing volumes, or
+    /// `None` if they cannot be determined.
     pub fn sweep_volumes<K>(&self, known: impl FnOnce() -> K + Send + 'static)
     where
         K: Future<Output = Option<BTreeSet<VolumeId>>>,
@@ -83,14 +87,14 @@ impl Sessions {
         let (store, runtime) = (self.0.volumes.clone(), self.0.runtime.clone());
         std::thread::spawn(move || {
             if let Err(error) = store.sweep(|| runtime.block_on(known())) {
-                tracing::warn!(%error, "what was left of volumes cannot be deleted");
+                tracing::warn!(%error, "cannot delete leftover volume data");
             }
         });
     }
 
-    /// The bytes of a volume, how many files it has, and where it lies.
+    /// Returns a volume's size in bytes, its number of files and its path.
     pub async fn measure_volume(&self, id: VolumeId) -> io::Result<(u64, u64, PathBuf)> {
-        // Who asks may not wait for it, and ask again.
+        // Limit concurrency: a client may give up and retry while a scan is still running.
         static MEASURING: Semaphore = Semaphore::const_new(2);
         let turn = MEASURING.acquire().await.map_err(io::Error::other)?;
         let store = self.0.volumes.clone();
@@ -103,7 +107,7 @@ impl Sessions {
         measured.await.map_err(io::Error::other)?
     }
 
-    /// What running tasks use.
+    /// Returns the resource usage of all running tasks.
     pub async fn usage(&self) -> Vec<Usage> {
         let containers = self.0.clone();
         tokio::task::spawn_blocking(move || stats::read_all(&containers)).await.unwrap_or_default()
@@ -119,7 +123,7 @@ impl Sessions {
     }
 }
 
-/// Starts a process that enters a container. It has its end of the connection before it lives.
+/// Starts `rialtod enter` for a task. The process inherits its end of the connection.
 pub(super) fn enter(containers: &Containers, claim: ClaimId) -> io::Result<UnixStream> {
     spawn(containers, &[containers.folder(claim).path().as_os_str()])
 }

@@ -1,4 +1,4 @@
-//! The daemon's side of a shim's control socket.
+//! The client side of a shim's control socket.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use crate::executor::task::control::{Answer, Ask, LINE_BYTES_MAX, line};
 use crate::executor::task::dir::{Folder, VERSION};
 
-/// Asks for the task's own streams: what follows on the connection is a session's.
+/// Sends an attach request. Afterwards the connection carries session frames.
 pub async fn begin_attach(stream: &UnixStream) -> io::Result<()> {
     let ask = line(&Ask::Attach);
     write_whole(stream, &ask).await?;
-    // Byte by byte: what follows the answer is not ours.
+    // Read byte by byte: the data after the response belongs to the session.
     let mut answer = Vec::new();
     while answer.last() != Some(&b'\n') {
         let mut byte = [0];
@@ -49,39 +49,38 @@ async fn write_whole(stream: &UnixStream, mut bytes: &[u8]) -> io::Result<()> {
 pub struct Client {
     read: BufReader<OwnedReadHalf>,
     write: OwnedWriteHalf,
-    /// A line that has not come whole yet: reading may be given up at any moment and gone on with.
+    /// An incomplete line. Keeping it here makes reading cancel-safe.
     partial: Vec<u8>,
 }
 
 impl Client {
-    /// Connects and agrees on a version.
+    /// Connects to the shim and sends the version handshake.
     pub async fn connect(folder: &Folder) -> io::Result<Self> {
         let mut client = Self::over(folder.connect()?)?;
         client.say(&Ask::Hello { version: VERSION }).await?;
         Ok(client)
     }
 
-    /// Takes a connection over; the greeting must follow.
+    /// Wraps an open connection. The caller must send `Hello` next.
     pub fn over(stream: std::os::unix::net::UnixStream) -> io::Result<Self> {
         stream.set_nonblocking(true)?;
         let (read, write) = UnixStream::from_std(stream)?.into_split();
         Ok(Self { read: BufReader::new(read), write, partial: Vec::new() })
     }
 
-    /// Says something.
+    /// Sends a request.
     pub async fn say(&mut self, ask: &Ask) -> io::Result<()> {
         self.write.write_all(&line(ask)).await
     }
 
-    /// Hears the next answer, the greeting aside; `None` when the shim is gone. Giving up in
-    /// between loses nothing.
+    /// Receives the next response, skipping `Hello`. Returns `None` when the shim is gone. Cancel-safe.
     pub async fn hear(&mut self) -> io::Result<Option<Answer>> {
         loop {
             let left = (LINE_BYTES_MAX - self.partial.len().min(LINE_BYTES_MAX)) as u64;
             let count = (&mut self.read).take(left).read_until(b'\n', &mut self.partial).await?;
             if count == 0 {
                 return match left {
-                    0 => Err(io::Error::new(io::ErrorKind::InvalidData, "the shim's line has no end")),
+                    0 => Err(io::Error::new(io::ErrorKind::InvalidData, "the shim's response is too long")),
                     _ => Ok(None),
                 };
             }
@@ -96,7 +95,7 @@ impl Client {
         }
     }
 
-    /// Asks and hears the answer.
+    /// Sends a request and receives its response.
     pub async fn ask(&mut self, ask: &Ask) -> io::Result<Answer> {
         self.say(ask).await?;
         self.hear().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())

@@ -1,4 +1,4 @@
-//! What running tasks use, as their cgroups count it: v1, hybrid or v2.
+//! Reads the resource usage of running tasks from their cgroups (v1, hybrid or v2).
 
 use std::fs;
 use std::path::Path;
@@ -12,30 +12,30 @@ use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::wall_ms;
 use crate::executor::task::dir::Folder;
 
-/// What one task uses.
+/// The resource usage of one task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub claim: ClaimId,
-    /// Wall clock, ms.
+    /// The time of the sample, in wall-clock milliseconds.
     pub at: u64,
-    /// Since its start, ms.
+    /// Milliseconds since the task started.
     pub ran_ms: u64,
-    /// Since the start, microseconds.
+    /// CPU time since the task started, in microseconds.
     pub cpu_us: u64,
-    /// Without files that can be dropped.
+    /// Memory in use, excluding the inactive page cache.
     pub memory_bytes: u64,
     pub pids: u64,
-    /// From and to disks, since the start.
+    /// Bytes read from disk since the task started.
     pub read_bytes: u64,
     pub written_bytes: u64,
-    /// Received and sent by its own network; none where it has the machine's.
+    /// Bytes received and sent, or `None` for a task on the host network.
     pub network: Option<(u64, u64)>,
     pub cpu_limit_millis: Option<u64>,
     pub memory_limit_bytes: Option<u64>,
     pub pids_limit: Option<u64>,
 }
 
-/// Reads every running task. It blocks.
+/// Reads the usage of every running task. Blocks.
 pub(super) fn read_all(containers: &Arc<Containers>) -> Vec<Usage> {
     let alive = containers.roll.alive().into_iter();
     let live = alive.filter(|claim| containers.roll.phase(*claim) == Some(Phase::Live));
@@ -102,13 +102,13 @@ impl Counts<'_> {
     }
 }
 
-/// The number after a name in lines of `NAME NUMBER`.
+/// Finds the value of `name` in lines of the form `NAME NUMBER`.
 fn named(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok())
 }
 
-/// `8:0 rbytes=1 wbytes=2 …`.
+/// Sums the bytes read and written in lines such as `8:0 rbytes=1 wbytes=2`.
 fn disk_v2(text: &str) -> (u64, u64) {
     let sum = |key: &str| {
         let words = text.split_ascii_whitespace().filter_map(|word| word.strip_prefix(key)?.parse::<u64>().ok());
@@ -117,7 +117,7 @@ fn disk_v2(text: &str) -> (u64, u64) {
     (sum("rbytes="), sum("wbytes="))
 }
 
-/// `8:0 Read 1`, `8:0 Write 2`, …
+/// Sums the bytes read and written in lines such as `8:0 Read 1` and `8:0 Write 2`.
 fn disk_v1(text: &str) -> (u64, u64) {
     let sum = |kind: &str| {
         let lines = text.lines().filter_map(|line| {
@@ -129,7 +129,7 @@ fn disk_v1(text: &str) -> (u64, u64) {
     (sum("Read"), sum("Write"))
 }
 
-/// What its network received and sent; none where it is the machine's.
+/// Returns the bytes received and sent in the task's network namespace, or `None` on the host network.
 fn network(init: i32) -> Option<(u64, u64)> {
     let own = fs::read_link(format!("/proc/{init}/ns/net")).ok()?;
     if fs::read_link("/proc/self/ns/net").is_ok_and(|machine| machine == own) {

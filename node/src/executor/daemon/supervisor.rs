@@ -1,5 +1,5 @@
-//! The executor of containers: for each task one background job that prepares its image, starts
-//! its shim and listens to it until the end.
+//! Supervises container tasks. Each task has one background job that prepares its image, starts its shim and follows
+//! the shim until the task exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -39,35 +39,35 @@ use crate::executor::task::dir::{Exit, Folder, Image, Lease as TaskLease, Limits
 use crate::executor::task::volumes::VolumeStore;
 use crate::executor::task::{devices, mounts, userns};
 
-/// The name of the image that is the machine itself.
+/// The name of the pseudo-image that exposes the host's own programs.
 const HOST: &str = "host";
-/// Of processes and threads, where a task has no limit of its own.
+/// The limit on processes and threads for a task that sets none.
 const PIDS_DEFAULT: u64 = 4096;
-/// How long after its grace a task may still be there before its shim is held for stuck.
+/// How long a task may outlive its grace period before its shim is considered stuck.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The variable by which tasks find the lock group.
+/// The environment variable that gives tasks the address of the etcd API.
 const ETCD: &str = "RIALTO_ETCD";
 
-/// Secrets of a task, by the places of their files.
+/// The decrypted secrets of a task, keyed by their index in its list of files.
 type Gift = BTreeMap<usize, Vec<u8>>;
 
-/// Shared by all jobs.
+/// The state that all task jobs share.
 pub(super) struct Containers {
     pub config: Config,
     pub images: Images,
     pub volumes: VolumeStore,
-    /// Who has which devices: from before a plan says so.
+    /// The devices assigned to each task. An assignment is recorded here before the task's plan is written.
     units: Mutex<BTreeMap<ClaimId, Vec<devices::Unit>>>,
     fetch: Arc<dyn Fetch>,
     reports: mpsc::Sender<Told>,
     pub roll: Arc<Roll>,
     pub hierarchies: Arc<Hierarchies>,
-    /// Starts that may be under way at once: more would only share the same processors.
+    /// Limits concurrent starts. More would only compete for the same CPUs.
     starts: Semaphore,
-    /// The executor was dropped: jobs end, containers do not.
+    /// Cancelled when the executor is dropped. Jobs end then, but containers keep running.
     pub quit: CancellationToken,
-    /// What `config.shim` names, open for as long as anybody may start it.
+    /// Keeps the descriptor that `config.shim` refers to open.
     _program: Option<OwnedFd>,
     pub runtime: Handle,
 }
@@ -81,11 +81,11 @@ impl Containers {
     ) -> io::Result<Self> {
         config.data = std::path::absolute(&config.data)?;
         config.hide.push(config.data.clone());
-        // A task whose command is /proc/self/exe runs this program, and must not get at the machine's file by it. Where
-        // it cannot be shown read-only, shims are started as they are without that.
+        // A task can run `/proc/self/exe` and must not be able to modify the host's binary through it. If the read-only
+        // mount fails, shims start from the original path.
         let program = mounts::detached::read_only(&config.shim)
             .inspect_err(
-                |error| warn!(%error, "tasks may change the file of this program: it cannot be shown read-only"),
+                |error| warn!(%error, "cannot mount the rialtod binary read-only; tasks may be able to modify it"),
             )
             .ok();
         if let Some(program) = &program {
@@ -97,7 +97,7 @@ impl Containers {
         refresh_etc(&config.data);
         let volumes = VolumeStore::open(&config.data)?;
         if let Some(remap) = config.remap {
-            let way_out = "without --userns-remap the users of tasks are those of the machine";
+            let way_out = "remove --userns-remap to run tasks with the host's UIDs and GIDs";
             let said = |error| io::Error::other(format!("--userns-remap: {error} ({way_out})"));
             userns::probe(remap, &config.data).map_err(said)?;
         }
@@ -160,7 +160,7 @@ impl Containers {
     pub async fn stop_all(&self, gone_by: Instant) {
         for claim in self.roll.alive() {
             let phase = self.roll.watch(claim);
-            // One that ends in between is as good as stopped.
+            // An error means that the task has already ended.
             let _ = self.roll.wish(claim, gone_by, false);
             if let Some(mut phase) = phase {
                 let _ = phase.wait_for(|phase| *phase == Phase::Ended).await;
@@ -180,7 +180,7 @@ impl Containers {
     }
 
     pub async fn say(&self, told: Told) {
-        // Without a receiver the peer is going down.
+        // The receiver is gone only when the peer is shutting down.
         let _ = self.reports.send(told).await;
     }
 
@@ -190,12 +190,12 @@ impl Containers {
         }
     }
 
-    /// A new task, from its image to its end.
+    /// Runs a new task, from preparing its image to its exit.
     async fn begin(self: Arc<Self>, claim: ClaimId, spec: Arc<TaskSpec>, mut wished: watch::Receiver<Wish>) {
         self.say(Told::Task { claim, report: TaskReport::Starting }).await;
         let ready = tokio::select! {
             ready = self.prepare(&spec) => ready,
-            _ = wished.wait_for(|wish| wish.gone_by.is_some()) => Err("it was stopped before it started".into()),
+            _ = wished.wait_for(|wish| wish.gone_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {
             Ok((image, lease, secrets, permit)) => match self.namespace_for(claim, &spec).await {
@@ -203,16 +203,16 @@ impl Containers {
                     let containers = self.clone();
                     let launch = move || {
                         let launched = containers.launch(claim, &spec, image, &secrets);
-                        // From here on the task's plan holds what it is made of.
+                        // From here on, the task's plan protects the image from garbage collection.
                         drop(lease);
                         launched
                     };
-                    // A shim lives in the network that it is started in, and so does all that it starts.
+                    // The shim and its children inherit the network namespace that it is started in.
                     let launched = match namespace {
                         Some(namespace) => namespace.within(launch).await,
                         None => self.runtime.spawn_blocking(launch).await.map_err(io::Error::other).flatten(),
                     };
-                    let told = |error| format!("its shim cannot be started: {error}");
+                    let told = |error| format!("cannot start the task: {error}");
                     launched.map(|client| (client, permit)).map_err(told)
                 }
                 Err(reason) => Err(reason),
@@ -225,14 +225,14 @@ impl Containers {
                 let (folder, exit) = (self.folder(claim), Exit::failed(reason));
                 folder.clear();
                 if let Err(error) = folder.create().and_then(|()| folder.write_exit(&exit)) {
-                    warn!(%claim, %error, "the end of a task cannot be written down");
+                    warn!(%claim, %error, "cannot record the task's exit");
                 }
                 self.end(claim, &exit, &wished).await;
             }
         }
     }
 
-    /// Everything that a container is made of, and leave to make it.
+    /// Obtains the image, the secrets and a start permit for a task.
     async fn prepare(&self, spec: &TaskSpec) -> Result<(Image, Option<Lease>, Gift, SemaphorePermit<'_>), String> {
         let secrets = self.open_secrets(spec).await?;
         let (image, lease) = match spec.image.as_str() {
@@ -247,20 +247,20 @@ impl Containers {
         Ok((image, lease, secrets, permit))
     }
 
-    /// What the sealed files of a task say, by their places.
+    /// Decrypts the secret files of a task.
     async fn open_secrets(&self, spec: &TaskSpec) -> Result<Gift, String> {
         let mut gift = Gift::new();
         for (number, file) in spec.container.mounts.files.iter().enumerate() {
             let Content::Sealed(name) = &file.content else { continue };
             let name = name.of(&spec.task.app.name);
-            let none = || format!("secret {name}: this machine keeps none");
+            let none = || format!("secret {name}: secrets are not available on this machine");
             let secrets = self.config.provisions.secrets.as_ref().ok_or_else(none)?;
             gift.insert(number, secrets.unseal(&name).await.map_err(|reason| format!("secret {name}: {reason}"))?);
         }
         Ok(gift)
     }
 
-    /// The devices of a task: units that nobody else has.
+    /// Assigns free device units to a task.
     fn units_for(&self, claim: ClaimId, spec: &TaskSpec) -> io::Result<Vec<devices::Unit>> {
         let classes = &self.config.provisions.devices;
         if classes.is_empty() || spec.takes.is_empty() {
@@ -270,7 +270,7 @@ impl Containers {
         let alive: BTreeSet<ClaimId> = self.roll.alive().into_iter().filter(|other| *other != claim).collect();
         held.retain(|other, _| alive.contains(other));
         for other in &alive {
-            // Of an earlier life of this process only the plan tells.
+            // For an adopted task, only its plan records the devices.
             let planned = || self.folder(*other).read_plan().map(|plan| plan.units).unwrap_or_default();
             held.entry(*other).or_insert_with(planned);
         }
@@ -280,14 +280,18 @@ impl Containers {
         Ok(units)
     }
 
-    /// The network of a task that is to have one of its own.
+    /// Creates the network namespace of a task that has its own address.
     async fn namespace_for(&self, claim: ClaimId, spec: &TaskSpec) -> Result<Option<Namespace>, String> {
         let Some(address) = spec.address else { return Ok(None) };
-        let network = self.config.network.as_ref().ok_or("this machine makes no networks for tasks any more")?;
+        let network = self
+            .config
+            .network
+            .as_ref()
+            .ok_or("the task has its own address, but task networking is now disabled on this machine")?;
         network.attach(claim, address).await.map(Some)
     }
 
-    /// Starts the shim. It has its door before it lives, so nobody can ever miss it.
+    /// Starts the shim. The control socket is bound first, so a running shim is always reachable.
     fn launch(&self, claim: ClaimId, spec: &TaskSpec, image: Image, secrets: &Gift) -> io::Result<Client> {
         let etc = refresh_etc(&self.config.data);
         let folder = self.folder(claim);
@@ -311,7 +315,7 @@ impl Containers {
         }
         folder.write_plan(&plan)?;
         if plan.leased {
-            let none = || io::Error::other("there is no lease for it");
+            let none = || io::Error::other("the task needs a lease and has none");
             let until_ms = self.config.deadlines.of(claim).borrow().ok_or_else(none)?;
             folder.write_lease(&TaskLease { until_ms, grace_ms: spec.grace_ms })?;
         }
@@ -326,12 +330,12 @@ impl Containers {
             .stdout(if mounts::has_gift(&plan) { Stdio::from(mounts::gift(secrets)?) } else { Stdio::null() })
             .stderr(File::create(folder.complaints())?)
             .spawn()?;
-        // Whether it is waited for has nothing to do with this executor's life.
+        // Reap the shim even if this executor is dropped.
         self.runtime.spawn(async move { shim.wait().await });
         Client::over(connection)
     }
 
-    /// Where a task finds the lock group, if this peer serves it.
+    /// Returns the address at which a task reaches the etcd API, if this peer serves it.
     fn etcd_for(&self, spec: &TaskSpec) -> Option<SocketAddr> {
         let mut etcd = self.config.etcd.filter(|_| !spec.environment.contains_key(ETCD))?;
         match spec.address {
@@ -371,7 +375,7 @@ impl Containers {
         }
     }
 
-    /// Listens to a shim until its task has ended.
+    /// Follows a shim until its task has ended. Passes stop requests and lease renewals on to it.
     pub async fn see_through(
         self: &Arc<Self>,
         claim: ClaimId,
@@ -383,16 +387,16 @@ impl Containers {
         let plan = self.folder(claim).read_plan().ok();
         let check = plan.as_ref().and_then(Check::of);
         let mut deadline = plan.as_ref().filter(|plan| plan.leased).map(|_| self.config.deadlines.of(claim));
-        // What was told before the shim could hear.
+        // Deliver a deadline that was set before the shim started.
         deadline.iter_mut().for_each(watch::Receiver::mark_changed);
         let mut health: Option<watch::Receiver<Found>> = None;
         let mut runs: Option<TaskReport> = None;
         let mut preparing: Option<oneshot::Receiver<()>> = None;
         for ask in [Ask::Hello { version: VERSION }, Ask::Watch] {
-            // A shim that cannot hear is found to be gone below.
+            // A dead shim is detected by the read below.
             let _ = shim.say(&ask).await;
         }
-        // A wish that came before the shim did.
+        // Deliver a stop request that arrived before the shim started.
         wished.mark_changed();
         let exit = loop {
             tokio::select! {
@@ -429,7 +433,8 @@ impl Containers {
                     let gone_by = wished.borrow_and_update().gone_by;
                     if let Some(gone_by) = gone_by {
                         let first = plan.as_ref().and_then(|plan| plan.container.pre_stop.clone());
-                        // Only before the first stop, and of a task that runs; who is in a hurry asks twice.
+                        // Run the pre-stop command only for a running task's first stop request. A second request skips
+                        // it.
                         match first.filter(|_| stuck_at.is_none() && runs.is_some()) {
                             Some(command) => preparing = Some(self.prepare_stop(claim, command, gone_by)),
                             None => stop(&mut shim, gone_by).await,
@@ -441,9 +446,9 @@ impl Containers {
                     let folder = self.folder(claim);
                     let lease = folder.read_lease().map(|lease| TaskLease { until_ms, ..lease });
                     if let Err(error) = lease.and_then(|lease| folder.write_lease(&lease)) {
-                        warn!(%claim, %error, "a task's lease cannot be written down");
+                        warn!(%claim, %error, "cannot record the task's lease");
                     }
-                    // A shim that cannot hear is found to be gone.
+                    // A dead shim is detected by the next read.
                     let _ = shim.say(&Ask::Renew { until_ms }).await;
                 }
                 () = prepared(&mut preparing) => {
@@ -454,7 +459,7 @@ impl Containers {
                     }
                 }
                 () = sleep_until(stuck_at.unwrap_or_else(Instant::now)), if stuck_at.is_some() => {
-                    warn!(%claim, "a shim did not end its task in time and is killed");
+                    warn!(%claim, "the shim did not stop its task in time; killing the shim");
                     break self.conclude(claim).await;
                 }
             }
@@ -463,7 +468,7 @@ impl Containers {
         self.end(claim, &exit, &wished).await;
     }
 
-    /// Runs what is to be run before the stop signal; the end of it is the end of the channel.
+    /// Runs the pre-stop command. The returned channel closes when it has finished.
     fn prepare_stop(self: &Arc<Self>, claim: ClaimId, command: Vec<String>, gone_by: Instant) -> oneshot::Receiver<()> {
         let (done, prepared) = oneshot::channel();
         let containers = self.clone();
@@ -475,7 +480,7 @@ impl Containers {
         prepared
     }
 
-    /// Finds out how a task ended whose shim cannot say so.
+    /// Determines how a task ended when its shim cannot report it.
     pub async fn conclude(&self, claim: ClaimId) -> Exit {
         let (folder, hierarchies) = (self.folder(claim), self.hierarchies.clone());
         let concluded = self.runtime.spawn_blocking(move || conclude(&folder, &hierarchies)).await;
@@ -496,28 +501,29 @@ impl Containers {
 
     fn forget(&self, claim: ClaimId) {
         if let Err(error) = self.folder(claim).remove() {
-            warn!(%claim, %error, "the folder of a task cannot be removed");
+            warn!(%claim, %error, "cannot remove the task's directory");
         }
         self.roll.strike(claim);
     }
 }
 
-/// Where tasks see the machine's `/etc`. On a full disk it stays as it was: nothing that runs may end for that.
+/// Updates the copy of the host's `/etc` and returns its path. On a full disk the old copy stays in use, so that no
+/// task fails for this reason.
 fn refresh_etc(data: &Path) -> PathBuf {
     let etc = data.join("executor/etc");
     if let Err(error) = etc::refresh(&etc) {
-        warn!(%error, "tasks see an older copy of the machine's /etc");
+        warn!(%error, "cannot update the copy of the host's /etc; tasks see an older copy");
     }
     etc
 }
 
 async fn stop(shim: &mut Client, gone_by: Instant) {
     let grace = gone_by.saturating_duration_since(Instant::now());
-    // A shim that cannot hear is found to be gone.
+    // A dead shim is detected by the next read.
     let _ = shim.say(&Ask::Stop { grace_ms: grace.as_millis() as u64 }).await;
 }
 
-/// The health when it has changed; never comes where nothing is checked.
+/// Waits for the next change of health. Never completes for a task without checks.
 async fn next_health(health: &mut Option<watch::Receiver<Found>>) -> Option<Found> {
     let receiver = match health {
         Some(receiver) => receiver,
@@ -529,7 +535,7 @@ async fn next_health(health: &mut Option<watch::Receiver<Found>>) -> Option<Foun
     }
 }
 
-/// Until when a task may run, when that has changed; never comes where it has no lease.
+/// Waits for the next lease deadline. Never completes for a task without a lease.
 async fn next_deadline(deadline: &mut Option<watch::Receiver<Option<u64>>>) -> u64 {
     if let Some(receiver) = deadline {
         while receiver.changed().await.is_ok() {
@@ -541,7 +547,7 @@ async fn next_deadline(deadline: &mut Option<watch::Receiver<Option<u64>>>) -> u
     std::future::pending().await
 }
 
-/// Comes when what goes before the stop has ended.
+/// Waits for the pre-stop command. Never completes if none is running.
 async fn prepared(preparing: &mut Option<oneshot::Receiver<()>>) {
     match preparing {
         Some(preparing) => drop(preparing.await),
@@ -550,12 +556,12 @@ async fn prepared(preparing: &mut Option<oneshot::Receiver<()>>) {
 }
 
 fn after(grace_ms: u64) -> Instant {
-    // A grace of more than a year is as good as none that ends.
+    // Cap the grace period at one year, which is effectively unlimited.
     const YEAR_MS: u64 = 365 * 86_400_000;
     Instant::now() + Duration::from_millis(grace_ms.min(YEAR_MS))
 }
 
-/// `SERVICE-SLOT`, as far as a host name may be long.
+/// Returns `SERVICE-SLOT`, truncated to the maximum length of a host name.
 fn hostname(spec: &TaskSpec) -> String {
     const BYTES_MAX: usize = 63;
     let allowed = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };

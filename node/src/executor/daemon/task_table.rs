@@ -1,4 +1,4 @@
-//! The roll of this machine's tasks: who is on it, how each fares, and what is wished of it.
+//! The table of this machine's tasks, with the phase, last report and stop request of each.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,23 +8,23 @@ use rialto_protocol::ids::ClaimId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How far a task is.
+/// The lifecycle phase of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It has no shim yet.
+    /// The task has no shim yet.
     Starting,
-    /// It has, or had until a moment ago.
+    /// The task has a shim, or had one until a moment ago.
     Live,
-    /// Its container is gone.
+    /// The task's container is gone.
     Ended,
 }
 
-/// What is wished of a task.
+/// A request to stop a task. The default value requests nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
-    /// It shall be gone by then.
+    /// The time by which the task must have exited.
     pub gone_by: Option<Instant>,
-    /// Nothing shall be left of it.
+    /// Whether to delete the task's directory afterwards.
     pub forget: bool,
 }
 
@@ -34,12 +34,12 @@ struct Entry {
     wish: watch::Sender<Wish>,
 }
 
-/// All tasks between their start and their being forgotten. Their number is the brain's to bound.
+/// All tasks that were started and not yet forgotten. The brain bounds their number.
 #[derive(Default)]
 pub struct Roll(Mutex<BTreeMap<ClaimId, Entry>>);
 
 impl Roll {
-    /// Puts a task on it; `Err` with the last report where it is on it already.
+    /// Adds a task. If it is already in the table, returns `Err` with its last report.
     pub fn enter(&self, claim: ClaimId, phase: Phase, first: TaskReport) -> Result<watch::Receiver<Wish>, TaskReport> {
         let mut entries = self.entries();
         if let Some(entry) = entries.get(&claim) {
@@ -50,7 +50,7 @@ impl Roll {
         Ok(wished)
     }
 
-    /// Notes how a task fares; whether that is news.
+    /// Records a task's phase and report. Returns whether the report is new.
     pub fn note(&self, claim: ClaimId, phase: Phase, report: &TaskReport) -> bool {
         let mut entries = self.entries();
         let Some(entry) = entries.get_mut(&claim) else { return true };
@@ -60,8 +60,9 @@ impl Roll {
         is_news
     }
 
-    /// Wishes for a task's end; the earlier of two ends holds. `Err` where nobody is there to hear
-    /// of it: with the last report of an ended task, with none for one that was never here.
+    /// Requests that a task stop. Of two deadlines, the earlier applies.
+    ///
+    /// Returns `Err` with the last report if the task has ended, and `Err(None)` if it is unknown.
     pub fn wish(&self, claim: ClaimId, gone_by: Instant, forget: bool) -> Result<(), Option<TaskReport>> {
         let entries = self.entries();
         let entry = entries.get(&claim).ok_or(None)?;
@@ -75,29 +76,29 @@ impl Roll {
         Ok(())
     }
 
-    /// Takes a task off it.
+    /// Removes a task.
     pub fn strike(&self, claim: ClaimId) {
         self.entries().remove(&claim);
     }
 
-    /// How far a task is.
+    /// Returns a task's phase.
     pub fn phase(&self, claim: ClaimId) -> Option<Phase> {
         self.entries().get(&claim).map(|entry| *entry.phase.borrow())
     }
 
-    /// The same, to be watched.
+    /// Subscribes to a task's phase.
     pub fn watch(&self, claim: ClaimId) -> Option<watch::Receiver<Phase>> {
         self.entries().get(&claim).map(|entry| entry.phase.subscribe())
     }
 
-    /// Those whose containers are not gone.
+    /// Returns the tasks that have not ended.
     pub fn alive(&self) -> Vec<ClaimId> {
         let entries = self.entries();
         entries.iter().filter(|(_, entry)| *entry.phase.borrow() != Phase::Ended).map(|(claim, _)| *claim).collect()
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<ClaimId, Entry>> {
-        // Nothing is done under the lock that could leave the map half changed.
+        // No code under this lock can leave the map partly updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,6 @@
-//! Files out of a container and into it, as a tar archive. Every path is resolved by the kernel
-//! within the container's root, whatever links the container has laid: none leads outside.
+//! Copies files from and to a container as a tar archive.
+//!
+//! The kernel resolves every path within the container's root, so no symlink in the container can lead outside it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,23 +24,23 @@ use crate::executor::images::ImageError;
 use crate::executor::images::tar_entries::{self, Member};
 use crate::executor::sys::{sparse, xattr};
 
-/// To whom what is copied in belongs.
+/// The ownership of files that are copied in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owners {
-    /// To root, as everything that comes from outside.
+    /// Root owns them.
     Root,
-    /// To whom the archive says, and as old as it says.
+    /// They keep the owner and modification time from the archive.
     Kept,
 }
 
-/// Finds what has a name, and does not touch it.
+/// Flags that locate an entry without opening or following it.
 const LOOK: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
-/// Folders in folders.
+/// The maximum directory depth.
 const DEPTH_MAX: usize = 256;
-/// Files of several names that are remembered; of those beyond each name is a file of its own.
+/// The most hard-linked files to track. Further links are archived as separate files.
 const LINKS_MAX: usize = 1 << 18;
 
-/// Sends what lies at `path`, under its own name.
+/// Sends the file or directory at `path` as an archive, under its own name.
 pub fn read(root: &File, path: &str, talk: &mut Talk) -> Result<(), Failed> {
     let (parent, name) = place(path)?;
     let missing = |error: io::Error| at(path, error);
@@ -50,21 +51,21 @@ pub fn read(root: &File, path: &str, talk: &mut Talk) -> Result<(), Failed> {
         None => packing.add_content(&folder, Path::new("."), 0),
     };
     added.map_err(missing)?;
-    packing.finish().map_err(broken("the archive"))
+    packing.finish().map_err(broken("cannot send the archive"))
 }
 
-/// Sends everything in the root folder, and what that is itself.
+/// Sends the root directory itself and all its contents.
 pub fn read_whole(root: &File, talk: &mut Talk) -> Result<(), Failed> {
     let mut packing = Packing::new(talk);
     let added = packing.add_folder(root, Path::new("."), 0);
     added.map_err(|error| at("/", error))?;
-    packing.finish().map_err(broken("the archive"))
+    packing.finish().map_err(broken("cannot send the archive"))
 }
 
-/// An archive that is made.
+/// Writes a tar archive to the session.
 struct Packing<'a> {
     archive: Builder<Outwards<'a>>,
-    /// Files of several names, by what they are, with the first.
+    /// The first archived path of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
 
@@ -78,7 +79,7 @@ impl<'a> Packing<'a> {
         self.archive.into_inner()?.flush()
     }
 
-    /// Adds an entry of a folder. Sockets and device files are left out: they hold no data.
+    /// Adds a directory entry. Sockets and device files are skipped because they hold no data.
     fn add(
         &mut self,
         folder: &impl AsFd,
@@ -114,10 +115,11 @@ impl<'a> Packing<'a> {
         if kind.is_file() {
             let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
             let file: File = openat(folder, name, flags, Mode::empty())?.into();
-            // It is what it was, and as long as its head says, however it grows or shrinks meanwhile.
+            // Check that it is still the same file. Send exactly the size in the header, even if the file grows or
+            // shrinks.
             let now = file.metadata()?;
             if (now.dev(), now.ino()) != (metadata.dev(), metadata.ino()) {
-                return Err(io::Error::other("it was replaced while it was read"));
+                return Err(io::Error::other("the file was replaced while it was being read"));
             }
             header.set_size(now.len());
             self.add_attributes(&file)?;
@@ -134,13 +136,13 @@ impl<'a> Packing<'a> {
 
     fn add_content(&mut self, folder: &impl AsFd, as_path: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(io::Error::other(format!("more than {DEPTH_MAX} folders lie in one another")));
+            return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} levels deep")));
         }
         let listed = reopened(folder)?;
         for entry in fs::read_dir(format!("/proc/self/fd/{}", listed.as_raw_fd()))? {
             let name = entry?.file_name();
             match self.add(folder, &name, &as_path.join(&name), depth) {
-                // It was there a moment ago.
+                // The entry was deleted after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
@@ -148,7 +150,7 @@ impl<'a> Packing<'a> {
         Ok(())
     }
 
-    /// What is said of the next entry beside its head, in the words that GNU tar and images have.
+    /// Adds the next entry's extended attributes as PAX records, in the format of GNU tar and image layers.
     fn add_attributes(&mut self, file: &File) -> io::Result<()> {
         let attributes = xattr::read(file)?;
         if attributes.is_empty() {
@@ -160,7 +162,7 @@ impl<'a> Packing<'a> {
     }
 }
 
-/// The head of an entry without content.
+/// Builds the header of an entry without content.
 fn head(metadata: &fs::Metadata) -> Header {
     let mut header = Header::new_gnu();
     header.set_metadata_in_mode(metadata, tar::HeaderMode::Complete);
@@ -168,8 +170,8 @@ fn head(metadata: &fs::Metadata) -> Header {
     header
 }
 
-/// Puts an archive's entries into the folder at `path`; where there is no such folder, but the one above it, the
-/// archive's one top entry gets the name.
+/// Extracts an archive into the directory `path`. If `path` is not a directory but its parent is, the archive's single
+/// top-level entry is renamed to `path`.
 pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result<(), Failed> {
     let (parent, name) = place(path)?;
     let whole = name.as_ref().map_or(parent.clone(), |name| parent.join(name));
@@ -181,15 +183,16 @@ pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result
         }
         _ => (whole, None),
     };
-    // Where a name in the archive lies; none: the folder itself.
+    // Maps an archive path to its destination. `None` stands for the target directory itself.
     let target = |named: &Path| -> Result<Option<PathBuf>, Failed> {
-        let leads_out = || failed(ErrorCode::Invalid, format!("{}: leads out", named.display()));
+        let leads_out =
+            || failed(ErrorCode::Invalid, format!("archive entry {} points outside the destination", named.display()));
         let inner = inside(named).ok_or_else(leads_out)?;
         let inner = match &rename {
             Some(name) => Path::new(name).join(inner.components().skip(1).collect::<PathBuf>()),
             None => inner,
         };
-        // Without a trailing slash, which a joined empty path leaves.
+        // Drop the trailing slash that joining an empty path leaves.
         let target = || folder.join(&inner).components().collect::<PathBuf>();
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
@@ -209,7 +212,7 @@ pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result
         put.map_err(|error| at(&format!("/{}", to.display()), error))
     })?;
     match archive.is_dry && owners == Owners::Kept {
-        true => Err(failed(ErrorCode::Invalid, "the archive is cut short: it has no end")),
+        true => Err(failed(ErrorCode::Invalid, "the archive is truncated: its end marker is missing")),
         false => Ok(()),
     }
 }
@@ -220,7 +223,7 @@ impl From<ImageError> for Failed {
     }
 }
 
-/// Gives what was made owner, attributes, permissions and time, in the order in which none undoes another.
+/// Sets the owner, extended attributes, mode and time, in an order in which no step undoes another.
 fn dress(made: &impl AsFd, owners: Owners, member: &Member) -> io::Result<()> {
     own(made, owners, member)?;
     xattr::write(made, &member.attributes)?;
@@ -242,9 +245,9 @@ fn own(made: &impl AsFd, owners: Owners, member: &Member) -> io::Result<()> {
     Ok(())
 }
 
-/// The folder that holds what a path names, and its name there; none for the root itself. Relative to the root.
+/// Splits a path into its parent, relative to the root, and its file name. The root itself has no name.
 fn place(path: &str) -> Result<(PathBuf, Option<String>), Failed> {
-    let invalid = || failed(ErrorCode::Invalid, format!("'{path}' is no absolute path in a container"));
+    let invalid = || failed(ErrorCode::Invalid, format!("'{path}' is not a valid absolute path in the container"));
     if !path.starts_with('/') || path.contains('\0') {
         return Err(invalid());
     }
@@ -268,19 +271,19 @@ fn open(root: &File, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     Ok(openat2(root, path, how)?)
 }
 
-/// A descriptor of the same folder that can be listed.
+/// Reopens a directory so that it can be listed.
 fn reopened(folder: &impl AsFd) -> io::Result<OwnedFd> {
     Ok(openat(folder, ".", OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?)
 }
 
-/// The folder that holds a path, and the path's name there.
+/// Opens the parent directory of `path` and returns it with the file name.
 fn above<'a>(root: &File, path: &'a Path) -> io::Result<(OwnedFd, &'a Path)> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     Ok((open(root, parent, OFlag::O_PATH | OFlag::O_DIRECTORY)?, Path::new(name)))
 }
 
-/// Gives a file that has been copied another name.
+/// Creates a hard link to a file that was already extracted.
 fn link_to(root: &File, first: &Path, to: &Path) -> io::Result<()> {
     let ((folder, name), (first_folder, first_name)) = (above(root, to)?, above(root, first)?);
     if first == to {
@@ -290,7 +293,7 @@ fn link_to(root: &File, first: &Path, to: &Path) -> io::Result<()> {
     Ok(linkat(&first_folder, first_name, &folder, name, AtFlags::empty())?)
 }
 
-/// Puts one entry into its place.
+/// Extracts one entry.
 fn put(root: &File, to: &Path, owners: Owners, member: &Member, content: &mut dyn Read) -> io::Result<()> {
     let (folder, name) = above(root, to)?;
     match member.kind {
@@ -300,7 +303,7 @@ fn put(root: &File, to: &Path, owners: Owners, member: &Member, content: &mut dy
                     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
                     dress(&openat(&folder, name, flags, Mode::empty())?, owners, member)
                 }
-                // One that is there stays as it is; a link to a folder serves as one.
+                // Leave an existing directory unchanged. A symlink to a directory also counts.
                 Err(Errno::EEXIST) => open(root, to, OFlag::O_PATH | OFlag::O_DIRECTORY).map(drop),
                 Err(errno) => Err(errno.into()),
             }
@@ -313,25 +316,25 @@ fn put(root: &File, to: &Path, owners: Owners, member: &Member, content: &mut dy
             dress(&file, owners, member)
         }
         EntryType::Symlink => {
-            let link = member.link.as_deref().ok_or_else(|| io::Error::other("a link that leads nowhere"))?;
+            let link = member.link.as_deref().ok_or_else(|| io::Error::other("the symlink has no target"))?;
             clear(&folder, name)?;
             symlinkat(link, &folder, name)?;
             own(&openat(&folder, name, LOOK, Mode::empty())?, owners, member)
         }
         EntryType::Fifo => {
             clear(&folder, name)?;
-            // As it is to be at once: whoever changes it by its name may meet what the container has laid there.
+            // Create it with its final mode: a later chmod by name could hit an entry that the container swapped in.
             let before = umask(Mode::empty());
             let made = mkfifoat(&folder, name, Mode::from_bits_truncate(member.mode & 0o777));
             umask(before);
             made?;
             own(&openat(&folder, name, LOOK, Mode::empty())?, owners, member)
         }
-        other => Err(io::Error::new(io::ErrorKind::Unsupported, format!("an entry of kind {other:?} is not copied"))),
+        other => Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot copy an entry of type {other:?}"))),
     }
 }
 
-/// Makes way for a file. A folder stays, and is in the way.
+/// Removes an existing file. Fails if the entry is a directory.
 fn clear(folder: &OwnedFd, name: &Path) -> io::Result<()> {
     match unlinkat(folder, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
@@ -350,7 +353,7 @@ fn at(path: &str, error: io::Error) -> Failed {
     failed(code, format!("{path}: {words}"))
 }
 
-/// An archive on its way out.
+/// Sends written bytes as `Output` frames.
 struct Outwards<'a> {
     talk: &'a mut Talk,
     held: Vec<u8>,
@@ -374,13 +377,13 @@ impl Write for Outwards<'_> {
     }
 }
 
-/// An archive on its way in.
+/// Reads bytes from `Input` frames.
 struct Inwards<'a> {
     talk: &'a mut Talk,
     held: Vec<u8>,
     at: usize,
     ended: bool,
-    /// More was wanted than has come: it lacks its end.
+    /// A read went past the end of the input, so the archive lacks its end marker.
     is_dry: bool,
 }
 
@@ -390,7 +393,9 @@ impl Read for Inwards<'_> {
             match self.talk.hear()? {
                 Heard::Frame(Frame::Input(bytes)) => (self.held, self.at) = (bytes, 0),
                 Heard::Frame(Frame::InputEnd) => self.ended = true,
-                Heard::Frame(_) => return Err(io::Error::other("something else than an archive came")),
+                Heard::Frame(_) => {
+                    return Err(io::Error::other("received an unexpected frame instead of archive data"));
+                }
                 Heard::Nothing => {}
                 Heard::Gone => return Err(io::ErrorKind::UnexpectedEof.into()),
             }

@@ -1,4 +1,4 @@
-//! Another process in a container, and its client.
+//! Runs a command in a container and relays its standard streams to the client.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -21,34 +21,36 @@ use super::{Entered, broken, failed};
 use crate::executor::sys::process::Pidfd;
 use crate::executor::task::passwd;
 
-/// How long a process may go on after its client has gone and its streams were closed.
+/// How long a process may keep running after its client disconnected and its streams were closed.
 const AFTER_CLIENT: Duration = Duration::from_secs(10);
-/// Input that the process has not taken yet: more is not read before.
+/// The most input to buffer for the process. Reading from the client pauses at this limit.
 const PENDING_MAX: usize = 4 * FRAME_BYTES_MAX;
-/// A client for whose input there is no room is written to so often.
+/// How often to send an empty frame to the client while the input buffer is full.
 const TOUCHED_EVERY: Duration = Duration::from_secs(5);
-/// The client has closed its end, though what it said before may still be unread; nix has no name for it.
+/// `POLLRDHUP`, which nix lacks: the client closed its end, although input may still be unread.
 const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
-/// What is still taken of a process's output once it has ended and others hold its streams.
+/// The most reads of output after the process has exited. Other processes may still hold its streams.
 const REST_READS_MAX: usize = 64;
 
-/// Runs it to its end; its code.
+/// Runs the command and returns its exit code.
 pub fn run(entered: &Entered, exec: &Exec, talk: &mut Talk) -> Result<i32, Failed> {
-    let root = entered.root().map_err(broken("the container's root"))?;
-    let spec = oci::Spec::load(entered.folder.description())
-        .map_err(|error| failed(ErrorCode::Internal, format!("the container's description: {error}")))?;
+    let root = entered.root().map_err(broken("cannot open the container's root directory"))?;
+    let spec = oci::Spec::load(entered.folder.description()).map_err(|error| {
+        failed(ErrorCode::Internal, format!("cannot read the container's OCI configuration: {error}"))
+    })?;
     let mut program = program(entered, exec, &spec)?;
-    let said = broken("the streams cannot be made");
+    let said = broken("cannot create the standard streams");
     let owner = entered.owner(&program.user)?;
     let mut ends = ends(&root, exec, owner, &mut program).map_err(said)?;
-    let (complaint, complaints) = pipe2(OFlag::O_CLOEXEC).map_err(|errno| broken("a pipe")(errno.into()))?;
+    let (complaint, complaints) =
+        pipe2(OFlag::O_CLOEXEC).map_err(|errno| broken("cannot create a pipe")(errno.into()))?;
     let pid = join::start(entered, &program, &spec, &complaints).map_err(|error| {
         let told = told(&complaint);
         failed(ErrorCode::Conflict, if told.is_empty() { error.to_string() } else { told })
     })?;
-    // The other ends are the process's alone.
+    // Close the ends that belong to the child.
     drop((program, complaints));
-    let pidfd = Pidfd::of(pid.as_raw()).map_err(broken("the process"))?;
+    let pidfd = Pidfd::of(pid.as_raw()).map_err(broken("cannot open the new process"))?;
     ends.carry(talk, &pidfd);
     let code = wait(pid);
     let told = told(&complaint);
@@ -61,13 +63,14 @@ pub fn run(entered: &Entered, exec: &Exec, talk: &mut Talk) -> Result<i32, Faile
 fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, Failed> {
     let invalid = |message: String| failed(ErrorCode::Invalid, message);
     if exec.command.first().is_none_or(String::is_empty) {
-        return Err(invalid("there is no command".into()));
+        return Err(invalid("no command was given".into()));
     }
     let words = exec.command.iter().chain(&exec.environment).chain(&exec.user).chain(&exec.working_dir);
     if words.into_iter().any(|word| word.contains('\0')) {
-        return Err(invalid("no word can hold a NUL".into()));
+        return Err(invalid("the command, environment, user and working directory must not contain NUL bytes".into()));
     }
-    let own = spec.process().as_ref().ok_or_else(|| invalid("the container has no process".into()))?;
+    let own =
+        spec.process().as_ref().ok_or_else(|| invalid("the container's OCI configuration has no process".into()))?;
     let name_of = |line: &String| line.split('=').next().unwrap_or_default().to_owned();
     let added: Vec<String> = exec.environment.iter().map(name_of).collect();
     let mut environment: Vec<String> =
@@ -95,17 +98,17 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
     Ok(Program { arguments: exec.command.clone(), environment, working_dir, user, streams, terminal })
 }
 
-/// This side of the process's streams.
+/// This process's ends of the command's standard streams.
 struct Ends {
     input: Option<File>,
-    /// Standard output, or everything that a terminal shows; and standard error.
+    /// Standard output (or the terminal) and standard error. The flag is set for standard error.
     outputs: Vec<(bool, File)>,
     master: Option<OwnedFd>,
     pending: Vec<u8>,
     input_ended: bool,
 }
 
-/// Makes the streams: the process's ends go into `program`. `owner`: as the machine calls it.
+/// Creates the streams and stores the child's ends in `program`. `owner` is a host UID.
 fn ends(root: &File, exec: &Exec, owner: u32, program: &mut Program) -> io::Result<Ends> {
     let mut ends =
         Ends { input: None, outputs: Vec::new(), master: None, pending: Vec::new(), input_ended: !exec.input };
@@ -124,7 +127,7 @@ fn ends(root: &File, exec: &Exec, owner: u32, program: &mut Program) -> io::Resu
         }
         for (at, is_error) in [(1, false), (2, true)] {
             let (output, stream) = pipe2(OFlag::O_CLOEXEC)?;
-            // It may open it by its name, too.
+            // The process may also open the stream by path, such as `/dev/stdout`.
             fchown(&stream, Some(owner.into()), None)?;
             program.streams[at] = stream;
             ends.outputs.push((is_error, output.into()));
@@ -137,10 +140,10 @@ fn ends(root: &File, exec: &Exec, owner: u32, program: &mut Program) -> io::Resu
 }
 
 impl Ends {
-    /// Carries bytes both ways until the process has ended and what it wrote is told.
+    /// Relays data in both directions until the process has exited and its output is sent.
     fn carry(&mut self, talk: &mut Talk, pidfd: &Pidfd) {
         let mut client_gone: Option<Instant> = None;
-        // What came with the first frame is here already, and nothing will wake for it.
+        // Frames that arrived with the first one are already buffered and will not wake `poll`.
         let held = talk.held().map(|frame| frame.map_or(Heard::Nothing, Heard::Frame));
         let mut stays = self.hear(held, talk, pidfd);
         self.copy_input();
@@ -148,7 +151,7 @@ impl Ends {
             let began = Instant::now();
             let (heard, ended) = self.wait(talk, pidfd, client_gone);
             if ended {
-                // Others may hold its streams for ever: what is there is told, and no more waited for.
+                // Other processes may hold the streams forever. Send the available output and do not wait for more.
                 for _ in 0..REST_READS_MAX {
                     if !self.copy_outputs(talk, client_gone.is_some()) {
                         break;
@@ -162,7 +165,7 @@ impl Ends {
                     stays &= self.hear(heard, talk, pidfd);
                 }
                 (true, false) => stays = false,
-                // Whoever carries its input here is stuck with that, and finds out only by writing that it has gone.
+                // The proxy that forwards input is blocked. It detects a disconnected client only by writing to it.
                 (false, false) if began.elapsed() >= TOUCHED_EVERY => {
                     let _ = talk.say(&Frame::Output(Vec::new()));
                 }
@@ -170,7 +173,7 @@ impl Ends {
             }
             if !stays && client_gone.is_none() {
                 client_gone = Some(Instant::now());
-                // A terminal that is gone hangs up on everybody; others are told to end.
+                // Closing a terminal hangs up its processes. Without a terminal, SIGHUP does the same.
                 (self.input, self.master) = (None, None);
                 self.outputs.clear();
                 let _ = pidfd.signal(libc::SIGHUP);
@@ -183,16 +186,16 @@ impl Ends {
         }
     }
 
-    /// Whether there is room for more input.
+    /// Returns whether the input buffer can take more data.
     fn has_room(&self) -> bool {
         self.pending.len() < PENDING_MAX
     }
 
-    /// Waits for anything; whether the client spoke, or, where there is no room for that, has gone; and whether the
-    /// process has ended.
+    /// Waits for any event. Returns whether the client is readable (or has disconnected, if the input buffer is full)
+    /// and whether the process has exited.
     fn wait(&self, talk: &Talk, pidfd: &Pidfd, client_gone: Option<Instant>) -> (bool, bool) {
         let mut fds = vec![PollFd::new(pidfd.0.as_fd(), PollFlags::POLLIN)];
-        // One that has gone would wake this again and again.
+        // A closed connection would wake `poll` continuously.
         if client_gone.is_none() {
             fds.push(PollFd::new(talk.fd(), if self.has_room() { PollFlags::POLLIN } else { CLOSED }));
         }
@@ -211,7 +214,7 @@ impl Ends {
         }
     }
 
-    /// Takes what the client has said, and what else has come with it; `false`: it has gone.
+    /// Handles a received frame and all buffered ones. Returns `false` if the client has disconnected.
     fn hear(&mut self, mut heard: io::Result<Heard>, talk: &mut Talk, pidfd: &Pidfd) -> bool {
         loop {
             match heard {
@@ -239,7 +242,7 @@ impl Ends {
             match input.write(&self.pending) {
                 Ok(count) => drop(self.pending.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // It reads no more.
+                // The process closed its standard input.
                 Err(_) => {
                     self.input = None;
                     return self.pending.clear();
@@ -248,14 +251,14 @@ impl Ends {
         }
         if self.input_ended {
             if let Some(master) = self.input.as_mut().filter(|_| self.master.is_some()) {
-                // Of a terminal the end of input is a character.
+                // A terminal signals the end of input with the EOT character.
                 let _ = master.write(&[4]);
             }
             self.input = None;
         }
     }
 
-    /// Tells what was written; whether there was anything.
+    /// Sends the available output. Returns whether there was any.
     fn copy_outputs(&mut self, talk: &mut Talk, client_gone: bool) -> bool {
         let mut any = false;
         let mut buffer = vec![0; FRAME_BYTES_MAX];
@@ -284,7 +287,7 @@ fn wait(pid: Pid) -> i32 {
     }
 }
 
-/// What was complained of; nobody writes any more, or soon nobody does.
+/// Reads the child's startup error without blocking. The writer has exited or is about to.
 fn told(complaint: &OwnedFd) -> String {
     const BYTES_MAX: usize = 1024;
     let Ok(file) = complaint.try_clone() else { return String::new() };
@@ -302,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_that_goes_is_missed_though_the_process_reads_nothing() {
+    fn a_disconnect_is_noticed_while_the_process_reads_no_input() {
         let mut process = Command::new("env").args(["--default-signal=HUP", "sleep", "30"]).spawn().unwrap();
         let pidfd = Pidfd::of(process.id() as i32).unwrap();
         let (_unread, input) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).unwrap();
@@ -311,9 +314,9 @@ mod tests {
             Ends { input: Some(input.into()), outputs: Vec::new(), master: None, pending, input_ended: false };
         let (mut client, connection) = UnixStream::pair().unwrap();
         client.write_all(&Frame::Input(vec![0]).encode()).unwrap();
-        // As whoever carries it does it: the other way stays open.
+        // Like the proxy, leave the other direction open.
         client.shutdown(std::net::Shutdown::Write).unwrap();
         ends.carry(&mut Talk::new(connection), &pidfd);
-        assert!(!process.wait().unwrap().success(), "it was told to end");
+        assert!(!process.wait().unwrap().success(), "the process received SIGHUP");
     }
 }

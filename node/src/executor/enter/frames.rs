@@ -1,4 +1,4 @@
-//! The session's connection, at the container's end.
+//! The container's end of a session connection.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -6,20 +6,20 @@ use std::os::unix::net::UnixStream;
 
 use rialto_protocol::session::{Decoder, FRAME_BYTES_MAX, Frame};
 
-/// Frames over a connection. Reading waits unless told otherwise; writing always does: whoever reads slowly slows
-/// the process that writes, and nothing piles up.
+/// Sends and receives frames with blocking I/O. A slow client therefore slows the writing process, and no output piles
+/// up.
 pub struct Talk {
     connection: UnixStream,
     decoder: Decoder,
     buffer: Vec<u8>,
 }
 
-/// What came of looking for a frame.
+/// The result of trying to receive a frame.
 pub enum Heard {
     Frame(Frame),
-    /// Nothing whole is here yet.
+    /// No complete frame has arrived yet.
     Nothing,
-    /// The client has gone.
+    /// The client has disconnected.
     Gone,
 }
 
@@ -43,7 +43,7 @@ impl Talk {
         }
     }
 
-    /// A frame that has come already; else reads once, which waits where nothing is there to be read.
+    /// Returns a buffered frame, or else reads once. The read blocks if no data is available.
     pub fn hear(&mut self) -> io::Result<Heard> {
         if let Some(frame) = self.held()? {
             return Ok(Heard::Frame(frame));
@@ -59,7 +59,7 @@ impl Talk {
         }
     }
 
-    /// A frame that has come already.
+    /// Returns a frame that is already buffered.
     pub fn held(&mut self) -> io::Result<Option<Frame>> {
         self.decoder.pull().map_err(io::Error::other)
     }
@@ -68,8 +68,8 @@ impl Talk {
         self.connection.write_all(&frame.encode())
     }
 
-    /// The last word; then everything that may still come is taken in until the client goes, so that the word is not
-    /// lost with the connection.
+    /// Sends the final frame, then drains the input until the client disconnects. Closing with unread input could lose
+    /// the frame.
     pub fn say_last(&mut self, frame: &Frame) -> io::Result<()> {
         self.say(frame)?;
         self.connection.shutdown(std::net::Shutdown::Write)?;

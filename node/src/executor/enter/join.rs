@@ -1,5 +1,7 @@
-//! Becoming a process of a container: its cgroups, its namespaces, and then, in a child, everything
-//! that binds its first process: user, limits, rights, system calls.
+//! Starts a process inside a running container.
+//!
+//! The process joins the container's cgroups and namespaces. Its child then takes on the restrictions of the
+//! container's first process: user, resource limits, capabilities and seccomp filter.
 
 use std::ffi::CString;
 use std::io::{self, Write};
@@ -21,23 +23,25 @@ use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::OOM_SCORE;
 use crate::executor::task::passwd::User;
 
-/// What the process is to be.
+/// The program to run.
 pub struct Program {
     pub arguments: Vec<String>,
     pub environment: Vec<String>,
     pub working_dir: String,
     pub user: User,
-    /// Its standard streams.
+    /// Standard input, output and error.
     pub streams: [OwnedFd; 3],
-    /// They are a terminal.
+    /// Whether the streams are a terminal.
     pub terminal: bool,
 }
 
-/// Starts a process in the container; its parent is this process, and dies with it. What went wrong before the
-/// program was reached is written into `complaints` and ends the process with 126 or 127.
+/// Starts a child in the container that dies with this process.
+///
+/// If the program cannot be executed, the child writes the reason to `complaints` and exits with 126 or 127.
 pub fn start(entered: &Entered, program: &Program, spec: &oci::Spec, complaints: &OwnedFd) -> io::Result<Pid> {
     let (read, write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
-    // A process in between joins: this one stays outside, where it is neither seen nor counted.
+    // An intermediate process joins the container. This one stays outside, where the task cannot see it and is not
+    // charged for it.
     match raw_clone(libc::SIGCHLD)? {
         0 => {
             let code = match join(entered, spec).and_then(|()| raw_clone(libc::CLONE_PARENT | libc::SIGCHLD)) {
@@ -48,7 +52,7 @@ pub fn start(entered: &Entered, program: &Program, spec: &oci::Spec, complaints:
                     1
                 }
             };
-            // SAFETY: ends this process at once; nothing that it copied may run.
+            // SAFETY: `_exit` ends the process without running any cleanup code inherited from the parent.
             unsafe { libc::_exit(code) }
         }
         between => {
@@ -56,15 +60,15 @@ pub fn start(entered: &Entered, program: &Program, spec: &oci::Spec, complaints:
             let mut bytes = [0; 4];
             let came = io::Read::read_exact(&mut std::fs::File::from(read), &mut bytes);
             let _ = nix::sys::wait::waitpid(Pid::from_raw(between), None);
-            came.map_err(|_| io::Error::other("the container cannot be entered"))?;
+            came.map_err(|_| io::Error::other("cannot enter the container"))?;
             Ok(Pid::from_raw(i32::from_ne_bytes(bytes)))
         }
     }
 }
 
-/// `fork`, with flags: 0 in the child.
+/// Like `fork`, but with clone flags. Returns 0 in the child.
 fn raw_clone(flags: i32) -> io::Result<i32> {
-    // SAFETY: without a stack of its own and without shared memory this is fork; the process has one thread.
+    // SAFETY: without a new stack or shared memory, `clone` acts as `fork`. The process has one thread.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags as libc::c_ulong, 0, 0, 0, 0) };
     Ok(Errno::result(pid)? as i32)
 }
@@ -74,14 +78,14 @@ fn write_all(to: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
-    // Where memory is short it goes before the tasks, as whatever a task starts does, and not after them as the peer.
+    // Use the OOM score of tasks instead of inheriting the daemon's, which is killed last.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    // Nothing in the container may look into a process that still knows the machine.
+    // The container must not inspect a process that still has access to the host.
     set_dumpable(false)?;
     let hierarchies = Hierarchies::find()?;
     hierarchies
         .join(&entered.plan.cgroup, entered.init)
-        .map_err(|error| io::Error::other(format!("its cgroup: {error}")))?;
+        .map_err(|error| io::Error::other(format!("cannot join the container's cgroup: {error}")))?;
     let all = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWPID
         | CloneFlags::CLONE_NEWIPC
@@ -90,14 +94,15 @@ fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
         | CloneFlags::CLONE_NEWCGROUP;
     let users = if entered.plan.remap.is_some() { CloneFlags::CLONE_NEWUSER } else { CloneFlags::empty() };
     if !users.is_empty() {
-        // Afterwards this process has no right to it.
+        // Raise the limits now: the process loses that capability in the user namespace.
         let limits = spec.process().as_ref().and_then(|process| process.rlimits().as_ref());
         limits.into_iter().flatten().try_for_each(spec::raise)?;
     }
-    setns(&entered.pidfd.0, all | users).map_err(|errno| io::Error::other(format!("its namespaces: {}", errno.desc())))
+    setns(&entered.pidfd.0, all | users)
+        .map_err(|errno| io::Error::other(format!("cannot join the container's namespaces: {}", errno.desc())))
 }
 
-/// Never returns but by a code: the program's own code follows from then on.
+/// Executes the program. Returns only on failure, with the exit code to use.
 fn become_program(program: &Program, spec: &oci::Spec, complaints: &OwnedFd) -> i32 {
     let (code, why) = match bind(program, spec) {
         Err(error) => (126, format!("{}: {error}", program.arguments[0])),
@@ -107,7 +112,7 @@ fn become_program(program: &Program, spec: &oci::Spec, complaints: &OwnedFd) -> 
             };
             let (words, environment) = (as_c(&program.arguments), as_c(&program.environment));
             let name = words.first().cloned().unwrap_or_default();
-            // The search is along the PATH that it will have.
+            // Search the `PATH` of the program's own environment.
             let path = program.environment.iter().find_map(|line| line.strip_prefix("PATH="));
             // SAFETY: the process has one thread.
             unsafe { std::env::set_var("PATH", path.unwrap_or("/usr/local/bin:/usr/bin:/bin")) };
@@ -126,10 +131,11 @@ fn bind(program: &Program, spec: &oci::Spec) -> io::Result<()> {
         let what = what.to_string();
         move |errno: Errno| io::Error::other(format!("{what}: {}", errno.desc()))
     };
-    let process = spec.process().as_ref().ok_or_else(|| io::Error::other("its description has no process"))?;
+    let process =
+        spec.process().as_ref().ok_or_else(|| io::Error::other("the container's OCI configuration has no process"))?;
     nix::unistd::setsid().map_err(failed("session"))?;
     for (at, stream) in program.streams.iter().enumerate() {
-        // SAFETY: the numbers of the standard streams are this process's to give.
+        // SAFETY: this process owns its standard descriptors and may replace them.
         Errno::result(unsafe { libc::dup2(stream.as_raw_fd(), at as i32) }).map_err(failed("streams"))?;
     }
     if program.terminal {
@@ -138,54 +144,54 @@ fn bind(program: &Program, spec: &oci::Spec) -> io::Result<()> {
     }
     let system = create_syscall();
     for limit in process.rlimits().iter().flatten() {
-        system.set_rlimit(limit).map_err(|error| io::Error::other(format!("limits: {error}")))?;
+        system.set_rlimit(limit).map_err(|error| io::Error::other(format!("cannot set resource limits: {error}")))?;
     }
-    // As the task's first process got there: the folder may be closed to its user.
+    // Change directory before dropping privileges, as the first process did: the user may lack access to it.
     let moved = nix::unistd::chdir(program.working_dir.as_str());
     let groups: Vec<libc::gid_t> = program.user.groups.clone();
-    // SAFETY: the list is as long as is said.
+    // SAFETY: the length matches the list.
     Errno::result(unsafe { libc::setgroups(groups.len(), groups.as_ptr()) }).map_err(failed("groups"))?;
     let profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
-    // Whoever enters never gains rights, whatever the container's own programs may: without this word a filter could
-    // not be loaded after the rights are gone.
+    // An exec session never gains privileges, even if the container's own programs may. The flag is also needed to load
+    // a seccomp filter without capabilities.
     set_no_new_privs().map_err(failed("no-new-privileges"))?;
-    // SAFETY: flags only.
-    Errno::result(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map_err(failed("rights"))?;
-    // SAFETY: numbers only.
+    // SAFETY: the call takes only flags.
+    Errno::result(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map_err(failed("capabilities"))?;
+    // SAFETY: the call takes only integers.
     Errno::result(unsafe { libc::setresgid(program.user.gid, program.user.gid, program.user.gid) })
         .map_err(failed("group"))?;
-    // SAFETY: numbers only.
+    // SAFETY: the call takes only integers.
     Errno::result(unsafe { libc::setresuid(program.user.uid, program.user.uid, program.user.uid) })
         .map_err(failed("user"))?;
-    let lost = |error| io::Error::other(format!("rights: {error}"));
+    let lost = |error| io::Error::other(format!("cannot set capabilities: {error}"));
     capabilities::reset_effective(system.as_ref()).map_err(lost)?;
     if let Some(rights) = process.capabilities() {
         let mut rights = rights.clone();
         if program.user.uid != 0 {
             rights.set_effective(Some(Default::default())).set_permitted(Some(Default::default()));
         } else if rights.effective().as_ref().is_none_or(|held| held.is_empty()) {
-            // The container's own user is another; root by exec has what the container can have at most.
+            // The container runs as another user. A root session gets the container's bounding set.
             let most = rights.bounding().clone();
             rights.set_effective(most.clone()).set_permitted(most);
         }
         capabilities::drop_privileges(&rights, system.as_ref()).map_err(lost)?;
     }
-    // Or to root, on the disk of another machine.
+    // Retry as the user: on a network file system, root may be the one without access.
     moved
         .or_else(|_| nix::unistd::chdir(program.working_dir.as_str()))
-        .map_err(failed(&format!("folder {}", program.working_dir)))?;
-    // After the change of user, which would clear it again.
+        .map_err(failed(&format!("working directory {}", program.working_dir)))?;
+    // Set it after changing the user, which would clear it.
     set_pdeathsig(Signal::SIGKILL).map_err(failed("parent-death signal"))?;
     for signal_ in Signal::iterator().filter(|one| !matches!(one, Signal::SIGKILL | Signal::SIGSTOP)) {
         // SAFETY: the default disposition runs none of our code.
         let _ = unsafe { signal(signal_, SigHandler::SigDfl) };
     }
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None).map_err(failed("signal mask"))?;
-    // SAFETY: marks descriptors, to be closed when the program begins.
+    // SAFETY: the call only marks descriptors as close-on-exec.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     if let Some(profile) = profile {
         libcontainer::seccomp::initialize_seccomp(profile)
-            .map_err(|error| io::Error::other(format!("system calls: {error}")))?;
+            .map_err(|error| io::Error::other(format!("cannot load the seccomp filter: {error}")))?;
     }
     Ok(())
 }

@@ -1,7 +1,17 @@
-//! Entering a container that runs: one small process for each session, the same program executed
-//! again (`rialtod enter FOLDER`) with a single thread. Its descriptor 0 is a connection on which
-//! the session's client speaks ([`rialto_protocol::session`]); whatever carried it here only
-//! carries bytes. The peer's own process never joins a namespace of a task.
+//! The `rialtod enter TASK_DIR` process, which serves one exec or copy session.
+//!
+//! The daemon starts one such single-threaded process per session, so the daemon's own process stays out of the
+//! container. Descriptor 0 is the client's connection and carries [`rialto_protocol::session`] frames. The proxies in
+//! between only forward bytes.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `frames` | The session connection |
+//! | `exec` | Runs a command and relays its streams |
+//! | `join` | Joins the container's cgroups and namespaces and drops privileges |
+//! | `terminal` | Allocates a pseudo-terminal in the container |
+//! | `copy` | Copies files as tar archives |
+//! | `volume` | Backs up and restores a whole volume |
 
 mod copy;
 mod exec;
@@ -29,7 +39,7 @@ use crate::executor::task::volumes::VOLUME;
 use copy::Owners;
 use frames::Talk;
 
-/// A container that runs, and its first process, which nobody can mistake.
+/// A running container. The pidfd identifies its first process even if the PID is reused.
 struct Entered {
     folder: Folder,
     plan: Plan,
@@ -37,11 +47,12 @@ struct Entered {
     pidfd: Pidfd,
 }
 
-/// Serves one session. `args` is what follows `enter` on the command line: the task's folder. To be
-/// called before the process has a second thread.
+/// Serves one session and exits. `args` are the arguments after `enter`, normally the task's directory.
+///
+/// Call it before the process starts a second thread.
 pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
     let Some(folder) = args.next() else {
-        eprintln!("rialtod enter is started by the peer itself, with the folder of a task");
+        eprintln!("rialtod enter is an internal command that the daemon starts with a task directory");
         exit(2);
     };
     let _ = setsid();
@@ -59,14 +70,14 @@ pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
         Ok(code) => Frame::Ended(code),
         Err(failed) => Frame::Failed(failed),
     };
-    // A client that has gone hears nothing, and needs nothing.
+    // A failure only means that the client has disconnected.
     let _ = talk.say_last(&last);
     exit(0)
 }
 
-/// The connection came as descriptor 0, which becomes what a program expects there.
+/// Takes the connection from descriptor 0 and puts `/dev/null` in its place.
 fn take_connection() -> io::Result<Talk> {
-    // SAFETY: descriptor 0 is the daemon's gift, and nothing else in this process uses it.
+    // SAFETY: the daemon passed descriptor 0, and nothing else in this process uses it.
     let given = unsafe { std::os::fd::BorrowedFd::borrow_raw(0) };
     let connection = UnixStream::from(given.try_clone_to_owned()?);
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
@@ -76,7 +87,7 @@ fn take_connection() -> io::Result<Talk> {
 fn serve(folder: &Folder, talk: &mut Talk) -> Result<i32, Failed> {
     let open = match talk.hear_first() {
         Ok(Frame::Open(open)) => open,
-        Ok(_) => return Err(failed(ErrorCode::Invalid, "a session begins by saying what it is for")),
+        Ok(_) => return Err(failed(ErrorCode::Invalid, "the first frame of a session must be an open frame")),
         Err(error) => return Err(failed(ErrorCode::Invalid, error.to_string())),
     };
     let entered = Entered::find(folder)?;
@@ -87,13 +98,15 @@ fn serve(folder: &Folder, talk: &mut Talk) -> Result<i32, Failed> {
             let owners = if kept { Owners::Kept } else { Owners::Root };
             copy::write(&entered.files()?, &path, owners, talk).map(|()| 0)
         }
-        Open::Attach { .. } => Err(failed(ErrorCode::Invalid, "the shim is whom to attach to")),
+        Open::Attach { .. } => {
+            Err(failed(ErrorCode::Invalid, "attach sessions are served by the task's shim, not by rialtod enter"))
+        }
     }
 }
 
 impl Entered {
     fn find(folder: &Folder) -> Result<Self, Failed> {
-        let gone = |_| failed(ErrorCode::Conflict, "the task does not run");
+        let gone = |_| failed(ErrorCode::Conflict, "the task is not running");
         let Life { boot_id: boot, init, .. } = folder.read_life().map_err(gone)?;
         let same_boot = boot_id().is_ok_and(|now| now == boot);
         let init = init.filter(|_| same_boot && folder.read_exit().is_err());
@@ -102,10 +115,10 @@ impl Entered {
         Ok(Self { folder: folder.clone(), plan, init: init.map_or(0, |init| init.pid), pidfd })
     }
 
-    /// The container's root folder, as its first process sees it.
+    /// Opens the container's root directory as its first process sees it.
     fn root(&self) -> io::Result<File> {
         let root = File::open(format!("/proc/{}/root", self.init))?;
-        // The pid may have been somebody else's by then, unless the container still lives now.
+        // If the container is still running now, the PID cannot have been reused before the open.
         match self.pidfd.wait(0) {
             true => Err(io::Error::new(io::ErrorKind::NotFound, "the task has ended")),
             false => Ok(root),
@@ -114,16 +127,16 @@ impl Entered {
 }
 
 impl Entered {
-    /// The container's root folder, for this process to read and write there as the container's root.
+    /// Opens the container's root directory and becomes the container's root user for file access.
     fn files(&self) -> Result<File, Failed> {
-        let root = self.root().map_err(broken("the container's root"))?;
+        let root = self.root().map_err(broken("cannot open the container's root directory"))?;
         if self.plan.remap.is_some() {
-            userns::become_root(&self.pidfd).map_err(broken("the container's users"))?;
+            userns::become_root(&self.pidfd).map_err(broken("cannot join the container's user namespace"))?;
         }
         Ok(root)
     }
 
-    /// What the machine calls a user of the container.
+    /// Returns the host UID of a container user.
     fn owner(&self, user: &User) -> Result<u32, Failed> {
         userns::owner(self.plan.remap, user).map_err(|error| failed(ErrorCode::Invalid, error.to_string()))
     }

@@ -1,4 +1,4 @@
-//! Digests, and bytes that are checked against them on their way to the disk.
+//! SHA-256 digests, and verification of blobs while they are written to disk.
 
 use std::fmt;
 use std::fs::File;
@@ -10,33 +10,33 @@ use sha2::{Digest as _, Sha256};
 
 use super::ImageError;
 
-/// A SHA-256 digest, in words `sha256:` and 64 hexadecimal digits.
+/// A SHA-256 digest. Its text form is `sha256:` followed by 64 hexadecimal digits.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// Reads `sha256:…`; `None` for anything else.
+    /// Parses `sha256:HEX`. Returns `None` for anything else.
     pub fn parse(text: &str) -> Option<Self> {
         Self::from_hex(text.strip_prefix("sha256:")?)
     }
 
-    /// Reads the 64 digits, in lower case only: one digest has one name.
+    /// Parses 64 hexadecimal digits. Only lower case is accepted, so that each digest has one spelling.
     pub fn from_hex(text: &str) -> Option<Self> {
         let lower = !text.bytes().any(|byte| byte.is_ascii_uppercase());
         lower.then(|| unhex(text)?.try_into().ok().map(Self)).flatten()
     }
 
-    /// Of these bytes.
+    /// Computes the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// Its place among all digests.
+    /// Returns the digest's position on the hash ring: its first eight bytes.
     pub fn ring(&self) -> u64 {
         self.0.iter().take(8).fold(0, |ring, byte| ring << 8 | u64::from(*byte))
     }
 
-    /// The 64 digits.
+    /// Returns the 64 hexadecimal digits.
     pub fn hex(&self) -> String {
         hex(&self.0)
     }
@@ -54,7 +54,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// Counts and hashes what is read or written through it.
+/// Counts and hashes the bytes that are read or written through it.
 pub struct Hashing<T> {
     pub inner: T,
     hash: Sha256,
@@ -66,7 +66,7 @@ impl<T> Hashing<T> {
         Self { inner, hash: Sha256::new(), bytes: 0 }
     }
 
-    /// Of everything so far.
+    /// Returns the digest of all bytes so far.
     pub fn digest(&self) -> Digest {
         Digest(self.hash.clone().finalize().into())
     }
@@ -94,7 +94,7 @@ impl<T: Write> Write for Hashing<T> {
     }
 }
 
-/// Copies at most `bytes_max` bytes into a new file, if they have the digest; how many they are.
+/// Copies at most `bytes_max` bytes into a new file and verifies their digest. Returns the number of bytes.
 pub fn receive(from: &mut dyn Read, to: &Path, digest: &Digest, bytes_max: u64) -> Result<u64, ImageError> {
     let mut file = Hashing::new(File::create(to)?);
     io::copy(&mut from.take(bytes_max.saturating_add(1)), &mut file)?;
@@ -103,16 +103,14 @@ pub fn receive(from: &mut dyn Read, to: &Path, digest: &Digest, bytes_max: u64) 
     Ok(file.bytes)
 }
 
-/// Whether what came is what was promised.
+/// Verifies the size and digest of the received bytes.
 pub fn check<T>(file: &Hashing<T>, digest: &Digest, bytes_max: u64) -> Result<(), ImageError> {
     if file.bytes > bytes_max {
-        return Err(ImageError::Invalid(format!(
-            "blob {digest} is larger than the {bytes_max} bytes that it may have"
-        )));
+        return Err(ImageError::Invalid(format!("blob {digest} is larger than its limit of {bytes_max} bytes")));
     }
     let found = file.digest();
     if found != *digest {
-        return Err(ImageError::Invalid(format!("blob {digest} has the digest {found}")));
+        return Err(ImageError::Invalid(format!("blob {digest} is corrupt: its content has the digest {found}")));
     }
     Ok(())
 }
@@ -122,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_has_one_name() {
+    fn a_digest_has_one_spelling() {
         let digest = Digest::of(b"");
         assert_eq!(digest.hex(), "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
         assert_eq!(Digest::parse(&digest.to_string()), Some(digest.clone()));
@@ -132,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_what_was_promised_is_refused() {
+    fn a_wrong_digest_or_size_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let to = folder.path().join("blob");
         assert_eq!(receive(&mut &b"abc"[..], &to, &Digest::of(b"abc"), 3).unwrap(), 3);

@@ -1,4 +1,4 @@
-//! What `docker save` writes: `manifest.json` beside configurations and layers under names of their own.
+//! Reads the `docker save` format: a `manifest.json` that lists configurations and layers by file name.
 
 use std::collections::BTreeMap;
 
@@ -18,28 +18,28 @@ pub struct Saved {
     layers: Vec<String>,
 }
 
-/// The images of an archive.
+/// Parses `manifest.json` and returns its images.
 pub fn read(manifest: &[u8]) -> Result<Vec<Saved>, ImageError> {
     let all: Vec<Saved> = serde_json::from_slice(manifest)
-        .map_err(|error| ImageError::Invalid(format!("the archive's manifest.json cannot be read: {error}")))?;
+        .map_err(|error| ImageError::Invalid(format!("cannot parse manifest.json in the archive: {error}")))?;
     if all.is_empty() {
-        return Err(ImageError::Invalid("the archive's manifest.json names no image".into()));
+        return Err(ImageError::Invalid("manifest.json in the archive lists no image".into()));
     }
     Ok(all)
 }
 
 impl Saved {
-    /// What the archive calls it.
+    /// Returns the image's tags in the archive.
     pub fn names(&self) -> &[String] {
         self.repo_tags.as_deref().unwrap_or_default()
     }
 
-    /// The same image as OCI describes it. `files` is what came, by its path.
+    /// Builds the equivalent OCI manifest. `files` holds the received files by path.
     pub fn manifest(&self, files: &BTreeMap<String, Named>) -> Result<Vec<u8>, ImageError> {
         let find = |path: &String| {
             files
                 .get(path)
-                .ok_or_else(|| ImageError::Invalid(format!("the archive lacks {path}, which its image needs")))
+                .ok_or_else(|| ImageError::Invalid(format!("the archive lacks {path}, which its manifest lists")))
         };
         let of = |kind: &str, blob: &Named| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": blob.digest.to_string(), "size": blob.bytes});
         let layers: Vec<_> =
@@ -52,14 +52,14 @@ impl Saved {
     }
 }
 
-/// Whether a file may be a part of an image that `docker save` wrote: nothing else is kept.
+/// Returns whether a path can be part of a `docker save` image. The import keeps no other file.
 pub fn is_part(path: &[&str]) -> bool {
     let is_hex = |text: &str| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
     match path {
-        // As Jib calls the configuration.
+        // Jib's name for the configuration.
         ["config.json"] => true,
         [file] => {
-            // As Docker names them, and as other tools that write its format do.
+            // The names that Docker and compatible tools use.
             let ends = [".json", ".tar", ".tar.gz"].iter().find_map(|end| file.strip_suffix(end));
             ends.or_else(|| file.strip_prefix("sha256:")).is_some_and(is_hex)
         }

@@ -1,5 +1,5 @@
-//! One blob on its way here: checked while it comes, taken up again where it broke off, and fetched
-//! once however many need it.
+//! Downloads one blob. A download is verified, resumes after an interruption and is shared by all pulls that need the
+//! blob.
 
 use std::fs::File;
 use std::io::{self, SeekFrom};
@@ -19,30 +19,30 @@ use super::progress::Progress;
 use super::registry::RegistryError;
 use super::{ImageError, Images, blocking};
 
-/// Tries in a row that bring nothing.
+/// The most consecutive attempts without progress.
 const TRIES_MAX: u32 = 5;
-/// A try that brings at least so much is no failure.
+/// An attempt that adds at least this many bytes resets the count of failures.
 const GAIN_BYTES_MIN: u64 = 64 << 10;
-/// Between two tries, at first and at last.
+/// The initial and the maximum delay between attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Written at once; what a pull that ends in the middle loses of each blob.
+/// The size of the write buffer. An interrupted pull loses at most this much of each blob.
 const WRITE_BYTES: usize = 128 << 10;
 
-/// A blob on its way.
+/// The shared state of one blob's download.
 #[derive(Default)]
 pub struct Download {
-    /// Whoever holds it fetches; the others wait, and find it here.
+    /// Held while downloading. Other pulls wait for it and then find the blob in the store.
     turn: tokio::sync::Mutex<()>,
-    /// How many of its bytes are in `partial/`.
+    /// The number of bytes in `partial/`.
     pub at: watch::Sender<u64>,
-    /// Another peer is fetching it, and this one has it from there.
+    /// Set while this peer receives the blob from the peer that was elected to pull it.
     pub comes_by_another: AtomicBool,
 }
 
-/// Why a try failed.
+/// The reason why an attempt failed.
 enum Trouble {
-    /// It may go better the next time.
+    /// A retry may succeed.
     Passing(String),
     Lasting(ImageError),
 }
@@ -63,20 +63,20 @@ impl From<RegistryError> for Trouble {
 }
 
 impl Images {
-    /// What is known of a blob on its way; also before anybody has begun to fetch it.
+    /// Returns the download state of a blob, creating it if the download has not started.
     pub(super) fn on_its_way(&self, digest: &Digest) -> Arc<Download> {
         let mut downloads = self.0.downloads.lock().unwrap_or_else(PoisonError::into_inner);
-        // Those that nobody waits for any more make room.
+        // Drop the entries that are no longer in use.
         downloads.retain(|_, download| Arc::strong_count(download) > 1);
         downloads.entry(digest.clone()).or_default().clone()
     }
 
-    /// Where the first bytes of a blob wait for the others.
+    /// Returns the path of a partly downloaded blob.
     pub(super) fn partial_file(&self, digest: &Digest) -> PathBuf {
         self.path("partial").join(digest.hex())
     }
 
-    /// Sees to it that a blob is here, whole and right, from the first of its sources that gives it.
+    /// Ensures that a verified blob is in the store. Downloads it from the first source that works.
     pub(super) async fn obtain(
         &self,
         blob: &Named,
@@ -96,7 +96,7 @@ impl Images {
         while let Some(source) = search.next().await {
             let waits = matches!(source, Source::Fetcher(_));
             download.comes_by_another.store(waits, Ordering::SeqCst);
-            // Who waits for another takes nobody's place: else all could wait for each other.
+            // Waiting for another peer takes no download slot. Otherwise peers could deadlock.
             let _place = if waits { None } else { Some(self.0.at_once.acquire().await.map_err(io::Error::other)?) };
             let taken = self.take(blob, &source, sources, &download, progress).await;
             download.comes_by_another.store(false, Ordering::SeqCst);
@@ -105,7 +105,7 @@ impl Images {
                 Err(error) => reasons.push(format!("{}: {error}", source.name())),
             }
         }
-        Err(ImageError::Missing(format!("{:?} cannot be had: {}", blob.digest, reasons.join("; "))))
+        Err(ImageError::Missing(format!("cannot download {:?}: {}", blob.digest, reasons.join("; "))))
     }
 
     async fn take(
@@ -131,14 +131,14 @@ impl Images {
                     return Err(ImageError::Missing(reason));
                 }
                 Trouble::Passing(reason) => {
-                    tracing::debug!(digest = ?blob.digest, reason, tries, "a blob is tried again");
+                    tracing::debug!(digest = ?blob.digest, reason, tries, "retrying a blob download");
                     tokio::time::sleep((PAUSE_MIN * (1 << tries.min(10))).min(PAUSE_MAX)).await;
                 }
             }
         }
     }
 
-    /// One try, from where the last one ended.
+    /// Makes one attempt, resuming where the previous one ended.
     async fn receive(
         &self,
         blob: &Named,
@@ -153,7 +153,7 @@ impl Images {
         if seen.bytes < blob.bytes || blob.bytes == 0 {
             let opened = sources.open(source, blob, seen.bytes).await;
             if resumed && matches!(opened, Err(RegistryError::Refused(_))) {
-                // What lies here may be what it cannot go on from: the next pull begins anew.
+                // The partial file may be the reason for the rejection, so make the next pull start from the beginning.
                 tokio::fs::remove_file(&partial).await?;
             }
             let (from, mut stream) = opened?;
@@ -167,7 +167,7 @@ impl Images {
         if let Err(error) = check(&seen, &blob.digest, blob.bytes) {
             tokio::fs::remove_file(&partial).await?;
             download.at.send_replace(0);
-            // What lay here may have been what was wrong.
+            // After a resume, the earlier part may be the corrupt one, so a retry can help.
             return Err(if resumed { Trouble::Passing(error.to_string()) } else { Trouble::Lasting(error) });
         }
         file.sync_all().await?;
@@ -178,7 +178,7 @@ impl Images {
         Ok(())
     }
 
-    /// The hash of what is here already, and whether that is anything.
+    /// Hashes the partial file. Also returns whether it had any bytes.
     async fn so_far(
         &self,
         blob: &Named,
@@ -204,7 +204,8 @@ impl Images {
         Ok((seen, resumed))
     }
 
-    /// Writes what comes. It is kept however it ends, and told of once it can be read.
+    /// Writes the stream to the file and publishes each new length once it is readable. The data is kept if the stream
+    /// fails.
     async fn write(
         &self,
         blob: &Named,
@@ -226,7 +227,7 @@ impl Images {
                 Some(Err(error)) => broken = Some(error.to_string()),
                 None if seen.bytes < blob.bytes => {
                     let (have, all) = (seen.bytes, blob.bytes);
-                    broken = Some(format!("it broke off after {have} of {all} bytes"));
+                    broken = Some(format!("the download ended after {have} of {all} bytes"));
                 }
                 None => {}
             }

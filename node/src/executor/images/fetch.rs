@@ -1,6 +1,7 @@
-//! Images that this machine lacks: whom to ask for them, and in which order. Other peers first: those that have the image,
-//! and of each layer those that have it in another one. Then the registry that the name means, which one machine asks for
-//! all that need it.
+//! Chooses the sources of an image that this machine lacks.
+//!
+//! The order is: peers that have the image, peers that have the layer as part of another image, and then the image's
+//! registry. One elected machine pulls each blob from the registry for all others.
 
 use std::io;
 use std::time::Duration;
@@ -16,41 +17,42 @@ use super::name::Reference;
 use super::registry::{Registry, RegistryError};
 use super::{DOCUMENT_BYTES_MAX, ImageError, Images};
 
-/// A blob as it comes.
+/// The content of a blob, as a stream.
 pub type Bytes = BoxStream<'static, io::Result<bytes::Bytes>>;
 
-/// Other peers that are asked to fetch a layer before this one does so itself.
+/// The most elected peers to try for a layer before this peer pulls it from the registry itself.
 const FETCHERS_MAX: usize = 3;
-/// The longest silence of a peer in the middle of a blob. A registry's is shorter: it has nobody to wait for.
+/// The idle timeout for a blob from a peer. It is longer than a registry's, because the peer may itself be waiting.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// How another peer is asked. What it answers is checked here, not by the implementation.
+/// Requests images from other peers. The image store verifies the responses, so implementations need not.
 pub trait Fetch: Send + Sync {
-    /// `GET /v1/images/{name}/manifest`: byte for byte.
+    /// Returns an image's manifest unchanged: `GET /v1/images/{name}/manifest`.
     fn manifest<'a>(&'a self, from: PeerId, image: &'a str) -> BoxFuture<'a, io::Result<Bytes>>;
 
-    /// `GET /v1/blobs/{digest}`.
+    /// Returns a blob that the peer has: `GET /v1/blobs/{digest}`.
     fn blob<'a>(&'a self, from: PeerId, digest: &'a str) -> BoxFuture<'a, io::Result<Bytes>>;
 
-    /// `GET /v1/blobs/{digest}?image=&bytes=`: a blob of so many bytes that it may first have to fetch
-    /// from the image's registry.
+    /// Returns a blob of the given image and size, which the peer may first have to pull from the registry: `GET
+    /// /v1/blobs/{digest}?image=&bytes=`.
     fn blob_of<'a>(&'a self, from: PeerId, _: &'a str, digest: &'a str, _: u64) -> BoxFuture<'a, io::Result<Bytes>> {
         self.blob(from, digest)
     }
 
-    /// Peers that have a blob, of whatever image.
+    /// Returns the peers that have a blob as part of any image.
     fn having<'a>(&'a self, _: &'a Digest) -> BoxFuture<'a, Vec<PeerId>> {
         Box::pin(async { Vec::new() })
     }
 
-    /// The peer whose turn it is to ask the registry for a blob; `None`: it is this one's own. `failed`: whose turn it was,
-    /// and did not give it.
+    /// Returns the peer elected to pull a blob from the registry, or `None` if it is this peer.
+    ///
+    /// The second argument is the previously elected peer, if that one failed to deliver the blob.
     fn turn<'a>(&'a self, _: &'a Digest, _: Option<PeerId>) -> BoxFuture<'a, Option<PeerId>> {
         Box::pin(async { None })
     }
 }
 
-/// Nobody to ask.
+/// The implementation for a machine without peers.
 impl Fetch for () {
     fn manifest<'a>(&'a self, _: PeerId, _: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
@@ -61,22 +63,22 @@ impl Fetch for () {
     }
 }
 
-/// Who may have what an image is made of.
+/// The peers and registries that may have an image's blobs.
 pub(super) struct Sources<'a> {
     pub image: &'a str,
     pub fetch: &'a dyn Fetch,
     /// Peers that have the image.
     pub holders: Vec<PeerId>,
-    /// Mirrors first.
+    /// The registries to try, mirrors first.
     pub registries: Vec<Registry>,
-    /// That the image's name says itself.
+    /// The digest in the image reference, if any.
     named: Option<Digest>,
 }
 
-/// One of them.
+/// One source of blobs.
 pub(super) enum Source<'a> {
     Holder(PeerId),
-    /// A peer whose turn it is to ask the registry.
+    /// The peer elected to pull from the registry.
     Fetcher(PeerId),
     Registry(&'a Registry),
 }
@@ -89,19 +91,19 @@ impl Source<'_> {
         }
     }
 
-    /// Whether it can go on in the middle.
+    /// Returns whether the source can resume a partial download.
     pub fn resumes(&self) -> bool {
         matches!(self, Source::Registry(_))
     }
 
-    /// A peer that fails is passed over: the next source is as good.
+    /// Returns the number of attempts. A peer gets one, because the next source is just as good.
     pub fn tries_max(&self, of_registry: u32) -> u32 {
         if self.resumes() { of_registry } else { 1 }
     }
 }
 
 impl<'a> Sources<'a> {
-    /// Of an image that some peers have, and perhaps a registry.
+    /// Collects the sources of an image: `holders` and the image's registries, if any.
     pub async fn new(
         images: &Images,
         image: &'a str,
@@ -116,13 +118,13 @@ impl<'a> Sources<'a> {
         Ok(Self { image, fetch, holders: holders.to_vec(), registries, named: reference.digest })
     }
 
-    /// Where the manifest is to be had.
+    /// Returns the sources to try for the manifest.
     pub fn of_manifest(&self) -> impl Iterator<Item = Source<'_>> {
         let holders = self.holders.iter().map(|peer| Source::Holder(*peer));
         holders.chain(self.registries.iter().map(Source::Registry))
     }
 
-    /// Looks for a blob.
+    /// Starts iterating over the sources of a blob.
     pub async fn search<'s>(&'s self, digest: &'s Digest) -> Search<'s> {
         let mut members = self.holders.clone();
         members.extend(self.fetch.having(digest).await.into_iter().filter(|peer| !self.holders.contains(peer)));
@@ -136,13 +138,13 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// A manifest, or a registry's index.
+    /// Fetches a manifest or an index.
     pub async fn manifest(&self, source: &Source<'_>, digest: Option<&Digest>) -> Result<Vec<u8>, ImageError> {
         match source {
             Source::Registry(registry) => Ok(registry.manifest(digest).await?),
             Source::Holder(peer) | Source::Fetcher(peer) => {
                 let mut bytes = Vec::new();
-                // What another peer's name means is its own affair; what a digest means is not.
+                // A peer decides which image a name refers to, but a digest can be verified.
                 let digest = digest.or(self.named.as_ref());
                 let stream = match digest {
                     Some(digest) => self.fetch.blob(*peer, &digest.to_string()).await?,
@@ -152,18 +154,20 @@ impl<'a> Sources<'a> {
                 while let Some(chunk) = stream.next().await {
                     bytes.extend_from_slice(&chunk?);
                     if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-                        return Err(ImageError::Invalid("its manifest is too large".into()));
+                        return Err(ImageError::Invalid("the manifest is too large".into()));
                     }
                 }
                 match digest.filter(|digest| **digest != Digest::of(&bytes)) {
-                    Some(digest) => Err(ImageError::Invalid(format!("its manifest is another than {digest:?}"))),
+                    Some(digest) => {
+                        Err(ImageError::Invalid(format!("the manifest does not match the digest {digest:?}")))
+                    }
                     None => Ok(bytes),
                 }
             }
         }
     }
 
-    /// A blob from its byte `from` on, or from an earlier one: which, and what comes.
+    /// Opens a blob at offset `from` or earlier. Returns the actual offset and the stream.
     pub async fn open(&self, source: &Source<'_>, blob: &Named, from: u64) -> Result<(u64, Bytes), RegistryError> {
         let digest = blob.digest.to_string();
         let stream = match source {
@@ -175,20 +179,20 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Where a blob is to be had, one source after the other.
+/// Iterates over the sources of one blob.
 pub(super) struct Search<'s> {
     sources: &'s Sources<'s>,
     digest: &'s Digest,
-    /// Peers that have it, still to be asked.
+    /// The untried peers that have the blob.
     members: std::vec::IntoIter<PeerId>,
-    /// How many were to ask the registry for this peer, and the last of them.
+    /// The number of elected peers tried so far. `failed` is the last of them.
     fetchers: usize,
     failed: Option<PeerId>,
     registries: std::slice::Iter<'s, Registry>,
 }
 
 impl<'s> Search<'s> {
-    /// The next source; the last one gave nothing.
+    /// Returns the next source, after the previous one has failed.
     pub async fn next(&mut self) -> Option<Source<'s>> {
         if let Some(peer) = self.members.next() {
             return Some(Source::Holder(peer));
@@ -205,10 +209,10 @@ impl<'s> Search<'s> {
     }
 }
 
-/// A stream that ends with an error when nothing comes for too long.
+/// Wraps a stream so that it fails when it is idle for too long.
 fn attentive(stream: Bytes) -> Bytes {
     let next = |mut stream: Bytes| async move {
-        let silent = || io::Error::new(io::ErrorKind::TimedOut, "nothing came for a minute");
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the peer sent no data for a minute");
         let chunk = tokio::time::timeout(SILENCE_MAX, stream.next()).await.unwrap_or_else(|_| Some(Err(silent())));
         chunk.map(|chunk| (chunk, stream))
     };

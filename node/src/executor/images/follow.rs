@@ -1,4 +1,4 @@
-//! A blob read while it still comes: what another peer is given of a layer that this one fetches.
+//! Streams a blob to another peer while this peer is still downloading it.
 
 use std::io::{self, SeekFrom};
 
@@ -16,14 +16,14 @@ const READ_BYTES: usize = 256 << 10;
 struct Follow {
     images: Images,
     blob: Named,
-    /// Ends when the blob is here, or cannot be had.
+    /// Completes when the download has succeeded or failed.
     fetching: Option<JoinHandle<Result<(), ImageError>>>,
     sent: u64,
     over: bool,
     _lease: Lease,
 }
 
-/// What is here of the blob, and then what comes. Whoever reads it checks the digest.
+/// Streams the part of the blob that is on disk, then the rest as it arrives. The reader must verify the digest.
 pub(super) fn follow(images: Images, blob: Named, fetching: JoinHandle<Result<(), ImageError>>) -> Bytes {
     let _lease = images.lease_blob(&blob.digest);
     let follow = Follow { images, blob, fetching: Some(fetching), sent: 0, over: false, _lease };
@@ -42,7 +42,7 @@ pub(super) fn follow(images: Images, blob: Named, fetching: JoinHandle<Result<()
 }
 
 impl Follow {
-    /// The next piece; an empty one at the end.
+    /// Returns the next chunk, or an empty one at the end.
     async fn next(&mut self) -> io::Result<bytes::Bytes> {
         let download = self.images.on_its_way(&self.blob.digest);
         let mut at = download.at.subscribe();
@@ -64,7 +64,7 @@ impl Follow {
     }
 
     async fn read(&mut self, there: u64) -> io::Result<bytes::Bytes> {
-        // Under the one name or under the other; it may be renamed in between.
+        // The file may be renamed from partial to complete between the attempts.
         let (whole, partial) = (self.images.blob_file(&self.blob.digest), self.images.partial_file(&self.blob.digest));
         let mut file = match tokio::fs::File::open(&whole).await {
             Ok(file) => file,
@@ -79,7 +79,7 @@ impl Follow {
         let mut rest = file.take(length);
         while rest.read_buf(&mut bytes).await? > 0 {}
         if bytes.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it begins anew"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the download restarted from the beginning"));
         }
         self.sent += bytes.len() as u64;
         Ok(bytes.freeze())

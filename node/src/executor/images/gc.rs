@@ -1,4 +1,5 @@
-//! Giving back what nothing needs: no name, no task that runs, nobody who is just about to use it.
+//! Garbage-collects blobs and layers that no image name, running task or lease refers to, and evicts images when the
+//! disk is low on space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
@@ -15,19 +16,19 @@ use super::resolve::Meaning;
 use super::{Entry, ImageError, ImageInfo, Images, Incoming, Origin, Reference};
 use crate::executor::task::dir::{Folder, Image};
 
-/// Room that is left to everything else on the disk: a tenth of it, and no more than this.
+/// The store leaves a tenth of the disk free, up to this many bytes.
 const FREE_BYTES_MAX: u64 = 10 << 30;
-/// What an image takes, packed and unpacked, in multiples of its packed size: roughly.
+/// The estimated disk usage of an image, compressed and unpacked together, as a multiple of its compressed size.
 const ROOM: u64 = 4;
-/// Half a blob that nobody has gone on with for so long is given up.
+/// A partial download is deleted after this long without progress.
 const PARTIAL_FOR: Duration = Duration::from_secs(86_400);
 
-/// What was given back.
+/// The result of a garbage collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Freed {
-    /// Names that mean nothing any more.
+    /// The images whose names were removed.
     pub images: Vec<ImageInfo>,
-    /// On the disk.
+    /// The disk space that was freed.
     pub bytes: u64,
 }
 
@@ -38,20 +39,20 @@ impl Freed {
     }
 }
 
-/// What somebody is about to use; it stays for as long as this lives.
+/// Protects blobs and layers from garbage collection until it is dropped.
 pub struct Lease {
     images: Images,
     number: u64,
 }
 
-/// Blobs and layers, by the names of their files.
+/// Blobs and layers to keep, by file name.
 #[derive(Clone, Default)]
 pub(super) struct Needed {
     blobs: BTreeSet<String>,
     layers: BTreeSet<String>,
 }
 
-/// Leases that are out.
+/// The active leases.
 #[derive(Default)]
 pub(super) struct Leases {
     last: u64,
@@ -69,14 +70,14 @@ impl Images {
         self.0.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Holds what an image is made of; its layers, too, once its configuration is known.
+    /// Leases an image's blobs, and also its unpacked layers if `config` is given.
     pub(super) fn lease(&self, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) -> Lease {
         let mut needed = Needed::default();
         needed.add(self, documents, manifest, config);
         self.lease_of(needed)
     }
 
-    /// Holds one blob.
+    /// Leases one blob.
     pub(super) fn lease_blob(&self, digest: &Digest) -> Lease {
         self.lease_of(Needed { blobs: BTreeSet::from([digest.hex()]), ..Default::default() })
     }
@@ -90,8 +91,9 @@ impl Images {
         Lease { images: self.clone(), number }
     }
 
-    /// Takes a name away, and what only it needed; `None` where there is no such name. A task that runs
-    /// keeps what it is made of until it ends.
+    /// Removes an image name and the data that only it needed. Returns `None` if the name does not exist.
+    ///
+    /// A running task keeps its blobs and layers until it ends.
     pub fn remove(&self, name: &str) -> Result<Option<Freed>, ImageError> {
         check_name(name)?;
         let Some(info) = self.get(name) else { return Ok(None) };
@@ -100,8 +102,9 @@ impl Images {
         Ok(Some(Freed { images: vec![info], bytes: 0 }.and(swept)))
     }
 
-    /// Gives back what nothing needs. With `unused_for` images count as needed by nothing, too, that no
-    /// task has used for so long and that can be had again.
+    /// Deletes unreferenced blobs and layers.
+    ///
+    /// With `unused_for`, it also removes images that no task has used for that long and that can be pulled again.
     pub fn collect(&self, unused_for: Option<Duration>) -> Result<Freed, ImageError> {
         let mut freed = Freed::default();
         if let Some(unused_for) = unused_for {
@@ -117,8 +120,10 @@ impl Images {
         Ok(freed.and(self.sweep(PARTIAL_FOR)?))
     }
 
-    /// Makes room for so many bytes where the disk is short of it: first what nothing needs, then what can be
-    /// had again, the longest unused first. It may not succeed.
+    /// Tries to free enough disk space for `bytes` more bytes.
+    ///
+    /// It deletes unreferenced data first, then evicts images that can be pulled again, least recently used first. The
+    /// space may still be insufficient afterwards.
     pub fn relieve(&self, bytes: u64) -> Result<Freed, ImageError> {
         if !self.is_short_of(bytes)? {
             return Ok(Freed::default());
@@ -133,14 +138,14 @@ impl Images {
             freed = freed.and(self.sweep(Duration::ZERO)?);
         }
         let (images, bytes) = (freed.images.len(), freed.bytes);
-        tracing::info!(images, bytes, "the disk is short of room: images were given up");
+        tracing::info!(images, bytes, "disk space is low; evicted unused image data");
         Ok(freed)
     }
 
-    /// Makes room for what is not here yet of an image; refuses it where not even its packed layers have any.
+    /// Frees space for an image's missing blobs. Fails if even the compressed layers do not fit.
     pub(super) fn make_room_for(&self, manifest: &Manifest) -> Result<(), ImageError> {
         let blobs = manifest.blobs().filter(|blob| !self.has_blob(&blob.digest));
-        // The same layer may be in an image twice.
+        // An image may contain the same layer twice.
         let missing: BTreeMap<&Digest, u64> = blobs.map(|blob| (&blob.digest, blob.bytes)).collect();
         let bytes: u64 = missing.values().sum();
         self.relieve(bytes.saturating_mul(ROOM))?;
@@ -148,7 +153,9 @@ impl Images {
         let to_come = bytes.saturating_sub(missing.keys().map(begun).sum());
         let (free, _) = self.disk_bytes()?;
         if free < to_come {
-            return Err(ImageError::Missing(format!("{to_come} bytes are to come, and the disk has {free} left")));
+            return Err(ImageError::Missing(format!(
+                "not enough disk space: the download needs {to_come} bytes and {free} are free"
+            )));
         }
         Ok(())
     }
@@ -159,7 +166,7 @@ impl Images {
         Ok(free < bytes.saturating_add(spare))
     }
 
-    /// Of the disk: those that are free, and all.
+    /// Returns the free and the total bytes of the disk.
     fn disk_bytes(&self) -> io::Result<(u64, u64)> {
         let disk = nix::sys::statvfs::statvfs(&self.0.folder)?;
         let unit = disk.fragment_size();
@@ -176,7 +183,7 @@ impl Images {
         Ok(())
     }
 
-    /// Images that no task runs and that can be had again, the longest unused first.
+    /// Returns the images that no task is using and that can be pulled again, least recently used first.
     fn droppable(&self) -> Vec<(SystemTime, ImageInfo)> {
         let running: BTreeSet<String> = self.running().into_iter().map(|(digest, _)| digest).collect();
         let entries = fs::read_dir(self.path("names")).into_iter().flatten().flatten();
@@ -186,7 +193,8 @@ impl Images {
             let comes_again = match origin {
                 Origin::Import => false,
                 Origin::Registry(_) => true,
-                // Beside an import of its name: who brought it in keeps it.
+                // This copy is stored by digest because an import has its name. The machine that imported it keeps the
+                // original.
                 Origin::Peer if info.name.contains('@') => true,
                 Origin::Peer => {
                     let endpoints = Reference::parse(&info.name).and_then(|name| self.0.registries.endpoints(&name));
@@ -200,7 +208,7 @@ impl Images {
         droppable
     }
 
-    /// What runs is in use, however long ago it was started: its names' files get the date of now.
+    /// Marks the images of running tasks as used now, however long ago the tasks started.
     fn note_use(&self, now: SystemTime) {
         let running: BTreeSet<String> = self.running().into_iter().map(|(digest, _)| digest).collect();
         for info in self.list().iter().filter(|info| running.contains(&info.digest)) {
@@ -208,7 +216,7 @@ impl Images {
         }
     }
 
-    /// What the tasks that have not ended are made of: their images' digests and layers.
+    /// Returns the image digest and layers of each task that has not ended.
     fn running(&self) -> Vec<(String, Vec<String>)> {
         let tasks = fs::read_dir(&self.0.tasks).into_iter().flatten().flatten();
         let made_of = tasks.filter_map(|task| {
@@ -221,11 +229,11 @@ impl Images {
         made_of.collect()
     }
 
-    /// Removes blobs and layers that nothing needs, and what has lain half fetched for so long.
+    /// Deletes unreferenced blobs and layers, and partial downloads older than `partial_for`.
     fn sweep(&self, partial_for: Duration) -> Result<Freed, ImageError> {
         let incoming = self.incoming()?;
         {
-            // While it is held nobody can begin to use anything; who has begun is seen.
+            // While the lock is held, no new lease can be taken and every existing one is visible.
             let leases = self.leases();
             let needed = self.needed(&leases);
             self.set_aside("blobs/sha256", &needed.blobs, &incoming)?;
@@ -243,7 +251,7 @@ impl Images {
         }
         for (digest, layers) in self.running() {
             needed.layers.extend(layers);
-            // It may have to start again when no name means it any more.
+            // The task may have to restart after its image has lost its name.
             let meaning = Digest::parse(&digest).and_then(|digest| self.meaning(&digest));
             if let Some(Meaning { digests, manifest }) = meaning {
                 needed.add(self, &digests, &manifest, None);
@@ -256,7 +264,7 @@ impl Images {
         needed
     }
 
-    /// Moves what is not needed out of sight; it is removed with `incoming`.
+    /// Moves unreferenced entries into `incoming`, which deletes them when it is dropped.
     fn set_aside(&self, folder: &str, needed: &BTreeSet<String>, incoming: &Incoming) -> io::Result<()> {
         let aside = incoming.path().join(folder.replace('/', "-"));
         fs::create_dir(&aside)?;
@@ -275,7 +283,7 @@ impl Images {
         for entry in fs::read_dir(self.path("partial"))?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let download = Digest::from_hex(&name).and_then(|digest| downloads.get(&digest));
-            // Whoever fetches it holds its download, too; whoever is about to has a lease.
+            // An active download holds its `Download`, and one that is about to start holds a lease.
             let is_used = download.is_some_and(|download| Arc::strong_count(download) > 1)
                 || leases.out.values().any(|lease| lease.blobs.contains(&name));
             let age = |found: Metadata| SystemTime::now().duration_since(found.modified().ok()?).ok();
@@ -289,7 +297,7 @@ impl Images {
 }
 
 impl Needed {
-    /// `documents`: the manifest, and what led to it.
+    /// Adds an image. `documents` are the digests of the manifest and of the indexes that lead to it.
     fn add(&mut self, images: &Images, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) {
         self.blobs.extend(documents.iter().map(Digest::hex));
         self.blobs.extend(manifest.blobs().map(|blob| blob.digest.hex()));
@@ -297,7 +305,7 @@ impl Needed {
     }
 }
 
-/// What a folder takes on its disk, files that have other names elsewhere included.
+/// Returns the disk usage of a directory, including files that have hard links elsewhere.
 fn bytes_below(folder: &Path) -> u64 {
     let mut folders: Vec<PathBuf> = vec![folder.to_owned()];
     let mut bytes = 0;
@@ -319,9 +327,9 @@ mod tests {
     use crate::executor::images::Settings;
 
     #[test]
-    fn half_a_blob_stays_for_whoever_goes_on_with_it() {
+    fn a_partial_blob_is_kept_while_it_is_in_use() {
         let data = tempfile::tempdir().unwrap();
-        // A machine that wants more room than any disk has.
+        // Require more free space than any disk has.
         let settings = Settings { free_bytes_min: Some(u64::MAX), ..Default::default() };
         let images = Images::with(data.path(), settings).unwrap();
         let digest = Digest::of(b"whole");
@@ -333,7 +341,7 @@ mod tests {
         let download = images.on_its_way(&digest);
         assert!(stays());
         drop(download);
-        assert!(!stays(), "nobody fetches it any more");
+        assert!(!stays(), "no download uses it any more");
         let lease = images.lease_blob(&digest);
         assert!(stays());
         drop(lease);

@@ -1,6 +1,7 @@
-//! Folders that a layer holds things in without saying what they are like. Unpacked by itself the layer
-//! has to make them up, and stacked they would hide what the layers below say of them: that `/tmp` is
-//! everybody's, whose a home is. So they take that over.
+//! Copies metadata from lower layers to the directories that a layer contains without listing them.
+//!
+//! Unpacking creates such a directory with default metadata. In the overlay, that would hide the lower layer's owner
+//! and mode, such as the mode of `/tmp` or the owner of a home directory.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +14,8 @@ use nix::sys::stat::{Mode, fchmod, futimens};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchown};
 
-/// Dresses the folders `implied` of a layer as the topmost of those `below`, lowest first, that has them.
+/// Gives each `implied` directory the metadata from the topmost layer in `below` that has it. `below` is ordered lowest
+/// first.
 pub fn inherit(layer: &Path, implied: &[PathBuf], below: &[PathBuf]) -> io::Result<()> {
     if implied.is_empty() {
         return Ok(());
@@ -40,7 +42,7 @@ fn dress(folder: &File, like: &File) -> io::Result<()> {
     Ok(futimens(folder, &date, &date)?)
 }
 
-/// A folder below another one, by no link on the way; `None` where there is none.
+/// Opens a directory below `root` without following symlinks. Returns `None` if there is no such directory.
 fn open(root: &File, path: &Path) -> io::Result<Option<File>> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC).resolve(resolve);

@@ -1,6 +1,7 @@
-//! Taking in an image: an OCI image layout, or what `docker save` writes. Whatever comes is hostile
-//! until its digest is right: an archive gives names to nothing on this machine, and only what the
-//! image needs is kept.
+//! Imports an image from an OCI image layout or a `docker save` archive.
+//!
+//! The input is untrusted until its digests are verified. Paths in the archive never become paths on this machine, and
+//! only the blobs that the image needs are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -19,16 +20,16 @@ use super::unpack::decompressed;
 use super::{DOCUMENT_BYTES_MAX, IMAGE_BYTES_MAX, ImageError, ImageInfo, Images, Incoming, Origin, read_document};
 
 const ENTRIES_MAX: usize = 10_000;
-/// Indexes within indexes.
+/// The maximum nesting of indexes.
 const DEPTH_MAX: usize = 3;
-/// Links of links.
+/// The maximum length of a chain of symlinks.
 const LINKS_MAX: usize = 8;
 
-/// What an image is to be called here.
+/// How to name an imported image.
 #[derive(Clone, Copy, Debug)]
 pub enum Naming<'a> {
     As(&'a str),
-    /// As the archive calls it, or else so.
+    /// Use the name in the archive, or this one if the archive has none.
     OwnOr(Option<&'a str>),
 }
 
@@ -40,7 +41,7 @@ impl<'a> Naming<'a> {
         }
     }
 
-    /// Refuses what can be no name.
+    /// Validates the name, if one is given.
     pub fn check(self) -> Result<(), ImageError> {
         match self {
             Naming::As(name) | Naming::OwnOr(Some(name)) => check_name(name),
@@ -49,7 +50,7 @@ impl<'a> Naming<'a> {
     }
 }
 
-/// Takes in a tar stream.
+/// Imports a tar stream.
 pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
     let mut intake = Intake::new(images)?;
     let mut archive = decompressed(archive)?.take(IMAGE_BYTES_MAX);
@@ -65,13 +66,13 @@ pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<
             Some(_) => Err(a_link(&parts)),
             None if member.kind.is_dir() => Ok(()),
             None if member.kind.is_file() => intake.put(&parts, content).map_err(torn),
-            None => Err(ImageError::Invalid(format!("the archive holds a thing that is no file, {}", parts.join("/")))),
+            None => Err(ImageError::Invalid(format!("archive entry {} is not a regular file", parts.join("/")))),
         }
     })?;
     intake.finish(images, name)
 }
 
-/// Takes in a folder.
+/// Imports a directory that holds an OCI image layout.
 pub fn folder(images: &Images, name: Naming<'_>, folder: &Path) -> Result<ImageInfo, ImageError> {
     let mut intake = Intake::new(images)?;
     for document in ["oci-layout", "index.json"] {
@@ -97,9 +98,9 @@ struct Intake {
     bytes_left: u64,
     has_layout: bool,
     index: Option<Vec<u8>>,
-    /// What has come, by its digest.
+    /// The digests of the received blobs.
     blobs: BTreeSet<Digest>,
-    /// Docker's: the list of images, and what has come by the names that it may have there.
+    /// The `manifest.json` of a Docker archive. It refers to `files` and `links` by path.
     saved: Option<Vec<u8>>,
     files: BTreeMap<String, Named>,
     links: BTreeMap<String, String>,
@@ -129,32 +130,34 @@ impl Intake {
                     image_layout_version: String,
                 }
                 let layout: Layout = serde_json::from_slice(&document(from)?)
-                    .map_err(|error| ImageError::Invalid(format!("oci-layout cannot be read: {error}")))?;
+                    .map_err(|error| ImageError::Invalid(format!("cannot parse oci-layout: {error}")))?;
                 if !layout.image_layout_version.starts_with("1.") {
                     let version = layout.image_layout_version;
-                    return Err(ImageError::Invalid(format!("the layout is of version {version}, not 1")));
+                    return Err(ImageError::Invalid(format!(
+                        "unsupported OCI layout version {version}; only version 1 is supported"
+                    )));
                 }
                 self.has_layout = true;
             }
             ["index.json"] => self.index = Some(document(from)?),
             ["manifest.json"] => self.saved = Some(document(from)?),
             ["blobs", "sha256", name] => {
-                // Bazel's rules have Docker's list of images name such blobs, and give layers an ending.
+                // Bazel's rules list such blobs in a Docker manifest and add an extension to layers.
                 let digest = Digest::from_hex(name.strip_suffix(".tar.gz").unwrap_or(name))
-                    .ok_or_else(|| ImageError::Invalid(format!("a blob is called {name:?}, which is no digest")))?;
+                    .ok_or_else(|| ImageError::Invalid(format!("the blob name {name:?} is not a SHA-256 digest")))?;
                 let bytes = receive(from, &self.place(&digest), &digest, self.bytes_left)?;
                 self.bytes_left -= bytes;
                 self.blobs.insert(digest.clone());
                 self.files.insert(path.join("/"), Named { digest, bytes });
             }
             _ if docker_archive::is_part(&path) => self.put_part(&path.join("/"), from)?,
-            // What other tools put beside the image means nothing here.
+            // Ignore extra files that other tools add.
             _ => {}
         }
         Ok(())
     }
 
-    /// A file whose digest nobody has promised.
+    /// Stores a file whose digest is not known in advance.
     fn put_part(&mut self, path: &str, from: &mut dyn Read) -> Result<(), ImageError> {
         let temporary = self.incoming.path().join("part");
         let mut file = Hashing::new(File::create(&temporary)?);
@@ -170,7 +173,8 @@ impl Intake {
         Ok(())
     }
 
-    /// Docker writes a layer once and links to it: within the archive, to another part of an image.
+    /// Records a symlink. Docker stores a repeated layer once and links to it, so links between image parts are
+    /// allowed.
     fn link(&mut self, path: &[String], target: &Path) -> Result<(), ImageError> {
         let target = target.to_str().ok_or_else(|| a_link(path))?;
         let target = target.strip_prefix("../").unwrap_or(target);
@@ -193,7 +197,7 @@ impl Intake {
             _ if self.has_layout => return Err(ImageError::Invalid("the layout has no index.json".into())),
             _ => {
                 let reason =
-                    "this is no image: it has neither `oci-layout`, as OCI has it, nor Docker's `manifest.json`";
+                    "not an image archive: it has neither an OCI `oci-layout` file nor a Docker `manifest.json`";
                 return Err(ImageError::Invalid(reason.into()));
             }
         };
@@ -201,7 +205,7 @@ impl Intake {
             (Naming::As(name), _) => name.to_owned(),
             (Naming::OwnOr(_), Some(own)) if check_name(&own).is_ok() => own,
             (Naming::OwnOr(Some(name)), _) => name.to_owned(),
-            _ => return Err(ImageError::Invalid("the archive gives the image no name: choose one".into())),
+            _ => return Err(ImageError::Invalid("the archive has no name for the image; specify one".into())),
         };
         let manifest = Manifest::read(&bytes)?;
         for blob in manifest.blobs() {
@@ -212,12 +216,12 @@ impl Intake {
             if size != blob.bytes {
                 let (digest, promised) = (&blob.digest, blob.bytes);
                 return Err(ImageError::Invalid(format!(
-                    "blob {digest} has {size} bytes, not {promised} as its image says"
+                    "blob {digest} has {size} bytes, but its manifest specifies {promised}"
                 )));
             }
         }
         let config = manifest.config(&read_document(&self.place(&manifest.config.digest))?)?;
-        // The blobs are in the same file system already: what is still to come is what they unpack to.
+        // The blobs are already on this file system, so only the unpacked layers need space.
         images.relieve(manifest.bytes().saturating_mul(2))?;
         let lease = images.lease(&[Digest::of(&bytes)], &manifest, Some(&config));
         for digest in manifest.blobs().map(|blob| &blob.digest).collect::<BTreeSet<_>>() {
@@ -226,33 +230,34 @@ impl Intake {
         let installed = images.install(&name, &[], &bytes, Origin::Import, false);
         drop(lease);
         if installed.is_err() {
-            // What is refused leaves nothing behind.
+            // Leave nothing of a rejected image behind.
             images.collect(None)?;
         }
         installed
     }
 
-    /// The manifest for this machine, and what the archive calls it.
+    /// Returns the manifest for this machine's platform and its name in the archive.
     fn choose(&self, index: &[u8], name: Option<&str>, depth: usize) -> Result<(Vec<u8>, Option<String>), ImageError> {
         let all: Vec<Choice> =
             choices(index)?.into_iter().filter(|choice| self.blobs.contains(&choice.named.digest)).collect();
         let is_it = |choice: &&Choice| choice.name.as_deref().zip(name).is_some_and(|(own, name)| is_called(own, name));
         let called = all.iter().find(is_it);
-        // What has no name may lie beside the image, as its signatures do.
+        // Entries without a name, such as signatures, are not separate images.
         let named: Vec<&Choice> = all.iter().filter(|choice| choice.name.is_some()).collect();
         let images: BTreeSet<&Digest> = named.iter().map(|choice| &choice.named.digest).collect();
-        // An index within another one is of one image, for several kinds of machines.
+        // A nested index describes one image for several platforms.
         if depth == DEPTH_MAX && called.is_none() && images.len() > 1 {
             return Err(several(named.iter().filter_map(|choice| choice.name.as_deref())));
         }
         let here = called.or_else(|| named.first().copied()).or_else(|| all.first());
-        let here = here.ok_or_else(|| ImageError::Invalid("the layout has no image for this machine".into()))?;
+        let here =
+            here.ok_or_else(|| ImageError::Invalid("the layout has no image for this machine's platform".into()))?;
         let bytes = read_document(&self.place(&here.named.digest))?;
-        // `latest` alone is a tag and names nothing.
+        // `latest` alone is a tag, not a name.
         let own = here.name.as_deref().map(familiar).filter(|name| *name != "latest").map(str::to_owned);
         match (is_index(&bytes), depth) {
             (false, _) => Ok((bytes, own)),
-            (true, 0) => Err(ImageError::Invalid("the layout's indexes lead nowhere".into())),
+            (true, 0) => Err(ImageError::Invalid("the layout's indexes are nested too deeply".into())),
             (true, _) => self.choose(&bytes, name, depth - 1).map(|(bytes, inner)| (bytes, own.or(inner))),
         }
     }
@@ -289,8 +294,8 @@ impl Intake {
     }
 }
 
-/// Whether the archive's own name for an image is the one that was asked for: `web` is `web:latest`, and a layout may
-/// say the tag alone.
+/// Returns whether the archive's name `own` matches the requested `name`. `web` matches `web:latest`, and a layout may
+/// give only the tag.
 fn is_called(own: &str, name: &str) -> bool {
     let Ok(asked) = Reference::parse(familiar(name)) else { return false };
     own == asked.version || Reference::parse(familiar(own)).is_ok_and(|own| own == asked)
@@ -299,21 +304,21 @@ fn is_called(own: &str, name: &str) -> bool {
 fn several<'a>(names: impl Iterator<Item = &'a str>) -> ImageError {
     let names = names.map(familiar).collect::<Vec<_>>().join(", ");
     ImageError::Invalid(match names.is_empty() {
-        true => "the archive has several images without names: pack the one that is meant alone".into(),
-        false => format!("the archive has several images: choose one of {names}"),
+        true => "the archive has several unnamed images; create an archive with only one".into(),
+        false => format!("the archive has several images; choose one of {names}"),
     })
 }
 
 fn a_link(path: &[String]) -> ImageError {
-    ImageError::Invalid(format!("the archive holds a link, {}", path.join("/")))
+    ImageError::Invalid(format!("archive entry {} is a link, which is not allowed", path.join("/")))
 }
 
-/// What goes wrong while a member is read is the archive's fault, unless the disk is to blame.
+/// Reports a read error as an invalid archive, unless the disk caused it.
 fn torn(error: ImageError) -> ImageError {
     use io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
     match error {
         ImageError::Io(error) if matches!(error.kind(), UnexpectedEof | InvalidData | InvalidInput) => {
-            ImageError::Invalid(format!("the archive cannot be read: {error}"))
+            ImageError::Invalid(format!("cannot read the archive: {error}"))
         }
         other => other,
     }
@@ -323,14 +328,16 @@ fn document(from: &mut dyn Read) -> Result<Vec<u8>, ImageError> {
     let mut bytes = Vec::new();
     from.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-        return Err(ImageError::Invalid(format!("a document is larger than {DOCUMENT_BYTES_MAX} bytes")));
+        return Err(ImageError::Invalid(format!(
+            "a JSON file in the archive is larger than {DOCUMENT_BYTES_MAX} bytes"
+        )));
     }
     Ok(bytes)
 }
 
-/// The names on a path that stays within.
+/// Splits a path into its components. Fails if the path points outside the archive.
 fn parts(path: &Path) -> Result<Vec<String>, ImageError> {
-    let refuse = || ImageError::Invalid(format!("the archive's path {} leads out of it", path.display()));
+    let refuse = || ImageError::Invalid(format!("the path {} points outside the archive", path.display()));
     path.components()
         .filter(|component| !matches!(component, Component::CurDir))
         .map(|component| match component {

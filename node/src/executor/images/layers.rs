@@ -1,4 +1,4 @@
-//! Layers: each is unpacked once, however many images have it, and finished before a container sees it.
+//! Unpacks layers. Each layer is unpacked once for all images and is complete before a container uses it.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -16,14 +16,13 @@ use super::unpack::{self, Budget, Unpacked};
 use super::{ImageError, Images, implicit_dirs};
 
 impl Images {
-    /// Whether all of them are unpacked and finished.
+    /// Returns whether all the layers are unpacked and finalized.
     pub(super) fn has_layers(&self, ids: &[Digest]) -> bool {
         let is_there = |folder: &str, id: &Digest| self.path(folder).join(self.layer_name(id)).exists();
         ids.iter().all(|id| is_there("layers", id) && !is_there("unsettled", id))
     }
 
-    /// Several at once: unpacking waits for a processor more than for the disk. They are on the disk
-    /// when it returns.
+    /// Unpacks an image's layers and syncs them to disk. It runs in parallel because unpacking is CPU-bound.
     pub(super) fn unpack_all(&self, manifest: &Manifest, config: &Config) -> Result<(), ImageError> {
         let layers: Vec<_> = manifest.layers.iter().map(|layer| &layer.digest).zip(&config.layers).collect();
         let budget = self.budget();
@@ -38,7 +37,7 @@ impl Images {
         std::thread::scope(|scope| {
             let others: Vec<_> = (1..hands.min(layers.len())).map(|_| scope.spawn(work)).collect();
             let own = work();
-            let panicked = |_| Err(ImageError::Io(io::Error::other("a layer's unpacking has panicked")));
+            let panicked = |_| Err(ImageError::Io(io::Error::other("the thread that unpacks a layer panicked")));
             others.into_iter().fold(own, |all, other| all.and(other.join().unwrap_or_else(panicked)))
         })?;
         Ok(self.settle(&config.layers)?)
@@ -66,16 +65,16 @@ impl Images {
         let packed = File::open(self.blob_file(blob))?;
         let Unpacked { digest: found, implied } = unpack::layer(packed, &root, budget)?;
         if found != *id {
-            return Err(ImageError::Invalid(format!("layer {blob} unpacks to {found}, not to {id} as the image says")));
+            return Err(ImageError::Invalid(format!("layer {blob} unpacks to {found}, but the image specifies {id}")));
         }
-        // The mark reaches the disk before the layer's name does: a journal keeps the order.
+        // The marker reaches the disk before the layer's rename, because the journal preserves the order.
         let implied: Vec<&[u8]> = implied.iter().map(|path| path.as_os_str().as_bytes()).collect();
         fs::write(self.path("unsettled").join(&name), implied.join(&0))?;
         fs::rename(&root, &place)?;
         Ok(())
     }
 
-    /// Finishes layers, lowest first, and sees to it that they are on the disk: a torn one must never look whole.
+    /// Finalizes layers, lowest first, and syncs them to disk. A partly written layer must never appear complete.
     fn settle(&self, ids: &[Digest]) -> io::Result<()> {
         let names: Vec<String> = ids.iter().map(|id| self.layer_name(id)).collect();
         let layers: Vec<PathBuf> = names.iter().map(|name| self.path("layers").join(name)).collect();
@@ -94,7 +93,7 @@ impl Images {
         sync_filesystem(&self.0.folder)?;
         for mark in marks {
             match fs::remove_file(mark) {
-                // Another image with the same layer was faster.
+                // Another image with the same layer removed the marker first.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -102,7 +101,7 @@ impl Images {
         Ok(())
     }
 
-    /// Half of the digest: still unique, and a hundred of them fit into the options of a mount.
+    /// Returns half of the digest. That is still unique, and a hundred such names fit into the mount options.
     pub(super) fn layer_name(&self, id: &Digest) -> String {
         id.hex()[..32].to_owned()
     }

@@ -1,16 +1,16 @@
-//! What people have logged in with at a registry, for the whole cluster. What a machine's own file has goes before it.
+//! Cluster-wide registry logins. A machine's own credentials file takes precedence over them.
 
 use futures::future::BoxFuture;
 
 use super::registry_config::{Credentials, Endpoint};
 
-/// Knows what opens registries.
+/// Provides the cluster's registry logins.
 pub trait Logins: Send + Sync {
-    /// What somebody logged in with at a registry; `None`: nobody did.
+    /// Returns the login for a registry, or `None` if there is none.
     fn login(&self, registry: &str) -> BoxFuture<'_, Result<Option<Login>, String>>;
 }
 
-/// Nobody has logged in anywhere.
+/// The provider without any logins.
 pub struct NoLogins;
 
 impl Logins for NoLogins {
@@ -19,7 +19,7 @@ impl Logins for NoLogins {
     }
 }
 
-/// A user and a password. Never in a log.
+/// A user name and password for a registry. Never log it.
 pub struct Login {
     pub user: String,
     pub password: String,
@@ -31,13 +31,17 @@ impl From<Login> for Credentials {
     }
 }
 
-/// Gives the endpoints that have no credentials what people have logged in with. Where that cannot be opened the
-/// registry is asked without: it may let everybody in.
+/// Adds the cluster's logins to endpoints that have no credentials. If a login cannot be decrypted, the endpoint stays
+/// anonymous, which the registry may allow.
 pub async fn log_in(endpoints: &mut [Endpoint], logins: &dyn Logins) {
     for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.credentials.is_none()) {
         match logins.login(&endpoint.host).await {
             Ok(login) => endpoint.credentials = login.map(Credentials::from),
-            Err(reason) => tracing::warn!(registry = endpoint.host, reason, "a login cannot be opened"),
+            Err(reason) => tracing::warn!(
+                registry = endpoint.host,
+                reason,
+                "cannot read the registry login; continuing without it"
+            ),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The documents of an image, read with suspicion: OCI's, and Docker's of the same shape.
+//! Parses and validates untrusted image manifests, indexes and configurations, in the OCI and Docker formats.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use serde::de::DeserializeOwned;
 use super::blob::Digest;
 use super::{IMAGE_BYTES_MAX, ImageError, LAYERS_MAX};
 
-/// A blob as a document names it.
+/// A reference to a blob: its digest and size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
     pub digest: Digest,
     pub bytes: u64,
 }
 
-/// What an image consists of.
+/// The blobs of an image.
 #[derive(Clone, Debug)]
 pub struct Manifest {
     pub config: Named,
-    /// Lowest first.
+    /// The layers, lowest first.
     pub layers: Vec<Named>,
 }
 
-/// What of an image's configuration matters here.
+/// The parts of an image's configuration that Rialto uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     pub entrypoint: Vec<String>,
@@ -33,24 +33,24 @@ pub struct Config {
     pub environment: Vec<String>,
     pub working_dir: String,
     pub user: String,
-    /// `SIGQUIT`, `QUIT` or a number.
+    /// The stop signal, such as `SIGQUIT`, `QUIT` or a number.
     pub stop_signal: Option<String>,
-    /// `80/tcp`.
+    /// The exposed ports, such as `80/tcp`.
     pub exposed_ports: Vec<String>,
-    /// Paths that hold data.
+    /// The paths that the image declares as volumes.
     pub volumes: Vec<String>,
     pub labels: BTreeMap<String, String>,
-    /// Docker's own addition.
+    /// The health check, a Docker extension.
     pub healthcheck: Option<Healthcheck>,
     /// Digests of the unpacked layers, lowest first.
     pub layers: Vec<Digest>,
 }
 
-/// How an image says its programs are to be looked after; times in nanoseconds, 0 where it says nothing.
+/// An image's health check. Times are in nanoseconds, and 0 means unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Healthcheck {
-    /// `NONE`, or `CMD` and a program, or `CMD-SHELL` and a line for the shell.
+    /// `NONE`, `CMD` followed by a program and its arguments, or `CMD-SHELL` followed by a shell command.
     pub test: Vec<String>,
     pub interval: u64,
     pub timeout: u64,
@@ -66,7 +66,7 @@ impl Manifest {
         let manifest = Self { config: named(manifest.config())?, layers };
         if manifest.layers.is_empty() || manifest.layers.len() > LAYERS_MAX {
             let count = manifest.layers.len();
-            return Err(ImageError::Invalid(format!("the image has {count} layers; 1 to {LAYERS_MAX} can be stacked")));
+            return Err(ImageError::Invalid(format!("the image has {count} layers; 1 to {LAYERS_MAX} are supported")));
         }
         if manifest.bytes() > IMAGE_BYTES_MAX {
             return Err(ImageError::Invalid(format!("the image is larger than {IMAGE_BYTES_MAX} bytes")));
@@ -74,7 +74,7 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Everything that it names, together.
+    /// Returns the total size of the blobs.
     pub fn bytes(&self) -> u64 {
         self.blobs().fold(0, |sum, blob| sum.saturating_add(blob.bytes))
     }
@@ -84,18 +84,19 @@ impl Manifest {
         std::iter::once(&self.config).chain(&self.layers)
     }
 
-    /// Reads the configuration that this manifest names.
+    /// Parses and validates the configuration that this manifest refers to.
     pub fn config(&self, bytes: &[u8]) -> Result<Config, ImageError> {
         let image: ImageConfiguration = document("configuration", bytes)?;
         let (wanted, found) = (architecture(), image.architecture().to_string());
         if found != wanted {
-            return Err(ImageError::Invalid(format!("the image is made for {found}, and this machine is {wanted}")));
+            return Err(ImageError::Invalid(format!("the image is built for {found}, but this machine is {wanted}")));
         }
         let ids = image.rootfs().diff_ids().iter();
         let layers: Option<Vec<Digest>> = ids.map(|id| Digest::parse(id)).collect();
         let layers = layers.filter(|layers| layers.len() == self.layers.len());
-        let layers = layers
-            .ok_or_else(|| ImageError::Invalid("its configuration names other layers than its manifest".into()))?;
+        let layers = layers.ok_or_else(|| {
+            ImageError::Invalid("the image's configuration and manifest list different layers".into())
+        })?;
         let config = image.config().clone().unwrap_or_default();
         Ok(Config {
             entrypoint: config.entrypoint().clone().unwrap_or_default(),
@@ -113,7 +114,7 @@ impl Manifest {
     }
 }
 
-/// Docker's addition to the configuration; one that cannot be read counts as none.
+/// Parses Docker's health check extension. An invalid one is ignored.
 fn healthcheck(bytes: &[u8]) -> Option<Healthcheck> {
     #[derive(Deserialize)]
     struct Whole {
@@ -127,15 +128,15 @@ fn healthcheck(bytes: &[u8]) -> Option<Healthcheck> {
     serde_json::from_slice::<Whole>(bytes).ok()?.config?.healthcheck
 }
 
-/// A manifest that an index offers.
+/// An entry of an image index.
 #[derive(Clone, Debug)]
 pub struct Choice {
     pub named: Named,
-    /// What the index calls it.
+    /// The entry's name annotation.
     pub name: Option<String>,
 }
 
-/// The manifests that an index offers for this machine, likeliest first; those may be indexes too.
+/// Returns the index entries for this machine's platform, best match first. An entry may be another index.
 pub fn choices(bytes: &[u8]) -> Result<Vec<Choice>, ImageError> {
     let index: ImageIndex = document("index", bytes)?;
     let fits = |descriptor: &&Descriptor| {
@@ -151,7 +152,7 @@ pub fn choices(bytes: &[u8]) -> Result<Vec<Choice>, ImageError> {
     index.manifests().iter().filter(fits).map(choice).collect()
 }
 
-/// Whether a document is an index, by its shape: its media type is often left out.
+/// Detects an index by its fields, because the media type is often omitted.
 pub fn is_index(bytes: &[u8]) -> bool {
     #[derive(serde::Deserialize)]
     struct Shape {
@@ -163,16 +164,16 @@ pub fn is_index(bytes: &[u8]) -> bool {
 fn named(descriptor: &Descriptor) -> Result<Named, ImageError> {
     let digest = descriptor.digest().to_string();
     let digest =
-        Digest::parse(&digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is no sha256 digest")))?;
+        Digest::parse(&digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest")))?;
     Ok(Named { digest, bytes: descriptor.size() })
 }
 
 fn document<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ImageError> {
     serde_json::from_slice(bytes)
-        .map_err(|error| ImageError::Invalid(format!("the image's {what} cannot be read: {error}")))
+        .map_err(|error| ImageError::Invalid(format!("cannot parse the image's {what}: {error}")))
 }
 
-/// This machine, in the words of OCI.
+/// Returns the OCI name of this machine's architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

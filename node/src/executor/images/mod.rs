@@ -1,15 +1,25 @@
-//! The images of this machine: names, blobs by digest, and layers unpacked once each.
+//! This machine's image store: names, content-addressed blobs and unpacked layers.
 //!
 //! ```text
-//! images/names/NAME.json      what a name means: {name, digest of the manifest, bytes}
-//! images/blobs/sha256/HEX     manifests, configurations and packed layers, as they came
-//! images/layers/ID/           unpacked, in the form that overlayfs stacks; ID begins the layer's diff id
-//! images/unsettled/ID         that a layer is not finished and on the disk yet: it goes at the next start
-//! images/partial/HEX          the first bytes of blobs that are on their way
-//! images/incoming/            what is not whole yet; emptied at each start
+//! images/names/NAME.json      the digest, size and origin of a named image
+//! images/blobs/sha256/HEX     manifests, configurations and compressed layers, as received
+//! images/layers/ID/           a layer unpacked for overlayfs; ID is a prefix of its diff ID
+//! images/unsettled/ID         marks a layer that is not yet synced; it is deleted at the next start
+//! images/partial/HEX          partly downloaded blobs
+//! images/incoming/            temporary files; emptied at each start
 //! ```
 //!
-//! Nothing gets a name before everything that it needs is here and has the right digest.
+//! An image gets its name only after all its blobs are present and verified.
+//!
+//! | Modules | Purpose |
+//! |---|---|
+//! | `name`, `manifest`, `blob`, `resolve` | References, manifests, digests, and lookup in the store |
+//! | `pull`, `fetch`, `download`, `progress` | Pulling an image from peers and registries |
+//! | `pull_election`, `follow` | Pulling each blob from the registry only once per cluster |
+//! | `registry`, `registry_config`, `logins` | The registry client, its settings and credentials |
+//! | `import`, `docker_archive` | Importing archives |
+//! | `layers`, `unpack`, `tar_entries`, `implicit_dirs` | Unpacking layers |
+//! | `gc` | Leases, garbage collection and eviction |
 
 mod blob;
 mod docker_archive;
@@ -63,44 +73,44 @@ pub use pull_election::Turns;
 use registry::Connections;
 pub use registry_config::{Host, Registries};
 
-/// The most that one image may take, packed or unpacked.
+/// The size limit of one image, compressed or unpacked.
 pub const IMAGE_BYTES_MAX: u64 = 32 << 30;
-/// The most that a manifest, an index or a configuration may take.
+/// The size limit of a manifest, an index or a configuration.
 pub const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
-/// The most files, folders and links that one image may unpack to.
+/// The most files, directories and links in one unpacked image.
 const ENTRIES_MAX: u64 = 2_000_000;
-/// overlayfs stacks no more.
+/// The most layers in one image, limited by overlayfs.
 const LAYERS_MAX: usize = 120;
-/// Blobs on their way at once, of all images together.
+/// The most concurrent blob downloads across all images.
 const BLOBS_AT_ONCE_MAX: usize = 8;
 
-/// Why an image is refused or cannot be had.
+/// The reason why an image is invalid or unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// The archive, a document in it or the name is wrong. Nothing was kept.
+    /// The archive, its content or the name is invalid. Nothing was stored.
     #[error("{0}")]
     Invalid(String),
-    /// Neither this machine nor any of those named has it.
+    /// Neither this machine nor any of the sources could provide the image.
     #[error("{0}")]
     Missing(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// What a name means.
+/// A named image in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageInfo {
     pub name: String,
-    /// The manifest's, `sha256:…`; of an image for several kinds of machines the index's.
+    /// The manifest's digest as `sha256:HEX`. For a multi-platform image, the digest of the index.
     pub digest: String,
-    /// Of the manifest, the configuration and the packed layers together.
+    /// The total size of the manifest, the configuration and the compressed layers.
     pub bytes: u64,
-    /// The packed layers, by [`Digest::ring`].
+    /// The [`Digest::ring`] positions of the compressed layers.
     #[serde(default)]
     pub layers: Vec<u64>,
 }
 
-/// Where an image came from: what came from a registry can be had again.
+/// The source of an image. An image from a registry can be evicted and pulled again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
@@ -109,7 +119,7 @@ pub enum Origin {
     Registry(String),
 }
 
-/// The file of a name.
+/// The content of a file in `names/`.
 #[derive(Serialize, Deserialize)]
 struct Entry {
     #[serde(flatten)]
@@ -122,59 +132,59 @@ fn imported() -> Origin {
     Origin::Import
 }
 
-/// What a store is told by its machine's configuration.
+/// The settings of an image store.
 #[derive(Clone, Default)]
 pub struct Settings {
     pub registries: Registries,
-    /// What people have logged in with; `None`: nobody has.
+    /// The cluster's registry logins, if any.
     pub logins: Option<Arc<dyn Logins>>,
-    /// Of what one image may unpack to: tests ask for less.
+    /// Overrides the limit on an image's unpacked size. Tests lower it.
     pub bytes_max: Option<u64>,
     pub entries_max: Option<u64>,
-    /// Bytes of the disk that are left to everything else: else a tenth of it, and 10 GiB at most.
+    /// The disk space to leave free. The default is a tenth of the disk, up to 10 GiB.
     pub free_bytes_min: Option<u64>,
 }
 
-/// The store; clones share it.
+/// A handle to the image store. Clones share the store.
 #[derive(Clone)]
 pub struct Images(Arc<Store>);
 
 struct Store {
     folder: PathBuf,
-    /// Of the tasks, whose plans say what they are made of.
+    /// The directory of tasks, whose plans list the layers in use.
     tasks: PathBuf,
     free_bytes_min: Option<u64>,
     registries: Registries,
     logins: Arc<dyn Logins>,
     connections: Connections,
-    /// The most bytes, and entries, that one image may unpack to.
+    /// The most bytes and entries in one unpacked image.
     bounds: (u64, u64),
-    /// Layers that are being unpacked: who needs the same one waits for it.
+    /// One lock for each layer that is being unpacked.
     unpacking: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
-    /// Images on their way, by name: who needs the same one waits for the one that began.
+    /// The pulls in progress, by image name. A second pull of a name waits for the first.
     pulling: Mutex<BTreeMap<String, Arc<Pull>>>,
-    /// Blobs on their way.
+    /// The blob downloads in progress.
     downloads: Mutex<BTreeMap<Digest, Arc<Download>>>,
     at_once: Semaphore,
     leases: Mutex<Leases>,
-    /// Rises with each change of what names mean.
+    /// Incremented whenever a name changes.
     changes: watch::Sender<u64>,
 }
 
 impl Images {
-    /// Opens the store of a data folder, which knows no registry but those that names say.
+    /// Opens the store in a data directory with default settings: only registries named in image references are used.
     pub fn open(data: &Path) -> io::Result<Self> {
         Self::with(data, Settings::default())
     }
 
-    /// Opens the store of a data folder.
+    /// Opens the store in a data directory.
     pub fn with(data: &Path, settings: Settings) -> io::Result<Self> {
         let folder = std::path::absolute(data)?.join("executor/images");
         let _ = remove_tree(&folder.join("incoming"));
         for name in ["names", "blobs/sha256", "layers", "unsettled", "partial", "incoming"] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(folder.join(name))?;
         }
-        // What may have been torn when the machine went down; it is unpacked again when it is needed.
+        // A crash may have left these layers incomplete. They are unpacked again when needed.
         for marker in fs::read_dir(folder.join("unsettled"))?.flatten() {
             let _ = remove_tree(&folder.join("layers").join(marker.file_name()));
             fs::remove_file(marker.path())?;
@@ -197,20 +207,19 @@ impl Images {
         })))
     }
 
-    /// Takes in a tar stream, packed or not, of an OCI image layout or of what `docker save` writes.
-    /// Blocks.
+    /// Imports an OCI image layout or a `docker save` archive from a tar stream, compressed or not. Blocks.
     pub fn import(&self, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
         name.check()?;
         import::archive(self, name, archive)
     }
 
-    /// Takes in the folder of an OCI image layout. Blocks.
+    /// Imports a directory that holds an OCI image layout. Blocks.
     pub fn import_folder(&self, name: Naming<'_>, folder: &Path) -> Result<ImageInfo, ImageError> {
         name.check()?;
         import::folder(self, name, folder)
     }
 
-    /// Rises whenever a name comes, goes or means something else.
+    /// Subscribes to a counter that increases whenever a name is added, removed or reassigned.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
     }
@@ -219,7 +228,7 @@ impl Images {
         self.0.changes.send_modify(|count| *count += 1);
     }
 
-    /// All images, by name.
+    /// Returns all images, sorted by name.
     pub fn list(&self) -> Vec<ImageInfo> {
         let entries = fs::read_dir(self.path("names")).into_iter().flatten().flatten();
         let mut all: Vec<ImageInfo> =
@@ -228,7 +237,7 @@ impl Images {
         all
     }
 
-    /// One image.
+    /// Returns the image with this name.
     pub fn get(&self, name: &str) -> Option<ImageInfo> {
         Some(self.entry(name)?.info)
     }
@@ -238,36 +247,37 @@ impl Images {
         serde_json::from_slice(&fs::read(self.name_file(name)).ok()?).ok()
     }
 
-    /// What an image's name means, byte for byte: its manifest, or an index of several.
+    /// Returns the exact bytes of the manifest or index that a name refers to.
     pub fn manifest(&self, name: &str) -> Option<Vec<u8>> {
         let digest = Digest::parse(&self.get(name)?.digest)?;
         fs::read(self.blob_file(&digest)).ok()
     }
 
-    /// Where a blob lies, for handing it to another peer. `None` also for what is no digest.
+    /// Returns the path of a blob, to serve it to another peer. Returns `None` if the blob is missing or `digest` is
+    /// invalid.
     pub fn blob(&self, digest: &str) -> Option<PathBuf> {
         let path = self.blob_file(&Digest::parse(digest)?);
         path.is_file().then_some(path)
     }
 
-    /// What an image says of itself.
+    /// Returns an image's configuration.
     pub fn configuration(&self, name: &str) -> Option<Config> {
         self.config_of(&self.held(name, None)?.manifest).ok()
     }
 
-    /// What a container of this image is made of, held until it is in the plan of a task; all blobs are here.
+    /// Prepares a fully downloaded image for a container. The lease protects it until the task's plan is written.
     fn ready(&self, name: &str, digest: Option<&Digest>) -> Result<(Image, Lease), ImageError> {
-        let missing = || ImageError::Missing("this machine does not have it".into());
+        let missing = || ImageError::Missing("the image is not on this machine".into());
         let meaning = self.held(name, digest).ok_or_else(missing)?;
-        // From here on nothing of it is given up; it may have no name any more.
+        // Protect the blobs from eviction. The image may already have lost its name.
         let _blobs = self.lease(&meaning.digests, &meaning.manifest, None);
         if !self.has_blob(meaning.digest()) {
-            return Err(ImageError::Missing("it was given up just now".into()));
+            return Err(ImageError::Missing("the image was evicted while it was being prepared".into()));
         }
         let config = self.config_of(&meaning.manifest)?;
         let lease = self.lease(&meaning.digests, &meaning.manifest, Some(&config));
         if !self.has_layers(&config.layers) {
-            // After a torn life a layer may have to be unpacked again.
+            // After a crash, a layer may have to be unpacked again.
             self.unpack_all(&meaning.manifest, &config)?;
         }
         for name in [name, &with_digest(name, meaning.digest())] {
@@ -289,16 +299,20 @@ impl Images {
         Ok((image, lease))
     }
 
-    /// The folders of these layers, the topmost first. Builders repeat the empty layer of each step that changes nothing,
-    /// and overlayfs takes no folder twice: the topmost of equal ones hides the others.
+    /// Returns the layers' directory names, topmost first and without duplicates.
+    ///
+    /// Builders repeat the empty layer for each step that changes nothing, and overlayfs rejects a repeated directory.
+    /// The topmost copy hides the others anyway.
     fn stack(&self, layers: &[Digest]) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let names = layers.iter().rev().map(|id| self.layer_name(id));
         names.filter(|name| seen.insert(name.clone())).collect()
     }
 
-    /// Unpacks what is not unpacked yet, and gives the image its name. All blobs are here; `indexes` are those by which
-    /// the name led to the manifest, the first of them first. `is_pinned`: a task asked for it by its digest.
+    /// Unpacks the missing layers of a fully downloaded image and gives it its name.
+    ///
+    /// `indexes` are the indexes that lead to the manifest, outermost first. `is_pinned` means that a task requested
+    /// the image by digest.
     fn install(
         &self,
         name: &str,
@@ -313,7 +327,7 @@ impl Images {
             self.keep(&self.blob_file(&Digest::of(document)), document)?;
         }
         let digest = Digest::of(indexes.first().map_or(manifest_bytes, Vec::as_slice));
-        // What somebody imported under the name keeps it. This one may be newer, and soon be nowhere else.
+        // An imported image keeps its name. Store this one by digest: it may be newer and soon exist nowhere else.
         let name = match self.entry(name).filter(|held| is_pinned && held.origin == Origin::Import) {
             Some(held) if held.info.digest == digest.to_string() => return Ok(held.info),
             Some(_) => with_digest(name, &digest),
@@ -326,7 +340,7 @@ impl Images {
             layers: manifest.layers.iter().map(|layer| layer.digest.ring()).collect(),
         };
         let entry = Entry { info, origin };
-        // With its digest a name may have become too long for a file: then only tasks hold the image.
+        // With the digest, the name may be too long for a file. Then only running tasks keep the image.
         if check_name(&entry.info.name).is_ok() {
             self.keep(&self.name_file(&entry.info.name), &serde_json::to_vec(&entry).map_err(io::Error::from)?)?;
             self.tell_of_change();
@@ -338,7 +352,7 @@ impl Images {
         self.blob_file(digest).is_file()
     }
 
-    /// Writes a file whole or not at all, and to the disk.
+    /// Writes a file atomically and syncs its content.
     fn keep(&self, place: &Path, bytes: &[u8]) -> io::Result<()> {
         let incoming = self.incoming()?;
         let temporary = incoming.path().join("file");
@@ -348,7 +362,7 @@ impl Images {
         fs::rename(temporary, place)
     }
 
-    /// A folder of its own for something that is not whole yet.
+    /// Creates a temporary directory in `incoming/`.
     fn incoming(&self) -> io::Result<Incoming> {
         let path = self.path("incoming").join(uuid::Uuid::now_v7().simple().to_string());
         fs::create_dir(&path)?;
@@ -363,18 +377,18 @@ impl Images {
         self.path("blobs/sha256").join(digest.hex())
     }
 
-    /// The date of a name's file says when the image was last in use.
+    /// Records an image's last use in the mtime of its name file.
     fn date(&self, name: &str, used: SystemTime) {
         let _ = File::options().write(true).open(self.name_file(name)).and_then(|file| file.set_modified(used));
     }
 
     fn name_file(&self, name: &str) -> PathBuf {
-        // A plus sign is in no name.
+        // A valid name never contains a plus sign.
         self.path("names").join(format!("{}.json", name.replace('/', "+")))
     }
 }
 
-/// A folder that goes away again, with what was left in it.
+/// A temporary directory that is deleted with its contents when dropped.
 struct Incoming(PathBuf);
 
 impl Incoming {
@@ -407,7 +421,7 @@ mod tests {
 
     use super::*;
 
-    /// Folders one in the other, more than a stack or descriptors last for.
+    /// Nests directories deeper than recursion or one descriptor per level could handle.
     fn deepen(folder: &Path) {
         let mut at = File::open(folder).unwrap();
         for _ in 0..20_000 {
@@ -418,8 +432,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_whole_goes_however_deep_it_is() {
-        // In memory: a disk may take a minute for as many folders.
+    fn temporary_directories_are_deleted_at_any_depth() {
+        // Use tmpfs: a disk may take a minute for this many directories.
         let data = tempfile::tempdir_in("/dev/shm").unwrap();
         let images = Images::open(data.path()).unwrap();
         let (given_up, torn) = (images.incoming().unwrap(), images.incoming().unwrap());
@@ -427,7 +441,7 @@ mod tests {
         places.iter().for_each(|place| deepen(place));
         drop(given_up);
         assert!(!places[0].exists());
-        // As if this life had ended here.
+        // Simulate a crash at this point.
         std::mem::forget(torn);
         Images::open(data.path()).unwrap();
         assert!(!places[1].exists());

@@ -1,17 +1,17 @@
-//! Names of images, and what they mean to registries.
+//! Validates and parses image references.
 
 use rialto_protocol::model::app::registry_of;
 
 use super::ImageError;
 use super::blob::Digest;
 
-/// Name, tag and digest together; a file of that name with an ending must be possible.
+/// The maximum length of a reference with tag and digest. It must fit into a file name with an extension.
 const BYTES_MAX: usize = 240;
-/// The registry that bare names mean to people, and where its images really are.
+/// The name of Docker Hub, the conventional registry for references without a host.
 pub const DOCKER_HUB: &str = "docker.io";
 
-/// Names as registries have them: words with `.`, `_`, `-`, `/` and `:`, capitals only in the tag,
-/// and at the end perhaps `@` and a digest.
+/// Validates an image reference: lower-case letters, digits and `._-/:`, optionally followed by `@DIGEST`. Only the tag
+/// may contain upper-case letters.
 pub fn check_name(name: &str) -> Result<(), ImageError> {
     let (bare, digest) = name.split_once('@').map_or((name, None), |(bare, digest)| (bare, Some(digest)));
     let (path, tag) = split_tag(bare);
@@ -24,39 +24,41 @@ pub fn check_name(name: &str) -> Result<(), ImageError> {
         && path.starts_with(|c: char| c.is_ascii_alphanumeric())
         && path.split('/').all(|word| !word.is_empty() && word != "." && word != "..");
     match name {
-        "host" => Err(ImageError::Invalid("`host` is the machine itself and no image".into())),
+        "host" => Err(ImageError::Invalid(
+            "the image name `host` is reserved for the machine's own programs; choose another name".into(),
+        )),
         _ if is_good => Ok(()),
-        _ => Err(ImageError::Invalid(format!("{name:?} is no name of an image: a-z, 0-9 and . _ - / : make one"))),
+        _ => Err(ImageError::Invalid(format!("invalid image name {name:?}; use only a-z, 0-9 and . _ - / :"))),
     }
 }
 
-/// A name as people write it: other tools put Docker's own registry before what has none.
+/// Strips the `docker.io/` and `library/` prefixes that other tools add to short names.
 pub fn familiar(name: &str) -> &str {
     let bare = name.strip_prefix(DOCKER_HUB).and_then(|rest| rest.strip_prefix('/'));
     bare.map_or(name, |bare| bare.strip_prefix("library/").unwrap_or(bare))
 }
 
-/// What an image is called where its name means another one.
+/// Returns `NAME@DIGEST`, the name to use when `name` already refers to another image.
 pub fn with_digest(name: &str, digest: &Digest) -> String {
     let bare = name.split_once('@').map_or(name, |(bare, _)| bare);
     format!("{bare}@{digest}")
 }
 
-/// An image as a registry knows it.
+/// A parsed image reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reference {
-    /// `HOST[:PORT]`; none for a bare name.
+    /// `HOST[:PORT]`, or `None` if the reference names no registry.
     pub registry: Option<String>,
     pub repository: String,
-    /// A tag, or a digest where one is named.
+    /// The digest if the reference has one, otherwise the tag.
     pub version: String,
-    /// The digest that is named.
+    /// The digest in the reference, if any.
     pub digest: Option<Digest>,
 }
 
 impl Reference {
-    /// Reads `[HOST[:PORT]/]REPOSITORY[:TAG][@DIGEST]`. The first word is a host where it has a dot or
-    /// a port or is `localhost`, as everywhere.
+    /// Parses `[HOST[:PORT]/]REPOSITORY[:TAG][@DIGEST]`. As in Docker, the first component is a host if it has a dot or
+    /// a port, or is `localhost`.
     pub fn parse(name: &str) -> Result<Self, ImageError> {
         check_name(name)?;
         let (bare, digest) = name.split_once('@').map_or((name, None), |(bare, digest)| (bare, Digest::parse(digest)));
@@ -66,13 +68,15 @@ impl Reference {
             None => (None, path),
         };
         if repository.contains(':') {
-            return Err(ImageError::Invalid(format!("{name:?} has a colon where a registry takes none")));
+            return Err(ImageError::Invalid(format!(
+                "invalid image name {name:?}: the repository must not contain a colon"
+            )));
         }
         let version = digest.as_ref().map_or_else(|| tag.unwrap_or("latest").to_owned(), Digest::to_string);
         Ok(Self { registry, repository: repository.to_owned(), version, digest })
     }
 
-    /// The same at a registry; Docker's own keeps its official images in a folder.
+    /// Returns this reference at `registry`. On Docker Hub, official images get the prefix `library/`.
     pub fn at(&self, registry: &str) -> Self {
         let mut there = Self { registry: Some(registry.to_owned()), ..self.clone() };
         if registry == DOCKER_HUB && !there.repository.contains('/') {
@@ -82,7 +86,7 @@ impl Reference {
     }
 }
 
-/// A colon behind the last slash begins the tag.
+/// Splits off the tag, which starts at a colon after the last slash.
 fn split_tag(bare: &str) -> (&str, Option<&str>) {
     match bare.rsplit_once(':') {
         Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
@@ -95,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_cannot_lead_anywhere() {
+    fn invalid_names_and_path_traversal_are_rejected() {
         let digest = Digest::of(b"");
         for good in ["web", "web:1", "registry.example/shop/web:1.2-RC_3", &format!("web@{digest}")] {
             assert!(check_name(good).is_ok(), "{good}");
@@ -123,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn dockers_own_registry_goes_without_saying() {
+    fn the_docker_hub_prefix_is_stripped() {
         for (name, short) in [
             ("docker.io/library/redis:7", "redis:7"),
             ("docker.io/a/b", "a/b"),

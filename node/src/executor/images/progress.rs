@@ -1,4 +1,4 @@
-//! How far an image has come on its way here.
+//! Tracks the progress of image pulls.
 
 use std::sync::Arc;
 
@@ -6,27 +6,28 @@ use tokio::sync::watch;
 
 use super::manifest::Named;
 
-/// A change that is smaller is told with the next: nobody can see it.
+/// Progress is reported in steps of at least this many bytes.
 const BYTES_TOLD: u64 = 256 << 10;
 
-/// An image on its way.
+/// The progress of one image pull.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pulling {
-    /// The configuration is none of them; empty until the manifest is here.
+    /// The layers, without the configuration blob. Empty until the manifest has arrived.
     pub layers: Vec<LayerAt>,
 }
 
-/// A layer on its way.
+/// The progress of one layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LayerAt {
-    /// Of the packed layer, `sha256:…`.
+    /// The digest of the compressed layer, as `sha256:HEX`.
     pub digest: String,
-    /// That are here.
+    /// The bytes downloaded so far.
     pub bytes: u64,
     pub bytes_total: u64,
     pub state: LayerState,
 }
 
+/// The stage that a layer has reached in a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LayerState {
     Waiting,
@@ -36,7 +37,7 @@ pub enum LayerState {
 }
 
 impl LayerState {
-    /// As the API says it.
+    /// Returns the state's name in the API.
     pub fn word(self) -> &'static str {
         match self {
             LayerState::Waiting => "waiting",
@@ -47,7 +48,7 @@ impl LayerState {
     }
 }
 
-/// Where progress is told; clones tell of the same image.
+/// Publishes the progress of one pull. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Progress(Arc<watch::Sender<Pulling>>);
 
@@ -62,7 +63,7 @@ impl Progress {
         self.0.subscribe()
     }
 
-    /// Whether anybody else holds it or listens.
+    /// Returns whether another clone or a subscriber exists.
     pub(super) fn is_watched(&self) -> bool {
         Arc::strong_count(&self.0) > 1 || self.0.receiver_count() > 0
     }
@@ -77,7 +78,7 @@ impl Progress {
         self.0.send_replace(Pulling { layers: layers.iter().map(of).collect() });
     }
 
-    /// So much of a blob is here. One that is no layer is not told of.
+    /// Records that `bytes` of a blob have arrived. Blobs that are not layers are ignored.
     pub(super) fn fetched(&self, blob: &Named, bytes: u64) {
         self.change(blob, |layer| {
             let tell = bytes < layer.bytes || bytes - layer.bytes >= BYTES_TOLD || bytes == layer.bytes_total;
@@ -101,7 +102,7 @@ impl Progress {
     fn change(&self, blob: &Named, change: impl Fn(&mut LayerAt) -> bool) {
         let digest = blob.digest.to_string();
         self.0.send_if_modified(|pulling| {
-            // The same layer may be in an image twice.
+            // An image may contain the same layer twice.
             let same = pulling.layers.iter_mut().filter(|layer| layer.digest == digest);
             same.map(&change).filter(|told| *told).count() > 0
         });

@@ -1,5 +1,4 @@
-//! From a name to an image that is ready to run: its manifest, its blobs, its layers unpacked while
-//! others still come.
+//! Pulls an image: fetches its manifest and blobs, and unpacks each layer while others are still downloading.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -21,21 +20,21 @@ use super::resolve::DEPTH_MAX;
 use super::{IMAGE_BYTES_MAX, ImageError, ImageInfo, Images, Lease, Origin, blocking};
 use crate::executor::task::dir::Image;
 
-/// Layers of one image on their way at once.
+/// The most layers of one image to process concurrently.
 pub(super) const LAYERS_AT_ONCE_MAX: usize = 4;
 
-/// An image on its way.
+/// The shared state of one image pull.
 #[derive(Default)]
 pub(super) struct Pull {
-    /// Whoever holds it brings the image; the others wait, and find it here.
+    /// Held while pulling. Other callers wait for it and then find the image in the store.
     turn: tokio::sync::Mutex<()>,
     progress: Progress,
 }
 
 impl Images {
-    /// What a container of a task is made of, fetched if it is not here: from the first machine that has it, else from
-    /// the registry that its name means. The digest says which of all that ever had the name; without one, whatever is
-    /// here under it will do.
+    /// Prepares a task's image. A missing image is pulled from the first peer that has it, or else from its registry.
+    ///
+    /// If the task has an image digest, that exact image is used. Otherwise any local image with the name will do.
     pub(in crate::executor) async fn ensure(
         &self,
         task: &TaskSpec,
@@ -43,7 +42,7 @@ impl Images {
     ) -> Result<(Image, Lease), ImageError> {
         let name = task.image.as_str();
         super::check_name(name)?;
-        let wrong = |digest| ImageError::Invalid(format!("{digest:?} is no digest"));
+        let wrong = |digest| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest"));
         let digest = task.image_digest.as_deref();
         let digest = digest.map(|digest| Digest::parse(digest).ok_or_else(|| wrong(digest))).transpose()?;
         for last in [false, true] {
@@ -56,25 +55,26 @@ impl Images {
                         sources.registries.clear();
                     }
                     self.bring(digest.as_ref(), &sources, &pull.progress).await.map_err(|error| match error {
-                        ImageError::Missing(reason) if task.pull == PullPolicy::Never => {
-                            ImageError::Missing(format!("no registry may be asked (pull_policy: never): {reason}"))
-                        }
+                        ImageError::Missing(reason) if task.pull == PullPolicy::Never => ImageError::Missing(format!(
+                            "registries are not used because pull_policy is never: {reason}"
+                        )),
                         error => error,
                     })?;
                 }
             }
             let (images, own, digest) = (self.clone(), name.to_owned(), digest.clone());
             match blocking(move || images.ready(&own, digest.as_ref())).await {
-                // It may have been given up in this moment.
+                // The image may have just been evicted.
                 Err(ImageError::Missing(_)) if !last => {}
                 ready => return ready,
             }
         }
-        Err(ImageError::Missing("it is given up again and again".into()))
+        Err(ImageError::Missing(
+            "the image was evicted repeatedly before the task could start; free some disk space".into(),
+        ))
     }
 
-    /// Brings an image here as its registry has it now; where no registry can be asked, as the peers
-    /// `from` have it.
+    /// Pulls the current image from its registry. If no registry provides it, pulls it from the peers `from`.
     pub async fn pull(&self, name: &str, from: &[PeerId], fetch: &dyn Fetch) -> Result<ImageInfo, ImageError> {
         let pull = self.pulling(name);
         let _turn = pull.turn.lock().await;
@@ -90,12 +90,12 @@ impl Images {
         Err(nowhere(reasons))
     }
 
-    /// What an image that is named without a registry is called at the one that is asked for such.
+    /// Returns the full reference, at the default registry, of a name that has no registry.
     pub fn whole_name(&self, name: &str) -> Option<String> {
         self.0.registries.whole_name(name)
     }
 
-    /// The digest of what a name means at its registry now.
+    /// Returns the digest that a name currently has at its registry.
     pub async fn resolve(&self, name: &str) -> Result<String, ImageError> {
         let sources = Sources::new(self, name, &[], &()).await?;
         let mut reasons = Vec::new();
@@ -108,43 +108,48 @@ impl Images {
         Err(nowhere(reasons))
     }
 
-    /// Whether a registry opens to somebody. `registry` is `HOST[:PORT]`.
+    /// Checks that a registry accepts a login. `registry` is `HOST[:PORT]`.
     pub async fn enter(&self, registry: &str, login: Login) -> Result<(), ImageError> {
         let endpoint = Endpoint { credentials: Some(login.into()), ..self.0.registries.door(registry)? };
         Ok(Registry::new(&self.0.connections, endpoint)?.enter().await?)
     }
 
-    /// How far an image is on its way; also before anybody has begun to fetch it.
+    /// Returns the progress handle of an image, even if its pull has not started.
     pub fn progress(&self, name: &str) -> Progress {
         self.pulling(name).progress.clone()
     }
 
-    /// Images that somebody waits for, and how far each is.
+    /// Returns the active pulls and their progress.
     pub fn pulls(&self) -> Vec<(String, Pulling)> {
         let pulling = self.0.pulling.lock().unwrap_or_else(PoisonError::into_inner);
         let waited_for = pulling.iter().filter(|(_, pull)| Arc::strong_count(pull) > 1);
         waited_for.map(|(name, pull)| (name.clone(), pull.progress.watch().borrow().clone())).collect()
     }
 
-    /// A blob that another peer needs of an image, while it comes from the image's registry.
+    /// Streams a blob of an image for another peer, downloading it from the image's registry if necessary.
     pub fn blob_of(&self, name: &str, digest: &str, bytes: u64) -> Result<Bytes, ImageError> {
-        let digest = Digest::parse(digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is no digest")))?;
+        let digest =
+            Digest::parse(digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest")))?;
         let blob = Named { digest, bytes };
         if bytes > IMAGE_BYTES_MAX {
-            return Err(ImageError::Invalid("no blob is that large".into()));
+            return Err(ImageError::Invalid("the requested blob size exceeds the image size limit".into()));
         }
         if !self.has_blob(&blob.digest) {
             if self.0.registries.endpoints(&Reference::parse(name)?)?.is_empty() {
-                return Err(ImageError::Missing("it is not here, and no registry has it".into()));
+                return Err(ImageError::Missing(
+                    "the blob is not on this machine, and the image has no registry".into(),
+                ));
             }
-            // Machines that disagree on who fetches it could else wait for each other.
+            // Machines that disagree about the election could otherwise wait for each other.
             if self.on_its_way(&blob.digest).comes_by_another.load(Ordering::SeqCst) {
-                return Err(ImageError::Missing("it waits for another machine to fetch it".into()));
+                return Err(ImageError::Missing(
+                    "this machine is itself waiting for the blob from another machine".into(),
+                ));
             }
         }
         let (images, name, wanted) = (self.clone(), name.to_owned(), blob.clone());
         let fetching = tokio::spawn(async move {
-            // It goes on when the one who asked is gone: others will ask, too.
+            // The download continues if the requester disconnects, because other peers will need the blob too.
             let sources = Sources::new(&images, &name, &[], &()).await?;
             images.obtain(&wanted, &sources, &Progress::default()).await
         });
@@ -153,7 +158,7 @@ impl Images {
 
     fn pulling(&self, name: &str) -> Arc<Pull> {
         let mut pulling = self.0.pulling.lock().unwrap_or_else(PoisonError::into_inner);
-        // Those that nobody waits for any more make room.
+        // Drop the entries that are no longer in use.
         pulling.retain(|_, pull| Arc::strong_count(pull) > 1 || pull.progress.is_watched());
         pulling.entry(name.to_owned()).or_default().clone()
     }
@@ -174,7 +179,7 @@ impl Images {
         Err(nowhere(reasons))
     }
 
-    /// Brings the image whose manifest this source has.
+    /// Pulls the image whose manifest `source` provides.
     async fn bring_by(
         &self,
         digest: Option<&Digest>,
@@ -186,7 +191,8 @@ impl Images {
         let mut indexes = Vec::new();
         while is_index(&bytes) && indexes.len() < DEPTH_MAX {
             let here = choices(&bytes)?.into_iter().next();
-            let here = here.ok_or_else(|| ImageError::Invalid("it is not made for this kind of machine".into()))?;
+            let here = here
+                .ok_or_else(|| ImageError::Invalid("the image is not available for this machine's platform".into()))?;
             indexes.push(bytes);
             bytes = sources.manifest(source, Some(&here.named.digest)).await?;
         }
@@ -208,7 +214,7 @@ impl Images {
         blocking(move || images.install(&name, &indexes, &bytes, origin, is_pinned)).await
     }
 
-    /// Each layer is unpacked as soon as it is here.
+    /// Downloads the layers and unpacks each as soon as it is complete.
     async fn bring_layers(
         &self,
         manifest: &Manifest,
@@ -236,9 +242,11 @@ impl Images {
 
 fn nowhere(reasons: Vec<String>) -> ImageError {
     ImageError::Missing(match reasons.is_empty() {
-        true => "no machine is known to have it, and its name says no registry: bring it in by \
-                 `rialto image import`, or name a registry (HOST/NAME)"
-            .into(),
-        false => format!("it cannot be fetched: {}", reasons.join("; ")),
+        true => {
+            "no machine is known to have the image, and its name includes no registry; import it with `rialto image \
+             import`, or name a registry (HOST/NAME)"
+                .into()
+        }
+        false => format!("cannot pull the image: {}", reasons.join("; ")),
     })
 }

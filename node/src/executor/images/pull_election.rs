@@ -1,6 +1,8 @@
-//! Whose turn it is to ask a registry for a blob. Of all the machines that need it now the first fetches it, and the others
-//! have it from there, also while it comes. For each blob one machine of the cluster keeps account of that, so nobody need
-//! know who else was given tasks of an image, nor when.
+//! Elects the machine that pulls a blob from its registry.
+//!
+//! The first machine that needs a blob pulls it, and the others stream it from that machine, even during the download.
+//! One machine of the cluster keeps the record for each blob. No machine therefore needs to know where or when other
+//! tasks of the image were placed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,17 +12,18 @@ use rialto_protocol::ids::PeerId;
 
 use super::blob::Digest;
 
-/// A blob that nobody has asked for during so long is on its way to nobody.
+/// An election expires after this long without a request for the blob.
 const KEPT: Duration = Duration::from_secs(600);
-/// The most blobs of which account is kept; of more the one that was asked for longest ago is forgotten.
+/// The most blobs to track. Beyond that, the least recently requested one is dropped.
 const TURNS_MAX: usize = 10_000;
 
-/// The blobs of which this machine keeps account, each with who fetches it and when it was last asked for.
+/// The elections that this machine runs: for each blob, the elected peer and the time of the last request.
 #[derive(Default)]
 pub struct Turns(Mutex<BTreeMap<Digest, (PeerId, Instant)>>);
 
 impl Turns {
-    /// Who fetches a blob that `asker` needs: itself where nobody does, or where it has `failed` to get it from whoever does.
+    /// Returns the peer that pulls a blob for `asker`. It elects `asker` if no peer is elected or if the elected peer
+    /// is `failed`.
     pub fn take(&self, digest: &Digest, asker: PeerId, failed: Option<PeerId>) -> PeerId {
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -41,25 +44,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_fetches_until_somebody_gets_nothing_from_it() {
+    fn the_first_requester_is_elected_until_it_fails() {
         let (turns, blob, other) = (Turns::default(), Digest::of(b"1"), Digest::of(b"2"));
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         assert_eq!(turns.take(&blob, a, None), a);
         assert_eq!(turns.take(&blob, b, None), a);
-        assert_eq!(turns.take(&other, b, None), b, "another blob is another's");
+        assert_eq!(turns.take(&other, b, None), b, "each blob has its own election");
         assert_eq!(turns.take(&blob, c, Some(a)), c);
-        assert_eq!(turns.take(&blob, b, Some(a)), c, "who fails later has a new one to ask");
+        assert_eq!(turns.take(&blob, b, Some(a)), c, "a late failure report returns the new winner");
         assert_eq!(turns.take(&blob, a, None), c);
     }
 
     #[test]
-    fn account_is_kept_of_so_many_and_no_more() {
+    fn the_number_of_elections_is_bounded() {
         let turns = Turns::default();
         for n in 0..=TURNS_MAX {
             turns.take(&Digest::of(&n.to_le_bytes()), PeerId([1; 32]), None);
         }
         assert_eq!(turns.0.lock().unwrap().len(), TURNS_MAX);
         let first = Digest::of(&0_usize.to_le_bytes());
-        assert_eq!(turns.take(&first, PeerId([2; 32]), None), PeerId([2; 32]), "the oldest went");
+        assert_eq!(turns.take(&first, PeerId([2; 32]), None), PeerId([2; 32]), "the oldest entry was dropped");
     }
 }

@@ -1,9 +1,9 @@
-//! One repository of one registry, by HTTP: the OCI distribution specification's pulls, and Docker's
-//! token authentication. reqwest is known here alone.
+//! An HTTP client for one repository of one registry. It implements the pull part of the OCI distribution specification
+//! and Docker's token authentication. No other module uses reqwest.
 //!
-//! `oci-client` would speak the same protocol, but it reads manifests, tokens and refusals whole into
-//! memory, however long they are, and sends credentials to whatever address a registry names, in the
-//! clear too: what a person may name freely must not be able to fill a peer's memory.
+//! `oci-client` implements the same protocol, but it reads manifests, tokens and errors into memory without a limit. It
+//! also sends credentials to any address that a registry names, even unencrypted. Users can name any registry, so a
+//! registry must not be able to exhaust a peer's memory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,28 +24,28 @@ use super::registry_config::{Credentials, Endpoint};
 use super::{DOCUMENT_BYTES_MAX, ImageError};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// The longest silence in the middle of an answer.
+/// The idle timeout while reading a response.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const REDIRECTS_MAX: usize = 10;
-/// The most bytes of a token, and of a refusal.
+/// The size limit of a token response or an error response.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
-/// The most characters of a refusal that are passed on.
+/// The most characters of a registry's error message to pass on.
 const WORDS_MAX: usize = 300;
 const MANIFESTS: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
                          application/vnd.docker.distribution.manifest.v2+json, \
                          application/vnd.docker.distribution.manifest.list.v2+json";
 
-/// Why a registry does not give what it is asked for.
+/// The reason why a registry request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    #[error("it does not have it")]
+    #[error("not found in the registry")]
     Missing,
     #[error("{0}")]
     Denied(String),
-    /// It answered something else than what was asked for.
+    /// The registry sent an unexpected response.
     #[error("{0}")]
     Refused(String),
-    /// It could not be reached, broke off, or was busy: worth another try.
+    /// The registry was unreachable or busy, or the connection broke. A retry may succeed.
     #[error("{0}")]
     Unreachable(String),
 }
@@ -56,27 +56,27 @@ impl From<RegistryError> for ImageError {
     }
 }
 
-/// The connections of one machine to registries, one pool for each kind of trust.
+/// This machine's registry connections, with one pool for each set of trusted certificates.
 #[derive(Default)]
 pub struct Connections(Mutex<BTreeMap<Trust, Client>>);
 
-/// Whose certificates are believed.
+/// The CA certificates that a client trusts.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Trust {
     Nobody,
     Machine,
-    /// Those in a file, for one registry alone: to another host it is not followed.
+    /// Only those in a file, for one registry. This client follows no redirect to another host.
     File(PathBuf),
     FileAndMachine(PathBuf),
 }
 
 impl Connections {
-    /// To a registry; and to others, where it alone is held to certificates of its own.
+    /// Returns a client for the registry. If the registry has its own CA file, also returns a client for other hosts.
     fn to(&self, endpoint: &Endpoint) -> Result<(Client, Option<Client>), RegistryError> {
         let open =
             |trust| self.trusting(trust).map_err(|error| RegistryError::Refused(format!("{}: {error}", endpoint.host)));
         match &endpoint.ca {
-            // It may lead on to HTTPS. A machine that believes nobody can speak plain HTTP all the same.
+            // It may redirect to HTTPS. A machine without CA certificates can still use plain HTTP.
             _ if endpoint.base.starts_with("http:") => {
                 Ok((open(Trust::Machine).or_else(|_| open(Trust::Nobody))?, None))
             }
@@ -97,16 +97,16 @@ impl Connections {
 }
 
 fn client(trust: &Trust) -> Result<Client, String> {
-    // One cryptography in the whole process; a second call finds the first one's and changes nothing.
+    // The process has one crypto provider. A second call changes nothing.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let stays = matches!(trust, Trust::File(_));
     let follow = redirect::Policy::custom(move |attempt| {
         let was_safe = attempt.previous().last().is_some_and(|url| url.scheme() == "https");
         let leaves = attempt.previous().last().is_some_and(|url| url.host_str() != attempt.url().host_str());
         if attempt.previous().len() > REDIRECTS_MAX {
-            attempt.error("it redirects without an end")
+            attempt.error("too many redirects")
         } else if was_safe && attempt.url().scheme() != "https" {
-            attempt.error("it redirects from HTTPS to plain HTTP")
+            attempt.error("the registry redirects from HTTPS to plain HTTP")
         } else if stays && leaves {
             attempt.stop()
         } else {
@@ -135,10 +135,10 @@ fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
 /// One repository of one registry.
 pub struct Registry {
     http: Client,
-    /// To other hosts, where the registry alone is held to certificates of its own.
+    /// The client for other hosts, if the registry has its own CA file.
     beyond: Option<Client>,
     endpoint: Endpoint,
-    /// What the registry let us in by, the last time.
+    /// The `Authorization` header from the last authentication.
     granted: Mutex<Option<HeaderValue>>,
 }
 
@@ -148,12 +148,12 @@ impl Registry {
         Ok(Self { http, beyond, endpoint, granted: Mutex::default() })
     }
 
-    /// Its name, for people.
+    /// Returns the registry's name for messages.
     pub fn host(&self) -> &str {
         &self.endpoint.host
     }
 
-    /// A manifest or an index, byte for byte, by a digest or else by the tag or digest that was asked for.
+    /// Fetches the exact bytes of a manifest or index: `digest` if given, otherwise the endpoint's tag or digest.
     pub async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, RegistryError> {
         let version = digest.map_or_else(|| self.endpoint.version.clone(), Digest::to_string);
         let mut headers = HeaderMap::new();
@@ -162,15 +162,14 @@ impl Registry {
         let bytes = self.bounded(response, DOCUMENT_BYTES_MAX).await?;
         let promised = digest.cloned().or_else(|| Digest::parse(&version));
         match promised {
-            Some(promised) if Digest::of(&bytes) != promised => {
-                Err(self.refused(format!("its manifest {promised} has the digest {}", Digest::of(&bytes))))
-            }
+            Some(promised) if Digest::of(&bytes) != promised => Err(self
+                .refused(format!("manifest {promised} is corrupt: its content has the digest {}", Digest::of(&bytes)))),
             _ => Ok(bytes),
         }
     }
 
-    /// A blob from its byte `from` on, or from an earlier one: which it is, and what comes. The caller
-    /// checks the digest.
+    /// Opens a blob at offset `from` or earlier. Returns the actual offset and the stream. The caller verifies the
+    /// digest.
     pub async fn blob(&self, digest: &Digest, from: u64) -> Result<(u64, Bytes), RegistryError> {
         let mut headers = HeaderMap::new();
         if from > 0 {
@@ -183,7 +182,7 @@ impl Registry {
                 let begins = response.headers().get(CONTENT_RANGE).and_then(|range| first_of(range.to_str().ok()?));
                 match begins {
                     Some(begins) if begins == from => begins,
-                    _ => return Err(self.refused("it answers another range than was asked for".into())),
+                    _ => return Err(self.refused("the registry returned a different byte range than requested".into())),
                 }
             }
             _ => 0,
@@ -192,7 +191,7 @@ impl Registry {
         Ok((from, data.boxed()))
     }
 
-    /// Whether it opens to the credentials.
+    /// Checks that the registry accepts the credentials.
     pub async fn enter(&self) -> Result<(), RegistryError> {
         self.ask(&format!("{}/v2/", self.endpoint.base), HeaderMap::new()).await.map(drop)
     }
@@ -202,7 +201,7 @@ impl Registry {
         self.ask(&format!("{base}/v2/{repository}/{path}"), headers).await
     }
 
-    /// An answer that is a success, once let in.
+    /// Sends a GET request, authenticates if necessary and returns the successful response.
     async fn ask(&self, url: &str, headers: HeaderMap) -> Result<Response, RegistryError> {
         let ask = |granted: Option<HeaderValue>| {
             let request = self.http.request(Method::GET, url).headers(headers.clone());
@@ -221,7 +220,7 @@ impl Registry {
         self.success(self.onward(response, headers).await?).await
     }
 
-    /// Goes on to another host, where an answer leads there; what opens the registry is not shown to it.
+    /// Follows a redirect to another host without sending the registry's credentials.
     async fn onward(&self, response: Response, headers: HeaderMap) -> Result<Response, RegistryError> {
         let leads = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
         let to = leads.and_then(|to| response.url().join(to.to_str().ok()?).ok());
@@ -235,7 +234,7 @@ impl Registry {
         request.send().await.map_err(|error| self.unreachable(&error))
     }
 
-    /// What opens the door that has just been shut: RFC 9110's challenges, and Docker's token server.
+    /// Builds the `Authorization` header for a 401 response, using RFC 9110 challenges and Docker's token server.
     async fn let_in(&self, response: &Response) -> Result<HeaderValue, RegistryError> {
         let credentials = self.endpoint.credentials.as_ref();
         let given = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
@@ -248,7 +247,9 @@ impl Registry {
                 if let Some(Credentials::Token(token)) = credentials {
                     return self.header("Bearer", token);
                 }
-                let realm = parameter("realm").ok_or_else(|| self.refused("it names no token server".into()))?;
+                let realm = parameter("realm").ok_or_else(|| {
+                    self.refused("the registry's authentication challenge names no token server".into())
+                })?;
                 let token = self.token(&realm, parameter("service")).await?;
                 return self.header("Bearer", &token);
             }
@@ -259,14 +260,17 @@ impl Registry {
                 };
             }
         }
-        Err(self.refused("it asks for credentials in a way that is not known here".into()))
+        Err(self.refused("the registry requires an unsupported authentication scheme".into()))
     }
 
-    /// A token of the server that the registry names.
+    /// Requests a token from the server that the registry names.
     async fn token(&self, realm: &str, service: Option<String>) -> Result<String, RegistryError> {
-        let url = Url::parse(realm).map_err(|_| self.refused("its token server has no sound address".into()))?;
+        let url =
+            Url::parse(realm).map_err(|_| self.refused("the registry's token server has an invalid URL".into()))?;
         if self.endpoint.base.starts_with("https:") && url.scheme() != "https" {
-            return Err(self.refused("its token server would have credentials sent in the clear".into()));
+            return Err(
+                self.refused("the registry's token server uses plain HTTP, which would expose the credentials".into())
+            );
         }
         let scope = format!("repository:{}:pull", self.endpoint.repository);
         let service = service.unwrap_or_default();
@@ -295,7 +299,7 @@ impl Registry {
         let bytes = self.bounded(response, SMALL_BYTES_MAX).await?;
         let granted: Option<Granted> = serde_json::from_slice(&bytes).ok();
         let token = granted.and_then(|granted| granted.token.or(granted.access_token));
-        token.ok_or_else(|| self.refused("its token server gave no token".into()))
+        token.ok_or_else(|| self.refused("the registry's token server returned no token".into()))
     }
 
     async fn success(&self, response: Response) -> Result<Response, RegistryError> {
@@ -306,17 +310,18 @@ impl Registry {
             StatusCode::UNAUTHORIZED if self.endpoint.credentials.is_none() => Err(self.no_credentials()),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let said = self.words(response).await;
-                Err(RegistryError::Denied(format!("it denies it to the credentials that it was shown{said}")))
+                Err(RegistryError::Denied(format!("the registry denied access{said}")))
             }
             _ => {
-                let said = format!("it answers {status}{}", self.words(response).await);
+                let said = format!("the registry returned {status}{}", self.words(response).await);
                 let passes = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
                 Err(if passes { RegistryError::Unreachable(said) } else { RegistryError::Refused(said) })
             }
         }
     }
 
-    /// The words of a refusal, in the form of the OCI specification; nothing where there are none.
+    /// Extracts the messages from an OCI error response, prefixed with a colon. Returns an empty string if there are
+    /// none.
     async fn words(&self, response: Response) -> String {
         #[derive(Deserialize)]
         struct Envelope {
@@ -343,7 +348,7 @@ impl Registry {
         while let Some(chunk) = stream.next().await {
             bytes.extend_from_slice(&chunk.map_err(|error| self.unreachable(&error))?);
             if bytes.len() as u64 > bytes_max {
-                return Err(self.refused(format!("it answers with more than {bytes_max} bytes")));
+                return Err(self.refused(format!("the registry's response is larger than {bytes_max} bytes")));
             }
         }
         Ok(bytes)
@@ -351,13 +356,14 @@ impl Registry {
 
     fn header(&self, scheme: &str, value: &str) -> Result<HeaderValue, RegistryError> {
         let header = HeaderValue::from_str(&format!("{scheme} {value}"));
-        let mut header = header.map_err(|_| self.refused("its token cannot be a header".into()))?;
+        let mut header =
+            header.map_err(|_| self.refused("the registry token is not a valid HTTP header value".into()))?;
         header.set_sensitive(true);
         Ok(header)
     }
 
     fn no_credentials(&self) -> RegistryError {
-        RegistryError::Denied("it asks for credentials, and this machine has none for it".into())
+        RegistryError::Denied("the registry requires credentials, and this machine has none for it".into())
     }
 
     fn refused(&self, reason: String) -> RegistryError {
@@ -374,12 +380,13 @@ fn basic(user: &str, password: &str) -> String {
     base64::prelude::BASE64_STANDARD.encode(format!("{user}:{password}"))
 }
 
-/// Where `bytes 10-99/100` begins.
+/// Returns the first offset of a range such as `bytes 10-99/100`.
 fn first_of(range: &str) -> Option<u64> {
     range.strip_prefix("bytes ")?.split_once('-')?.0.trim().parse().ok()
 }
 
-/// The library's errors name their cause only in their sources, and addresses that may hold a secret.
+/// Returns the root cause of an error. The top-level message of reqwest omits the cause and includes a URL that may
+/// hold a secret.
 fn whole(error: &reqwest::Error) -> String {
     let mut source = std::error::Error::source(error);
     let mut text = None;
@@ -388,9 +395,9 @@ fn whole(error: &reqwest::Error) -> String {
         source = cause.source();
     }
     text.unwrap_or_else(|| match () {
-        () if error.is_timeout() => "it did not answer in time".into(),
-        () if error.is_connect() => "no connection".into(),
-        () => "the connection broke off".into(),
+        () if error.is_timeout() => "the request timed out".into(),
+        () if error.is_connect() => "cannot connect".into(),
+        () => "the connection was interrupted".into(),
     })
 }
 
@@ -403,7 +410,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn where_a_registry_leads_neither_its_certificates_nor_its_credentials_count() {
+    async fn a_redirect_to_another_host_gets_neither_the_ca_file_nor_the_credentials() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let there = format!("http://localhost:{}/there", address.port());

@@ -1,5 +1,5 @@
-//! Which registries are asked for an image, how, and with whose credentials: what a machine's
-//! configuration and its `config.json` of Docker say.
+//! Chooses the registries, mirrors and credentials for an image, from the machine's configuration and Docker's
+//! `config.json`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,37 +15,38 @@ use serde::Deserialize;
 use super::ImageError;
 use super::name::{DOCKER_HUB, Reference};
 
-/// Where Docker's own registry is served.
+/// The host that serves Docker Hub.
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
-/// What Docker calls it in its file of credentials.
+/// The keys for Docker Hub in a credentials file.
 const DOCKER_HUB_KEYS: [&str; 3] = ["index.docker.io", "docker.io", DOCKER_HUB_HOST];
-/// The most bytes of a file of credentials.
+/// The size limit of a credentials file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The section `registries` of a machine's configuration.
+/// The `registries` section of a machine's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Registries {
-    /// Who is asked for a name without a registry, such as `docker.io`. Without it Docker's own is, for images that no
-    /// machine has; where it is empty nobody is.
+    /// The registry for names without one, such as `docker.io`.
+    ///
+    /// If unset, Docker Hub is used for images that no machine has. If empty, no registry is used.
     pub default: Option<String>,
-    /// A file of credentials in the form of Docker's `config.json`.
+    /// A credentials file in the format of Docker's `config.json`.
     pub credentials: Option<PathBuf>,
-    /// What is special about single registries, by `HOST[:PORT]`.
+    /// Settings for individual registries, by `HOST[:PORT]`.
     pub host: BTreeMap<String, Host>,
 }
 
-/// What is special about one registry.
+/// The settings of one registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Host {
-    /// Asked first, in this order: `HOST[:PORT]` each.
+    /// Mirrors to try first, in order, each as `HOST[:PORT]`.
     pub mirrors: Vec<String>,
-    /// Without TLS; by default only on this machine itself.
+    /// Whether to use HTTP without TLS. By default, only loopback registries do.
     pub plain_http: Option<bool>,
-    /// A file with the certificates (PEM) that this registry's may come from, instead of the machine's own.
+    /// A PEM file with the CA certificates to trust for this registry, instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Instead of the general file of credentials.
+    /// A credentials file that replaces the general one for this registry.
     pub credentials: Option<PathBuf>,
 }
 
@@ -63,16 +64,16 @@ pub struct Endpoint {
     pub credentials: Option<Credentials>,
 }
 
-/// What opens a registry. Never in a log.
+/// Credentials for a registry. Never log them.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
     Password {
         user: String,
         password: String,
     },
-    /// Exchanged for a token (OAuth 2).
+    /// An OAuth 2 refresh token, which is exchanged for a bearer token.
     Identity(String),
-    /// Shown as it is.
+    /// A bearer token, which is sent unchanged.
     Token(String),
 }
 
@@ -83,7 +84,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Registries {
-    /// What an image that is named without a registry is called where others would look for it.
+    /// Returns the full reference, at the default registry, of a name that has no registry.
     pub fn whole_name(&self, name: &str) -> Option<String> {
         let registry = self.default.as_deref().unwrap_or(DOCKER_HUB);
         let is_bare = Reference::parse(name).is_ok_and(|reference| reference.registry.is_none());
@@ -92,7 +93,8 @@ impl Registries {
         (is_bare && registry_of(&whole).is_some()).then_some(whole)
     }
 
-    /// Whom to ask for an image, in order; empty for a bare name where no registry is the default.
+    /// Returns the registries to try for an image, in order. The list is empty if neither the name nor the default
+    /// gives a registry.
     pub fn endpoints(&self, reference: &Reference) -> Result<Vec<Endpoint>, ImageError> {
         let default = self.default.as_ref().filter(|registry| !registry.is_empty());
         let Some(registry) = reference.registry.as_ref().or(default) else { return Ok(Vec::new()) };
@@ -101,7 +103,7 @@ impl Registries {
         mirrors.iter().chain([registry]).map(|host| self.endpoint(host, &there)).collect()
     }
 
-    /// A registry, whatever it has.
+    /// Returns the endpoint of a registry itself, without a repository.
     pub fn door(&self, registry: &str) -> Result<Endpoint, ImageError> {
         let nothing = Reference { registry: None, repository: String::new(), version: String::new(), digest: None };
         self.endpoint(registry, &nothing)
@@ -126,7 +128,7 @@ impl Registries {
     }
 }
 
-/// Nobody listens in on a machine's conversation with itself.
+/// Returns whether `host` is this machine. Loopback traffic needs no TLS.
 fn is_loopback(host: &str) -> bool {
     let bare = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((inside, _)) => inside,
@@ -135,9 +137,11 @@ fn is_loopback(host: &str) -> bool {
     bare == "localhost" || bare.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// What the file has for a registry. A file that is not there has nothing.
+/// Reads a registry's credentials from a file. A missing file has none.
 fn credentials(file: &Path, registry: &str) -> Result<Option<Credentials>, ImageError> {
-    let wrong = |reason: String| ImageError::Invalid(format!("the credentials in {}: {reason}", file.display()));
+    let wrong = |reason: String| {
+        ImageError::Invalid(format!("cannot read the registry credentials in {}: {reason}", file.display()))
+    };
     let text = match fs::metadata(file).and_then(|found| {
         if found.len() > FILE_BYTES_MAX { Err(std::io::ErrorKind::FileTooLarge.into()) } else { fs::read(file) }
     }) {
@@ -145,9 +149,9 @@ fn credentials(file: &Path, registry: &str) -> Result<Option<Credentials>, Image
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(wrong(error.to_string())),
     };
-    // The parser's own words could quote the file.
+    // The parser's own message could quote a secret from the file.
     let stored: Stored = serde_json::from_slice(&text)
-        .map_err(|error| wrong(format!("no JSON as Docker writes it, at line {}", error.line())))?;
+        .map_err(|error| wrong(format!("invalid Docker config.json at line {}", error.line())))?;
     let is_it = |key: &str| {
         let key = key.trim_start_matches("https://").trim_start_matches("http://");
         let key = key.split('/').next().unwrap_or(key);
@@ -186,12 +190,12 @@ impl Entry {
             let (user, password) = whole
                 .as_deref()
                 .and_then(|whole| whole.split_once(':'))
-                .ok_or("an `auth` is not `user:password` in base64")?;
+                .ok_or("an `auth` value is not base64-encoded `user:password`")?;
             // Some writers end the password with a NUL.
             let password = password.trim_end_matches('\0').to_owned();
             return Ok(Some(Credentials::Password { user: user.to_owned(), password }));
         }
-        // An entry without anything means that the secret is kept elsewhere.
+        // An empty entry means that a credential helper holds the secret.
         let is_there = !self.username.is_empty();
         Ok(is_there.then_some(Credentials::Password { user: self.username, password: self.password }))
     }
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_says_whom_to_ask() {
+    fn the_name_selects_the_registry_and_its_mirrors() {
         let none = Registries::default();
         assert!(bases(&none, "redis").is_empty());
         assert_eq!(bases(&none, "r.example/a/b"), ["https://r.example/a/b"]);
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_found_as_docker_keeps_them() {
+    fn credentials_are_read_from_dockers_config() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("config.json");
         let auth = BASE64_STANDARD.encode("ada:se:cret");

@@ -1,5 +1,7 @@
-//! What a name or a digest means on this machine. An image for several kinds of machines is an index, and has one
-//! digest for all of them: each follows it to the manifest that is its own.
+//! Resolves a name or digest to a manifest in the local store.
+//!
+//! A multi-platform image is an index with one digest for all platforms. Each machine follows the index to its own
+//! manifest.
 
 use std::fs;
 
@@ -7,25 +9,25 @@ use super::blob::Digest;
 use super::manifest::{Config, Manifest, choices, is_index};
 use super::{ImageError, Images, read_document};
 
-/// Indexes within indexes.
+/// The maximum nesting of indexes.
 pub(super) const DEPTH_MAX: usize = 3;
 
-/// The manifest for this machine, and what led to it.
+/// The manifest for this machine's platform and the digests that lead to it.
 pub(super) struct Meaning {
-    /// Of the indexes on the way, the one that was asked for first, and of the manifest itself at last.
+    /// The digests of the indexes, outermost first, followed by that of the manifest.
     pub digests: Vec<Digest>,
     pub manifest: Manifest,
 }
 
 impl Meaning {
-    /// What the image is known by, here and elsewhere.
+    /// Returns the digest that identifies the image on every machine.
     pub fn digest(&self) -> &Digest {
         &self.digests[0]
     }
 }
 
 impl Images {
-    /// What a digest means, as far as the documents are here.
+    /// Resolves a digest. Returns `None` if an index or the manifest is not in the store.
     pub(super) fn meaning(&self, digest: &Digest) -> Option<Meaning> {
         let mut digests = vec![digest.clone()];
         while digests.len() <= DEPTH_MAX + 1 {
@@ -38,7 +40,7 @@ impl Images {
         None
     }
 
-    /// The image that is meant, if everything that it needs is here: that of the digest, or else whatever the name means.
+    /// Resolves `digest`, or else `name`. Returns `None` unless all blobs of the image are in the store.
     pub(super) fn held(&self, name: &str, digest: Option<&Digest>) -> Option<Meaning> {
         let own = || Digest::parse(&self.get(name)?.digest);
         let meaning = self.meaning(&digest.cloned().or_else(own)?)?;
@@ -46,7 +48,7 @@ impl Images {
         is_whole.then_some(meaning)
     }
 
-    /// The configuration that a manifest names; it is here.
+    /// Reads the configuration that a manifest refers to. The blob must be in the store.
     pub(super) fn config_of(&self, manifest: &Manifest) -> Result<Config, ImageError> {
         manifest.config(&read_document(&self.blob_file(&manifest.config.digest))?)
     }

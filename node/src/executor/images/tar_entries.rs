@@ -1,7 +1,7 @@
-//! The members of a tar archive, one after the other, with what their extensions say of them.
+//! Iterates over the entries of a tar archive, applying their GNU and PAX extensions.
 //!
-//! The library would read a long name or an extended header whole into memory, however long it is,
-//! and expand sparse files without a bound: here its raw headers are put together under bounds.
+//! The `tar` crate reads long names and extended headers into memory without a limit, and expands sparse files without
+//! a limit. This module assembles its raw headers within limits.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Take};
@@ -12,33 +12,33 @@ use tar::{EntryType, Header};
 
 use super::ImageError;
 
-/// The most bytes of all that is said of one member beside its header: a path and some attributes.
+/// The size limit of all extension headers for one entry.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
-/// What follows a header fills whole blocks.
+/// An entry's content is padded to whole blocks.
 const BLOCK_BYTES: u64 = 512;
 
-/// No image has one; `tar` makes them when it is told to.
-const SPARSE: &str = "it holds a file in sparse form: make it without --sparse";
+/// The error for sparse entries. Images do not contain them; `tar` creates them only on request.
+const SPARSE: &str = "it contains a sparse file; create it without --sparse";
 
-/// What an archive says of one member.
+/// The metadata of one archive entry.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub path: PathBuf,
-    /// Of links only.
+    /// The target, for links only.
     pub link: Option<PathBuf>,
     pub kind: EntryType,
     pub mode: u32,
     pub uid: u64,
     pub gid: u64,
-    /// Seconds since 1970, and nanoseconds.
+    /// The modification time: seconds since 1970, and nanoseconds.
     pub date: (i64, i64),
-    /// Major and minor number; of devices only.
+    /// The major and minor number, for devices only.
     pub device: (u32, u32),
     /// Extended attributes, in the archive's order.
     pub attributes: Vec<(String, Vec<u8>)>,
 }
 
-/// What comes before a member and is about it.
+/// The extension headers that precede an entry.
 #[derive(Default)]
 struct Said {
     bytes: u64,
@@ -51,7 +51,7 @@ struct Said {
     attributes: Vec<(String, Vec<u8>)>,
 }
 
-/// Goes through an archive. `each` may read as much of the member as it likes.
+/// Calls `each` for every entry. The callback need not read all of the content.
 pub fn read<E: From<ImageError>>(
     archive: &mut impl Read,
     mut each: impl FnMut(Member, &mut dyn Read) -> Result<(), E>,
@@ -66,25 +66,27 @@ pub fn read<E: From<ImageError>>(
         }
         io::copy(&mut blocks, &mut io::sink()).map_err(broken)?;
         if blocks.limit() > 0 {
-            return Err(invalid("it ends within a member").into());
+            return Err(invalid("it ends in the middle of an entry").into());
         }
     }
     said.end().map_err(E::from)
 }
 
-/// None at the archive's end.
+/// Reads the next header. Returns `None` at the end of the archive.
 fn next_header(archive: &mut impl Read) -> io::Result<Option<Header>> {
-    // The library would read on by the header's own size: it gets to see one header at a time.
+    // The `tar` crate would skip ahead by the header's own size field, so give it one header at a time.
     let mut archive = tar::Archive::new(archive);
     let entry = archive.entries()?.raw(true).next().transpose()?;
     Ok(entry.map(|entry| entry.header().clone()))
 }
 
 impl Said {
-    /// How much follows a header. One that cannot say it (8 GiB) has a zero, and the extended one before it the size.
-    /// Where two sizes contradict each other, some readers believe the one and some the other, and see other members.
+    /// Returns the size of the content after a header.
+    ///
+    /// For 8 GiB or more, the header has zero and the preceding PAX header has the size. Conflicting sizes are
+    /// rejected: readers disagree on which one applies, and so they would see different entries.
     fn size_of(&self, header: &Header) -> Result<u64, ImageError> {
-        // Nothing follows a link, folder or device, whatever its header says: so others read them, too.
+        // Links, directories and devices have no content, whatever the header claims. Other readers agree.
         let own = match header.entry_type() {
             EntryType::Link
             | EntryType::Symlink
@@ -96,12 +98,12 @@ impl Said {
         };
         let is_open = own == 0 && header.entry_type().is_file();
         match self.size {
-            Some(size) if size != own && !is_open => Err(invalid("a member has two sizes")),
+            Some(size) if size != own && !is_open => Err(invalid("an entry has two different sizes")),
             size => Ok(size.unwrap_or(own)),
         }
     }
 
-    /// Takes in what a header and its content say of the next member, or gives that member.
+    /// Processes one header. Stores an extension header, or returns the entry that the header describes.
     fn hear(&mut self, header: &Header, content: &mut Take<impl Read>) -> Result<Option<Member>, ImageError> {
         match header.entry_type() {
             EntryType::GNULongName => self.path = Some(self.name(content)?),
@@ -117,18 +119,18 @@ impl Said {
     fn end(&self) -> Result<(), ImageError> {
         match self.bytes {
             0 => Ok(()),
-            _ => Err(invalid("it ends before the member that its last header is about")),
+            _ => Err(invalid("it ends before the entry that its last extension header describes")),
         }
     }
 
     fn read(&mut self, content: &mut Take<impl Read>) -> Result<Vec<u8>, ImageError> {
-        // Some readers forget a size when another header comes before its member.
+        // Some readers drop a PAX size if another header precedes its entry.
         if self.size.is_some() {
-            return Err(invalid("a size is not followed by its member"));
+            return Err(invalid("a PAX size is not directly followed by its entry"));
         }
         self.bytes = self.bytes.saturating_add(content.limit()).saturating_add(1);
         if self.bytes > EXTENSION_BYTES_MAX {
-            return Err(invalid("it says more about one member than is sane"));
+            return Err(invalid("the extension headers of an entry are too large"));
         }
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes).map_err(broken)?;
@@ -143,7 +145,7 @@ impl Said {
         Ok(name)
     }
 
-    /// A header of POSIX's extended form.
+    /// Parses a PAX extended header.
     fn extend(&mut self, content: &mut Take<impl Read>) -> Result<(), ImageError> {
         let bytes = self.read(content)?;
         let mut rest = &bytes[..];
@@ -154,9 +156,9 @@ impl Said {
             match key {
                 b"path" => self.path = Some(value.to_vec()),
                 b"linkpath" => self.link = Some(value.to_vec()),
-                b"uid" => self.uid = Some(number().ok_or_else(|| invalid("an owner is no number"))?),
-                b"gid" => self.gid = Some(number().ok_or_else(|| invalid("a group is no number"))?),
-                b"size" => self.size = Some(number().ok_or_else(|| invalid("a size is no number"))?),
+                b"uid" => self.uid = Some(number().ok_or_else(|| invalid("a UID is not a number"))?),
+                b"gid" => self.gid = Some(number().ok_or_else(|| invalid("a GID is not a number"))?),
+                b"size" => self.size = Some(number().ok_or_else(|| invalid("a size is not a number"))?),
                 b"mtime" => self.date = std::str::from_utf8(value).ok().and_then(date),
                 _ if key.starts_with(b"GNU.sparse.") => {
                     return Err(invalid(SPARSE));
@@ -194,13 +196,14 @@ impl Said {
 
 fn path(bytes: &[u8]) -> Result<PathBuf, ImageError> {
     if bytes.contains(&0) {
-        return Err(invalid("a path holds a NUL"));
+        return Err(invalid("a path contains a NUL byte"));
     }
     Ok(OsStr::from_bytes(bytes).into())
 }
 
-/// The first record of an extended header, `LENGTH KEY=VALUE` and a line's end, and what follows it. The
-/// length counts: a value may hold anything, ends of lines too, which the library's own reader does not know.
+/// Parses the first PAX record, `LENGTH KEY=VALUE` and a newline. Returns the key, the value and the remaining bytes.
+///
+/// The length is authoritative, because a value may contain newlines. The `tar` crate's parser does not handle those.
 fn record(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let blank = bytes.iter().take(20).position(|byte| *byte == b' ')?;
     let length: usize = std::str::from_utf8(&bytes[..blank]).ok()?.parse().ok()?;
@@ -210,7 +213,7 @@ fn record(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((&record[..equals], &record[equals + 1..], further))
 }
 
-/// `1700000000.123456789`, or without the part behind the point.
+/// Parses a time such as `1700000000.123456789`. The fraction is optional.
 fn date(text: &str) -> Option<(i64, i64)> {
     let (seconds, rest) = text.split_once('.').unwrap_or((text, ""));
     let nanos: String = rest.chars().chain(std::iter::repeat('0')).take(9).collect();
@@ -218,19 +221,19 @@ fn date(text: &str) -> Option<(i64, i64)> {
 }
 
 fn invalid(what: &str) -> ImageError {
-    ImageError::Invalid(format!("the archive cannot be read: {what}"))
+    ImageError::Invalid(format!("cannot read the archive: {what}"))
 }
 
 fn broken(error: io::Error) -> ImageError {
-    ImageError::Invalid(format!("the archive cannot be read: {error}"))
+    ImageError::Invalid(format!("cannot read the archive: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What is read of a member whose content looks like another one: its header has the size `own`, and each of
-    /// the extended headers before it one of `said`.
+    /// Reads an archive with an entry whose content looks like another header. The entry's header has the size `own`,
+    /// and one PAX header precedes it for each size in `said`.
     fn seen(said: &str, kind: EntryType, own: u64) -> Result<Vec<String>, ImageError> {
         let header = |kind, path, size| {
             let mut header = Header::new_ustar();
@@ -261,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_a_header_cannot_say_is_the_extended_ones() {
+    fn the_pax_size_applies_when_the_header_has_none() {
         let file = EntryType::Regular;
         assert_eq!(seen("512", file, 0).unwrap(), ["outer 512", "next 0"]);
         assert_eq!(seen("500", file, 0).unwrap(), ["outer 500", "next 0"]);
@@ -269,16 +272,16 @@ mod tests {
     }
 
     #[test]
-    fn no_member_is_smuggled_in_by_a_second_size() {
+    fn conflicting_sizes_are_rejected() {
         let (file, folder) = (EntryType::Regular, EntryType::Directory);
-        // An extended header that says 11 is as long itself.
+        // A PAX header with the size 11 is itself 11 bytes long.
         for (said, kind, own) in [("512", file, 1), ("0", file, 512), ("512", folder, 0), ("11 11", file, 0)] {
             assert!(seen(said, kind, own).is_err(), "{said}, {kind:?} of {own}");
         }
     }
 
     #[test]
-    fn a_record_is_as_long_as_it_says() {
+    fn a_pax_record_is_delimited_by_its_length() {
         assert_eq!(record(b"8 a=b\nc\n5 x=\n"), Some((&b"a"[..], &b"b\nc"[..], &b"5 x=\n"[..])));
         for bad in ["", "x", "5", "5 a=b", "99 a=b\n", "0 a=b\n", "3 \n", "6 ab\n\n", "99999999999999999999 a=b\n"] {
             assert_eq!(record(bad.as_bytes()), None, "{bad:?}");

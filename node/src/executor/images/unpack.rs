@@ -1,5 +1,6 @@
-//! Unpacking one layer into the form that overlayfs stacks. The archive is hostile: every path is
-//! resolved by the kernel within the layer's own folder, and what cannot be is refused.
+//! Unpacks one layer into the format that overlayfs uses.
+//!
+//! The archive is untrusted. The kernel resolves every path within the layer's directory, and other paths are rejected.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -24,20 +25,20 @@ use super::blob::{Digest, Hashing};
 use super::tar_entries::{self, Member};
 use crate::executor::sys::remove_tree::remove_tree;
 
-/// The most bytes of folders' paths that are kept while an image is unpacked.
+/// The most bytes of directory paths to keep in memory while unpacking an image.
 const PATH_BYTES_MAX: u64 = 256 << 20;
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// The same to overlayfs.
+/// The overlayfs equivalent of `OPAQUE`.
 const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
-/// Everything else that begins so is another union file system's own affair.
+/// Other names with this prefix are metadata of another union file system.
 const WHITEOUT_META: &[u8] = b".wh..wh.";
 
-/// What the layers of one image may still unpack to, together.
+/// The remaining unpack limits, shared by all layers of one image.
 pub struct Budget {
     bytes: AtomicU64,
     entries: AtomicU64,
-    /// Of folders' paths: each is kept until its layer is finished.
+    /// Bytes of directory paths. Each path is kept until its layer is complete.
     path_bytes: AtomicU64,
 }
 
@@ -46,19 +47,21 @@ impl Budget {
         Self { bytes: bytes.into(), entries: entries.into(), path_bytes: PATH_BYTES_MAX.into() }
     }
 
-    /// One more file, folder or link.
+    /// Accounts for one more file, directory or link.
     fn enter(&self) -> Result<(), ImageError> {
         match Self::take(&self.entries, 1) {
             true => Ok(()),
-            false => Err(ImageError::Invalid("it has more entries than an image may have".into())),
+            false => Err(ImageError::Invalid("the image has more entries than allowed".into())),
         }
     }
 
-    /// One more folder whose path is kept.
+    /// Accounts for one more directory path in memory.
     fn keep(&self, folder: &Path) -> Result<(), ImageError> {
         match Self::take(&self.path_bytes, folder.as_os_str().len() as u64) {
             true => Ok(()),
-            false => Err(ImageError::Invalid("its folders have longer paths than an image may have".into())),
+            false => {
+                Err(ImageError::Invalid("the total length of the image's directory paths exceeds the limit".into()))
+            }
         }
     }
 
@@ -67,7 +70,7 @@ impl Budget {
     }
 }
 
-/// Ends with an error when the budget does.
+/// A reader that fails when the budget is exhausted.
 struct Metered<'a, R> {
     inner: R,
     budget: &'a Budget,
@@ -78,34 +81,36 @@ impl<R: Read> Read for Metered<'_, R> {
         let count = self.inner.read(buffer)?;
         match Budget::take(&self.budget.bytes, count as u64) {
             true => Ok(count),
-            false => Err(io::Error::other("it unpacks to more bytes than an image may have")),
+            false => Err(io::Error::other("the image unpacks to more bytes than allowed")),
         }
     }
 }
 
-/// What came of a layer.
+/// The result of unpacking a layer.
 pub struct Unpacked {
-    /// Of the unpacked stream.
+    /// The digest of the uncompressed stream.
     pub digest: Digest,
-    /// Folders that the archive holds things in, and does not describe.
+    /// Directories that contain entries but have no entry of their own.
     pub implied: Vec<PathBuf>,
 }
 
-/// Unpacks into the new folder `root`.
+/// Unpacks a layer into the new directory `root`.
 pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked, ImageError> {
     fs::create_dir(root)?;
     let layer = Layer { root: File::open(root)?.into(), budget, implied: RefCell::default() };
     fchmod(&layer.root, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
     let stream = Metered { inner: decompressed(packed)?, budget };
-    // The library reads headers by halves of a kilobyte.
+    // Buffer the stream: the `tar` crate reads headers 512 bytes at a time.
     let mut stream = BufReader::with_capacity(128 << 10, Hashing::new(stream));
-    // Folders get their dates last: each entry would change them.
+    // Set directory times last, because each new entry would change them.
     let mut folders: Vec<(PathBuf, TimeSpec)> = Vec::new();
     tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
         budget.enter()?;
         let path = within(&member.path)?;
         let put = layer.put(&member, content, &path).map_err(|error| match error {
-            ImageError::Io(error) => ImageError::Invalid(format!("a layer's {}: {error}", path.display())),
+            ImageError::Io(error) => {
+                ImageError::Invalid(format!("cannot unpack layer entry {}: {error}", path.display()))
+            }
             other => other,
         })?;
         if let Some(date) = put {
@@ -117,13 +122,13 @@ pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked
     for (path, date) in folders.iter().rev() {
         layer.date(path, date)?;
     }
-    // What follows the archive's end is part of the stream, and of its digest.
+    // Data after the archive's end still counts towards the digest.
     io::copy(&mut stream, &mut io::sink()).map_err(broken)?;
     let digest = stream.get_ref().digest();
     Ok(Unpacked { digest, implied: layer.implied.into_inner().into_iter().collect() })
 }
 
-/// The stream itself, whatever it is packed with: gzip, zstd or nothing.
+/// Detects gzip or zstd compression and returns the uncompressed stream.
 pub fn decompressed<'a>(packed: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut packed = BufReader::with_capacity(128 << 10, packed);
     let first = packed.fill_buf()?;
@@ -132,7 +137,7 @@ pub fn decompressed<'a>(packed: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>
     }
     if first.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]) {
         let mut unpacked = zstd::stream::read::Decoder::with_buffer(packed)?;
-        // A frame may ask for gigabytes of memory; 128 MiB is what zstd's own tools grant.
+        // A frame may request gigabytes of memory. The zstd tools allow 128 MiB.
         unpacked.window_log_max(27)?;
         return Ok(Box::new(unpacked));
     }
@@ -140,12 +145,13 @@ pub fn decompressed<'a>(packed: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>
 }
 
 fn broken(error: io::Error) -> ImageError {
-    ImageError::Invalid(format!("a layer cannot be read: {error}"))
+    ImageError::Invalid(format!("cannot read a layer: {error}"))
 }
 
-/// The path, if it stays within; empty for the root itself. One that is absolute begins there, too.
+/// Makes a path relative to the layer's root; the root itself becomes empty. Fails if the path points outside the
+/// layer.
 fn within(path: &Path) -> Result<PathBuf, ImageError> {
-    let refuse = || ImageError::Invalid(format!("a layer's path {} leads out of it", path.display()));
+    let refuse = || ImageError::Invalid(format!("the path {} points outside its layer", path.display()));
     let parts = path.components().filter(|part| !matches!(part, Component::CurDir | Component::RootDir));
     parts.map(|part| matches!(part, Component::Normal(_)).then_some(part).ok_or_else(refuse)).collect()
 }
@@ -153,12 +159,12 @@ fn within(path: &Path) -> Result<PathBuf, ImageError> {
 struct Layer<'a> {
     root: OwnedFd,
     budget: &'a Budget,
-    /// Folders that were made only to hold something.
+    /// Directories that were created only as parents of other entries.
     implied: RefCell<BTreeSet<PathBuf>>,
 }
 
 impl Layer<'_> {
-    /// Puts one entry into its place; for a folder, its date.
+    /// Extracts one entry. For a directory, returns the modification time to set later.
     fn put(&self, member: &Member, content: &mut dyn Read, path: &Path) -> Result<Option<TimeSpec>, ImageError> {
         let kind = member.kind;
         let Some(name) = path.file_name() else {
@@ -190,7 +196,7 @@ impl Layer<'_> {
         Ok(kind.is_dir().then(|| date_of(member)))
     }
 
-    /// Makes what the entry names; `false` for what has no place in a container.
+    /// Creates the entry. Returns `false` if it was skipped.
     fn make(
         &self,
         member: &Member,
@@ -201,7 +207,7 @@ impl Layer<'_> {
         let kind = member.kind;
         let link = || {
             let target = member.link.as_deref().filter(|target| !target.as_os_str().is_empty());
-            target.ok_or_else(|| ImageError::Invalid("a layer's link leads nowhere".into()))
+            target.ok_or_else(|| ImageError::Invalid("a link in a layer has no target".into()))
         };
         let io_error = io::Error::from;
         if kind.is_dir() {
@@ -210,7 +216,7 @@ impl Layer<'_> {
                 remove(parent, name)?;
                 mkdirat(parent, name, Mode::from_bits_truncate(0o755)).map_err(io_error)?;
                 if was_hidden {
-                    // What the layers below have in it stays hidden.
+                    // Keep the lower layers' content of this directory hidden.
                     set_xattr(parent, Some(name), OPAQUE_ATTRIBUTE, b"y")?;
                 }
             }
@@ -225,11 +231,11 @@ impl Layer<'_> {
             EntryType::Link => {
                 let target = within(link()?)?;
                 let Some(target_name) = target.file_name() else {
-                    return Err(ImageError::Invalid("a layer's link leads to the root".into()));
+                    return Err(ImageError::Invalid("a hard link in a layer points to the root directory".into()));
                 };
                 let target_parent = self.parent(&target)?;
                 if is(&target_parent, target_name, SFlag::S_IFDIR) {
-                    return Err(ImageError::Invalid("a layer links to a folder".into()));
+                    return Err(ImageError::Invalid("a hard link in a layer points to a directory".into()));
                 }
                 remove(parent, name)?;
                 linkat(&target_parent, target_name, parent, name, AtFlags::empty()).map_err(io_error)?;
@@ -238,14 +244,15 @@ impl Layer<'_> {
                 remove(parent, name)?;
                 mkfifoat(parent, name, Mode::from_bits_truncate(0o600)).map_err(io_error)?;
             }
-            // It is there to be seen: containers open no devices but their own. Without numbers it would hide what lies below.
+            // Device files are only visible: containers cannot open them. Skip device 0:0, which overlayfs treats as a
+            // whiteout.
             EntryType::Char | EntryType::Block if member.device == (0, 0) => return Ok(false),
             EntryType::Char | EntryType::Block => {
                 let kind = if kind == EntryType::Char { SFlag::S_IFCHR } else { SFlag::S_IFBLK };
                 let (major, minor) = member.device;
                 remove(parent, name)?;
                 match mknodat(parent, name, kind, Mode::empty(), makedev(major.into(), minor.into())) {
-                    // Whoever is root of a container alone makes none.
+                    // A daemon that itself runs in a container may not create devices.
                     Err(Errno::EPERM) => return Ok(false),
                     made => made.map_err(io_error)?,
                 }
@@ -260,7 +267,7 @@ impl Layer<'_> {
         Ok(true)
     }
 
-    /// The folder that holds `path`; those that the archive left out are made.
+    /// Opens the parent directory of `path`, creating directories that the archive omitted.
     fn parent(&self, path: &Path) -> Result<OwnedFd, ImageError> {
         let flags = OFlag::O_DIRECTORY | OFlag::O_RDONLY;
         let mut above = path.parent().unwrap_or(Path::new(""));
@@ -289,7 +296,7 @@ impl Layer<'_> {
     fn date(&self, path: &Path, date: &TimeSpec) -> Result<(), ImageError> {
         let Some(name) = path.file_name() else { return Ok(()) };
         let parent = self.parent(path)?;
-        // A later entry may have replaced the folder, and its date with it.
+        // A later entry may have replaced the directory.
         match utimensat(&parent, name, date, date, UtimensatFlags::NoFollowSymlink) {
             Ok(()) | Err(Errno::ENOENT) => Ok(()),
             Err(errno) => Err(io::Error::from(errno).into()),
@@ -303,19 +310,19 @@ impl Layer<'_> {
     }
 }
 
-/// Owner, extended attributes, mode and date, in the order in which none undoes another.
+/// Sets the owner, mode, extended attributes and time, in an order in which no step undoes another.
 fn dress(member: &Member, parent: &OwnedFd, name: &OsStr) -> Result<(), ImageError> {
     let (user, group) = owner(member)?;
     fchownat(parent, name, Some(user), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW).map_err(io::Error::from)?;
     if !member.kind.is_symlink() {
         let mode = Mode::from_bits_truncate(member.mode & 0o7777);
-        // The entry was made by this process in a folder that nobody else reaches: it is no link.
+        // This process just created the entry in a private directory, so it is not a symlink.
         let flags = nix::sys::stat::FchmodatFlags::FollowSymlink;
         nix::sys::stat::fchmodat(parent, name, mode, flags).map_err(io::Error::from)?;
     }
     if is_regular(member.kind) || member.kind.is_dir() {
         for (attribute, value) in &member.attributes {
-            // `trusted.overlay.…` would speak to overlayfs itself.
+            // Skip other attributes: `trusted.overlay.*` would control overlayfs itself.
             if attribute.starts_with("user.") || attribute == "security.capability" {
                 set_xattr(parent, Some(name), attribute, value)?;
             }
@@ -326,16 +333,16 @@ fn dress(member: &Member, parent: &OwnedFd, name: &OsStr) -> Result<(), ImageErr
     Ok(())
 }
 
-/// Everything that is nothing else is a file, as tar has it.
+/// As in tar, an entry of unknown type counts as a regular file.
 fn is_regular(kind: EntryType) -> bool {
     let is_device = kind.is_character_special() || kind.is_block_special();
     !(kind.is_dir() || kind.is_symlink() || kind.is_hard_link() || kind.is_fifo() || is_device)
 }
 
 fn owner(member: &Member) -> io::Result<(Uid, Gid)> {
-    // The last number means nobody to the kernel, and would leave the owner as it is.
+    // The kernel reads `u32::MAX` as "leave the owner unchanged".
     let number = |id: u64| u32::try_from(id).ok().filter(|id| *id != u32::MAX);
-    let impossible = || io::Error::new(io::ErrorKind::InvalidData, "an impossible owner");
+    let impossible = || io::Error::new(io::ErrorKind::InvalidData, "invalid owner ID");
     let (user, group) = number(member.uid).zip(number(member.gid)).ok_or_else(impossible)?;
     Ok((Uid::from_raw(user), Gid::from_raw(group)))
 }
@@ -344,7 +351,7 @@ fn date_of(member: &Member) -> TimeSpec {
     TimeSpec::new(member.date.0, member.date.1)
 }
 
-/// Opens within `folder`: links are followed as if it were the root, and never out of it.
+/// Opens a path with `folder` as the root, so that symlinks cannot lead outside it.
 fn open(folder: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let mode = if flags.contains(OFlag::O_CREAT) { Mode::from_bits_truncate(0o600) } else { Mode::empty() };
     let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS | ResolveFlag::RESOLVE_NO_XDEV;
@@ -352,14 +359,14 @@ fn open(folder: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     Ok(openat2(folder, path, how)?)
 }
 
-/// Hides what the layers below have under a name. What this layer itself has there stays: a whiteout is
-/// about lower layers only, wherever in the archive it stands.
+/// Creates a whiteout for `name`. This layer's own entry stays: a whiteout applies only to lower layers, wherever it
+/// appears in the archive.
 fn hide(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     if is(parent, name, SFlag::S_IFDIR) {
         return set_xattr(parent, Some(name), OPAQUE_ATTRIBUTE, b"y");
     }
     match mknodat(parent, name, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0)) {
-        // A file of this layer hides as well as a whiteout.
+        // A file in this layer hides the lower layers just as a whiteout does.
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
@@ -370,17 +377,17 @@ fn is_whiteout(parent: &OwnedFd, name: &OsStr) -> bool {
         && fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|found| found.st_rdev == 0)
 }
 
-/// Whether something is there and of this kind.
+/// Returns whether the entry exists and has this type.
 fn is(parent: &OwnedFd, name: &OsStr, kind: SFlag) -> bool {
     fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW)
         .is_ok_and(|found| SFlag::from_bits_truncate(found.st_mode) & SFlag::S_IFMT == kind)
 }
 
-/// Removes what an entry replaces.
+/// Removes the existing entry that a new one replaces.
 fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
-        // Through a descriptor: the path to it may be longer than a path may be.
+        // Go through the descriptor: the full path may exceed the length limit.
         Err(Errno::EISDIR) => remove_tree(&Path::new("/proc/self/fd").join(parent.as_raw_fd().to_string()).join(name)),
         Err(errno) => Err(errno.into()),
     }
@@ -393,9 +400,9 @@ fn set_xattr(folder: &OwnedFd, name: Option<&OsStr>, attribute: &str, value: &[u
         path.extend(name.as_bytes());
     }
     let (path, attribute) = (CString::new(path)?, CString::new(attribute)?);
-    // Without a name the link is the descriptor's own and must be followed; a name must not be.
+    // Without a name, the path is the descriptor's magic link and must be followed. A named entry must not be.
     let set = if name.is_some() { libc::lsetxattr } else { libc::setxattr };
-    // SAFETY: both are C strings, and the value has the length that is given.
+    // SAFETY: both names are C strings, and the length matches the value.
     let result = unsafe { set(path.as_ptr(), attribute.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
     Errno::result(result)?;
     Ok(())

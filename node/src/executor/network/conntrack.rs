@@ -1,7 +1,8 @@
-//! Where the kernel sends what it has sent before. An address is translated once for all that one port says to another:
-//! a program that goes on sending datagrams would have them sent to the same task for ever, be it dead or not, and one
-//! that connects would ask a dead one again and again. Of a connection that was answered the end is seen. What is
-//! forgotten here is translated anew, by the rules as they are now.
+//! Deletes conntrack entries that still point to tasks that are gone.
+//!
+//! The kernel translates an address once per flow. A UDP sender would therefore reach a dead task forever, and a TCP
+//! client would keep retransmitting its SYN to it. An established connection needs no help, because the client sees it
+//! end. After an entry is deleted, the current rules translate the flow again.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,17 +17,17 @@ use nix::sys::socket::{
 use nix::sys::time::{TimeVal, TimeValLike};
 use rialto_protocol::model::Range;
 
-/// The kernel answers at once, or never.
+/// The receive timeout. The kernel responds at once or not at all.
 const WAIT_SECONDS: i64 = 5;
-/// A connection is answered within this, or its first packet is lost: that is not said again before a second is over.
+/// A live task answers a SYN within this time. A lost SYN is not retransmitted for a second.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
-/// The kernel fills a buffer of this size, and no larger one.
+/// The largest buffer that the kernel fills.
 const BUFFER: usize = 32 << 10;
-/// Bytes of a message before what it says: of netlink's own head (netlink(7)), and of netfilter's.
+/// The sizes of the netlink header (see netlink(7)) and of the netfilter header.
 const HEAD: usize = 16;
 const FAMILY: usize = 4;
 
-/// What is asked of the kernel, and what of it (`linux/netfilter/nfnetlink_conntrack.h`).
+/// Message types and attributes from `linux/netfilter/nfnetlink_conntrack.h`.
 const GET: u16 = 1;
 const DELETE: u16 = 2;
 const ORIGINAL: u16 = 1;
@@ -36,21 +37,21 @@ const FILTER: u16 = 25;
 const STATUS_MASK: u16 = 26;
 const FILTER_REPLY: u16 = 2;
 const BY_PROTOCOL: u32 = 1 << 3;
-/// Within one direction: its addresses, its protocol.
+/// The attributes of a tuple: its addresses and its protocol.
 const ADDRESSES: u16 = 1;
 const PROTOCOL: u16 = 2;
 const SOURCE: u16 = 1;
 const DESTINATION: u16 = 2;
 const NUMBER: u16 = 1;
-/// Of a flow's status: something came back (`linux/netfilter/nf_conntrack_common.h`).
+/// The status bit for a flow that has seen a reply, from `linux/netfilter/nf_conntrack_common.h`.
 const ANSWERED: u32 = 1 << 1;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
-/// Marks what has attributes in it.
+/// Marks an attribute that contains other attributes.
 const NESTED: u16 = 0x8000;
 
-/// Has datagrams to services and published ports, and connections to them that are not answered yet, translated anew,
-/// where they are sent to tasks that are not among `there`. Says how many flows there were.
+/// Deletes the UDP flows and unanswered TCP flows that were translated to a task that is not in `there`. Returns their
+/// number.
 pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
     let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)?;
     setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::seconds(WAIT_SECONDS))?;
@@ -69,7 +70,7 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
     forget(&socket, &datagrams)?;
     let mut begun = look(TCP, &unanswered)?;
     if !begun.is_empty() {
-        // A task that is about to end may be answering: its connection is not to be torn.
+        // A stopping task may be about to answer. Wait, so that its connection is not broken.
         std::thread::sleep(ANSWERED_WITHIN);
         let still = look(TCP, &unanswered)?;
         begun.retain(|flow| still.contains(flow));
@@ -78,11 +79,11 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
     Ok(datagrams.len() + begun.len())
 }
 
-/// Has the kernel forget flows that began so.
+/// Deletes the flows with these original tuples.
 fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
     for flow in flows {
         match ask(socket, DELETE, NLM_F_ACK, &attribute(ORIGINAL | NESTED, flow), |_| {}) {
-            // It has ended by itself.
+            // The flow has already expired.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
             done => done?,
         }
@@ -90,10 +91,10 @@ fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
     Ok(())
 }
 
-/// How a flow began, where it was translated and leads to a task that is not `there`.
+/// Returns a flow's original tuple if the flow was translated to a task that is not in `there`.
 fn flow_to_another<'a>(flow: &'a [u8], range: Range, there: &BTreeSet<Ipv4Addr>) -> Option<&'a [u8]> {
     let (original, reply) = (find(flow, ORIGINAL)?, find(flow, REPLY)?);
-    // Kernels before 5.8 know no filter, and say everything; those before 5.15 none by status.
+    // Filter here too: kernels before 5.8 ignore the filter, and those before 5.15 ignore the status mask.
     let may_move = match *find(find(reply, PROTOCOL)?, NUMBER)? {
         [UDP] => true,
         [TCP] => u32::from_be_bytes(*find(flow, STATUS)?.first_chunk()?) & ANSWERED == 0,
@@ -109,7 +110,7 @@ fn flow_to_another<'a>(flow: &'a [u8], range: Range, there: &BTreeSet<Ipv4Addr>)
     (may_move && is_gone).then_some(original)
 }
 
-/// Sends one request, and hears all that the kernel says to it.
+/// Sends one request and passes each response message to the callback.
 fn ask(socket: &OwnedFd, what: u16, flags: i32, attributes: &[u8], mut hear: impl FnMut(&[u8])) -> io::Result<()> {
     let kind = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | what;
     let length = (HEAD + FAMILY + attributes.len()) as u32;
@@ -151,7 +152,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The value of the first attribute of this kind.
+/// Returns the value of the first attribute of this type.
 fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let [low, high, kind_low, kind_high] = *attributes.first_chunk()?;
@@ -164,7 +165,7 @@ fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     }
 }
 
-/// Everything begins at a multiple of four.
+/// Netlink aligns messages and attributes to four bytes.
 fn aligned(length: usize) -> usize {
     length.next_multiple_of(4)
 }
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_waits_for_a_task_that_is_gone_is_sent_elsewhere() {
+    fn only_udp_and_unanswered_tcp_flows_to_removed_tasks_are_deleted() {
         let (asker, service, task, other) = ([10, 208, 4, 9], [10, 216, 0, 9], [10, 208, 8, 2], [10, 208, 8, 3]);
         let there = BTreeSet::from([Ipv4Addr::from(other)]);
         for (asked, answers, protocol, status, is_gone) in [
@@ -188,7 +189,7 @@ mod tests {
             (service, other, UDP, ANSWERED, false),
             (service, task, TCP, ANSWERED, false),
             (service, task, TCP, 0, true),
-            // To the task itself, and to the world.
+            // Flows to the task's own address and to an external one.
             (task, task, UDP, 0, false),
             (service, [192, 0, 2, 1], UDP, 0, false),
         ] {

@@ -1,7 +1,9 @@
-//! The machine's own firewall. That this network's rules accept a packet does not keep others from dropping it: Docker
-//! and `ufw` have `iptables` drop whatever is forwarded and not expected. There the packets of tasks are let through by
-//! rules behind all others, so that what the machine's owner forbids stays forbidden. What `firewalld` and
-//! tables of `nftables` drop is for people to let through: they are told how.
+//! Lets task traffic through the host's firewall.
+//!
+//! Other rules can drop a packet that Rialto's rules accept. Docker and `ufw`, for example, set the `iptables`
+//! forwarding policy to drop. In that case this module appends accept rules after all others, so the administrator's
+//! own deny rules still apply. It does not change `firewalld` or other nftables tables; it returns warnings with the
+//! commands to run.
 
 use std::io;
 use std::process::Stdio;
@@ -13,21 +15,22 @@ use tokio::time::timeout;
 use super::nft;
 use super::rules::BY_PORT;
 
-/// Another program may hold the lock of `iptables` for so long, s.
+/// How many seconds to wait for the `iptables` lock.
 const LOCKED_S_MAX: &str = "5";
-/// How people name the bridges of all their machines at once.
+/// The wildcard that matches the bridge of any peer in a user's rules.
 const ANY_BRIDGE: &str = "rialto-*";
-/// A program that hangs is not waited for.
+/// The timeout for an external program.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Has the machine's firewall let the packets of tasks through. Where it does not, says so, and what people can do.
+/// Opens the host's firewall for task traffic. Returns a warning with instructions for each firewall that still blocks
+/// it.
 pub async fn open(bridge: &str) -> Vec<String> {
     let (iptables, firewalld, nftables) =
         tokio::join!(open_iptables(bridge), look_at_firewalld(bridge), look_at_nftables(bridge));
     iptables.into_iter().chain(firewalld).chain(nftables).collect()
 }
 
-/// Takes away what [`open`] has added.
+/// Removes the rules that [`open`] added.
 pub async fn close(bridge: &str) -> io::Result<()> {
     let listed = match iptables(&["-S"]).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -42,8 +45,10 @@ pub async fn close(bridge: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// What has to pass, by chains, in the words in which `iptables -S` tells it: all that tasks send and get, what came by a
-/// published port and goes on to another machine, and what tasks ask of the machine itself, which are names.
+/// Returns the required rules with their chains, in the syntax of `iptables -S`.
+///
+/// They accept all traffic from and to tasks, published-port traffic that is forwarded to another machine, and DNS
+/// queries from tasks to the host.
 fn rules(bridge: &str) -> [(&'static str, String); 5] {
     [
         ("FORWARD", format!("-i {bridge} -j ACCEPT")),
@@ -54,7 +59,7 @@ fn rules(bridge: &str) -> [(&'static str, String); 5] {
     ]
 }
 
-/// A rule as this peer adds it: what people have added themselves, in the same words, is not taken away with it.
+/// Tags a rule with a comment, so that cleanup leaves an identical rule of the administrator in place.
 fn signed(rule: &str, bridge: &str) -> String {
     rule.replace(" -j ACCEPT", &format!(" -m comment --comment {bridge} -j ACCEPT"))
 }
@@ -63,8 +68,8 @@ async fn open_iptables(bridge: &str) -> Option<String> {
     let listed = match iptables(&["-S"]).await {
         Ok(listed) => listed,
         Err(error) => {
-            // Most likely it is not there, and then neither are its rules.
-            tracing::debug!(%error, "nobody knows what iptables drops");
+            // Most likely `iptables` is not installed, and then it has no rules either.
+            tracing::debug!(%error, "cannot list the iptables rules");
             return None;
         }
     };
@@ -81,20 +86,21 @@ async fn open_iptables(bridge: &str) -> Option<String> {
         }
     }
     let way_out = kept_out.join("; ");
-    (!kept_out.is_empty()).then(|| format!("iptables keeps out what tasks here send or get; let it through: {way_out}"))
+    (!kept_out.is_empty())
+        .then(|| format!("iptables blocks the traffic of tasks on this machine; to allow it, run: {way_out}"))
 }
 
-/// What a chain does with a packet that no rule speaks of but these: whether it passes. `None`: nothing; its policy
-/// decides.
+/// Returns whether a chain accepts a packet that matches only the rules `wanted` and unconditional rules. Returns
+/// `None` if the chain's policy decides.
 fn fate(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
-    // What comes to INPUT is for this machine, whatever a rule asks.
+    // Every packet in INPUT has a local destination, so the second rule always matches too.
     const LEAVES: [&str; 2] = ["-j RETURN", "-m addrtype --dst-type LOCAL -j RETURN"];
     let rules = listed.lines().filter_map(|line| line.strip_prefix("-A ")?.strip_prefix(chain)?.strip_prefix(' '));
     rules.take_while(|rule| !LEAVES.contains(rule)).find_map(|rule| {
         if wanted.contains(&rule) {
             return Some(true);
         }
-        // Only a rule without conditions begins with where it leads.
+        // Only an unconditional rule starts with its target.
         match rule.strip_prefix("-j ")?.split(' ').next()? {
             "ACCEPT" => Some(true),
             "DROP" | "REJECT" => Some(false),
@@ -107,15 +113,15 @@ fn has(listed: &str, wanted: &str) -> bool {
     listed.lines().any(|line| line == wanted)
 }
 
-/// Adds a rule behind all others; whether it is there now.
+/// Appends a rule. Returns whether the rule is now present.
 async fn append(chain: &str, rule: &str) -> bool {
-    // Another version may tell a rule in other words: it must not be added again and again.
+    // Check first: another `iptables` version may print the rule differently, and it must not be added repeatedly.
     if change("-C", chain, rule).await.is_ok() {
         return true;
     }
     let added = change("-A", chain, rule).await;
     if let Err(error) = &added {
-        tracing::debug!(%error, chain, rule, "iptables takes no rule");
+        tracing::debug!(%error, chain, rule, "cannot add an iptables rule");
     }
     added.is_ok()
 }
@@ -129,11 +135,11 @@ async fn iptables(arguments: &[&str]) -> io::Result<String> {
     run("iptables", &[&["-w", LOCKED_S_MAX], arguments].concat()).await
 }
 
-/// What a program says, where it succeeds.
+/// Runs a program and returns its standard output if it succeeds.
 async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("{program} takes too long"));
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("{program} timed out"));
     let output = timeout(ANSWER_WITHIN, command.output()).await.map_err(late)??;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -141,16 +147,16 @@ async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
     Err(io::Error::other(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
-/// `firewalld` has rules of its own, which only it may change, and turns away what comes by a link that it has not been
-/// told of.
+/// Warns if `firewalld` does not know the bridge. It rejects traffic from unknown interfaces, and only it may change
+/// its rules.
 async fn look_at_firewalld(bridge: &str) -> Option<String> {
     let table = nft::shown("inet", "firewalld").await?;
     let way_out = format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge} && firewall-cmd --reload");
     (!table.contains(bridge))
-        .then(|| format!("firewalld keeps out what tasks here send or get; let it through: {way_out}"))
+        .then(|| format!("firewalld blocks the traffic of tasks on this machine; to allow it, run: {way_out}"))
 }
 
-/// Whatever others accept, each chain that drops by policy has to know of tasks; one of `/etc/nftables.conf` may not.
+/// Warns about each chain with a drop policy that does not mention the bridge, such as one from `/etc/nftables.conf`.
 async fn look_at_nftables(bridge: &str) -> Vec<String> {
     let chains = run("nft", &["list", "chains"]).await.unwrap_or_default();
     let mut kept_out = Vec::new();
@@ -164,8 +170,9 @@ async fn look_at_nftables(bridge: &str) -> Vec<String> {
     kept_out
 }
 
-/// The chains that drop by policy what comes to the machine or goes through it: family, table, name and hook of each.
-/// Tasks speak IPv4 alone, and what `iptables` and `firewalld` have made is looked at by itself.
+/// Returns the family, table, name and hook of each input or forward chain with a drop policy.
+///
+/// Tasks use only IPv4, so IPv6 chains are skipped. The chains of `iptables` and `firewalld` are checked separately.
 fn closed(listed: &str) -> Vec<[&str; 4]> {
     let (mut family, mut table, mut chain) = ("", "", "");
     let mut closed = Vec::new();
@@ -185,7 +192,7 @@ fn closed(listed: &str) -> Vec<[&str; 4]> {
     closed
 }
 
-/// The same as [`rules`], for people to add.
+/// Builds the warning for an nftables chain, with the equivalent of [`rules()`] as commands.
 fn way_through([family, table, chain, hook]: [&str; 4], bridge: &str) -> String {
     let rules = match hook {
         "input" => vec![format!("iifname {bridge} meta l4proto {{ tcp, udp }} th dport 53 accept")],
@@ -197,8 +204,8 @@ fn way_through([family, table, chain, hook]: [&str; 4], bridge: &str) -> String 
     };
     let added = rules.iter().map(|rule| format!("nft insert rule {family} {table} {chain} {rule}"));
     let way_out = added.collect::<Vec<_>>().join("; ");
-    let chain = format!("the chain {family} {table} {chain} of nftables");
-    format!("{chain} keeps out what tasks here send or get; let it through: {way_out}")
+    let chain = format!("the nftables chain {family} {table} {chain}");
+    format!("{chain} blocks the traffic of tasks on this machine; to allow it, run: {way_out}")
 }
 
 #[cfg(test)]
@@ -206,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_speaks_of_fares_as_the_chain_says() {
+    fn unconditional_rules_decide_before_the_policy() {
         let docker = "\
 -P INPUT ACCEPT
 -P FORWARD DROP
@@ -232,7 +239,7 @@ mod tests {
             (ufw("-A ufw-reject-forward -j REJECT --reject-with icmp-port-unreachable"), Some(false)),
             ("-A FORWARD -j REJECT --reject-with icmp-host-prohibited".to_owned(), Some(false)),
             (let_in, Some(true)),
-            // Of another chain whose name begins alike.
+            // A different chain with the same name prefix.
             ("-A FORWARD-X -j DROP".to_owned(), None),
         ] {
             assert_eq!(fate(&listed, "FORWARD", &[wanted]), expected, "{listed}");
@@ -248,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_that_drop_what_they_do_not_know_are_told_of_tasks() {
+    fn chains_with_a_drop_policy_get_a_warning() {
         let listed = "\
 table inet filter {
   chain input {

@@ -1,17 +1,24 @@
-//! Networks of tasks. Each task has a network namespace of its own with one link, whose other end is a port of the
-//! machine's bridge; everything a task says goes through its machine, to its neighbour there as to the world outside.
+//! Task networking.
 //!
-//! ```text
-//! Network::open(settings) -> io::Result<Network>          whether this process may; makes nothing yet
-//!     .attach(claim, address).await -> Namespace           for a task that is about to start
-//!     .detach(claim).await                                 its link, when it has ended
-//!     .remove().await                                      everything, when nothing runs here any more
-//! Keeper::new(network).update(machines, apps).await        makes the kernel as the peer believes that things are
-//! ```
+//! Each task has its own network namespace with one veth interface, whose other end is a port of the machine's bridge.
+//! The host routes all of a task's traffic, including traffic to other tasks on the same machine.
 //!
-//! In the kernel everything bears the peer's name: the bridge `rialto-XXXXXXXX`, the tunnel `rialtox-XXXXXXX` with a
-//! table of nftables that guards it, the table `rialto_XXXXXXXX` for all else, and links `rt…` of tasks, which are the
-//! bridge's ports.
+//! [`Network`] attaches and detaches tasks. [`Reconciler`] makes the kernel's state match the peer's view of the
+//! cluster.
+//!
+//! Kernel objects carry a prefix of the peer ID: the bridge `rialto-XXXXXXXX`, the tunnel `rialtox-XXXXXXX` with an
+//! nftables table that guards it, and the table `rialto_XXXXXXXX` for all other rules. The bridge ports of tasks are
+//! named `rt` and a prefix of the claim ID.
+//!
+//! | Modules | Purpose |
+//! |---|---|
+//! | [`namespace`] | The network namespace of a task |
+//! | [`path`] | Chooses between a direct route and VXLAN |
+//! | `reconciler` | Applies the desired state |
+//! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
+//! | `netlink`, `conntrack` | Links, addresses and routes; stale flows |
+//! | `published_ports`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
+//! | `firewall` | Opens the host's firewall |
 
 mod conntrack;
 mod firewall;
@@ -45,14 +52,14 @@ use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
 pub use reconciler::Keeper;
 
-/// A start waits so long for the machine's subnet and bridge.
+/// How long a starting task waits for the machine's subnet and bridge.
 const READY_WITHIN: Duration = Duration::from_secs(10);
-/// What the names of all peers' bridges begin with,
+/// The name prefix of every peer's bridge.
 const BRIDGE: &str = "rialto-";
-/// and those of their tunnels.
+/// The name prefix of every peer's tunnel.
 const TUNNEL: &str = "rialtox-";
 
-/// What a network must know of its peer.
+/// The settings of the task network.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub me: PeerId,
@@ -67,13 +74,13 @@ pub struct Network(Arc<Inner>);
 struct Inner {
     settings: Settings,
     names: Names,
-    /// By the tunnel's name others on this machine know that its peer lives.
+    /// A socket bound to the tunnel's name. It shows other peers on this machine that the tunnel's owner is alive.
     _sign_of_life: Option<UnixDatagram>,
-    /// The namespace of the machine itself.
+    /// The host's network namespace.
     machine: Namespace,
     netlink: Netlink,
     ground: watch::Sender<Option<Ground>>,
-    /// For people: the ways to other machines, and what does not work.
+    /// The routes to other machines and the current warnings, for status output.
     seen: Mutex<Seen>,
 }
 
@@ -83,7 +90,7 @@ struct Seen {
     troubles: Vec<String>,
 }
 
-/// What everything is called in the kernel.
+/// The names of this peer's kernel objects.
 #[derive(Clone, Debug)]
 struct Names {
     bridge: String,
@@ -91,19 +98,22 @@ struct Names {
     table: String,
 }
 
-/// What tasks stand on: there once the machine has its subnet.
+/// The machine's subnet and the index of its bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ground {
     subnet: Subnet,
     bridge: u32,
 }
 
-/// The machine's own address among its tasks: none until there is a subnet, and another one when that has become another
-/// machine's.
+/// Watches the machine's address in the task network.
+///
+/// There is no address until the machine has a subnet. The address changes if the machine loses its subnet to another
+/// machine.
 pub struct Gateway(watch::Receiver<Option<Ground>>);
 
 impl Gateway {
-    /// Serves at the address, and anew at each that takes its place. Ends when the serving does by itself.
+    /// Runs `serve` at the current address and restarts it whenever the address changes. Returns when `serve`
+    /// completes.
     pub async fn serve<S: Future<Output = ()>>(mut self, mut serve: impl FnMut(Ipv4Addr) -> S) {
         let mut served = None;
         while let Some(address) = self.other_than(served).await {
@@ -115,7 +125,7 @@ impl Gateway {
         }
     }
 
-    /// Waits for another address than this; `None`: there will be none.
+    /// Waits for an address other than `served`. Returns `None` if the network is gone.
     async fn other_than(&mut self, served: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let gateway = |ground: &Option<Ground>| ground.map(|ground| ground.subnet.gateway());
         let is_other = |ground: &Option<Ground>| gateway(ground).is_some_and(|address| Some(address) != served);
@@ -124,7 +134,7 @@ impl Gateway {
 }
 
 impl Network {
-    /// Finds out whether this process may make networks. To be called within a tokio runtime.
+    /// Checks that this process can manage networks. It creates nothing yet. Call it within a Tokio runtime.
     pub fn open(settings: Settings) -> io::Result<Self> {
         nft::probe()?;
         let id = settings.me.hex();
@@ -145,27 +155,27 @@ impl Network {
         })))
     }
 
-    /// The addresses that it is about.
+    /// Returns the cluster's address range.
     pub fn range(&self) -> Range {
         self.0.settings.range
     }
 
-    /// The ways to the tasks of other machines.
+    /// Returns the routes to the tasks of other machines.
     pub fn links(&self) -> Vec<LinkRow> {
         self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).links.clone()
     }
 
-    /// What does not work, sentence by sentence.
+    /// Returns the current warnings, one sentence each.
     pub fn troubles(&self) -> Vec<String> {
         self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).troubles.clone()
     }
 
-    /// Where tasks find their machine.
+    /// Returns a watcher for the address at which tasks reach this machine.
     pub fn gateway(&self) -> Gateway {
         Gateway(self.0.ground.subscribe())
     }
 
-    /// A namespace for a task, with a link at the bridge.
+    /// Creates a network namespace for a task and connects it to the bridge.
     pub async fn attach(&self, claim: ClaimId, address: Ipv4Addr) -> Result<Namespace, String> {
         let ground = ground_of(address, self.0.ground.subscribe()).await?;
         let link = link_of(claim);
@@ -175,17 +185,17 @@ impl Network {
             self.0.netlink.port(&link, ground.bridge, !bridge_is_filtered()).await?;
             Ok(made)
         };
-        made.await.map_err(|error: io::Error| format!("its network cannot be made: {error}"))
+        made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
     }
 
-    /// Takes a task's link away. The kernel does so too when the namespace ends, but not at once.
+    /// Removes a task's interface. The kernel also removes it with the namespace, but only after a delay.
     pub async fn detach(&self, claim: ClaimId) {
         if let Err(error) = self.0.netlink.delete(&link_of(claim)).await {
-            tracing::debug!(%claim, %error, "the link of a task cannot be removed");
+            tracing::debug!(%claim, %error, "cannot remove the task's network interface");
         }
     }
 
-    /// Takes away the links of all tasks but these.
+    /// Removes the interfaces of all tasks except those in `live`.
     pub async fn sweep(&self, live: &BTreeSet<ClaimId>) -> io::Result<()> {
         let Some(bridge) = self.0.netlink.index(&self.0.names.bridge).await? else { return Ok(()) };
         let live: BTreeSet<String> = live.iter().map(|claim| link_of(*claim)).collect();
@@ -196,7 +206,7 @@ impl Network {
         Ok(())
     }
 
-    /// Has all ports of the bridge isolated, or none.
+    /// Turns isolation on or off for all bridge ports.
     async fn isolate(&self, bridge: u32, isolated: bool) -> io::Result<()> {
         let links = self.0.netlink.links().await?;
         for link in links.iter().filter(|link| link.bridge == Some(bridge)) {
@@ -205,7 +215,7 @@ impl Network {
         Ok(())
     }
 
-    /// Takes away the tunnels that peers have left which are no more: the kernel has room for one.
+    /// Removes the tunnels of peers that are no longer running. The kernel allows only one tunnel per VNI and port.
     async fn remove_abandoned(&self) -> io::Result<()> {
         let links = self.0.netlink.links().await?;
         for link in links.iter().filter(|link| link.name.starts_with(TUNNEL) && take_name(&link.name).is_ok()) {
@@ -214,13 +224,14 @@ impl Network {
         Ok(())
     }
 
-    /// Takes a tunnel away, and the table that guards it, which would keep out what is sent to another peer's.
+    /// Removes a tunnel and its guard table, which would otherwise drop the traffic of another peer's tunnel.
     async fn remove_tunnel(&self, name: &str) -> io::Result<()> {
         self.0.netlink.delete(name).await?;
         nft::run(&format!("table inet {name}\ndelete table inet {name}\n")).await
     }
 
-    /// Routes to other machines' tasks that a life of this peer made. Beside another peer nobody can tell whose they are.
+    /// Returns the routes to other machines that any run of this peer created. Returns none if another peer shares the
+    /// host, because ownership is then unknown.
     async fn left_routes(&self) -> io::Result<BTreeSet<Route>> {
         let is_others = |link: &Link| link.name.starts_with(BRIDGE) && link.name != self.0.names.bridge;
         match self.0.netlink.links().await?.iter().any(is_others) {
@@ -229,7 +240,7 @@ impl Network {
         }
     }
 
-    /// Takes everything away but that the machine forwards packets.
+    /// Removes the bridge, tunnel, routes and rules. IP forwarding stays enabled.
     pub async fn remove(&self) {
         let names = &self.0.names;
         let mut failed = Vec::new();
@@ -243,35 +254,39 @@ impl Network {
         failed.extend(nft::run(&format!("table ip {table}\ndelete table ip {table}\n")).await.err());
         failed.extend(firewall::close(&names.bridge).await.err());
         for error in failed {
-            tracing::warn!(%error, "something of the tasks' network cannot be removed");
+            tracing::warn!(%error, "cannot remove part of the task network");
         }
     }
 }
 
-/// What a task with this address stands on, once that is there: the machine's subnet may be about to be another.
+/// Waits until the machine's subnet contains `address`. The subnet may be about to change.
 async fn ground_of(address: Ipv4Addr, mut ground: watch::Receiver<Option<Ground>>) -> Result<Ground, String> {
     let has_it = |ground: &Option<Ground>| ground.is_some_and(|ground| ground.subnet.contains(address));
     let ready = timeout(READY_WITHIN, ground.wait_for(has_it)).await;
     let found = ready.ok().and_then(Result::ok).and_then(|ground| *ground);
     found.ok_or_else(|| match *ground.borrow() {
-        Some(Ground { subnet, .. }) => format!("its address {address} is none of this machine's, {subnet}"),
-        None => "the network of this machine's tasks is not there yet".into(),
+        Some(Ground { subnet, .. }) => {
+            format!("the task's address {address} is outside this machine's subnet {subnet}")
+        }
+        None => "the task network on this machine is not ready yet".into(),
     })
 }
 
-/// Takes a name that one process of the machine's network has at a time, while it lives.
+/// Binds an abstract socket name. Only one process in the network namespace can hold it, and only while it lives.
 fn take_name(name: &str) -> io::Result<UnixDatagram> {
     UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)
 }
 
-/// Whether the rules hold within bridges, too (`br_netfilter`, which Docker and Kubernetes load). Then the bridge itself
-/// carries what a rule has sent from one of its ports to another, and may not be kept from it; where it is so, no
-/// frame passes it that the rules have not let through. Elsewhere frames between ports pass no rule, and none may.
+/// Returns whether netfilter also sees bridged traffic (`br_netfilter`, which Docker and Kubernetes load).
+///
+/// If it does, the bridge itself carries packets that a rule translated from one port to another, so the ports must not
+/// be isolated. The rules then check every frame. If it does not, frames between ports would bypass the rules, so the
+/// ports must be isolated.
 fn bridge_is_filtered() -> bool {
     fs::read_to_string("/proc/sys/net/bridge/bridge-nf-call-iptables").is_ok_and(|on| on.trim() == "1")
 }
 
-/// The outer end of a task's link.
+/// Returns the name of the host end of a task's veth pair.
 fn link_of(claim: ClaimId) -> String {
     format!("rt{}", &claim.hex()[..12])
 }
@@ -282,11 +297,11 @@ mod tests {
     use tokio::sync::{mpsc, oneshot};
 
     #[tokio::test]
-    async fn a_machine_serves_its_tasks_where_it_is_and_not_where_it_was() {
+    async fn the_gateway_server_follows_the_subnet() {
         let ground = watch::Sender::new(None);
         let (tell, mut told) = mpsc::unbounded_channel();
         let serving = Gateway(ground.subscribe()).serve(move |address| {
-            // Ends with the serving there.
+            // Closes when the server at this address is dropped.
             let (here, gone) = oneshot::channel::<()>();
             tell.send((address, gone)).unwrap();
             async move {
@@ -302,7 +317,7 @@ mod tests {
             let (address, gone) = told.recv().await.unwrap();
             assert_eq!(address, subnet.gateway());
             if let Some(before) = before.replace(gone) {
-                assert!(before.await.is_err(), "nobody serves at the old address any more");
+                assert!(before.await.is_err(), "the server at the old address has stopped");
             }
         }
         drop(ground);
@@ -310,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_starts_while_the_subnet_moves_stands_on_the_new_one() {
+    async fn a_task_that_starts_during_a_subnet_change_uses_the_new_subnet() {
         let [before, after] = [1, 2].map(|subnet| Ground { subnet: Range::DEFAULT.subnet(subnet), bridge: 7 });
         let ground = watch::Sender::new(Some(before));
         let address = after.subnet.tasks_after(None).next().unwrap();

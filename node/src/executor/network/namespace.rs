@@ -1,4 +1,4 @@
-//! A network namespace for one task. Nothing names it: it lives for as long as a process in it does.
+//! The network namespace of one task. It has no name and exists as long as a process in it does.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 
 use super::netlink::Netlink;
 
-/// What is different in a task's namespace from what the kernel gives. There is no IPv6 on its link: the addresses that
-/// the kernel would give by itself are in no app's network.
+/// The sysctls that differ from the kernel's defaults. IPv6 is disabled because autoconfigured addresses would belong
+/// to no app's network.
 const SETTINGS: [(&str, &str); 5] = [
     ("ipv6/conf/default/disable_ipv6", "1"),
     ("ipv4/conf/all/accept_redirects", "0"),
@@ -20,22 +20,22 @@ const SETTINGS: [(&str, &str); 5] = [
     ("ipv4/ping_group_range", "0 2147483647"),
 ];
 
-/// A namespace, held open.
+/// An open handle to a network namespace.
 pub struct Namespace(OwnedFd);
 
 impl Namespace {
-    /// The one of this thread.
+    /// Opens the current thread's namespace.
     pub fn own() -> io::Result<Self> {
         Ok(Self(File::open("/proc/thread-self/ns/net")?.into()))
     }
 
-    /// A new one, with a link whose other end is in `machine`.
+    /// Creates a namespace with a veth interface whose other end, `outer`, is in `machine`.
     pub async fn with_link(machine: &Namespace, outer: &str, address: Ipv4Addr, gateway: Ipv4Addr) -> io::Result<Self> {
         let runtime = Handle::current();
         let made = thread(move || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             for (name, value) in SETTINGS {
-                // A kernel without the setting has nothing to be changed.
+                // Ignore settings that this kernel lacks.
                 let _ = fs::write(format!("/proc/sys/net/{name}"), value);
             }
             let _entered = runtime.enter();
@@ -46,7 +46,7 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// Does something in it; processes that are started meanwhile live there.
+    /// Runs `work` in this namespace. Processes that it starts inherit the namespace.
     pub async fn within<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -62,9 +62,9 @@ impl Namespace {
     }
 }
 
-/// A thread that enters a namespace leads no other life: it ends afterwards.
+/// Runs `work` on a new thread. A thread that has entered a namespace must not be reused.
 async fn thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (done, result) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name("namespace".into()).spawn(move || done.send(work()).map_err(drop))?;
-    result.await.map_err(|_| io::Error::other("a thread has panicked"))?
+    result.await.map_err(|_| io::Error::other("the network namespace thread panicked"))?
 }

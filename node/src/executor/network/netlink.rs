@@ -1,4 +1,4 @@
-//! What the kernel is told about links, addresses and routes, by netlink. The library is known here alone.
+//! Manages links, addresses and routes through netlink. No other module uses `rtnetlink`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,25 +16,25 @@ use rtnetlink::{
 };
 use tokio::task::JoinHandle;
 
-/// The number of a task's own link in its namespace: asked for, so that nobody has to look it up.
+/// The interface index of a task's `eth0`. It is fixed, which saves a lookup.
 const TASK_LINK: u32 = 100;
-/// The loopback link's, in every namespace.
+/// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
-/// By whom the routes that are made here were made, whichever life it was (`rt_protos` of iproute2 names others).
+/// The protocol number that marks Rialto's routes across restarts. The `rt_protos` file of iproute2 lists the others.
 const MADE_HERE: RouteProtocol = RouteProtocol::Other(0x52);
 
 /// A hardware address.
 pub type Mac = [u8; 6];
 
-/// A link of this machine.
+/// A network interface of this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     pub index: u32,
     pub name: String,
-    /// The bridge that it is a port of.
+    /// The index of the bridge that it is a port of.
     pub bridge: Option<u32>,
-    /// Who is at it can be the next hop to others. Links that find the other end by a packet's address, as WireGuard's
-    /// do, drop what is for tasks behind it.
+    /// Whether a neighbour on this link can be a next hop. Links that route by destination address, such as WireGuard,
+    /// drop packets for the tasks behind the neighbour.
     pub has_hops: bool,
 }
 
@@ -42,28 +42,28 @@ pub struct Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
     pub ip: IpAddr,
-    /// The length of its prefix.
+    /// The prefix length.
     pub prefix: u8,
     pub link: u32,
-    /// As [`Link::has_hops`].
+    /// See [`Link::has_hops`].
     pub has_hops: bool,
 }
 
-/// A way to other addresses.
+/// An IPv4 route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     pub to: Ipv4Addr,
     pub prefix: u8,
     pub via: Option<Ipv4Addr>,
-    /// Of the link; the kernel finds it where it is `None`.
+    /// The interface index. With `None`, the kernel chooses it.
     pub link: Option<u32>,
-    /// The next hop is at the link, whatever its address is.
+    /// Treat the next hop as directly reachable, whatever its address.
     pub on_link: bool,
-    /// The longest packet that goes this way whole; `None`: the longest that the link takes.
+    /// The route's MTU. With `None`, the interface's MTU applies.
     pub mtu: Option<u32>,
 }
 
-/// A connection to the kernel, for the network namespace in which it was opened.
+/// A netlink connection to the network namespace in which it was opened.
 pub struct Netlink {
     handle: Handle,
     connection: JoinHandle<()>,
@@ -76,13 +76,13 @@ impl Drop for Netlink {
 }
 
 impl Netlink {
-    /// Opens one, in the namespace of this thread. To be called within a tokio runtime.
+    /// Opens a connection in the current thread's namespace. Call it within a Tokio runtime.
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = new_connection()?;
         Ok(Self { handle, connection: tokio::spawn(connection) })
     }
 
-    /// All links.
+    /// Returns all interfaces.
     pub async fn links(&self) -> io::Result<Vec<Link>> {
         let mut found = Vec::new();
         let mut links = self.handle.link().get().execute();
@@ -102,7 +102,7 @@ impl Netlink {
         Ok(found)
     }
 
-    /// The number of the link of this name.
+    /// Returns the index of the interface with this name.
     pub async fn index(&self, name: &str) -> io::Result<Option<u32>> {
         let mut links = self.handle.link().get().match_name(name.into()).execute();
         match links.try_next().await.map_err(told) {
@@ -112,20 +112,24 @@ impl Netlink {
         }
     }
 
-    /// A bridge of this name, which is up; its number. It has a hardware address of its own, or else the lowest of its
-    /// ports', another whenever a task comes or goes.
+    /// Ensures that the bridge exists and returns its index.
+    ///
+    /// It gets a fixed MAC address. Otherwise it would use the lowest address of its ports, which changes as tasks come
+    /// and go.
     pub async fn bridge(&self, name: &str, mac: Mac) -> io::Result<u32> {
         let bridge = LinkBridge::new(name).address(mac.to_vec()).up().build();
         allowed(self.handle.link().add(bridge).execute().await, libc::EEXIST)?;
         self.made(name).await
     }
 
-    /// One end of tunnels over UDP, with `mac`; its number. Nothing is learned or flooded: who is where is told by
-    /// [`Netlink::neighbour`]. Of one `number` and port the kernel has one alone: `AlreadyExists`.
+    /// Creates a VXLAN interface and returns its index. It neither learns nor floods: [`Netlink::neighbour`] adds each
+    /// remote end.
+    ///
+    /// Fails with `AlreadyExists` if another interface has the same VNI and port.
     pub async fn tunnel(&self, name: &str, number: u32, port: u16, local: IpAddr, mac: Mac) -> io::Result<u32> {
         let link = LinkVxlan::new(name, number).port(port).learning(false).address(mac.to_vec());
         let link = match local {
-            // Each packet has the address of the way that it goes.
+            // The kernel chooses each packet's source address from its route.
             IpAddr::V4(_) => link,
             IpAddr::V6(ip) => link.local6(ip),
         };
@@ -134,10 +138,10 @@ impl Netlink {
     }
 
     async fn made(&self, name: &str) -> io::Result<u32> {
-        self.index(name).await?.ok_or_else(|| io::Error::other(format!("link {name} is not there")))
+        self.index(name).await?.ok_or_else(|| io::Error::other(format!("network interface {name} does not exist")))
     }
 
-    /// Gives a link an address.
+    /// Adds an address to an interface.
     pub async fn address(&self, link: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
         allowed(self.handle.address().add(link, address.into(), prefix).execute().await, libc::EEXIST)
     }
@@ -154,7 +158,7 @@ impl Netlink {
             let mut own = None;
             for attribute in message.attributes {
                 match attribute {
-                    // Of a link with two ends the local one is this machine's.
+                    // On a point-to-point link, `Local` is this machine's address.
                     AddressAttribute::Local(address) => own = Some(address),
                     AddressAttribute::Address(address) => own = own.or(Some(address)),
                     _ => {}
@@ -165,7 +169,7 @@ impl Netlink {
         Ok(found)
     }
 
-    /// Ends a link; one that is not there is as good as ended.
+    /// Deletes an interface, if it exists.
     pub async fn delete(&self, name: &str) -> io::Result<()> {
         match self.index(name).await? {
             Some(index) => allowed(self.handle.link().del(index).execute().await, libc::ENODEV),
@@ -173,7 +177,8 @@ impl Netlink {
         }
     }
 
-    /// The ways by a next hop that were made here, be it in an earlier life. All others end with their links.
+    /// Returns Rialto's routes that have a next hop, including those of earlier runs. All other routes disappear with
+    /// their interfaces.
     pub async fn routes(&self) -> io::Result<BTreeSet<Route>> {
         let mut found = BTreeSet::new();
         let mut routes = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
@@ -197,18 +202,18 @@ impl Netlink {
         Ok(found)
     }
 
-    /// Goes this way from now on.
+    /// Adds or replaces a route.
     pub async fn route(&self, route: Route) -> io::Result<()> {
         self.handle.route().add(message(route)).replace().execute().await.map_err(told)
     }
 
-    /// Goes this way no more, whatever was said of packets.
+    /// Deletes a route, whatever its MTU.
     pub async fn no_route(&self, route: Route) -> io::Result<()> {
         let route = Route { mtu: None, ..route };
         allowed(self.handle.route().del(message(route)).execute().await, libc::ESRCH)
     }
 
-    /// Behind a tunnel: `address` has `mac`, and `mac` is at the machine `at`.
+    /// Adds a remote tunnel end: `address` has `mac`, and `mac` is reached at the machine `at`.
     pub async fn neighbour(&self, link: u32, address: Ipv4Addr, mac: Mac, at: IpAddr) -> io::Result<()> {
         let neighbours = self.handle.neighbours();
         let known = neighbours.add(link, address.into()).link_local_address(&mac).state(NeighbourState::Permanent);
@@ -217,8 +222,7 @@ impl Netlink {
         known.flags(NeighbourFlags::Own).replace().execute().await.map_err(told)
     }
 
-    /// Makes a task's link, from within its namespace: one end, `eth0`, is here and the other, `outer`, in the
-    /// namespace `machine`.
+    /// Creates a task's veth pair from inside its namespace: `eth0` here, and `outer` in the namespace `machine`.
     pub async fn task_link(
         &self,
         outer: &str,
@@ -227,7 +231,7 @@ impl Netlink {
         gateway: Ipv4Addr,
     ) -> io::Result<()> {
         let fd: RawFd = machine.as_raw_fd();
-        // Not up yet: of a pair the kernel makes the far end first, and an end without the other cannot be.
+        // Leave the outer end down: the kernel creates it first, and it cannot be up without its partner.
         let peer = LinkMessageBuilder::<LinkUnspec>::new().name(outer.into()).setns_by_fd(fd).build();
         let pair = LinkMessageBuilder::<LinkVeth>::new("eth0", outer)
             .index(TASK_LINK)
@@ -237,15 +241,18 @@ impl Netlink {
         self.handle.link().add(pair.build()).execute().await.map_err(told)?;
         self.handle.link().set(LinkUnspec::new_with_index(LOOPBACK).up().build()).execute().await.map_err(told)?;
         self.address(TASK_LINK, address, 32).await?;
-        // All that it says goes through the machine, to its neighbours too: there it is judged who may speak to whom.
+        // Route all traffic through the host, even to local tasks, because the host enforces network isolation.
         let (to, via, link) = (Ipv4Addr::UNSPECIFIED, Some(gateway), Some(TASK_LINK));
         self.route(Route { to, prefix: 0, via, link, on_link: true, mtu: None }).await
     }
 
-    /// Makes a link a port of a bridge. `isolated`: nothing goes straight to other ports; else all of it may, and back by
-    /// the port that it came by.
+    /// Adds an interface to a bridge. An isolated port cannot reach other ports directly. A port that is not isolated
+    /// also gets hairpin mode.
     pub async fn port(&self, link: &str, bridge: u32, isolated: bool) -> io::Result<()> {
-        let index = self.index(link).await?.ok_or_else(|| io::Error::other(format!("link {link} is not there")))?;
+        let index = self
+            .index(link)
+            .await?
+            .ok_or_else(|| io::Error::other(format!("network interface {link} does not exist")))?;
         let port = LinkUnspec::new_with_index(index).controller(bridge).up().build();
         self.handle.link().set(port).execute().await.map_err(told)?;
         let way = LinkBridgePort::new(index).isolated(isolated).hairpin(!isolated).build();
@@ -253,11 +260,11 @@ impl Netlink {
     }
 }
 
-/// The hardware address of a task's link. It follows from the task's address: whoever still knows the neighbour who had
-/// that address before reaches the new one by it.
+/// Derives a task's MAC address from its IP address, so that cached neighbour entries stay valid when the address is
+/// reused.
 fn mac_of(address: Ipv4Addr) -> Mac {
     let [a, b, c, d] = address.octets();
-    // Locally administered, of one interface.
+    // A locally administered unicast address.
     [0x02, 0x52, a, b, c, d]
 }
 
@@ -278,7 +285,7 @@ fn message(route: Route) -> RouteMessage {
     message
 }
 
-/// An error of the kernel's that says that all is well already.
+/// Ignores the error `code`, which means that the change is already in place.
 fn allowed(result: Result<(), Error>, code: i32) -> io::Result<()> {
     match result.map_err(told) {
         Err(error) if error.raw_os_error() == Some(code) => Ok(()),

@@ -1,4 +1,4 @@
-//! `nft`, the program that loads rules into the kernel.
+//! Runs `nft`, the program that loads nftables rules.
 
 use std::io;
 use std::process::{Command, Stdio};
@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-/// Loading takes milliseconds; a program that hangs is not waited for.
+/// The timeout for `nft`. Loading normally takes milliseconds.
 const LOADING_MAX: Duration = Duration::from_secs(10);
 
-/// Whether the program is here and may read rules.
+/// Checks that `nft` is installed and may read the rules.
 pub fn probe() -> io::Result<()> {
     let output = Command::new("nft").args(["list", "tables"]).stdin(Stdio::null()).output();
     let output = output.map_err(|error| io::Error::new(error.kind(), format!("nft: {error}")))?;
@@ -20,7 +20,7 @@ pub fn probe() -> io::Result<()> {
     Err(io::Error::other(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
-/// Loads a script, wholly or not at all.
+/// Loads a script atomically.
 pub async fn run(script: &str) -> io::Result<()> {
     let mut child = tokio::process::Command::new("nft")
         .args(["-f", "-"])
@@ -29,13 +29,13 @@ pub async fn run(script: &str) -> io::Result<()> {
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut stdin = child.stdin.take().ok_or_else(|| io::Error::other("nft has no input"))?;
+    let mut stdin = child.stdin.take().ok_or_else(|| io::Error::other("cannot open the standard input of nft"))?;
     let loaded = async {
         stdin.write_all(script.as_bytes()).await?;
         drop(stdin);
         child.wait_with_output().await
     };
-    let output = timeout(LOADING_MAX, loaded).await.map_err(|_| io::Error::other("nft takes too long"))??;
+    let output = timeout(LOADING_MAX, loaded).await.map_err(|_| io::Error::other("nft timed out"))??;
     if output.status.success() {
         return Ok(());
     }
@@ -43,16 +43,16 @@ pub async fn run(script: &str) -> io::Result<()> {
     Err(io::Error::other(format!("nft: {}", said.lines().take(4).collect::<Vec<_>>().join(" "))))
 }
 
-/// Whether a table is there: whoever loads a firewall anew may have swept it away.
+/// Returns whether the table exists. A firewall reload may have flushed it.
 pub async fn has_table(table: &str) -> bool {
     let mut list = tokio::process::Command::new("nft");
     let list = list.args(["list", "chain", "ip", table, "forward"]).stdin(Stdio::null()).stdout(Stdio::null());
     let ended = timeout(LOADING_MAX, list.stderr(Stdio::null()).kill_on_drop(true).status()).await;
-    // What cannot be found out is not taken for gone.
+    // If the check itself fails, assume that the table exists.
     !matches!(ended, Ok(Ok(status)) if !status.success())
 }
 
-/// A table of somebody else's, as text; `None` where there is none, or it cannot be read.
+/// Returns another program's table as text, or `None` if it is missing or unreadable.
 pub async fn shown(family: &str, table: &str) -> Option<String> {
     let mut list = tokio::process::Command::new("nft");
     let list = list.args(["list", "table", family, table]).stdin(Stdio::null()).kill_on_drop(true).output();

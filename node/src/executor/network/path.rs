@@ -1,4 +1,4 @@
-//! By which way the tasks of another machine are reached.
+//! Chooses how to reach the tasks of another machine: by a direct route or through VXLAN.
 
 use std::net::IpAddr;
 
@@ -6,35 +6,36 @@ use rialto_protocol::ids::PeerId;
 
 use super::netlink::{Address, Mac};
 
-/// The port of VXLAN (RFC 7348).
+/// The UDP port of VXLAN (RFC 7348).
 pub const VXLAN_PORT: u16 = 4789;
-/// The number of the cluster's tunnels.
+/// The VXLAN network identifier (VNI) of the cluster's tunnels.
 pub const VXLAN_NUMBER: u32 = 0x5249;
 
-/// Whether tunnels are used where the way is short, too.
+/// When to send task traffic through VXLAN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlay {
-    /// Where the machines share a segment the packets of tasks go there as they are; elsewhere by VXLAN.
+    /// Route directly between machines on the same network segment, and use VXLAN otherwise.
     #[default]
     Auto,
-    /// By VXLAN to every machine: for networks that carry no addresses but their own.
+    /// Use VXLAN to every machine, for networks that drop packets with foreign addresses.
     Always,
 }
 
-/// The way to one machine.
+/// The path to one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
-    /// It is on the same segment: it is the next hop.
+    /// The machine is on the same segment and is the next hop.
     Direct(IpAddr),
     /// Through a tunnel to this address.
     Tunnel(IpAddr),
 }
 
 impl Path {
-    /// The way to a machine with these addresses from one with those. `None`: it says no address.
+    /// Chooses the path from a machine with the addresses `own` to one with `theirs`. Returns `None` if `theirs` is
+    /// empty.
     pub fn choose(own: &[Address], theirs: &[IpAddr], overlay: Overlay) -> Option<Self> {
-        // Tasks have IPv4 addresses, for which the next hop has one, too.
+        // Tasks have IPv4 addresses, so the next hop needs one too.
         let near = theirs.iter().filter(|address| address.is_ipv4()).filter_map(|address| {
             let links = own.iter().filter(|own| shares(own.ip, own.prefix, *address));
             links.map(|own| own.has_hops).max().map(|has_hops| (has_hops, *address))
@@ -46,7 +47,7 @@ impl Path {
         }
     }
 
-    /// The word that people read.
+    /// Returns the path's name for status output.
     pub fn word(&self) -> &'static str {
         match self {
             Path::Direct(_) => "direct",
@@ -55,22 +56,22 @@ impl Path {
     }
 }
 
-/// Whether `other` is on the segment of a link with this address.
+/// Returns whether `other` is on the same segment as `own/prefix`.
 fn shares(own: IpAddr, prefix: u8, other: IpAddr) -> bool {
     let (own, other, bits) = match (own, other) {
         (IpAddr::V4(own), IpAddr::V4(other)) => (u128::from(own.to_bits()), u128::from(other.to_bits()), 32),
         (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits(), 128),
         _ => return false,
     };
-    // A link with one address has no segment.
+    // A host-length prefix has no segment.
     let host = bits - u32::from(prefix).min(bits);
     host > 0 && own != other && own.checked_shr(host).unwrap_or(0) == other.checked_shr(host).unwrap_or(0)
 }
 
-/// The address of a peer's end of tunnels: both ends know it without having asked.
+/// Derives the MAC address of a peer's tunnel interface from its ID, so that peers need not exchange it.
 pub fn mac(peer: &PeerId) -> Mac {
     let hash = blake3::derive_key("rialto tunnel 1", &peer.0);
-    // Locally administered, of one interface.
+    // A locally administered unicast address.
     [0x02, hash[0], hash[1], hash[2], hash[3], hash[4]]
 }
 
@@ -83,13 +84,13 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_reached_as_they_are_and_others_by_tunnel() {
+    fn machines_on_the_same_segment_are_direct_and_others_are_tunnelled() {
         let own = [
             ("127.0.0.1", 8, true),
             ("10.0.1.5", 24, true),
             ("192.0.2.7", 32, true),
             ("fd00::5", 64, true),
-            // WireGuard's.
+            // A WireGuard interface.
             ("10.9.0.5", 24, false),
         ];
         let own = own.map(|(own, prefix, has_hops)| Address { ip: ip(own), prefix, link: 1, has_hops });
@@ -112,10 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn each_peer_has_a_hardware_address_of_its_own() {
+    fn each_peer_has_its_own_mac_address() {
         let (one, two) = (mac(&PeerId([1; 32])), mac(&PeerId([2; 32])));
         assert_eq!(one, mac(&PeerId([1; 32])));
         assert_ne!(one, two);
-        assert_eq!((one[0] & 1, one[0] & 2), (0, 2), "no group's, and locally administered");
+        assert_eq!((one[0] & 1, one[0] & 2), (0, 2), "unicast and locally administered");
     }
 }

@@ -1,6 +1,8 @@
-//! Published ports of this machine. The kernel sends what comes from outside straight to a task; to hold the port
-//! against other programs, and for what the kernel does not translate (IPv6, and the machine's own `localhost`), the
-//! peer listens there too, and passes connections on; datagrams are the `relay`'s.
+//! Listens on this machine's published ports.
+//!
+//! The kernel forwards external IPv4 traffic directly to a task. The peer also binds each port, to reserve it and to
+//! proxy the traffic that the kernel does not translate: IPv6 and the host's `localhost`. `udp_relay` handles
+//! datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,21 +21,21 @@ use tokio::time::{sleep, timeout};
 
 use super::{rules, udp_relay};
 
-/// There tasks ask their machine for names, at its own address among them.
+/// The port at which the machine serves DNS to its tasks, on its gateway address.
 const NAMES: u16 = 53;
-/// Connections that one port passes on at once.
+/// The most concurrent proxied connections per port.
 const CONNECTIONS_MAX: usize = 1_024;
-/// A task that does not answer for so long is passed over.
+/// The connect timeout, after which the proxy tries the next task.
 const CONNECTING_MAX: Duration = Duration::from_secs(3);
-/// After an accept that failed, most likely for want of descriptors.
+/// The delay after a failed accept, which usually means that descriptors ran out.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-/// A port, and its protocol.
+/// A port number and its protocol.
 type Port = (u16, String);
-/// Those behind a port, each with its own.
+/// The backends of a published port: the address and port of each task.
 pub type Tasks = Vec<(Ipv4Addr, u16)>;
 
-/// The ports that are open here.
+/// The listeners for this machine's published ports.
 #[derive(Default)]
 pub struct Doors {
     open: BTreeMap<Port, Door>,
@@ -42,7 +44,7 @@ pub struct Doors {
 
 struct Door {
     tasks: watch::Sender<Tasks>,
-    /// Ends with the door.
+    /// The proxy, which is aborted when the listener is dropped.
     holder: JoinHandle<()>,
 }
 
@@ -53,8 +55,8 @@ impl Drop for Door {
 }
 
 impl Doors {
-    /// Opens the ports that are wanted, and closes all others. `own` are the machine's addresses but for that among its
-    /// tasks.
+    /// Opens the ports in `wanted` and closes all others. `own` lists the machine's addresses, except its gateway
+    /// address.
     pub fn open(&mut self, wanted: &rules::Doors, own: &[IpAddr]) {
         self.open.retain(|port, _| wanted.contains_key(port));
         self.troubles.clear();
@@ -71,19 +73,20 @@ impl Doors {
                 Ok(door) => drop(self.open.insert(port.clone(), door)),
                 Err(error) => {
                     let (number, protocol) = port;
-                    let sentence = format!("port {number}/{protocol} is published and does not answer here: {error}");
+                    let sentence =
+                        format!("cannot listen on published port {number}/{protocol} on this machine: {error}");
                     self.troubles.insert(port.clone(), sentence);
                 }
             }
         }
     }
 
-    /// Those that are this peer's to give away.
+    /// Returns the ports that this peer has bound.
     pub fn held(&self) -> BTreeSet<Port> {
         self.open.keys().cloned().collect()
     }
 
-    /// What could not be opened, and why.
+    /// Returns a warning for each port that could not be bound.
     pub fn troubles(&self) -> Vec<String> {
         self.troubles.values().cloned().collect()
     }
@@ -107,8 +110,10 @@ impl Door {
     }
 }
 
-/// A port at all addresses but the one where the machine answers its tasks' questions for names. That server shares the
-/// port, and so would others, each with a part of what is asked: who has it at one of the `own` addresses keeps it.
+/// Binds a port on all addresses while sharing it with the DNS server for tasks.
+///
+/// Sharing would also split the traffic with any other program on that port. It therefore fails if the port is taken at
+/// one of the `own` addresses.
 fn beside_names(kind: SockType, number: u16, own: &[IpAddr]) -> io::Result<OwnedFd> {
     let is_taken = |ip: &IpAddr| {
         let alone = bind(kind, (*ip, number).into(), false);
@@ -130,7 +135,8 @@ fn everywhere(kind: SockType, number: u16, is_shared: bool) -> io::Result<OwnedF
 fn bind(kind: SockType, at: SocketAddr, is_shared: bool) -> io::Result<OwnedFd> {
     let family = if at.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
-    // Connections of an earlier door may still be closing. For datagrams it would let in whoever comes.
+    // Connections of an earlier listener may still be closing. For UDP, the option would let any program share the
+    // port.
     socket::setsockopt(&socket, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
     socket::setsockopt(&socket, sockopt::ReusePort, &is_shared)?;
     socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(at))?;
@@ -142,7 +148,7 @@ fn no_ipv6(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EAFNOSUPPORT | EADDRNOTAVAIL))
 }
 
-/// Passes each connection on to a task, the next one each time, and past those that do not answer; so many at once.
+/// Proxies connections to the tasks in round-robin order, skipping tasks that do not accept them.
 async fn pass_on(listener: TcpListener, tasks: watch::Receiver<Tasks>, connections_max: usize) {
     let room = Arc::new(Semaphore::new(connections_max));
     let turn = Arc::new(AtomicUsize::new(0));
@@ -150,12 +156,12 @@ async fn pass_on(listener: TcpListener, tasks: watch::Receiver<Tasks>, connectio
         let mut from = match listener.accept().await {
             Ok((from, _)) => from,
             Err(error) => {
-                tracing::debug!(%error, "a connection to a published port was not taken");
+                tracing::debug!(%error, "cannot accept a connection on a published port");
                 sleep(PAUSE).await;
                 continue;
             }
         };
-        // Who is turned away can go elsewhere; in the kernel's queue it would hang.
+        // Close excess connections, so that the client can try elsewhere instead of hanging in the backlog.
         let Ok(permit) = room.clone().try_acquire_owned() else { continue };
         let (tasks, turn) = (tasks.borrow().clone(), turn.clone());
         tokio::spawn(async move {
@@ -163,11 +169,11 @@ async fn pass_on(listener: TcpListener, tasks: watch::Receiver<Tasks>, connectio
             for _ in 0..tasks.len() {
                 let (address, port) = tasks[turn.fetch_add(1, Ordering::Relaxed) % tasks.len()];
                 if let Ok(Ok(mut to)) = timeout(CONNECTING_MAX, TcpStream::connect((address, port))).await {
-                    // One that is gone without a word would keep its place for ever.
+                    // Without keepalive, an end that vanishes would hold its slot forever.
                     for end in [&from, &to] {
                         let _ = socket::setsockopt(end, sockopt::KeepAlive, &true);
                     }
-                    // However it ends, both ends know.
+                    // Both ends see the connection close, whatever the cause.
                     let _ = copy_bidirectional(&mut from, &mut to).await;
                     return;
                 }
@@ -182,7 +188,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn a_port_is_held_and_passed_on_and_a_taken_one_told_of() {
+    async fn a_free_port_is_proxied_and_a_taken_port_is_reported() {
         let echo = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let behind = echo.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -211,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_finds_no_room_is_turned_away() {
+    async fn connections_over_the_limit_are_closed() {
         let task = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = door.local_addr().unwrap();
@@ -225,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_of_names_is_shared_with_the_server_for_tasks_alone() {
+    fn the_dns_port_is_shared_only_with_the_server_for_tasks() {
         let door = std::net::UdpSocket::from(everywhere(SockType::Datagram, 0, true).unwrap());
         let port = door.local_addr().unwrap().port();
         let at = IpAddr::from([127, 0, 0, 2]);

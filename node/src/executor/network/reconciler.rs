@@ -1,4 +1,4 @@
-//! Keeps the kernel as the peer believes that the network is: bridge, tunnel, routes, rules, and published ports.
+//! Makes the kernel match the peer's view of the network: bridge, tunnel, routes, rules and published ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,29 +19,29 @@ use super::rules::{self, Wanted};
 use super::ruleset::Ruleset;
 use super::{Ground, Network, bridge_is_filtered, conntrack, firewall, nft};
 
-/// What every link of IPv4 takes in some way (RFC 791), and what links of tasks take.
+/// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
 const PACKET_MAX: u32 = 1_500;
 
-/// What was made of the kernel so far.
+/// Applies the desired network state and remembers which parts are in place.
 pub struct Keeper {
     network: Network,
     ground: Option<Ground>,
-    /// This machine's end of all tunnels, and the address that it sends from.
+    /// The index and source address of this machine's tunnel interface.
     tunnel: Option<(u32, IpAddr)>,
-    /// The table that guards it, as it was loaded; `None`: nobody knows.
+    /// The loaded table that guards the tunnel, or `None` if unknown.
     guard: Option<String>,
-    /// `None`: an earlier life may have left some.
+    /// The installed routes, or `None` if an earlier run may have left some.
     routes: Option<BTreeSet<Route>>,
-    /// Whether ports were made for a bridge that the rules hold in.
+    /// Whether the bridge ports are configured for `br_netfilter`.
     filtered: bool,
-    /// What the machine's firewall keeps out, sentence by sentence.
+    /// Warnings about the host's firewall.
     kept_out: Vec<String>,
     own: Vec<IpAddr>,
-    /// What is in the table; `None`: nobody knows.
+    /// The loaded rules, or `None` if unknown.
     rules: Option<Ruleset>,
     doors: Doors,
-    /// The tasks that the rules lead to; `None`: an earlier life's may have led elsewhere.
+    /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
     behind: Option<BTreeSet<Ipv4Addr>>,
     machines: Option<Machines>,
 }
@@ -64,7 +64,7 @@ impl Keeper {
         }
     }
 
-    /// Makes everything so. What fails is tried again at the next call.
+    /// Applies the desired state. A step that fails is retried on the next call.
     pub async fn update(&mut self, machines: &Machines, apps: &BTreeMap<String, AppNet>) -> io::Result<()> {
         let Some((range, subnet)) = machines.own else { return Ok(()) };
         if self.ground.is_none_or(|ground| ground.subnet != subnet) {
@@ -72,7 +72,7 @@ impl Keeper {
         }
         let mut reached = Ok(());
         if self.machines.as_ref() != Some(machines) {
-            // What cannot be reached keeps nothing else from being made.
+            // An unreachable machine must not block the remaining steps.
             reached = self.reach(range, subnet, &machines.others).await;
             reached = reached.and(self.guard_tunnel(&machines.others).await);
             self.machines = reached.is_ok().then(|| machines.clone());
@@ -82,17 +82,17 @@ impl Keeper {
         self.load(range, subnet, &machines.others, apps).await?;
         self.leave(range, rules::behind(apps, &wanted_doors)).await;
         self.show();
-        // Tasks may start from here on. What an earlier life of this peer left was in force until a moment ago.
+        // Tasks may start from here on. The rules of the previous run stayed in force until now.
         self.network.0.ground.send_if_modified(|ready| std::mem::replace(ready, self.ground) != self.ground);
         reached
     }
 
-    /// Looks whether what was made is still there, and may be otherwise now: addresses of the machine, rules that
-    /// somebody flushed, a firewall that somebody switched on, ports that have become free.
+    /// Checks for outside changes: new host addresses, flushed rules, a newly enabled firewall or ports that became
+    /// free.
     pub async fn look_again(&mut self) {
         self.machines = None;
         if self.rules.is_some() && !nft::has_table(&self.network.0.names.table).await {
-            tracing::warn!("the rules of the tasks' network are gone; they are loaded again");
+            tracing::warn!("the nftables rules of the task network were removed; reloading them");
             (self.rules, self.guard) = (None, None);
         }
         if self.ground.is_some() {
@@ -102,12 +102,12 @@ impl Keeper {
         if let Some(ground) = self.ground.filter(|_| filtered != self.filtered) {
             match self.network.isolate(ground.bridge, !filtered).await {
                 Ok(()) => self.filtered = filtered,
-                Err(error) => tracing::warn!(%error, "ports of the tasks' bridge are not as they should be"),
+                Err(error) => tracing::warn!(%error, "cannot update the isolation of the bridge ports"),
             }
         }
     }
 
-    /// The bridge with the machine's address among its tasks.
+    /// Creates the bridge and gives it the gateway address.
     async fn stand_on(&mut self, range: Range, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
         let names = &inner.names;
@@ -116,7 +116,8 @@ impl Keeper {
         let addresses = inner.netlink.addresses().await?;
         let own: Vec<IpAddr> = addresses.iter().filter(|one| Some(one.link) == left).map(|one| one.ip).collect();
         if own.iter().any(IpAddr::is_ipv4) && !own.contains(&subnet.gateway().into()) {
-            // The subnet has become another machine's, or the range is another; tasks in it are about to end.
+            // Another machine has taken the old subnet, or the range has changed. The tasks in that subnet are about to
+            // stop.
             inner.netlink.delete(&names.bridge).await?;
             self.guard = None;
             self.network.remove_tunnel(&names.tunnel).await?;
@@ -127,7 +128,8 @@ impl Keeper {
         }
         inner.netlink.address(bridge, subnet.gateway(), rialto_protocol::model::network::SUBNET_BITS as u8).await?;
         let (to, prefix) = range.services();
-        // Nobody is there: a service's address is another's before a packet goes anywhere. But it takes a way to start.
+        // Service addresses are translated before a packet leaves, but the host needs a route to send the packet at
+        // all.
         inner.netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await?;
         forward()?;
         self.kept_out = firewall::open(&names.bridge).await;
@@ -135,13 +137,13 @@ impl Keeper {
         Ok(())
     }
 
-    /// The ways to the tasks of other machines.
+    /// Installs the routes to the tasks of other machines.
     async fn reach(&mut self, range: Range, subnet: Subnet, others: &[MachineNet]) -> io::Result<()> {
         let inner = self.network.0.clone();
         let mut addresses = inner.netlink.addresses().await?;
         addresses.retain(|own| !matches!(own.ip, IpAddr::V4(ip) if range.contains(ip)));
         self.own = addresses.iter().map(|own| own.ip).collect();
-        // The kernel sends nothing from an address that this machine has no more.
+        // The kernel cannot send from an address that the machine no longer has.
         self.tunnel = self.tunnel.filter(|(_, local)| self.own.contains(local));
         let mut routes = BTreeSet::new();
         let mut rows = Vec::new();
@@ -151,7 +153,7 @@ impl Keeper {
             let Some(path) = Path::choose(&addresses, &theirs, inner.settings.overlay) else { continue };
             match self.way(subnet, machine, path, &addresses).await {
                 Ok(route) => routes.extend(route),
-                // The ways to the others are none the worse for it.
+                // Continue with the other machines.
                 Err(error) => {
                     reached = Err(told(&machine.name, &error));
                     continue;
@@ -170,13 +172,13 @@ impl Keeper {
         let before = match self.routes.take() {
             Some(before) => before,
             None => self.network.left_routes().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "routes of an earlier life stay");
+                tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
                 BTreeSet::new()
             }),
         };
         for gone in before.iter().filter(|gone| !routes.iter().any(|route| route.to == gone.to)) {
             if let Err(error) = inner.netlink.no_route(*gone).await {
-                tracing::debug!(%error, to = %gone.to, "a route that nobody needs stays");
+                tracing::debug!(%error, to = %gone.to, "cannot remove an unused route");
             }
         }
         let made = self.routes.insert(BTreeSet::new());
@@ -190,7 +192,7 @@ impl Keeper {
         reached
     }
 
-    /// The route to the tasks of one machine.
+    /// Returns the route to one machine's tasks, and sets up the tunnel if it needs one.
     async fn way(
         &mut self,
         subnet: Subnet,
@@ -206,21 +208,21 @@ impl Keeper {
             Path::Direct(IpAddr::V6(_)) => None,
             Path::Tunnel(at) => {
                 let tunnel = self.tunnel(subnet, at, own).await?;
-                // Also where the way was the same: the kernel's own table may have been flushed.
+                // Repeat this even for an unchanged route: the neighbour table may have been flushed.
                 self.network.0.netlink.neighbour(tunnel, to, mac(&machine.peer), at).await?;
                 Some(Route { to, prefix, via: Some(to), link: Some(tunnel), on_link: true, mtu: room(at) })
             }
         })
     }
 
-    /// This machine's end of all tunnels, made when the first is needed.
+    /// Returns the index of the tunnel interface, creating it on first use.
     async fn tunnel(&mut self, subnet: Subnet, at: IpAddr, own: &[Address]) -> io::Result<u32> {
         if let Some((tunnel, _)) = self.tunnel {
             return Ok(tunnel);
         }
         let inner = &self.network.0;
         let local = local_for(at, own)?;
-        // One that an earlier life left may have had another address.
+        // A tunnel from an earlier run may have a different source address.
         inner.netlink.delete(&inner.names.tunnel).await?;
         let mac = mac(&inner.settings.me);
         let make = || inner.netlink.tunnel(&inner.names.tunnel, VXLAN_NUMBER, VXLAN_PORT, local, mac);
@@ -236,7 +238,7 @@ impl Keeper {
         Ok(tunnel)
     }
 
-    /// Has the tunnel, where there is one, take packets from these machines alone.
+    /// Restricts the tunnel, if there is one, to packets from these machines.
     async fn guard_tunnel(&mut self, others: &[MachineNet]) -> io::Result<()> {
         if self.tunnel.is_none() {
             return Ok(());
@@ -249,7 +251,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// The rules: what differs, or everything where nobody knows what is there.
+    /// Loads the changed rules, or the whole table if its current content is unknown.
     async fn load(
         &mut self,
         range: Range,
@@ -272,8 +274,8 @@ impl Keeper {
                     return Ok(());
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "rules did not load; all of them are loaded anew");
-                    // Whoever flushed these may have flushed the tunnel's, too.
+                    tracing::warn!(%error, "cannot update the nftables rules; reloading the whole table");
+                    // A flush of this table may have removed the tunnel's table too.
                     (self.rules, self.guard) = (None, None);
                 }
             }
@@ -284,8 +286,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Sends elsewhere what still goes to tasks which the rules no longer lead to: datagrams, and connections that none
-    /// of them has answered yet.
+    /// Redirects UDP flows and unanswered TCP connections away from tasks that the rules no longer forward to.
     async fn leave(&mut self, range: Range, behind: BTreeSet<Ipv4Addr>) {
         let before = self.behind.replace(behind.clone());
         if before.is_some_and(|before| before.is_subset(&behind)) {
@@ -293,8 +294,8 @@ impl Keeper {
         }
         let forgotten = spawn_blocking(move || conntrack::forget_others(range, &behind)).await;
         if let Err(error) = forgotten.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, "what is sent again and again may still go to tasks that have ended");
-            // To be tried again with the next change.
+            tracing::warn!(%error, "cannot delete stale conntrack entries; some traffic may still go to stopped tasks");
+            // Retry at the next change.
             self.behind = None;
         }
     }
@@ -305,8 +306,7 @@ impl Keeper {
     }
 }
 
-/// From now on this machine forwards packets. It goes on when nothing runs here any more: others who rely on it may have
-/// come meanwhile, and cannot be told from those who do not.
+/// Enables IP forwarding. It is never disabled again, because other software may have come to rely on it.
 fn forward() -> io::Result<()> {
     const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
     if fs::read_to_string(FORWARDING)?.trim() == "0" {
@@ -316,10 +316,10 @@ fn forward() -> io::Result<()> {
 }
 
 fn told(whose: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("tasks of {whose} cannot be reached: {error}"))
+    io::Error::new(error.kind(), format!("cannot route to the tasks of {whose}: {error}"))
 }
 
-/// What a new table has in it already.
+/// Returns the initial content of a new table.
 fn bare() -> Ruleset {
     let mut bare = Ruleset::default();
     bare.sets.insert("machines".into(), ("ipv4_addr", BTreeSet::new()));
@@ -327,7 +327,7 @@ fn bare() -> Ruleset {
     bare
 }
 
-/// The address of this machine from which another is reached: one of the same segment, else what the kernel would take.
+/// Returns the source address for reaching `at`: one on the same segment, or else the kernel's choice.
 fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
     let near = own.iter().find(|one| Path::choose(&[**one], &[at], super::Overlay::Auto) == Some(Path::Direct(at)));
     match near {
@@ -336,15 +336,15 @@ fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
     }
 }
 
-/// The longest packet of a task's that a tunnel to `at` takes whole: what the way there takes, less the heads that VXLAN
-/// puts before it. Longer ones would travel in pieces, which many networks drop. `None` while there is no way.
+/// Returns the MTU of a tunnel to `at`: the path MTU minus the VXLAN overhead. Larger packets would be fragmented, and
+/// many networks drop fragments. Returns `None` while there is no route.
 fn room(at: IpAddr) -> Option<u32> {
     let way = getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?;
     let heads = if at.is_ipv4() { 50 } else { 70 };
     Some(u32::try_from(way).ok()?.saturating_sub(heads).clamp(PACKET_MIN, PACKET_MAX))
 }
 
-/// A socket that knows the way to a machine. Nothing is sent.
+/// Returns a UDP socket connected to `at`, for route lookups. Nothing is sent.
 fn towards(at: IpAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;

@@ -1,8 +1,7 @@
-//! Who may speak to whom, and where a virtual address or a published port leads to: what a peer believes, written as
-//! rules of the kernel.
+//! Generates the nftables rules for network isolation, service addresses and published ports.
 //!
-//! Everything goes through the machine, so everything passes here: a packet to a service's address is sent to one of
-//! its tasks at random, on the machine that it starts from; whether a task may be spoken to is judged where the task is.
+//! The host routes all task traffic, so these rules see every packet. The source machine translates a service address
+//! to a random task of the service. The destination machine decides whether the sender may reach that task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,26 +12,28 @@ use rialto_protocol::network::{AppNet, MachineNet};
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
 
-/// Marks connections that came by a published port: whoever reaches the machine may use it.
+/// The conntrack mark for connections to a published port. Any client that reaches the machine may make them.
 pub const BY_PORT: &str = "0x52000000";
 
-/// What the rules are made of.
+/// The desired state from which the rules are generated.
 pub struct Wanted<'a> {
     pub range: Range,
     pub subnet: Subnet,
     pub machines: &'a [MachineNet],
     pub apps: &'a BTreeMap<String, AppNet>,
-    /// Ports of this machine that are its peer's to give away: number and protocol.
+    /// The ports that this peer has bound: number and protocol.
     pub held: &'a BTreeSet<(u16, String)>,
-    /// Addresses of this machine itself.
+    /// This machine's own addresses.
     pub own: &'a [IpAddr],
 }
 
-/// Ports of this machine at which something is to be reached, and the tasks behind each.
+/// The published ports of this machine and the backends of each.
 pub type Doors = BTreeMap<(u16, String), Vec<(Ipv4Addr, u16)>>;
 
-/// The ports that are published here: everywhere, or lent to a task of this machine. Of two that want one the first
-/// app by name has it; the second was refused where it was known of the first.
+/// Returns the ports published on this machine: ingress ports, and the host ports of local tasks.
+///
+/// If two apps want the same port, the first by name gets it. A peer that knew of the first app would have rejected the
+/// second.
 pub fn doors(apps: &BTreeMap<String, AppNet>) -> Doors {
     let mut doors = Doors::new();
     for service in apps.values().flat_map(|app| &app.services) {
@@ -49,17 +50,17 @@ pub fn doors(apps: &BTreeMap<String, AppNet>) -> Doors {
     doors
 }
 
-/// The tasks that a service's address or a port leads to.
+/// Returns the tasks that a service address or a published port forwards to.
 pub fn behind(apps: &BTreeMap<String, AppNet>, doors: &Doors) -> BTreeSet<Ipv4Addr> {
     let services = apps.values().flat_map(|app| &app.services).flat_map(|service| &service.tasks);
     services.chain(doors.values().flatten().map(|(task, _)| task)).copied().collect()
 }
 
-/// The table before anything is in it, in place of whatever was there.
+/// Returns the script that replaces the table with an empty one.
 ///
-/// Both ends of a connection are told how much fits on the whole way (`fitting`): who is outside may never hear that a
-/// packet was too long for a tunnel. What is asked of the machine itself, names, goes by no published port. Its address
-/// among its tasks is for them: the kernel would answer there whoever sends a packet to any link.
+/// The chain `fitting` clamps the TCP MSS in both directions, because an external client may never learn that a packet
+/// was too large for a tunnel. DNS queries to the gateway bypass published ports. The gateway address is restricted to
+/// tasks; by default the kernel would answer it on any interface.
 pub fn table(name: &str, bridge: &str, range: Range, subnet: Subnet) -> String {
     let slash = |(base, prefix): (Ipv4Addr, u8)| format!("{base}/{prefix}");
     let (tasks, services) = (slash(range.tasks()), slash(range.services()));
@@ -128,11 +129,13 @@ table ip {name} {{
     )
 }
 
-/// The table that guards the tunnel, in place of whatever was there: the kernel itself takes packets from whoever
-/// reaches the port. Others on this machine may have tunnels at the same port; theirs have other numbers.
+/// Returns the script that replaces the tunnel's guard table.
+///
+/// The kernel accepts VXLAN packets from any sender, so the table drops those from unknown addresses. It matches the
+/// VNI, because other software may use the same port.
 pub fn tunnel(name: &str, machines: &[MachineNet]) -> String {
     let said = machines.iter().flat_map(|machine| &machine.addresses).filter_map(|address| ip_of(address));
-    // From these nothing comes; but nftables takes no empty list.
+    // Add the loopback addresses, which send nothing, because nftables rejects an empty set.
     let known = said.chain([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
     let (v4, v6): (BTreeSet<IpAddr>, BTreeSet<IpAddr>) = known.partition(IpAddr::is_ipv4);
     let list = |known: BTreeSet<IpAddr>| known.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
@@ -152,7 +155,7 @@ table inet {name} {{
     )
 }
 
-/// What is in the table.
+/// Returns the content of the table.
 pub fn rules(wanted: &Wanted<'_>) -> Ruleset {
     let mut rules = Ruleset::default();
     services(wanted, &mut rules);
@@ -173,12 +176,12 @@ pub fn rules(wanted: &Wanted<'_>) -> Ruleset {
     rules
 }
 
-/// The address in `IP:PORT`.
+/// Parses the address from `IP:PORT`.
 pub fn ip_of(address: &str) -> Option<IpAddr> {
     address.parse::<std::net::SocketAddr>().ok().map(|address| address.ip())
 }
 
-/// Of two services with one address the first by name has it.
+/// Adds the rules for service addresses. If two services have the same address, the first by name gets it.
 fn services(wanted: &Wanted<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
     for service in wanted.apps.values().flat_map(|app| &app.services) {
@@ -197,7 +200,7 @@ fn services(wanted: &Wanted<'_>, rules: &mut Ruleset) {
 fn published(wanted: &Wanted<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
     for ((port, protocol), tasks) in doors(wanted.apps) {
-        // A port that something else on this machine listens at stays with that.
+        // A port that another program has bound stays with that program.
         if tasks.is_empty() || !wanted.held.contains(&(port, protocol.clone())) {
             continue;
         }
@@ -210,7 +213,7 @@ fn published(wanted: &Wanted<'_>, rules: &mut Ruleset) {
     rules.maps.insert("doors", map);
 }
 
-/// The rule that sends a new connection to one of these, `ADDRESS` or `ADDRESS . PORT`, each as likely as the other.
+/// Returns the rule that sends a new connection to a random backend. Each backend is `ADDRESS` or `ADDRESS . PORT`.
 fn to_one_of(tasks: &[String]) -> String {
     let with_port = if tasks.iter().any(|task| task.contains(" . ")) { "ip addr . port " } else { "" };
     match tasks {
@@ -223,7 +226,7 @@ fn to_one_of(tasks: &[String]) -> String {
     }
 }
 
-/// For each task of this machine, who may speak to it: those with whom it shares a network.
+/// Adds the isolation rules: a local task accepts traffic only from tasks that share a network with it.
 fn guards(wanted: &Wanted<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
     let mut members: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -246,7 +249,7 @@ fn guards(wanted: &Wanted<'_>, rules: &mut Ruleset) {
     rules.maps.insert("guarded", map);
 }
 
-/// A short name for a long one.
+/// Hashes a long name into a short one.
 fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..12].to_string()
 }
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_all_of_its_tasks_and_a_task_is_guarded_where_it_is() {
+    fn a_service_balances_over_its_tasks_and_local_tasks_are_isolated() {
         let apps = BTreeMap::from([("shop".to_string(), app("shop", &["10.208.4.2", "10.208.8.2"], &["10.208.4.2"]))]);
         let rules = rules_of(&apps, &[8080, 20_000]);
         assert_eq!(
@@ -323,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_published_port_takes_no_names_from_tasks() {
+    fn a_published_port_does_not_capture_dns_queries_of_tasks() {
         let table = table("t", "b", Range::DEFAULT, Range::DEFAULT.subnet(1));
         for doors in ["fib daddr type local", "ip daddr != 127.0.0.0/8 fib daddr type local"] {
             let names = "ip daddr 10.208.4.1 meta l4proto { tcp, udp } th dport 53 accept";
@@ -332,14 +335,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_machine_serves_to_its_tasks_is_nobody_elses() {
+    fn the_gateway_address_is_reachable_only_from_tasks() {
         let table = table("t", "b", Range::DEFAULT, Range::DEFAULT.subnet(1));
         let rule = r#"ip daddr 10.208.4.0/22 iifname != { "lo", "b" } ct state new drop"#;
         assert!(table.contains(rule), "{table}");
     }
 
     #[test]
-    fn the_tunnel_is_for_the_machines_of_the_cluster_alone() {
+    fn the_tunnel_accepts_only_cluster_machines() {
         let cases: [(&[&str], &str, &str); 3] = [
             (&[], "127.0.0.1", "::1"),
             (&["192.0.2.2:7400", "10.9.0.2:7400"], "10.9.0.2, 127.0.0.1, 192.0.2.2", "::1"),
@@ -355,15 +358,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_or_has_nobody_behind_it_leads_nowhere() {
+    fn taken_ports_and_empty_services_get_no_rules() {
         let apps = BTreeMap::from([
             ("a".to_string(), app("a", &["10.208.4.2"], &[])),
             ("b".to_string(), app("b", &["10.208.4.3"], &[])),
             ("c".to_string(), AppNet::default()),
         ]);
         let rules = rules_of(&apps, &[]);
-        assert_eq!(rules.maps["doors"].len(), 0, "nothing holds the port for us");
-        assert_eq!(rules.chains["service_0ad80009"], ["dnat to 10.208.4.2"], "the first has it");
+        assert_eq!(rules.maps["doors"].len(), 0, "the peer has not bound the port");
+        assert_eq!(rules.chains["service_0ad80009"], ["dnat to 10.208.4.2"], "the first app gets the address");
         let none = BTreeMap::from([("a".to_string(), app("a", &[], &[]))]);
         assert!(rules_of(&none, &[8080]).maps.values().all(BTreeMap::is_empty));
     }

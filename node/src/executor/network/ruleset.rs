@@ -1,26 +1,26 @@
-//! A table of nftables as a value, and the shortest script that makes one of another.
+//! Models an nftables table as a value and computes the minimal script that changes one version into another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// Everything in one table that changes while it is there.
+/// The parts of a table that change at run time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
     /// Rules by chain.
     pub chains: BTreeMap<String, Vec<String>>,
-    /// Elements by set: the set's type first.
+    /// The type and elements of each set.
     pub sets: BTreeMap<String, (&'static str, BTreeSet<String>)>,
-    /// What the elements of the table's own maps stand for. The maps themselves are always there.
+    /// The entries of each map. The maps themselves always exist.
     pub maps: BTreeMap<&'static str, BTreeMap<String, String>>,
 }
 
 impl Ruleset {
-    /// The script that turns a table with `before` in it into one with this in it, in one transaction; empty where
-    /// nothing changes.
+    /// Returns the script that changes a table from `before` to `self` in one transaction. It is empty if nothing
+    /// differs.
     pub fn script(&self, table: &str, before: &Ruleset) -> String {
         let mut script = String::new();
         let mut say = |line: String| {
-            // A string takes whatever is written to it.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(script, "{line}");
         };
         for (name, (kind, elements)) in &self.sets {
@@ -38,7 +38,7 @@ impl Ruleset {
             });
         }
         let changed = |name: &&String| before.chains.get(*name) != self.chains.get(*name);
-        // All chains are there before any rule goes to one.
+        // Create all chains before any rule refers to one.
         for name in self.chains.keys().filter(|name| !before.chains.contains_key(*name)) {
             say(format!("add chain {table} {name}"));
         }
@@ -60,7 +60,7 @@ impl Ruleset {
             let new = new.map(|(key, value)| format!("{key} : {value}"));
             elements_of(new).into_iter().for_each(|list| say(format!("add element {table} {name} {list}")));
         }
-        // What nothing leads to any more goes last.
+        // Delete chains and sets last, when nothing refers to them.
         let gone: Vec<&String> = before.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for name in &gone {
             say(format!("flush chain {table} {name}"));
@@ -75,7 +75,7 @@ impl Ruleset {
     }
 }
 
-/// A list of elements as it is written, if there are any.
+/// Formats a list of elements. Returns `None` if it is empty.
 fn elements_of<T: AsRef<str>>(elements: impl Iterator<Item = T>) -> Option<String> {
     let mut list = String::new();
     for element in elements {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_said_and_nothing_is_missed_before_it_is_there() {
+    fn the_script_has_only_the_differences_in_dependency_order() {
         let (empty, one, two) = (Ruleset::default(), with("a", "accept", "1"), with("b", "drop", "2"));
         assert_eq!(one.script("ip t", &one), "");
         let first = "add set ip t s { type ipv4_addr; }\nadd element ip t s { 1 }\nadd chain ip t a\n\

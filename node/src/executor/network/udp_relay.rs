@@ -1,5 +1,5 @@
-//! Datagrams to a published port that the kernel does not translate, passed on by the peer: each asker has a socket of
-//! its own towards one task, by which the answers come back.
+//! Proxies the UDP traffic to a published port that the kernel does not translate. Each client gets its own socket to
+//! one task, which also carries the replies.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -21,25 +21,25 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::published_ports::{PAUSE, Tasks};
 
-/// Askers that one port knows at once. What others send is lost until one is forgotten.
+/// The most concurrent clients per port. Datagrams from further clients are dropped until a flow expires.
 const ASKERS_MAX: usize = 1_024;
-/// An asker is forgotten when its task has said nothing to it for so long.
+/// A flow expires when its task has sent nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const DATAGRAM_MAX: usize = 65_535;
 
-/// Who sends, and the address of this machine that it sends to: it hears nothing from any other.
+/// A client's address and the local address that it sent to. The client accepts replies only from that address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Asker {
     from: SockaddrStorage,
-    /// Not known where the machine has no IPv6.
+    /// Unknown on a machine without IPv6.
     at: Option<Ipv6Addr>,
 }
 
-/// The way of one asker's datagrams.
+/// The flow between one client and its task.
 struct Way {
     task: (Ipv4Addr, u16),
     to: Arc<UdpSocket>,
-    /// Ends with the way, or when the task is silent.
+    /// Relays the replies. It ends with the flow or when the task is idle.
     answers: JoinHandle<()>,
 }
 
@@ -49,9 +49,9 @@ impl Drop for Way {
     }
 }
 
-/// Passes on what comes to `door`: all of one asker's to the same task, for as long as that is among `tasks`.
+/// Relays the datagrams that arrive on `door`. A client stays with one task as long as that task is in `tasks`.
 pub async fn pass_on(door: UdpSocket, tasks: watch::Receiver<Tasks>) {
-    // Where it cannot be known which address was asked, the kernel chooses the one that answers.
+    // Without this option, the kernel chooses the source address of replies.
     let _ = setsockopt(&door, sockopt::Ipv6RecvPacketInfo, &true);
     let door = Arc::new(door);
     let mut ways: HashMap<Asker, Way> = HashMap::new();
@@ -68,7 +68,7 @@ pub async fn pass_on(door: UdpSocket, tasks: watch::Receiver<Tasks>) {
         let (length, asker) = match received {
             Ok(received) => received,
             Err(error) => {
-                tracing::debug!(%error, "a datagram to a published port was not taken");
+                tracing::debug!(%error, "cannot receive a datagram on a published port");
                 sleep(PAUSE).await;
                 continue;
             }
@@ -85,11 +85,11 @@ pub async fn pass_on(door: UdpSocket, tasks: watch::Receiver<Tasks>) {
             turn = (turn + 1) % tasks.len();
             match Way::to(tasks[turn], &door, asker).await {
                 Ok(way) => drop(ways.insert(asker, way)),
-                Err(error) => tracing::debug!(%error, "a datagram to a published port was not passed on"),
+                Err(error) => tracing::debug!(%error, "cannot forward a datagram from a published port"),
             }
         }
         let sent = ways.get(&asker).map(|way| way.to.try_send(&buffer[..length]));
-        // A full queue of the kernel loses it, as any network may; a task that does not listen is left.
+        // A full send queue drops the datagram, as any network may. Any other error ends the flow.
         if let Some(Err(error)) = sent
             && error.kind() != io::ErrorKind::WouldBlock
         {
@@ -102,7 +102,7 @@ impl Way {
     async fn to(task: (Ipv4Addr, u16), door: &Arc<UdpSocket>, asker: Asker) -> io::Result<Self> {
         let to = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         to.connect(task).await?;
-        // Until the runtime has heard of it, nothing is sent by a socket that does not wait.
+        // `try_send` fails until the runtime has seen the socket become writable.
         to.writable().await?;
         let to = Arc::new(to);
         let answers = tokio::spawn(answer(door.clone(), to.clone(), asker));
@@ -110,10 +110,10 @@ impl Way {
     }
 }
 
-/// Passes back what a task says, until it is silent or nobody listens there.
+/// Relays a task's replies until it is idle or its port is closed.
 async fn answer(door: Arc<UdpSocket>, task: Arc<UdpSocket>, asker: Asker) {
     while let Ok(Ok(())) = timeout(SILENCE_MAX, task.readable()).await {
-        // Of this size only while there is something to say: most of the time most tasks are silent.
+        // Allocate only when a reply is ready, because most flows are idle most of the time.
         let mut said = Vec::with_capacity(DATAGRAM_MAX);
         match task.try_recv_buf(&mut said) {
             Ok(_) => {
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
     use std::net::SocketAddr;
 
-    /// A task that says its name to whoever sends anything.
+    /// Starts a task that replies to every datagram with its name.
     async fn task(name: &'static str) -> (Ipv4Addr, u16) {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let port = socket.local_addr().unwrap().port();
@@ -170,13 +170,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_asker_stays_with_a_task_until_it_is_gone_and_hears_the_address_that_it_asked() {
+    async fn a_client_stays_with_its_task_and_gets_replies_from_the_address_it_used() {
         let (one, two) = (task("one").await, task("two").await);
         let (tell, told) = watch::channel(vec![one, two]);
         let door = UdpSocket::bind("[::]:0").await.unwrap();
         let port = door.local_addr().unwrap().port();
         tokio::spawn(pass_on(door, told));
-        // The second address of `lo` is one that the kernel would not answer from by itself.
+        // By default the kernel would not reply from the second address of `lo`.
         for (own, at) in [("[::1]:0", "::1"), ("127.0.0.1:0", "127.0.0.1"), ("127.0.0.1:0", "127.0.0.2")] {
             let asker = UdpSocket::bind(own).await.unwrap();
             asker.connect(SocketAddr::new(at.parse().unwrap(), port)).await.unwrap();
@@ -189,7 +189,7 @@ mod tests {
             tell.send_replace(vec![left]);
             assert_eq!(ask(&asker, port).await.as_deref(), Some(name), "{at}");
             tell.send_replace(vec![]);
-            assert_eq!(ask(&asker, port).await, None, "nobody is left to answer");
+            assert_eq!(ask(&asker, port).await, None, "no task is left");
         }
     }
 }

@@ -1,5 +1,6 @@
-//! One container by libcontainer, which nothing else here knows of. Only a shim may call this: the
-//! library forks and changes the working directory of its whole process.
+//! Creates one container with libcontainer.
+//!
+//! Only a shim may call this module: the library forks and changes the working directory of the whole process.
 
 use std::collections::HashMap;
 use std::fs;
@@ -26,10 +27,10 @@ use crate::executor::task::mounts::{Laid, Mounted};
 use crate::executor::task::passwd::User;
 use crate::executor::task::userns::Users;
 
-/// Why there is no container. Nothing of it is left.
+/// The reason why a container could not be created. Nothing of it remains.
 #[derive(Debug, thiserror::Error)]
 pub enum ContainerError {
-    #[error("the container's description: {0}")]
+    #[error("invalid OCI configuration: {0}")]
     Spec(#[from] OciSpecError),
     #[error("{0}")]
     Build(String),
@@ -37,7 +38,7 @@ pub enum ContainerError {
     Io(#[from] io::Error),
 }
 
-/// What the first process of a container is, besides what the plan says.
+/// The settings of a container's first process that are not in the plan.
 pub struct Process {
     pub arguments: Vec<String>,
     pub environment: Vec<String>,
@@ -45,29 +46,29 @@ pub struct Process {
     pub user: User,
 }
 
-/// The container's ends of its streams.
+/// The container's ends of its standard streams.
 pub struct Streams {
     pub stdin: OwnedFd,
     pub stdout: OwnedFd,
     pub stderr: OwnedFd,
 }
 
-/// A container whose first process waits to be let go.
+/// A container whose first process is waiting to start.
 pub struct Created(libcontainer::container::Container);
 
 impl Created {
-    /// The first process.
+    /// Returns the PID of the first process.
     pub fn pid(&self) -> Option<i32> {
         self.0.pid().map(|pid| pid.as_raw())
     }
 
-    /// Lets it go.
+    /// Starts the first process.
     pub fn start(&mut self) -> Result<(), ContainerError> {
         self.0.start().map_err(told)
     }
 }
 
-/// Makes a container with the root `root`.
+/// Creates a container whose root file system is `root`.
 pub fn create(
     folder: &Folder,
     plan: &Plan,
@@ -80,7 +81,7 @@ pub fn create(
     set_network(plan)?;
     let description = describe(plan, root, laid, users, process)?;
     description.save(plan.bench.join("config.json"))?;
-    // Who enters the container later is bound as its first process is.
+    // Exec sessions read this copy to apply the same restrictions.
     description.save(folder.description())?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
@@ -100,8 +101,9 @@ pub fn create(
     built.map(Created).map_err(told)
 }
 
-/// Keeps a container to its devices where the library does not: on version 2 of cgroups. Before it is let go. A kernel
-/// that takes no such programs still runs what cannot make device files: it has its own and no others.
+/// Restricts device access on cgroup v2, where the library does not. Call it before the container starts.
+///
+/// If the kernel rejects the BPF program, a container without `MKNOD` may still run: it has only its own device files.
 pub fn keep_to_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), ContainerError> {
     let Some(cgroup) = hierarchies.alone(&plan.cgroup, "devices").filter(|_| !plan.container.privileged) else {
         return Ok(());
@@ -109,14 +111,14 @@ pub fn keep_to_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), Con
     let makes_devices = plan.container.cap_add.iter().any(|name| name == "MKNOD" || name == "ALL");
     match device_bpf::attach(&cgroup, &spec::device_rules(&plan.container)?) {
         Err(error) if makes_devices => {
-            let why = "it may make device files (MKNOD), and this kernel cannot keep it from opening them";
+            let why = "the task has the capability MKNOD, but this kernel cannot restrict its device access";
             Err(io::Error::new(error.kind(), format!("{why}: {error}")).into())
         }
         _ => Ok(()),
     }
 }
 
-/// The library's errors name their cause only in their sources.
+/// Flattens the library's error, whose cause appears only in its sources.
 fn told(error: libcontainer::error::LibcontainerError) -> ContainerError {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(&error);
@@ -140,13 +142,13 @@ fn describe(
     use oci::LinuxNamespaceType as Namespace;
     let kinds = [Namespace::Pid, Namespace::Mount, Namespace::Ipc, Namespace::Uts, Namespace::Cgroup];
     let own = kinds.map(|kind| oci::LinuxNamespaceBuilder::default().typ(kind).build());
-    // One that is there already: the library would want systemd for one that it makes itself.
+    // Join an existing user namespace: the library would need systemd to create one.
     let of_users =
         users.map(|users| oci::LinuxNamespaceBuilder::default().typ(Namespace::User).path(users.path()).build());
     let owned = |paths: &[&str]| paths.iter().map(|path| path.to_string()).collect::<Vec<_>>();
     let privileged = plan.container.privileged;
     let mut devices = if users.is_some() { Vec::new() } else { spec::devices(&plan.container)? };
-    // A folder that is mounted over them shows its own: the library would make these in it, or fail where it has them.
+    // Skip devices below a mount. The library would create them inside the mount, or fail if they exist there.
     devices.retain(|device| !laid.mounts.iter().any(|mounted| device.path().starts_with(&mounted.at)));
     let mut linux = oci::LinuxBuilder::default()
         .namespaces(of_users.into_iter().chain(own).collect::<Result<Vec<_>, _>>()?)
@@ -196,12 +198,13 @@ fn of_network(name: &str) -> bool {
     name.starts_with("net.")
 }
 
-/// Settings of the kernel for the task's own network. This process lives in it, with the rights that it takes.
+/// Applies the task's network sysctls. The shim runs in the task's network namespace and has the necessary
+/// capabilities.
 fn set_network(plan: &Plan) -> Result<(), ContainerError> {
     for (name, value) in plan.container.sysctls.iter().filter(|(name, _)| of_network(name)) {
-        let wrong = |why: String| ContainerError::Build(format!("{name} cannot be set: {why}"));
+        let wrong = |why: String| ContainerError::Build(format!("cannot set sysctl {name}: {why}"));
         if plan.names.is_none() {
-            return Err(wrong("the task has the machine's network".into()));
+            return Err(wrong("the task uses the host network".into()));
         }
         let file = Path::new("/proc/sys").join(name.replace('.', "/"));
         fs::write(file, value).map_err(|error| wrong(error.to_string()))?;
@@ -230,7 +233,7 @@ fn first_process(plan: &Plan, process: Process) -> Result<oci::Process, Containe
         .no_new_privileges(true)
         .build()?;
     if plan.container.gains_privileges {
-        // Only a process without the word on it loads its filter while it still may.
+        // Only if the field is absent does the library load the seccomp filter before it drops capabilities.
         built.set_no_new_privileges(None);
     }
     Ok(built)
@@ -239,7 +242,7 @@ fn first_process(plan: &Plan, process: Process) -> Result<oci::Process, Containe
 fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
     let limits = &plan.limits;
     const PERIOD_US: u64 = 100_000;
-    // The kernel takes no quota below 1 ms.
+    // The kernel's minimum quota is 1 ms.
     const QUOTA_US_MIN: u64 = 1_000;
     let mut resources = oci::LinuxResourcesBuilder::default()
         .devices(spec::device_rules(&plan.container)?)
@@ -247,14 +250,15 @@ fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
     if let Some(bytes) = limits.memory_bytes {
         let bytes = bytes.min(i64::MAX as u64) as i64;
         let mut memory = oci::LinuxMemoryBuilder::default().limit(bytes);
-        // No swap beyond the limit; one that the kernel does not keep would fail the start.
+        // Allow no swap beyond the limit. Setting a swap limit fails on a kernel without swap accounting.
         let hierarchies = Hierarchies::find()?;
         match hierarchies.counts_swap(&plan.cgroup) {
-            // Swap alone. The library takes a swap of nothing for none said, and leaves it unlimited.
+            // cgroup v2 limits swap separately. The library treats a swap limit of zero as unset, so write the file
+            // directly.
             true if hierarchies.is_unified() => {
                 resources = resources.unified(HashMap::from([("memory.swap.max".to_owned(), "0".to_owned())]));
             }
-            // Memory and swap together.
+            // cgroup v1 limits memory and swap together.
             true => memory = memory.swap(bytes),
             false => {}
         }
@@ -291,7 +295,7 @@ fn mounts(plan: &Plan, laid: &Laid, users: Option<&Users>) -> Result<Vec<oci::Mo
     };
     match users {
         None => mounts.push(of("sysfs", "/sys", sys)?),
-        // What only the machine's root can make is made by this process.
+        // The shim creates the mounts that need the host's root user.
         Some(_) => {
             prepared_mounts::processes(&plan.bench)?;
             mounts.push(bound(
@@ -308,8 +312,8 @@ fn mounts(plan: &Plan, laid: &Laid, users: Option<&Users>) -> Result<Vec<oci::Mo
     if users.is_none() && hierarchies.is_unified() {
         mounts.push(of("cgroup", "/sys/fs/cgroup", sys)?);
     } else if !plan.container.privileged {
-        // The library's own mounts of version 1 could be written to, and who has other users may make none. Who is
-        // privileged may, and does.
+        // The library's cgroup v1 mounts would be writable, and a remapped container cannot mount cgroups. A privileged
+        // container mounts its own.
         let cgroups = prepared_mounts::cgroups(plan, &hierarchies)?;
         mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &["rbind", "rprivate", "ro"])?);
     }
@@ -318,24 +322,24 @@ fn mounts(plan: &Plan, laid: &Laid, users: Option<&Users>) -> Result<Vec<oci::Mo
     }
     let mut own = spec::mounts(&plan.container)?;
     for Mounted { from, at, read_only, .. } in &laid.mounts {
-        // What is mounted below has these already: a shim lays nothing else.
+        // The shim has already applied these options to the mounts below.
         let options = ["rbind", "rprivate", "nodev", if *read_only { "ro" } else { "rw" }];
         own.push(bound(from, Path::new(at), &options)?);
     }
-    // What lies within another is mounted after it.
+    // Mount parents before their children.
     own.sort_by_key(|mount| mount.destination().components().count());
     mounts.extend(own);
     Ok(mounts)
 }
 
-/// The last steps inside the container before the task's own program.
+/// The last steps inside the container before the task's program is executed.
 #[derive(Clone)]
 struct Program {
-    /// This process's parent-to-be: readable once it is dead.
+    /// A pidfd of the shim, this process's future parent. It becomes readable when the shim dies.
     shim: Arc<OwnedFd>,
-    /// A small init goes before the task's program.
+    /// Whether to run the minimal init before the task's program.
     init: bool,
-    /// Its streams are a terminal, which it is to control.
+    /// Whether to make the standard streams the controlling terminal.
     terminal: bool,
 }
 
@@ -344,12 +348,12 @@ impl workload::Executor for Program {
         let fail = |what: &str, errno: Errno| {
             workload::ExecutorValidationError::ArgValidationError(format!("{what}: {errno}"))
         };
-        // After the change of user, which would clear it again.
+        // Set it after changing the user, which would clear it.
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|errno| fail("parent-death signal", errno))?;
         if is_readable(self.shim.as_raw_fd()) {
-            return Err(fail("the shim is gone", Errno::ESRCH));
+            return Err(fail("the shim has exited", Errno::ESRCH));
         }
-        // The Rust runtime ignores SIGPIPE; a task begins with everything at its default.
+        // The Rust runtime ignores SIGPIPE. A task starts with default dispositions.
         for number in 1..=31 {
             if let Ok(which) = Signal::try_from(number)
                 && !matches!(which, Signal::SIGKILL | Signal::SIGSTOP)
@@ -361,12 +365,12 @@ impl workload::Executor for Program {
         sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None).map_err(|errno| fail("signal mask", errno))
     }
 
-    /// Never returns: the codes are those of a shell and of docker.
+    /// Never returns. On failure it exits with the codes that shells and Docker use.
     fn exec(&self, spec: &oci::Spec) -> Result<(), workload::ExecutorError> {
         let arguments = spec.process().as_ref().and_then(|process| process.args().clone()).unwrap_or_default();
         let as_c: Result<Vec<_>, _> = arguments.iter().map(|word| std::ffi::CString::new(word.as_str())).collect();
         if self.terminal {
-            // SAFETY: the request takes no pointer. Without it the terminal serves, but sends no signals.
+            // SAFETY: the request takes no pointer. If it fails, the terminal works but sends no signals.
             let _ = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
         }
         if self.init {
@@ -383,14 +387,14 @@ impl workload::Executor for Program {
             other => (126, other.desc().to_owned()),
         };
         eprintln!("rialto: {name}: {why}");
-        // SAFETY: ends this process at once; nothing of the shim's that it copied may run.
+        // SAFETY: `_exit` ends the process without running any cleanup code inherited from the shim.
         unsafe { libc::_exit(code) }
     }
 }
 
 fn is_readable(fd: RawFd) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-    // SAFETY: the descriptor is open for as long as the `Arc` that lent its number.
+    // SAFETY: the caller's `Arc` keeps the descriptor open.
     let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
     let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
     matches!(poll(&mut fds, PollTimeout::ZERO), Ok(1))

@@ -1,6 +1,7 @@
-//! Which devices the processes of a cgroup may open, where the machine has version 2 of cgroups alone: there the kernel
-//! asks a small program (`BPF_PROG_TYPE_CGROUP_DEVICE`; `linux/bpf.h` has the layouts). The container library would do
-//! it with a library in C that takes others and their headers to build; what it comes to is a list of comparisons.
+//! Restricts device access on cgroup v2 with a BPF program (`BPF_PROG_TYPE_CGROUP_DEVICE`; see `linux/bpf.h`).
+//!
+//! The container library can do this only through a C library with further build dependencies. The program is just a
+//! list of comparisons, so this module assembles it directly.
 
 use std::fs::File;
 use std::io;
@@ -17,13 +18,13 @@ const MAKE: i32 = 1;
 const READ: i32 = 2;
 const WRITE: i32 = 4;
 const ALL: i32 = MAKE | READ | WRITE;
-/// The most instructions that the kernel takes of whoever is not its administrator, and more than any task needs.
+/// The kernel's instruction limit for unprivileged programs. No task needs more.
 const INSTRUCTIONS_MAX: usize = 4_096;
 
-/// What may be done with some devices.
+/// The access that is allowed to a set of devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Rule {
-    /// `None`: all.
+    /// `None` matches all devices.
     kind: Option<i32>,
     major: Option<i32>,
     minor: Option<i32>,
@@ -34,8 +35,8 @@ const fn usual(major: i32, minor: Option<i32>) -> Rule {
     Rule { kind: Some(CHAR), major: Some(major), minor, access: ALL }
 }
 
-/// What every task may: make device files, which are of no use to it, and use those that a container has: null, zero,
-/// full, random, urandom, tty, console, ptmx and pts.
+/// The default rules. A task may create device files, but can open only null, zero, full, random, urandom, tty,
+/// console, ptmx and pts.
 const USUAL: [Rule; 11] = [
     Rule { kind: Some(CHAR), major: None, minor: None, access: MAKE },
     Rule { kind: Some(BLOCK), major: None, minor: None, access: MAKE },
@@ -50,8 +51,8 @@ const USUAL: [Rule; 11] = [
     usual(136, None),
 ];
 
-/// Lets the processes of a cgroup use the usual devices and those of the rules, which allow; all others are refused.
-/// `cgroup`: its folder.
+/// Allows the default devices and those in the allow `rules`, and denies all others. `cgroup` is the cgroup's
+/// directory.
 pub fn attach(cgroup: &Path, rules: &[LinuxDeviceCgroup]) -> io::Result<()> {
     let own = rules.iter().filter(|rule| rule.allow()).map(read);
     let rules: Vec<Rule> = USUAL.into_iter().chain(own).collect();
@@ -82,7 +83,7 @@ fn read(rule: &LinuxDeviceCgroup) -> Rule {
     Rule { kind, major: number(rule.major()), minor: number(rule.minor()), access }
 }
 
-/// One instruction: its code, its registers, where it jumps to, and a constant.
+/// A BPF instruction.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Instruction {
@@ -105,7 +106,7 @@ const UNLESS_EQUAL: u8 = 0x55;
 const UNLESS_SAME: u8 = 0x5d;
 const EXIT: u8 = 0x95;
 
-/// The registers of what is asked: the kernel's words on it, and what they come to.
+/// Registers: the request from the kernel, and the fields extracted from it.
 const ASKED: u8 = 1;
 const KIND: u8 = 2;
 const ACCESS: u8 = 3;
@@ -114,7 +115,7 @@ const MINOR: u8 = 5;
 const MASKED: u8 = 6;
 
 fn assemble(rules: &[Rule]) -> Vec<Instruction> {
-    // What is asked: `access << 16 | kind`, major, minor; a word each.
+    // The request has three 32-bit words: `access << 16 | kind`, major and minor.
     let mut program = vec![
         with(LOAD_WORD, KIND, ASKED, 0, 0),
         with(AND, KIND, 0, 0, 0xffff),
@@ -132,7 +133,7 @@ fn assemble(rules: &[Rule]) -> Vec<Instruction> {
             checks.push(with(AND, MASKED, 0, 0, rule.access));
             checks.push(with(UNLESS_SAME, MASKED, ACCESS, 0, 0));
         }
-        // Past the rest of the checks, and the two by which it is allowed.
+        // On a mismatch, jump past the remaining checks and the two instructions that allow access.
         let count = checks.len();
         for (at, check) in
             checks.iter_mut().enumerate().filter(|(_, check)| [UNLESS_EQUAL, UNLESS_SAME].contains(&check.code))
@@ -148,9 +149,9 @@ fn assemble(rules: &[Rule]) -> Vec<Instruction> {
 
 const PROG_LOAD: libc::c_int = 5;
 const PROG_ATTACH: libc::c_int = 8;
-/// The kind of the program,
+/// The program type.
 const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
-/// and of what it is attached as, beside what others have attached.
+/// The attach type. `ALLOW_MULTI` keeps other attached programs in place.
 const CGROUP_DEVICE: u32 = 6;
 const ALLOW_MULTI: u32 = 2;
 
@@ -177,7 +178,10 @@ struct Attach {
 
 fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
     if program.len() > INSTRUCTIONS_MAX {
-        return Err(io::Error::other(format!("{} rules on devices are too many", program.len())));
+        return Err(io::Error::other(format!(
+            "too many device rules: the filter needs {} instructions",
+            program.len()
+        )));
     }
     let license = c"Apache-2.0";
     let attributes = Load {
@@ -192,12 +196,12 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
         flags: 0,
     };
     let fd = bpf(PROG_LOAD, &attributes)?;
-    // SAFETY: the kernel has just given it, to nobody else.
+    // SAFETY: the kernel just returned the descriptor, and it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
-    // SAFETY: the attributes are as this command takes them, of the size that is said, and what they point to lives.
+    // SAFETY: the attributes have this command's layout and the given size, and their pointers are valid.
     let done = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
     Ok(Errno::result(done)? as i32)
 }
@@ -212,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    /// What a program answers, as the kernel runs it.
+    /// Interprets a program as the kernel would and returns its decision.
     fn run(program: &[Instruction], kind: i32, access: i32, (major, minor): (i32, i32)) -> bool {
         let (mut registers, mut at) = ([0_i64; 11], 0);
         let asked = [access << 16 | kind, major, minor];
@@ -241,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_the_usual_and_what_is_allowed_is_opened() {
+    fn only_default_and_allowed_devices_can_be_opened() {
         let refusal = LinuxDeviceCgroupBuilder::default().allow(false).access("rwm").build().unwrap();
         let own = [rule(LinuxDeviceType::B, (8, 1), "r"), rule(LinuxDeviceType::C, (195, -1), "rw")];
         assert!(!refusal.allow());
@@ -266,7 +270,7 @@ mod tests {
         }
     }
 
-    /// A hierarchy of version 2 beside whatever the machine has, with one cgroup.
+    /// An additional cgroup v2 mount with one cgroup.
     struct Hierarchy(tempfile::TempDir);
 
     impl Hierarchy {
@@ -291,14 +295,14 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_takes_it_and_keeps_to_it() {
+    fn the_kernel_loads_and_enforces_the_program() {
         if let Err(reason) = crate::executor::sys::probe::probe() {
             rialto_test_support::skip(reason);
             return;
         }
         let hierarchy = Hierarchy::make();
         attach(&hierarchy.cgroup(), &[rule(LinuxDeviceType::C, (1, 11), "r")]).unwrap();
-        // The kernel's log may be read, as was allowed, and not written to; memory not even opened.
+        // The rule allows reading the kernel log but not writing it. `/dev/mem` cannot be opened at all.
         let look = "echo $$ > \"$0/cgroup.procs\"; head -c 1 /dev/zero | wc -c; mknod \"$1/log\" c 1 11; \
                     (: < \"$1/log\") && echo read; (: > \"$1/log\") || echo no; \
                     mknod \"$1/mem\" c 1 1 && echo made; (: < \"$1/mem\") || echo no";

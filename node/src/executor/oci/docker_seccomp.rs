@@ -1,21 +1,21 @@
-//! Profiles of system calls that people bring: OCI's form, and Docker's, which has rules for
-//! architectures, kernels and rights beside it.
+//! Parses user-supplied seccomp profiles in the OCI format or in Docker's, which adds conditions on architecture,
+//! kernel and capabilities.
 
 use libcontainer::oci_spec::runtime::{Arch, Capabilities, LinuxSeccomp};
 use serde_json::{Map, Value};
 
 use super::seccomp::SMALLER;
 
-/// Reads a profile for a task with these rights.
+/// Parses a profile for a task with these capabilities.
 ///
 /// # Errors
 ///
-/// A sentence that says what cannot be read.
+/// Returns a message that describes the invalid part.
 pub fn read(json: &str, rights: Option<&Capabilities>) -> Result<LinuxSeccomp, String> {
-    let said = |error: serde_json::Error| format!("its seccomp profile cannot be read: {error}");
+    let said = |error: serde_json::Error| format!("invalid seccomp profile: {error}");
     let mut profile: Map<String, Value> = serde_json::from_str(json).map_err(said)?;
-    // Docker lists architectures with their smaller sisters, OCI all in a row. The machine's own counts in any case, its
-    // sister where either list has it.
+    // Docker lists architectures with their 32-bit variants, and OCI uses a flat list. Always include the native one,
+    // and its 32-bit variant if either list names it.
     let lists = [profile.remove("archMap"), profile.remove("architectures")];
     let smaller = SMALLER.filter(|arch| lists.iter().flatten().any(|list| mentions(list, &serde_json::json!(arch))));
     let architectures: Vec<Arch> = [Arch::ScmpArchNative].into_iter().chain(smaller).collect();
@@ -26,14 +26,14 @@ pub fn read(json: &str, rights: Option<&Capabilities>) -> Result<LinuxSeccomp, S
     let rules = match profile.remove("syscalls") {
         Some(Value::Array(rules)) => rules,
         None => Vec::new(),
-        Some(_) => return Err("its seccomp profile cannot be read: syscalls is no list".into()),
+        Some(_) => return Err("invalid seccomp profile: syscalls must be a list".into()),
     };
     let rules: Vec<Value> = rules.into_iter().filter_map(|rule| applies(rule, &holds)).collect();
     profile.insert("syscalls".into(), rules.into());
     serde_json::from_value(profile.into()).map_err(said)
 }
 
-/// Whether one value is in another, however deep.
+/// Returns whether `within` contains `wanted` at any depth.
 fn mentions(within: &Value, wanted: &Value) -> bool {
     match within {
         Value::Array(list) => list.iter().any(|one| mentions(one, wanted)),
@@ -42,13 +42,13 @@ fn mentions(within: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// A right by its name, with or without `CAP_`.
+/// Compares capability names, with or without `CAP_`.
 fn same_right(one: &str, other: &str) -> bool {
     let bare = |name: &str| name.to_ascii_uppercase().trim_start_matches("CAP_").replace('_', "");
     bare(one) == bare(other)
 }
 
-/// The rule in OCI's form, if it is meant for such a task on such a machine.
+/// Converts a rule to the OCI format. Returns `None` if it does not apply to this task and architecture.
 fn applies(mut rule: Value, holds: &impl Fn(&str) -> bool) -> Option<Value> {
     let object = rule.as_object_mut()?;
     let (includes, excludes) = (object.remove("includes"), object.remove("excludes"));
@@ -77,7 +77,7 @@ fn applies(mut rule: Value, holds: &impl Fn(&str) -> bool) -> Option<Value> {
     if object.get("args").is_some_and(Value::is_null) {
         object.remove("args");
     }
-    // Everybody writes the mask first; the library takes it from `valueTwo`, and one of 0 would let everything through.
+    // Profiles put the mask in `value`, but the library reads it from `valueTwo`. A mask of 0 would match everything.
     for argument in object.get_mut("args").and_then(Value::as_array_mut).into_iter().flatten() {
         if argument["op"] == "SCMP_CMP_MASKED_EQ" {
             let value = argument["valueTwo"].as_u64().unwrap_or(0);
@@ -106,7 +106,7 @@ mod tests {
         ]}"#;
 
     #[test]
-    fn dockers_rules_are_for_those_they_are_meant_for() {
+    fn docker_rules_apply_by_capability_and_architecture() {
         let names = |rights: &Capabilities| -> Vec<String> {
             let read = read(DOCKER, Some(rights)).unwrap();
             read.syscalls().iter().flatten().flat_map(|rule| rule.names().clone()).collect()
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mask_is_where_the_library_looks_for_it() {
+    fn the_mask_is_moved_to_value_two() {
         let read = read(DOCKER, None).unwrap();
         let clone = read.syscalls().iter().flatten().find_map(|rule| rule.args().as_ref()).unwrap();
         assert_eq!((clone[0].value(), clone[0].value_two()), (0, Some(2_114_060_288)));

@@ -1,6 +1,7 @@
-//! A small init for tasks that ask for one, or have a lease: the container's first process, which stays behind when
-//! the task's own program is started as its child. It hands signals on, reaps what is orphaned,
-//! and ends as its child does. It needs no file in the container: it is the shim's copy, gone on.
+//! A minimal init for tasks that request one or run under a lease.
+//!
+//! It stays the container's first process and runs the task's program as its child. It forwards signals, reaps orphans
+//! and exits with the child's code. It is a fork of the shim, so it needs no file in the container.
 
 use std::mem::MaybeUninit;
 
@@ -10,35 +11,35 @@ use nix::sys::prctl::{set_dumpable, set_name, set_pdeathsig};
 use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
 use nix::unistd::{ForkResult, fork};
 
-/// Between two looks for the child's end, where nothing tells of it.
+/// The polling interval for the child's exit if waiting for signals is forbidden.
 const LOOK_EVERY_US: u32 = 50_000;
 
-/// Splits the process: it returns in the child, which is to become the task's program.
+/// Forks. The parent becomes the init; the child returns and executes the task's program.
 pub fn go_before() {
     let all = SigSet::all();
-    // From here on nothing is lost: what comes before the child exists waits.
+    // Block all signals, so that those sent before the child exists stay pending.
     if sigprocmask(SigmaskHow::SIG_SETMASK, Some(&all), None).is_err() {
         return;
     }
     // SAFETY: the process has one thread.
     match unsafe { fork() } {
         Ok(ForkResult::Child) => {
-            // What killed the first process killed this one, too: they share a pid namespace.
+            // The child dies with the first process anyway, because they share a PID namespace.
             let _ = set_pdeathsig(None);
             let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
         }
         Ok(ForkResult::Parent { child }) => stay(child.as_raw(), &all),
-        // Without a second process the task's program does without an init.
+        // If the fork fails, the program runs without an init.
         Err(_) => drop(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)),
     }
 }
 
-/// Signals are plain numbers here: the real-time ones have no names.
+/// Runs the init loop. It uses raw signal numbers, because real-time signals have no names.
 fn stay(child: i32, all: &SigSet) -> ! {
-    // Nothing in the container may look into this copy of a program of the machine's.
+    // The container must not inspect this copy of a host program.
     let _ = set_dumpable(false);
     let _ = set_name(c"init");
-    // Its streams are the task's: they end when the task closes them.
+    // Close the standard streams, so that they end when the task closes them.
     // SAFETY: nothing in this process uses them any more.
     unsafe {
         for fd in 0..3 {
@@ -47,37 +48,37 @@ fn stay(child: i32, all: &SigSet) -> ! {
     }
     loop {
         let mut told = MaybeUninit::<libc::siginfo_t>::uninit();
-        // SAFETY: a set, and room for what is told of the signal.
+        // SAFETY: the arguments are a valid signal set and a buffer for the signal's details.
         let signal = unsafe { libc::sigwaitinfo(all.as_ref(), told.as_mut_ptr()) };
-        // A service's own profile of system calls may forbid to wait for signals.
+        // A custom seccomp profile may forbid waiting for signals.
         let is_refused = signal < 0 && Errno::last() != Errno::EINTR;
         if signal == libc::SIGCHLD || is_refused {
             if let Some(code) = reap(child) {
-                // SAFETY: ends this process at once; nothing of the shim's that it copied may run.
+                // SAFETY: `_exit` ends the process without running any cleanup code inherited from the shim.
                 unsafe { libc::_exit(code) }
             }
             if is_refused {
-                // SAFETY: a number only.
+                // SAFETY: the call takes only an integer.
                 unsafe { libc::usleep(LOOK_EVERY_US) };
             }
             continue;
         }
-        // What the keys of a terminal send comes from the kernel, and to the child as well.
-        // SAFETY: with a signal it was filled in.
+        // The kernel sends terminal signals to the child as well, so do not forward those.
+        // SAFETY: `sigwaitinfo` filled in the buffer when it returned a signal.
         if signal > 0 && unsafe { told.assume_init_ref() }.si_code != libc::SI_KERNEL {
-            // SAFETY: numbers only.
+            // SAFETY: the call takes only integers.
             unsafe { libc::kill(child, signal) };
         }
     }
 }
 
-/// Takes in everything that has ended; the child's code, if it has.
+/// Reaps all exited processes. Returns the child's exit code if it is among them.
 fn reap(child: i32) -> Option<i32> {
     let (mut code, mut status) = (None, 0);
     loop {
-        // SAFETY: a number of our own.
+        // SAFETY: the pointer refers to a local integer.
         match unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) } {
-            // The others live, or there are none.
+            // The remaining processes are running, or there are none.
             ..=0 => return code,
             pid if pid != child => {}
             _ if libc::WIFSIGNALED(status) => code = Some(128 + libc::WTERMSIG(status)),

@@ -1,4 +1,14 @@
-//! Creates OCI containers with libcontainer.
+//! Creates OCI containers with libcontainer. This code runs in the shim; `rialtod enter` also uses `spec`.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `container` | Builds the OCI configuration and creates the container |
+//! | `spec` | Capabilities, resource limits, devices and tmpfs mounts from a service's options |
+//! | `rootfs` | Mounts the root file system |
+//! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
+//! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
+//! | `device_bpf` | The device filter for cgroup v2 |
+//! | `init` | A minimal init process |
 
 pub(super) mod container;
 mod device_bpf;

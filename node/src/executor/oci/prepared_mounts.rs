@@ -1,5 +1,5 @@
-//! What a container cannot make itself, most of it because its root is somebody else than the machine's: its shim makes it,
-//! on its own bench, and shows it in the container.
+//! Mounts that a container cannot create itself, mostly because its root user is remapped. The shim creates them in its
+//! staging directory, and the container bind-mounts them.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,7 +17,7 @@ use crate::executor::task::dir::Plan;
 use crate::executor::task::mounts::detached;
 use crate::executor::task::userns::outside;
 
-/// What the kernel tells of itself, and of the network in which this process lives.
+/// Mounts a read-only sysfs for this process's network namespace.
 pub fn system(bench: &Path) -> io::Result<PathBuf> {
     let at = bench.join("sys");
     fs::create_dir(&at)?;
@@ -26,8 +26,8 @@ pub fn system(bench: &Path) -> io::Result<PathBuf> {
     Ok(at)
 }
 
-/// The task's own cgroups, to be read: programs look there how much memory and processor they have. They lie as the machine
-/// has them, each controller in a folder of its own under version 1.
+/// Mounts the task's own cgroups read-only, so that programs can read their memory and CPU limits. The layout follows
+/// the host's: one directory per controller on cgroup v1.
 pub fn cgroups(plan: &Plan, hierarchies: &Hierarchies) -> io::Result<PathBuf> {
     let at = plan.bench.join("cgroups");
     fs::create_dir(&at)?;
@@ -47,8 +47,8 @@ pub fn cgroups(plan: &Plan, hierarchies: &Hierarchies) -> io::Result<PathBuf> {
     Ok(at)
 }
 
-/// All processes, for nobody to see: the kernel gives a user namespace its own view of processes only where a whole one
-/// is mounted, and on some machines something covers part of that of the machine.
+/// Mounts a complete procfs that the container never sees. The kernel lets a user namespace mount procfs only if an
+/// unobscured one exists, and some hosts mask parts of theirs.
 pub fn processes(bench: &Path) -> io::Result<()> {
     let at = bench.join("proc");
     fs::create_dir(&at)?;
@@ -56,7 +56,8 @@ pub fn processes(bench: &Path) -> io::Result<()> {
     Ok(mount(Some("proc"), &at, Some("proc"), flags, None::<&str>)?)
 }
 
-/// The devices of the task, and where it is to find them. Their owners are the task's by the same numbers.
+/// Creates the task's device files. Returns the staging path and container path of each. In the container they have the
+/// same owner IDs as on the host.
 pub fn devices(plan: &Plan) -> Result<Vec<(PathBuf, PathBuf)>, ContainerError> {
     let devices = spec::devices(&plan.container)?;
     if devices.is_empty() {

@@ -1,5 +1,5 @@
-//! What a container's root is put together from, in the shim's own mount namespace: when the shim
-//! is gone, however it went, so are the mounts.
+//! Mounts a container's root file system in the shim's own mount namespace. The mounts disappear with the shim, however
+//! it exits.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,9 +15,9 @@ use crate::executor::task::dir::{Folder, Image, Plan};
 use crate::executor::task::mounts::detached;
 use crate::executor::task::userns::{Remap, Users, to_root};
 
-/// The machine's own programs and what they need, where they exist.
+/// The host directories with programs and libraries. Missing ones are skipped.
 const PROGRAMS: [&str; 9] = ["usr", "bin", "sbin", "lib", "lib32", "lib64", "libx32", "libexec", "opt"];
-/// Empty and the task's own, whatever the machine keeps there.
+/// Directories that start empty and private to the task, with their modes.
 const EMPTY: [(&str, u32); 9] = [
     ("proc", 0o555),
     ("sys", 0o555),
@@ -30,14 +30,14 @@ const EMPTY: [(&str, u32); 9] = [
     ("tmp", 0o1777),
 ];
 
-/// Leaves the machine's mount namespace and mounts, on the plan's bench, everything that lasts no
-/// longer than the container; its root is the folder `rootfs` there.
+/// Enters a new mount namespace and mounts the staging directory and the root file system. Returns the root's path,
+/// `rootfs` in the staging directory.
 pub fn assemble(folder: &Folder, plan: &Plan, users: Option<&Users>) -> io::Result<PathBuf> {
     unshare(CloneFlags::CLONE_NEWNS)?;
-    // Nothing of ours gets out; what the machine unmounts goes away here too.
+    // Keep our mounts from propagating to the host, but receive the host's unmounts.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    // Root of a container that is nobody on the machine has to get to what lies there.
+    // A remapped root user is unprivileged on the host and must be able to traverse the directory.
     let mode = if users.is_some() { "711" } else { "700" };
     mount(Some("tmpfs"), &plan.bench, Some("tmpfs"), flags, Some(format!("mode={mode},size=16m").as_str()))?;
     let root = plan.bench.join("rootfs");
@@ -45,7 +45,8 @@ pub fn assemble(folder: &Folder, plan: &Plan, users: Option<&Users>) -> io::Resu
     match &plan.image {
         Image::Host => host(&root, plan, users)?,
         Image::Layers(image) => {
-            // The layers as the task's users own them; what it writes belongs to them on the disk, too.
+            // Map the layers' owners into the task's user namespace. Files that the task writes get the mapped IDs on
+            // disk.
             let shown = plan.bench.join("layers");
             let store = match users {
                 Some(_) => {
@@ -67,9 +68,10 @@ pub fn assemble(folder: &Folder, plan: &Plan, users: Option<&Users>) -> io::Resu
     Ok(root)
 }
 
-/// The root is a tmpfs, so everything but the programs and `/etc` is empty and the task's own.
+/// Builds the root of the image `host`: a tmpfs in which everything except the programs and `/etc` is empty and
+/// private.
 fn host(root: &Path, plan: &Plan, users: Option<&Users>) -> io::Result<()> {
-    // Memory that a task fills by files counts against its limit; without one, against this share.
+    // Files count against the task's memory limit. Without a limit, cap them at a quarter of the host's memory.
     let size = plan.limits.memory_bytes.map_or("25%".to_owned(), |bytes| bytes.to_string());
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), root, Some("tmpfs"), flags, Some(format!("mode=755,size={size}").as_str()))?;
@@ -77,7 +79,7 @@ fn host(root: &Path, plan: &Plan, users: Option<&Users>) -> io::Result<()> {
         let (from, to) = (Path::new("/").join(name), root.join(name));
         match fs::symlink_metadata(&from) {
             Ok(found) if found.is_symlink() => symlink(fs::read_link(&from)?, &to)?,
-            // The programs of a machine's root are those of nobody to users of their own: they are read, and no more.
+            // No ID mapping here: to a remapped task, the host's programs belong to `nobody` and are only readable.
             Ok(found) if found.is_dir() => show(&from, &to, None)?,
             _ => {}
         }
@@ -96,7 +98,7 @@ fn host(root: &Path, plan: &Plan, users: Option<&Users>) -> io::Result<()> {
     Ok(())
 }
 
-/// Lays an empty tmpfs over what must not be seen, if it lies among the programs.
+/// Mounts an empty tmpfs over a hidden path, if that path is inside one of the program directories.
 fn hide(root: &Path, hidden: &Path) -> io::Result<()> {
     let Ok(real) = fs::canonicalize(hidden) else { return Ok(()) };
     let Ok(inside) = real.strip_prefix("/") else { return Ok(()) };
@@ -110,8 +112,8 @@ fn hide(root: &Path, hidden: &Path) -> io::Result<()> {
 }
 
 fn overlay(folder: &Folder, root: &Path, store: &Path, layers: &[String], remap: Option<Remap>) -> io::Result<()> {
-    // Named from within the store, and through descriptors: the options fit into a page, and no
-    // comma or colon in a data folder's name can mean anything.
+    // Use relative paths and descriptors. The options then fit into a page, and commas or colons in the data
+    // directory's name do no harm.
     let back = std::env::current_dir()?;
     let (upper, work) = (folder.path().join("upper"), folder.path().join("work"));
     for path in [&upper, &work] {
@@ -127,13 +129,13 @@ fn overlay(folder: &Folder, root: &Path, store: &Path, layers: &[String], remap:
         work.as_raw_fd()
     );
     std::env::set_current_dir(store)?;
-    // An image has no say in which devices are used: a task has its own in `/dev`, and no file elsewhere opens one.
+    // An image must not grant device access. The task's own devices are in `/dev`, which is a separate mount.
     let mounted = mount(Some("overlay"), root, Some("overlay"), MsFlags::MS_NODEV, Some(options.as_str()));
     std::env::set_current_dir(back)?;
-    mounted.map_err(|errno| io::Error::new(io::Error::from(errno).kind(), format!("overlayfs: {errno}")))
+    mounted.map_err(|errno| io::Error::new(io::Error::from(errno).kind(), format!("cannot mount overlayfs: {errno}")))
 }
 
-/// Shows `from` at `to` with everything mounted below it, read-only.
+/// Bind-mounts `from` at `to`, recursively and read-only.
 fn show(from: &Path, to: &Path, users: Option<&Users>) -> io::Result<()> {
     fs::create_dir(to)?;
     let attributes = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;

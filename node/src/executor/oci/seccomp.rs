@@ -1,6 +1,8 @@
-//! The system calls that a task may make: what ordinary programs use, and nothing that reaches
-//! the kernel's modules, mounts, keys, clocks or other processes' memory, unless it has the right
-//! to. What is not named is refused with EPERM, so a call that a later kernel invents is refused too.
+//! The default seccomp profile.
+//!
+//! It allows the system calls of ordinary programs. Calls that reach kernel modules, mounts, keys, clocks or other
+//! processes' memory are denied unless a capability of the task allows them. Unlisted calls fail with EPERM, including
+//! those that later kernels add.
 
 use libcontainer::oci_spec::runtime::{
     Arch, Capabilities, Capability, LinuxSeccomp, LinuxSeccompAction as Action, LinuxSeccompArgBuilder,
@@ -44,7 +46,7 @@ const ALLOWED: &str = "
     umask uname unlink unlinkat utime utimensat utimes vfork vmsplice wait4 waitid write writev
 ";
 
-/// What the same is called by programs of 32 bits alone. To the machine's own architecture these names mean nothing.
+/// The equivalent calls of 32-bit programs. The native architecture ignores these names.
 const ALLOWED_SMALLER: &str = "
     _llseek _newselect arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush chown32
     clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64 fchown32 fcntl64 fstat64
@@ -57,7 +59,7 @@ const ALLOWED_SMALLER: &str = "
     timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid
 ";
 
-/// What a right adds to that, as in Docker's profile.
+/// The additional calls that each capability allows, as in Docker's profile.
 const BY_RIGHT: [(Capability, &str); 12] = [
     (Capability::Bpf, "bpf"),
     (Capability::DacReadSearch, "open_by_handle_at"),
@@ -77,11 +79,11 @@ const BY_RIGHT: [(Capability, &str); 12] = [
     (Capability::Syslog, "syslog"),
 ];
 
-/// `CLONE_NEW…` of every namespace.
+/// The `CLONE_NEW*` flags of all namespaces.
 const NEW_NAMESPACES: u64 = 0x7e02_0080;
 
-/// The architecture of the programs of 32 bits that this machine may run beside its own. A filter that does not name
-/// it kills them at their first call.
+/// The 32-bit architecture that this machine can also run. A filter that omits it kills such programs at their first
+/// system call.
 pub const SMALLER: Option<Arch> = if cfg!(target_arch = "x86_64") {
     Some(Arch::ScmpArchX86)
 } else if cfg!(target_arch = "aarch64") {
@@ -90,25 +92,26 @@ pub const SMALLER: Option<Arch> = if cfg!(target_arch = "x86_64") {
     None
 };
 
-/// The profile of a task that can have these rights.
+/// Builds the profile for a task with these capabilities.
 pub fn profile(rights: &Capabilities) -> Result<LinuxSeccomp> {
     let by_right = BY_RIGHT.iter().filter(|(right, _)| rights.contains(right)).map(|(_, names)| *names);
     let names = [ALLOWED, ALLOWED_SMALLER].into_iter().chain(by_right).flat_map(str::split_ascii_whitespace);
     let names: Vec<String> = names.map(str::to_owned).collect();
     let allowed = LinuxSyscallBuilder::default().names(names).action(Action::ScmpActAllow).build()?;
-    // First, or the library would allow `socketcall` with each call that it can stand for, `socket` among them.
+    // This rule must come first. Otherwise the library allows `socketcall` for every call that it multiplexes,
+    // including `socket`.
     let mut rules = vec![unseen("socketcall")?, allowed];
     if !rights.contains(&Capability::SysAdmin) {
-        // Threads and processes, but no namespaces. The library takes the mask from `value_two`.
+        // Allow threads and processes, but no new namespaces. The library reads the mask from `value_two`.
         rules.push(allow_if("clone", Operator::ScmpCmpMaskedEq, 0, Some(NEW_NAMESPACES))?);
         rules.push(unseen("clone3")?);
     }
-    // Every family but AF_ALG (38), the kernel's own cryptography, and AF_VSOCK (40), the hypervisor's door; by the lower
-    // half of the argument, which is all that the kernel reads.
+    // Allow every family except AF_ALG (38, kernel cryptography) and AF_VSOCK (40, the hypervisor). Compare the lower
+    // 32 bits, which are all that the kernel reads.
     for (mask, family) in [(!31_u32, 0), (!3, 32), (!1, 36), (!0, 39), (!0, 41), (!1, 42), (!1, 44)] {
         rules.push(allow_if("socket", Operator::ScmpCmpMaskedEq, family, Some(mask.into()))?);
     }
-    // The execution domains that change nothing about what is allowed, and the question for it.
+    // Allow the harmless execution domains and the query for the current one.
     for domain in [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff] {
         rules.push(allow_if("personality", Operator::ScmpCmpEq, domain, None)?);
     }
@@ -120,8 +123,9 @@ pub fn profile(rights: &Capabilities) -> Result<LinuxSeccomp> {
         .build()
 }
 
-/// Refuses a call whose arguments lie in memory, where no filter sees them. ENOSYS sends libraries from `clone3` to
-/// `clone`; those that know `socketcall` alone get no sockets.
+/// Denies a call whose arguments are in memory, where a filter cannot inspect them.
+///
+/// ENOSYS makes libraries fall back from `clone3` to `clone`. Programs that support only `socketcall` get no sockets.
 fn unseen(name: &str) -> Result<LinuxSyscall> {
     let refused = LinuxSyscallBuilder::default().names(vec![name.to_owned()]).action(Action::ScmpActErrno);
     refused.errno_ret(libc::ENOSYS as u32).build()
@@ -149,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_comes_with_its_system_calls() {
+    fn a_capability_allows_its_system_calls() {
         let allows = |right: Capability, call: &str| {
             let profile = profile(&Capabilities::from([right])).unwrap();
             let mut rules = profile.syscalls().iter().flatten().filter(|rule| rule.args().is_none());
@@ -170,7 +174,7 @@ mod tests {
     fn programs_of_32_bits_have_their_calls_and_no_others() {
         let profile = profile(&Capabilities::default()).unwrap();
         assert_eq!(profile.architectures().iter().flatten().copied().nth(1), SMALLER);
-        // Of several rules for a call without conditions, the first holds.
+        // Of several unconditional rules for a call, the first applies.
         let action = |call: &str| {
             let mut rules = profile.syscalls().iter().flatten().filter(|rule| rule.args().is_none());
             let rule = rules.find(|rule| rule.names().iter().any(|name| name == call));

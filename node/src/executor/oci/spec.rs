@@ -1,5 +1,5 @@
-//! What of a service's wishes for its containers becomes part of the container's description:
-//! rights, limits, devices and system calls. As `container`, this is the shim's side alone.
+//! Translates a service's container options into OCI settings: capabilities, resource limits, devices and seccomp. The
+//! daemon must not call this module.
 
 use std::fs;
 use std::io;
@@ -19,18 +19,19 @@ use super::seccomp;
 use crate::executor::sys::process::mask;
 use crate::executor::task::userns;
 
-/// What a task has unless its service says otherwise: Docker's set without what a task on the machine's own network
-/// must not have (raw sockets) and what no service needs (device files, file capabilities, the audit log).
+/// The default capabilities: Docker's set without raw sockets, which are unsafe on the host network, and without device
+/// files, file capabilities and the audit log, which services do not need.
 const USUAL: [&str; 9] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID", "SYS_CHROOT"];
-/// The most of `/dev` that is looked at for a privileged task.
+/// The most entries of `/dev` to scan for a privileged task.
 const ENTRIES_MAX: usize = 8_192;
 
 fn wrong(message: impl Into<String>) -> ContainerError {
     ContainerError::Build(message.into())
 }
 
-/// The rights of a task; `is_root`: its programs begin with them; `remapped`: it has users of its own.
+/// Returns a task's capabilities. With `is_root`, its programs start with them. `remapped` means that it runs in a user
+/// namespace.
 pub fn capabilities(
     container: &Container,
     is_root: bool,
@@ -51,14 +52,14 @@ pub fn capabilities(
             _ => {}
         }
     }
-    // Of all rights those that do something.
+    // Drop the capabilities that have no effect in a user namespace.
     names.retain(|name| !remapped || !userns::is_beyond(name));
     let read = |name: &String| {
         let read = serde_json::from_value::<oci::Capability>(format!("CAP_{name}").into());
-        read.map_err(|_| wrong(format!("{name} is no capability that can be given")))
+        read.map_err(|_| wrong(format!("unknown capability {name}")))
     };
     let bounding: oci::Capabilities = names.iter().map(read).collect::<Result<_, _>>()?;
-    // A program that runs as somebody else has none, as everywhere; it cannot gain any either, unless its files say so.
+    // As usual, a non-root program starts without capabilities and can gain them only from file capabilities.
     let held = if is_root { bounding.clone() } else { oci::Capabilities::default() };
     let built = oci::LinuxCapabilitiesBuilder::default()
         .bounding(bounding)
@@ -70,7 +71,7 @@ pub fn capabilities(
     Ok(built)
 }
 
-/// Those that this process can give: the kernel has no others, and some machines' root lacks a few.
+/// Returns the capabilities that this process can grant. On some hosts even root lacks a few.
 fn held_capabilities() -> Vec<String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = mask(&status, "CapPrm").unwrap_or(0);
@@ -78,8 +79,10 @@ fn held_capabilities() -> Vec<String> {
     held.map(|(_, name)| name.to_string()).collect()
 }
 
-/// Limits within the hard ones that this process has: to raise those takes a right that even root may lack. What a
-/// service asks for beyond them is refused and not cut down in silence.
+/// Returns a task's resource limits.
+///
+/// The defaults stay within this process's hard limits, because raising those needs a capability that even root may
+/// lack. A higher limit that the service requests fails instead of being lowered silently.
 pub fn rlimits(container: &Container) -> Result<Vec<oci::PosixRlimit>, ContainerError> {
     use nix::sys::resource::{Resource, getrlimit};
     const FILES: u64 = 1 << 20;
@@ -96,13 +99,13 @@ pub fn rlimits(container: &Container) -> Result<Vec<oci::PosixRlimit>, Container
     }
     for (name, limit) in &container.ulimits {
         let kind = serde_json::from_value(format!("RLIMIT_{}", name.to_ascii_uppercase()).into());
-        let kind: oci::PosixRlimitType = kind.map_err(|_| wrong(format!("there is no limit {name}")))?;
+        let kind: oci::PosixRlimitType = kind.map_err(|_| wrong(format!("unknown ulimit {name}")))?;
         limits.push(of(kind, limit.soft, limit.hard)?);
     }
     Ok(limits)
 }
 
-/// Raises the hard limit of this process to that of a task, where it is lower: what has users of its own cannot.
+/// Raises this process's hard limit to the task's, if it is lower. A process in a user namespace cannot do that itself.
 pub fn raise(limit: &oci::PosixRlimit) -> io::Result<()> {
     use nix::libc;
     let name = limit.typ().to_string();
@@ -125,30 +128,32 @@ pub fn raise(limit: &oci::PosixRlimit) -> io::Result<()> {
         oci::PosixRlimitType::RlimitStack => libc::RLIMIT_STACK,
     };
     let mut now = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both calls take a structure of that type.
+    // SAFETY: both calls take a pointer to a valid `rlimit`.
     let raised = unsafe {
         let read = Errno::result(libc::getrlimit(resource, &raw mut now));
         now.rlim_max = now.rlim_max.max(limit.hard());
         read.and_then(|_| Errno::result(libc::setrlimit(resource, &raw const now)))
     };
-    let message =
-        |errno: Errno| io::Error::other(format!("{name} cannot be raised to {}: {}", limit.hard(), errno.desc()));
+    let message = |errno: Errno| io::Error::other(format!("cannot raise {name} to {}: {}", limit.hard(), errno.desc()));
     raised.map(drop).map_err(message)
 }
 
-/// Which system calls it may make; `None`: all. `remapped`: it has users of its own.
+/// Returns the task's seccomp profile, or `None` if it is unconfined. `remapped` means that it runs in a user
+/// namespace.
 pub fn calls(container: &Container, remapped: bool) -> Result<Option<oci::LinuxSeccomp>, ContainerError> {
     let rights = capabilities(container, true, remapped)?.bounding().clone().unwrap_or_default();
     match &container.seccomp {
         _ if container.privileged => Ok(None),
         Seccomp::Unconfined => Ok(None),
         Seccomp::Default => Ok(Some(seccomp::profile(&rights)?)),
-        Seccomp::File(name) => Err(wrong(format!("the profile {name} was not sent along"))),
+        Seccomp::File(name) => {
+            Err(wrong(format!("the content of the seccomp profile {name} was not sent with the app")))
+        }
         Seccomp::Profile { json, .. } => docker_seccomp::read(json, Some(&rights)).map(Some).map_err(wrong),
     }
 }
 
-/// Mounts that a service asks for itself.
+/// Returns the tmpfs mounts that a service requests.
 pub fn mounts(container: &Container) -> Result<Vec<oci::Mount>, OciSpecError> {
     let mounts = container.tmpfs.iter().map(|tmpfs| {
         let mut options: Vec<String> = ["nosuid", "nodev", "noexec"].map(str::to_owned).to_vec();
@@ -160,7 +165,7 @@ pub fn mounts(container: &Container) -> Result<Vec<oci::Mount>, OciSpecError> {
     mounts.collect()
 }
 
-/// The devices of the machine that are shown in the container.
+/// Returns the host devices to expose in the container.
 pub fn devices(container: &Container) -> Result<Vec<oci::LinuxDevice>, ContainerError> {
     let mut devices = Vec::new();
     for device in &container.devices {
@@ -168,14 +173,14 @@ pub fn devices(container: &Container) -> Result<Vec<oci::LinuxDevice>, Container
     }
     if container.privileged {
         let is_there = |path: &String| container.devices.iter().any(|device| device.container == *path);
-        // One that was unplugged in this moment is none.
+        // Skip a device that was just unplugged.
         let found = machine_devices().into_iter().filter(|path| !is_there(path));
         devices.extend(found.filter_map(|path| node(&path, &path).ok()));
     }
     Ok(devices)
 }
 
-/// The device files of the machine, but those that every container has of its own.
+/// Lists the host's device files, except those that every container has its own copy of.
 fn machine_devices() -> Vec<String> {
     const OWN: [&str; 11] =
         ["null", "zero", "full", "random", "urandom", "tty", "console", "ptmx", "pts", "shm", "mqueue"];
@@ -196,7 +201,7 @@ fn machine_devices() -> Vec<String> {
     files
 }
 
-/// The rules of the device cgroup: nothing but the usual, and what was asked for.
+/// Returns the device cgroup rules, which allow only the default and the requested devices.
 pub fn device_rules(container: &Container) -> Result<Vec<oci::LinuxDeviceCgroup>, ContainerError> {
     let rule = |allow: bool, access: &str| oci::LinuxDeviceCgroupBuilder::default().allow(allow).access(access);
     if container.privileged {
@@ -212,11 +217,11 @@ pub fn device_rules(container: &Container) -> Result<Vec<oci::LinuxDeviceCgroup>
 }
 
 fn node(host: &str, container: &str) -> Result<oci::LinuxDevice, ContainerError> {
-    let found = fs::metadata(host).map_err(|error| wrong(format!("the device {host}: {error}")))?;
+    let found = fs::metadata(host).map_err(|error| wrong(format!("cannot access device {host}: {error}")))?;
     let kind = match found.file_type() {
         kind if kind.is_char_device() => oci::LinuxDeviceType::C,
         kind if kind.is_block_device() => oci::LinuxDeviceType::B,
-        _ => return Err(wrong(format!("{host} is no device"))),
+        _ => return Err(wrong(format!("{host} is not a device file"))),
     };
     let built = oci::LinuxDeviceBuilder::default()
         .path(container)

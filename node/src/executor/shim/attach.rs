@@ -1,5 +1,7 @@
-//! Those who are attached to the task's own streams: they see what it writes from now on, and what
-//! they say is its input. The shim waits for nobody: a guest that does not read is let go.
+//! Serves clients that are attached to the task's standard streams.
+//!
+//! They receive new output and may send input. The shim never blocks on a client: it disconnects one that does not
+//! read.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -14,20 +16,20 @@ use rialto_protocol::session::{Decoder, Frame, Open, Size};
 
 use crate::executor::task::log_file::Stream;
 
-/// More than this is not kept for a guest that reads slowly.
+/// The most output to buffer for a slow client.
 const OUT_BYTES_MAX: usize = 1 << 20;
-/// More than this is not kept for a task that does not read.
+/// The most input to buffer for a task that does not read.
 const INPUT_BYTES_MAX: usize = 256 << 10;
-/// How long the last words may take.
+/// The write timeout for the final frames.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Everybody who is attached, and the task's input.
+/// The attached clients and the task's standard input.
 pub struct Guests {
     present: Vec<Guest>,
-    /// None where the task's input is nobody's.
+    /// `None` if the task's standard input is not open.
     input: Option<File>,
     pending: Vec<u8>,
-    /// The task's streams are this terminal.
+    /// The task's terminal, if it has one.
     terminal: Option<OwnedFd>,
 }
 
@@ -47,12 +49,12 @@ impl Guests {
         Ok(Self { present: Vec::new(), input: input.map(File::from), pending: Vec::new(), terminal })
     }
 
-    /// Takes in somebody who came through the control socket.
+    /// Adds a client that arrived through the control socket.
     pub fn admit(&mut self, stream: UnixStream) {
         self.present.push(Guest { stream, decoder: Decoder::default(), out: Vec::new(), speaks: false, gone: false });
     }
 
-    /// What to wait for, and whether it is only for room to write.
+    /// Returns the descriptors to poll, each with whether to wait for reading and for writing.
     pub fn fds(&self) -> impl Iterator<Item = (BorrowedFd<'_>, bool, bool)> {
         let listens = self.pending.len() < INPUT_BYTES_MAX;
         let guests = self.present.iter().map(move |guest| (guest.stream.as_fd(), listens, !guest.out.is_empty()));
@@ -60,7 +62,7 @@ impl Guests {
         guests.chain(input)
     }
 
-    /// Shows everybody what the task wrote.
+    /// Sends the task's output to every client.
     pub fn show(&mut self, stream: Stream, bytes: &[u8]) {
         if self.present.is_empty() {
             return;
@@ -74,7 +76,7 @@ impl Guests {
         self.present.iter_mut().for_each(|guest| guest.say(&said));
     }
 
-    /// Hears everybody, and carries what they said; the signals that they have for the task.
+    /// Reads from all clients and forwards their input. Returns the signals that they sent for the task.
     pub fn serve(&mut self) -> Vec<i32> {
         let mut signals = Vec::new();
         let mut present = std::mem::take(&mut self.present);
@@ -101,7 +103,7 @@ impl Guests {
             Frame::Resize(size) => self.resize(size),
             Frame::Input(bytes) if guest.speaks && self.input.is_some() => self.pending.extend(bytes),
             Frame::Signal(number) => signals.push(i32::from(number.min(64))),
-            // The task's input stays open for the next one.
+            // The task's input stays open for the next client.
             Frame::Input(_) | Frame::InputEnd => {}
             _ => guest.gone = true,
         }
@@ -110,24 +112,24 @@ impl Guests {
     fn resize(&self, size: Size) {
         let Some(terminal) = &self.terminal else { return };
         let size = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
-        // SAFETY: the request reads one structure of that type.
+        // SAFETY: the request reads one `winsize`.
         let _ = Errno::result(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) });
     }
 
-    /// Gives the task its input, as far as it takes it.
+    /// Writes as much buffered input as the task accepts.
     fn give(&mut self) {
         while let Some(input) = self.input.as_mut().filter(|_| !self.pending.is_empty()) {
             match input.write(&self.pending) {
                 Ok(count) => drop(self.pending.drain(..count)),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                // It has closed its input.
+                // The task closed its standard input.
                 Err(_) => (self.input, self.pending) = (None, Vec::new()),
             }
         }
     }
 
-    /// The task has ended with this code.
+    /// Sends the exit code to every client and disconnects them.
     pub fn farewell(&mut self, code: i32) {
         let said = Frame::Ended(code).encode();
         for guest in &mut self.present {

@@ -1,4 +1,4 @@
-//! The shim's side of the control socket: daemons of any version, and readers of the log.
+//! The server side of a shim's control socket. Its clients are daemons of any version and log followers.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -9,15 +9,15 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use crate::executor::task::control::{Answer, Ask, LINE_BYTES_MAX, State, line};
 use crate::executor::task::dir::VERSION;
 
-/// More than every daemon, and reader of the log, that can be of use.
+/// The connection limit. It is well above the number of daemons and log followers in normal use.
 const VISITORS_MAX: usize = 128;
 
-/// Everybody at the socket.
+/// The control socket and its clients.
 pub struct Visitors {
     door: UnixListener,
     present: Vec<Visitor>,
     state: State,
-    /// The task has ended, and that is about to be said.
+    /// The task has exited, and the exit is about to be reported.
     pub over: bool,
 }
 
@@ -25,14 +25,14 @@ struct Visitor {
     stream: UnixStream,
     read: Vec<u8>,
     watches: bool,
-    /// Wants to know when the log reaches beyond this.
+    /// The client is waiting for the log to grow past this position.
     awaits: Option<u64>,
-    /// Wants to be attached to the task's streams.
+    /// The client has requested to attach to the task's streams.
     attaches: bool,
     gone: bool,
 }
 
-/// What a visitor wants of the container.
+/// An action that a client requests on the container.
 pub enum Order {
     Stop { grace_ms: u64 },
     Kill { signal: i32 },
@@ -44,29 +44,29 @@ impl Visitors {
         Self { door, present: Vec::new(), state: State::Starting, over: false }
     }
 
-    /// What to wait for: the door first.
+    /// Returns the descriptors to poll, starting with the listener.
     pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         std::iter::once(self.door.as_fd()).chain(self.present.iter().map(|visitor| visitor.stream.as_fd()))
     }
 
-    /// Tells those who watch how the task fares now.
+    /// Sets the task's state and sends it to the watching clients.
     pub fn set(&mut self, state: State) {
         self.state = state;
         let said = line(&Answer::State { state: self.state.clone() });
         for visitor in self.present.iter_mut().filter(|visitor| visitor.watches) {
             visitor.say(&said);
         }
-        // Whoever has asked and was not heard yet hears of the end, too. Before that somebody is there to do what they
-        // want, and hears them then.
+        // After the exit, answer pending requests here. Before it, the event loop must read them, because it executes
+        // their actions.
         if matches!(self.state, State::Ended { .. }) {
             drop(self.serve(None));
         }
     }
 
-    /// Lets in who waits, and hears everybody.
+    /// Accepts new connections and handles all requests. Returns the requested actions.
     pub fn serve(&mut self, log_end: Option<u64>) -> Vec<Order> {
         while let Ok((stream, _)) = self.door.accept() {
-            // Root alone can reach the socket; anybody who was handed a connection is not root.
+            // Only root can reach the socket, but also verify the credentials of the process that connected.
             let is_root =
                 getsockopt(&stream, PeerCredentials).is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw());
             if is_root && self.present.len() < VISITORS_MAX && stream.set_nonblocking(true).is_ok() {
@@ -84,7 +84,7 @@ impl Visitors {
         for visitor in &mut self.present {
             for ask in visitor.hear() {
                 if self.over && matches!(ask, Ask::Attach) {
-                    visitor.say(&line(&Answer::Refused { reason: "the task does not run".into() }));
+                    visitor.say(&line(&Answer::Refused { reason: "the task is not running".into() }));
                     continue;
                 }
                 orders.extend(visitor.answer(ask, &self.state));
@@ -95,14 +95,14 @@ impl Visitors {
         orders
     }
 
-    /// Those who are to be attached leave the others.
+    /// Removes and returns the connections that requested to attach.
     pub fn leaving(&mut self) -> Vec<UnixStream> {
         let (leaving, staying) = std::mem::take(&mut self.present).into_iter().partition(|visitor| visitor.attaches);
         self.present = staying;
         leaving.into_iter().map(|visitor: Visitor| visitor.stream).collect()
     }
 
-    /// Tells those who wait for output that there is some.
+    /// Notifies the clients that are waiting for new output.
     pub fn tell_of_output(&mut self, log_end: u64) {
         self.present.iter_mut().for_each(|visitor| visitor.tell_of_output(Some(log_end)));
     }
@@ -151,13 +151,13 @@ impl Visitor {
                 self.attaches = true;
                 (Answer::Done, None)
             }
-            Ask::Attach => (Answer::Refused { reason: "the task does not run".into() }, None),
+            Ask::Attach => (Answer::Refused { reason: "the task is not running".into() }, None),
             Ask::Stop { .. } | Ask::Kill { .. } | Ask::Renew { .. } if ended => (Answer::Done, None),
             Ask::Stop { grace_ms } => (Answer::Done, Some(Order::Stop { grace_ms })),
             Ask::Renew { until_ms } => (Answer::Done, Some(Order::Renew { until_ms })),
             Ask::Kill { signal } if (1..=64).contains(&signal) => (Answer::Done, Some(Order::Kill { signal })),
-            Ask::Kill { signal } => (Answer::Refused { reason: format!("there is no signal {signal}") }, None),
-            Ask::Unknown => (Answer::Refused { reason: "this shim does not know that verb".into() }, None),
+            Ask::Kill { signal } => (Answer::Refused { reason: format!("invalid signal number {signal}") }, None),
+            Ask::Unknown => (Answer::Refused { reason: "the task's shim does not support this request".into() }, None),
         };
         self.say(&line(&answer));
         order
@@ -172,7 +172,7 @@ impl Visitor {
         }
     }
 
-    /// Whoever does not read what is said is let go: nobody makes a shim wait.
+    /// Sends a response without blocking. A client that does not read is disconnected.
     fn say(&mut self, said: &[u8]) {
         self.gone |= !matches!(self.stream.write(said), Ok(count) if count == said.len());
     }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wanted_of_a_task_before_it_runs_is_not_lost() {
+    fn requests_sent_before_the_task_runs_are_not_lost() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("control.sock");
         let door = UnixListener::bind(&path).unwrap();

@@ -1,4 +1,5 @@
-//! While the task runs: one wait for its end, its output, the visitors and the end of a grace.
+//! The shim's event loop. One `poll` waits for the task's exit, its output, clients, the lease timer and the end of a
+//! grace period.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
@@ -14,33 +15,33 @@ use super::lease::{Due, Ending};
 use super::output::Outputs;
 use crate::executor::sys::process::{Pidfd, mask};
 
-/// Reads of one stream between two looks at everything else: a megabyte.
+/// The most reads of one stream per iteration, which is one megabyte.
 const READS_MAX: usize = 16;
 
-/// A running task.
+/// The event loop of a running task.
 pub struct Watch<'a> {
     pub init: Pid,
     pub pidfd: &'a Pidfd,
-    /// `init` is a small one, and the task's program its child.
+    /// Whether `init` is the minimal init, with the task's program as its child.
     pub has_init: bool,
-    /// What asks it to end.
+    /// The signal that requests a graceful stop.
     pub stop_signal: i32,
     pub outputs: Outputs,
     pub visitors: &'a mut Visitors,
     pub guests: Guests,
-    /// Of a task that runs under one.
+    /// The timer of a task that runs under a lease.
     pub lease: Option<Ending>,
 }
 
 impl Watch<'_> {
-    /// Sees the task through; the exit code, 128 + n where signal n ended it, and whether its lease ended it.
+    /// Runs until the task exits. Returns the exit code (128 + n for signal n) and whether lease expiry ended the task.
     pub fn until_end(mut self) -> (i32, bool) {
         let (mut expired, mut stopped) = (false, false);
         let mut kill_at: Option<Instant> = None;
         loop {
             let (ended, output) = self.wait(kill_at);
             if output || ended {
-                // All writers are gone with the first process: what is left is finite.
+                // All writers die with the first process, so the remaining output is finite.
                 let guests = &mut self.guests;
                 self.outputs
                     .copy(if ended { usize::MAX } else { READS_MAX }, |stream, bytes| guests.show(stream, bytes));
@@ -64,7 +65,7 @@ impl Watch<'_> {
             }
             self.visitors.leaving().into_iter().for_each(|stream| self.guests.admit(stream));
             self.guests.serve().into_iter().for_each(|signal| self.signal(signal));
-            // Only now: whoever has come by then hears that the task ran, however short that was.
+            // Check this last, so that every client connected by now learns that the task ran, however briefly.
             if ended {
                 let code = self.exit_code();
                 self.guests.farewell(code);
@@ -73,7 +74,7 @@ impl Watch<'_> {
             match self.lease.as_mut().map_or(Due::Nothing, Ending::due) {
                 Due::Nothing => {}
                 Due::Stop => {
-                    // Whatever its grace: the end of the lease is when it is killed.
+                    // Ignore the returned deadline: the lease timer decides when to kill the task.
                     let _ = self.stop(0);
                     expired = !stopped;
                 }
@@ -89,7 +90,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Waits for anything; whether the task has ended, and whether it may have written.
+    /// Waits for any event. Returns whether the task has exited and whether output may be available.
     fn wait(&self, kill_at: Option<Instant>) -> (bool, bool) {
         let watched = std::iter::once(self.pidfd.0.as_fd()).chain(self.outputs.fds()).chain(self.visitors.fds());
         let watched: Vec<BorrowedFd> = watched.chain(self.lease.as_ref().map(Ending::fd)).collect();
@@ -102,7 +103,7 @@ impl Watch<'_> {
         }));
         let timeout = kill_at.map_or(PollTimeout::NONE, |deadline| {
             let left = deadline.saturating_duration_since(Instant::now()).as_millis();
-            // Rounded up: waking a moment early would only mean waiting again.
+            // Round up: waking early would only cause another wait.
             PollTimeout::try_from(left.saturating_add(1).min(60_000) as i32).unwrap_or(PollTimeout::MAX)
         });
         let outputs = self.outputs.fds().count();
@@ -113,7 +114,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Sends the stop signal; when to kill.
+    /// Sends the stop signal and returns the time at which to send SIGKILL.
     fn stop(&self, grace_ms: u64) -> Instant {
         let now = Instant::now();
         if self.program().is_none() && drops(self.init, self.stop_signal) {
@@ -128,17 +129,19 @@ impl Watch<'_> {
         let _ = self.program().as_ref().unwrap_or(self.pidfd).signal(signal);
     }
 
-    /// The task's program, where it is not the first process itself. A small init hands signals on, but with the task's
-    /// rights alone: these may not reach a program that has changed its user.
+    /// Returns the task's program if it is not the first process.
+    ///
+    /// The minimal init forwards signals, but with the task's own capabilities. Those may not suffice to signal a
+    /// program that has changed its user.
     fn program(&self) -> Option<Pidfd> {
         if !self.has_init {
             return None;
         }
         let children = format!("/proc/{0}/task/{0}/children", self.init);
-        // What is orphaned comes after it.
+        // Adopted orphans are listed after it.
         let first = || std::fs::read_to_string(&children).ok()?.split(' ').next()?.parse::<i32>().ok();
         let pid = first()?;
-        // The descriptor pins whoever has the pid now; only then is the question who that is settled.
+        // Open the pidfd first and verify afterwards, because the PID could be reused.
         Pidfd::of(pid).ok().filter(|_| first() == Some(pid))
     }
 
@@ -148,27 +151,28 @@ impl Watch<'_> {
                 Ok(WaitStatus::Exited(_, code)) => return code,
                 Ok(WaitStatus::Signaled(_, signal, _)) => return 128 + signal as i32,
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
-                // Only this process can have waited for its child, and it has not.
+                // Unreachable: only this process can reap its child, and it has not.
                 Err(_) => return 255,
             }
         }
     }
 }
 
-/// Whether the kernel would drop a signal: it does so for the first process of a pid namespace that
-/// has neither a handler for it nor blocks it. No grace is of any use to such a process.
+/// Returns whether the kernel would discard a signal. It does so if the first process of a PID namespace neither
+/// handles nor blocks it. A grace period is then pointless.
 fn drops(init: Pid, signal: i32) -> bool {
     let is_deaf = || {
         let Ok(status) = std::fs::read_to_string(format!("/proc/{init}/status")) else { return false };
         let holds = |name: &str| mask(&status, name).unwrap_or(u64::MAX) & (1 << (signal - 1)) != 0;
         !holds("SigCgt") && !holds("SigBlk") && !holds("SigIgn")
     };
-    // Asked again: it may have waited for signals at first, and not any more when its threads were looked at.
+    // Check twice: the process may have been in `sigtimedwait` at first and have left it before its threads were
+    // inspected.
     is_deaf() && !waits_for_signals(init) && is_deaf()
 }
 
-/// Whether one of its threads waits for signals by name: while it does the kernel shows none of them as blocked, and
-/// drops none. One that cannot be looked at may do so.
+/// Returns whether a thread is in `sigtimedwait`. During that call the signals appear unblocked but are still
+/// delivered. A thread that cannot be inspected counts as waiting.
 fn waits_for_signals(init: Pid) -> bool {
     const THREADS_MAX: usize = 4096;
     let call = libc::SYS_rt_sigtimedwait.to_string();

@@ -1,5 +1,7 @@
-//! The end of a task's lease, as its shim counts it: by the kernel's clock that goes on while the machine sleeps, whatever
-//! becomes of the daemon. What was told last is in the task's folder, too.
+//! Enforces a task's lease in the shim, independently of the daemon.
+//!
+//! The timer uses the boot-time clock, which keeps counting during suspend. The task's directory also holds the latest
+//! deadline.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,7 +14,7 @@ use rialto_protocol::lease::{kill_at, term_at};
 use crate::executor::sys::process::boot_ms;
 use crate::executor::task::dir::Lease;
 
-/// What the lease wants done to the task now.
+/// The action that the lease requires now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
     Nothing,
@@ -20,11 +22,11 @@ pub enum Due {
     Kill,
 }
 
-/// A lease that runs out.
+/// The timer for a task's lease.
 pub struct Ending {
     timer: TimerFd,
     lease: Lease,
-    /// The task was told to stop: no renewal undoes that.
+    /// The stop signal was sent. A renewal does not undo that.
     stops: bool,
 }
 
@@ -36,24 +38,24 @@ impl Ending {
         Ok(ending)
     }
 
-    /// Readable when something is due.
+    /// Returns a descriptor that becomes readable when an action is due.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.timer.as_fd()
     }
 
-    /// Whether there is no time left to start anything in.
+    /// Returns whether too little of the lease remains to start a task.
     pub fn is_over(lease: &Lease) -> bool {
         term_at(lease.until_ms, lease.grace_ms) <= boot_ms()
     }
 
-    /// The task may run until then: later than before, or not even so long.
+    /// Sets a new deadline, which may be earlier or later than the current one.
     pub fn renew(&mut self, until_ms: u64) {
         self.lease.until_ms = until_ms;
-        // A timer that cannot be set again fires when it would have: what is due is looked at then.
+        // If rearming fails, the timer fires at its old time and `due` checks again.
         let _ = self.arm();
     }
 
-    /// What is due, and has not been said before.
+    /// Returns the action that is due. `Stop` is returned only once.
     pub fn due(&mut self) -> Due {
         let now = boot_ms();
         let Lease { until_ms, grace_ms, .. } = self.lease;
@@ -70,7 +72,7 @@ impl Ending {
     fn arm(&self) -> io::Result<()> {
         let Lease { until_ms, grace_ms, .. } = self.lease;
         let at_ms = if self.stops { kill_at(until_ms) } else { term_at(until_ms, grace_ms) };
-        // A task that SIGKILL does not end at once gets another a moment later.
+        // Repeat SIGKILL shortly if the task does not die at once.
         let at_ms = if self.stops { at_ms.max(boot_ms() + 50) } else { at_ms };
         let at = TimeSpec::from(Duration::from_millis(at_ms.max(1)));
         Ok(self.timer.set(Expiration::OneShot(at), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?)
@@ -89,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_stops_and_then_kills_and_a_renewal_puts_that_off() {
+    fn an_expiring_lease_stops_then_kills_and_a_renewal_delays_it() {
         let lease = |after_ms| Lease { until_ms: boot_ms() + KILL_MS + after_ms, grace_ms: 100 };
         assert!(!Ending::is_over(&lease(10_000)) && Ending::is_over(&lease(50)));
         let mut ending = Ending::of(lease(150)).unwrap();
@@ -100,7 +102,7 @@ mod tests {
         assert_eq!((ending.due(), ending.due()), (Due::Stop, Due::Nothing));
         assert!(waits(&ending, 1_000));
         assert_eq!(ending.due(), Due::Kill);
-        // One that has ended already.
+        // A lease that has already expired.
         let mut over = Ending::of(Lease { until_ms: 1, grace_ms: 100 }).unwrap();
         assert!(waits(&over, 1_000) && over.due() == Due::Kill);
     }

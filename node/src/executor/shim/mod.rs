@@ -1,10 +1,17 @@
-//! The shim: one small process for each task, the same program executed again (`rialtod shim
-//! FOLDER`), in its own session and with a single thread. It makes the container, holds its
-//! streams, waits for its end and writes down how it ended. It needs no daemon: daemons come and
-//! go, and find it by the control socket in the task's folder.
+//! The shim, `rialtod shim TASK_DIR`: one single-threaded process per task, in its own session.
 //!
-//! It is given the control socket's door as descriptor 0, opened by the daemon, so that there is
-//! no moment at which a shim lives and its door is closed.
+//! It creates the container, holds its standard streams, waits for its exit and records the result. It does not depend
+//! on the daemon. A restarted daemon finds it through the control socket in the task's directory.
+//!
+//! The daemon binds that socket and passes it as descriptor 0, so a running shim always accepts connections.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `event_loop` | Waits for all events of a running task |
+//! | `control_server` | Serves the control socket |
+//! | `attach` | Serves attached clients |
+//! | `output` | Copies the task's output to its log |
+//! | `lease` | Stops the task when its lease expires |
 
 mod attach;
 mod control_server;
@@ -44,11 +51,12 @@ use rialto_protocol::model::Container;
 
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Runs a shim. `args` is what follows `shim` on the command line: the task's folder. To be called
-/// before the process has a second thread.
+/// Runs a shim and exits. `args` are the arguments after `shim`: the task's directory.
+///
+/// Call it before the process starts a second thread.
 pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
     let Some(folder) = args.next() else {
-        eprintln!("rialtod shim is started by the peer itself, with the folder of a task");
+        eprintln!("rialtod shim is an internal command that the daemon starts with a task directory");
         exit(2);
     };
     match run(&Folder::at(folder)) {
@@ -64,7 +72,7 @@ fn run(folder: &Folder) -> io::Result<()> {
     let _ = setsid();
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
-    // SAFETY: sets a number.
+    // SAFETY: the call takes only an integer.
     unsafe { libc::umask(0o022) };
     let door = take_door()?;
     let mut plan = folder.read_plan()?;
@@ -73,7 +81,7 @@ fn run(folder: &Folder) -> io::Result<()> {
     }
     let gift = mounts::take_gift(&plan)?;
     if plan.version != VERSION {
-        return Err(io::Error::other(format!("this plan is of version {}", plan.version)));
+        return Err(io::Error::other(format!("unsupported version {} of plan.json", plan.version)));
     }
     let me = Process::of(std::process::id() as i32).ok_or_else(|| io::Error::other("/proc is not mounted"))?;
     let mut life = Life { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
@@ -96,7 +104,7 @@ fn run(folder: &Folder) -> io::Result<()> {
                 lease: task.lease,
             };
             let (code, expired) = watch.until_end();
-            // Who hears of the end finds them free.
+            // Release the volumes before reporting the exit.
             drop(task.held);
             let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
             Exit { version: VERSION, exit_code: Some(code), oom_killed, expired, ended_at: wall_ms(), reason: None }
@@ -109,14 +117,14 @@ fn run(folder: &Folder) -> io::Result<()> {
     folder.write_exit(&exit)?;
     remove_cgroup(&hierarchies, &plan);
     visitors.set(State::Ended { exit });
-    // Its mounts are no hindrance: they lie elsewhere, and go with this process.
+    // The mounts do not get in the way: they are elsewhere and disappear with this process.
     folder.clear();
     Ok(())
 }
 
-/// The control socket's door came as descriptor 0, which becomes what a program expects there.
+/// Takes the control socket from descriptor 0 and puts `/dev/null` in its place.
 fn take_door() -> io::Result<UnixListener> {
-    // SAFETY: descriptor 0 is the daemon's gift, and nothing else in this process uses it.
+    // SAFETY: the daemon passed descriptor 0, and nothing else in this process uses it.
     let given = unsafe { std::os::fd::BorrowedFd::borrow_raw(0) };
     let door = given.try_clone_to_owned()?;
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
@@ -142,14 +150,19 @@ fn start(
     life: &mut Life,
     hierarchies: &Hierarchies,
 ) -> Result<Task, String> {
-    let users = plan.remap.map(Users::make).transpose().map_err(|error| format!("its users: {error}"))?;
+    let users = plan
+        .remap
+        .map(Users::make)
+        .transpose()
+        .map_err(|error| format!("cannot create the task's user namespace: {error}"))?;
     let root = rootfs::assemble(folder, plan, users.as_ref())
-        .map_err(|error| format!("its root cannot be mounted: {error}"))?;
+        .map_err(|error| format!("cannot mount the task's root file system: {error}"))?;
     let process = first_process(plan, &root)?;
     let laid = mounts::lay(plan, &root, users.as_ref(), gift)
-        .map_err(|error| format!("its volumes cannot be had: {error}"))?;
+        .map_err(|error| format!("cannot prepare the task's mounts: {error}"))?;
     let said = |error: io::Error| error.to_string();
-    let owner = userns::owner(plan.remap, &process.user).map_err(|error| format!("its user: {error}"))?;
+    let owner =
+        userns::owner(plan.remap, &process.user).map_err(|error| format!("cannot map the task's user: {error}"))?;
     let own =
         |stream: &OwnedFd| nix::unistd::fchown(stream, Some(owner.into()), None).map_err(|errno| said(errno.into()));
     let pipe = || pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(|errno| said(errno.into()));
@@ -178,44 +191,44 @@ fn start(
             }
             false => File::open("/dev/null").map_err(said)?.into(),
         };
-        // Programs open them by name, too: `/dev/stderr` is a log file to many.
+        // Programs also open these by path: many use `/dev/stderr` as a log file.
         [&stdout_in, &stderr_in].into_iter().try_for_each(own)?;
         Streams { stdin, stdout: stdout_in, stderr: stderr_in }
     };
     let guests = Guests::new(input, terminal).map_err(said)?;
-    hierarchies.hold(&plan.cgroup).map_err(|error| format!("its cgroup cannot be made: {error}"))?;
+    hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
     let made = container::create(folder, plan, &root, &laid, users.as_ref(), process, streams);
-    let mut created = made.map_err(|error| format!("its container cannot be made: {error}"))?;
+    let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
     container::keep_to_devices(plan, hierarchies).map_err(|error| error.to_string())?;
     let outputs = Outputs::new(folder, plan.log_bytes_max, reads);
-    let outputs = outputs.map_err(|error| format!("its log cannot be written: {error}"))?;
+    let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
     let lease = lease_of(folder, plan)?;
     let (init, pidfd) = begin(folder, life, &mut created)?;
     Ok(Task { init, pidfd, outputs, guests, lease, held: laid.held })
 }
 
-/// The lease of a task that runs under one, as it stands now: to make a container takes time.
+/// Reads the task's current lease, if it has one. Creating the container takes time, so the lease may have changed.
 fn lease_of(folder: &Folder, plan: &Plan) -> Result<Option<Ending>, String> {
     if !plan.leased {
         return Ok(None);
     }
-    let lease = folder.read_lease().map_err(|error| format!("its lease cannot be read: {error}"))?;
+    let lease = folder.read_lease().map_err(|error| format!("cannot read the task's lease: {error}"))?;
     if Ending::is_over(&lease) {
-        return Err("its lease ended before it could start".into());
+        return Err("the task's lease expired before the task could start".into());
     }
-    Ending::of(lease).map(Some).map_err(|error| format!("the end of its lease cannot be waited for: {error}"))
+    Ending::of(lease).map(Some).map_err(|error| format!("cannot create the timer for the task's lease: {error}"))
 }
 
 fn begin(folder: &Folder, life: &mut Life, created: &mut Created) -> Result<(Pid, Pidfd), String> {
     let said = |error: io::Error| error.to_string();
-    let pid = created.pid().ok_or("its container has no process")?;
+    let pid = created.pid().ok_or("the new container has no process")?;
     let pidfd = Pidfd::of(pid).map_err(said)?;
-    // To go up is always allowed.
+    // Raising the score needs no privilege.
     let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE);
     life.init = Process::of(pid);
     life.started_at = Some(wall_ms());
     folder.write_life(life).map_err(said)?;
-    created.start().map_err(|error| format!("its container does not start: {error}"))?;
+    created.start().map_err(|error| format!("cannot start the container: {error}"))?;
     Ok((Pid::from_raw(pid), pidfd))
 }
 
@@ -236,7 +249,7 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
             let none = Vec::new();
             let command = match own_entrypoint {
                 _ if !plan.command.is_empty() => &plan.command,
-                // Another entrypoint does not understand the image's command.
+                // The image's command belongs to the image's entrypoint, so a custom entrypoint drops it.
                 Some(own) if !own.is_empty() => &none,
                 _ => command,
             };
@@ -244,7 +257,7 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
             let working_dir = own_dir.as_ref().unwrap_or(working_dir);
             let working_dir = if working_dir.is_empty() { "/" } else { working_dir };
             passwd::make_working_dir(root, plan.remap, working_dir)
-                .map_err(|error| format!("its working folder {working_dir:?} cannot be made: {error}"))?;
+                .map_err(|error| format!("cannot create the working directory {working_dir:?}: {error}"))?;
             FirstProcess {
                 arguments: entrypoint.iter().chain(command).cloned().collect(),
                 environment: sound(kept.chain(own).collect()),
@@ -266,17 +279,17 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
     if plan.container.tty {
         unless_set("TERM", "xterm");
     }
-    // The home of a user whom the image knows is set with the user.
+    // For a user in the image's passwd file, the library sets `HOME`.
     if passwd::home_of(root, process.user.uid).is_none() {
         unless_set("HOME", "/");
     }
     if process.arguments.is_empty() {
-        return Err("it has no command: neither its service nor its image names one".into());
+        return Err("the task has no command; set one in the service or the image".into());
     }
     Ok(process)
 }
 
-/// The environment without what no environment can hold, and never without a PATH.
+/// Removes invalid variables and adds a default `PATH` if there is none.
 fn sound(mut environment: Vec<String>) -> Vec<String> {
     environment.retain(|line| !line.contains('\0') && line.find('=').is_some_and(|length| length > 0));
     if !environment.iter().any(|line| line.starts_with("PATH=")) {
@@ -285,29 +298,29 @@ fn sound(mut environment: Vec<String>) -> Vec<String> {
     environment
 }
 
-/// Ends what was made of a container that will not run.
+/// Kills the processes of a container that failed to start.
 fn kill_all(hierarchies: &Hierarchies, plan: &Plan) {
     for pid in hierarchies.processes(&plan.cgroup) {
         let _ = nix::sys::signal::kill(Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
     }
-    // They are children of this process; when the last is waited for, none is left.
+    // They are children of this process, so none remain once all are reaped.
     while waitpid(None, None).is_ok() {}
 }
 
-/// How often that is tried while somebody is in it, and how long after what was killed.
+/// How often to try removing a cgroup that still has processes, and the delay between attempts.
 const REMOVALS: usize = 100;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 
 fn remove_cgroup(hierarchies: &Hierarchies, plan: &Plan) {
     for _ in 0..REMOVALS {
-        // Whatever the library left unwaited for would keep the cgroup,
+        // Reap zombies that the library left, because they keep the cgroup busy.
         while matches!(waitpid(None, Some(WaitPidFlag::WNOHANG)), Ok(status) if status != WaitStatus::StillAlive) {}
         if hierarchies.remove(&plan.cgroup) {
             return hierarchies.remove_parents(&plan.cgroup);
         }
-        // and so does who was about to enter the container when it ended.
+        // Also kill any session that was entering the container when it exited.
         hierarchies.processes(&plan.cgroup).into_iter().flat_map(Pidfd::of).for_each(|process| process.kill());
-        // The kernel lets go of a process a moment after its end.
+        // The kernel removes a process from its cgroup shortly after it exits.
         std::thread::sleep(REMOVAL_PAUSE);
     }
 }

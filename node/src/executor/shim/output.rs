@@ -1,4 +1,4 @@
-//! What the container writes, on its way into the log.
+//! Copies the container's output to the task's log.
 
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -9,7 +9,7 @@ use crate::executor::sys::process::wall_ms;
 use crate::executor::task::dir::Folder;
 use crate::executor::task::log_file::{FRAME_BYTES_MAX, Stream, Writer};
 
-/// The reading ends of both streams, and the log.
+/// The read ends of the output streams, and the log.
 pub struct Outputs {
     open: Vec<(Stream, std::fs::File)>,
     log: Writer,
@@ -17,7 +17,7 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// `streams`: what is read, and as which stream it is written down.
+    /// Creates the log. `streams` pairs each descriptor with the stream name to record for it.
     pub fn new(folder: &Folder, bytes_max: u64, streams: Vec<(Stream, OwnedFd)>) -> io::Result<Self> {
         for (_, end) in &streams {
             fcntl(end.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
@@ -29,21 +29,21 @@ impl Outputs {
         })
     }
 
-    /// What to wait for.
+    /// Returns the descriptors to poll.
     pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.open.iter().map(|(_, pipe)| pipe.as_fd())
     }
 
-    /// Copies what is there now, by at most `reads_max` reads of each stream: a task that never
-    /// pauses must not keep the shim from everything else.
+    /// Copies the available output, with at most `reads_max` reads per stream. A task that writes continuously must not
+    /// starve the shim's other work.
     pub fn copy(&mut self, reads_max: usize, mut show: impl FnMut(Stream, &[u8])) {
         let Self { open, log, buffer } = self;
         open.retain_mut(|(stream, pipe)| {
             for _ in 0..reads_max {
                 match pipe.read(buffer) {
-                    // Nobody holds the other end any more.
+                    // All writers have closed the stream.
                     Ok(0) => return false,
-                    // A full disk loses output; the task goes on.
+                    // On a full disk the output is lost, but the task keeps running.
                     Ok(count) => {
                         let _ = log.write(*stream, &buffer[..count], wall_ms());
                         show(*stream, &buffer[..count]);
@@ -56,7 +56,7 @@ impl Outputs {
         });
     }
 
-    /// The log's end.
+    /// Returns the position of the log's end.
     pub fn end(&self) -> u64 {
         self.log.end()
     }

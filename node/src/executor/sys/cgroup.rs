@@ -1,17 +1,17 @@
-//! The cgroups of tasks: one path for each, the same in every hierarchy of the machine (v1, hybrid
-//! or v2). The container library makes and fills them; here they are found, read and removed.
+//! Finds, creates, reads and removes task cgroups. A task has the same path in every hierarchy (v1, hybrid or v2). The
+//! container library applies the limits.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What limits tasks, and counts what they use.
+/// The controllers that limit tasks and account for their usage.
 const CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
 
-/// The hierarchies of this machine.
+/// The cgroup hierarchies of this machine.
 pub struct Hierarchies {
-    /// Mount points with the names of their controllers; v2 has no names here.
+    /// The v1 mount points and their controllers.
     v1: Vec<(PathBuf, Vec<String>)>,
     v2: Option<PathBuf>,
 }
@@ -35,7 +35,7 @@ impl Hierarchies {
         Ok(found)
     }
 
-    /// The hierarchy that enforces `controller`, if any does.
+    /// Returns the hierarchy that has `controller`, if any.
     pub fn of(&self, controller: &str) -> Option<&Path> {
         let v1 = self.v1.iter().find(|(_, names)| names.iter().any(|name| name == controller));
         v1.map(|(at, _)| at.as_path()).or_else(|| {
@@ -45,12 +45,12 @@ impl Hierarchies {
         })
     }
 
-    /// Whether the whole machine is on v2.
+    /// Returns whether the machine uses only cgroup v2.
     pub fn is_unified(&self) -> bool {
         self.v1.is_empty() && self.v2.is_some()
     }
 
-    /// The folder of a cgroup in version 2 where no hierarchy of version 1 has a controller.
+    /// Returns a cgroup's v2 directory, unless a v1 hierarchy has `controller`.
     pub fn alone(&self, cgroup: &str, controller: &str) -> Option<PathBuf> {
         let held = self.v1.iter().any(|(_, names)| names.iter().any(|name| name == controller));
         self.v2.as_ref().filter(|_| !held).map(|at| at.join(cgroup.trim_start_matches('/')))
@@ -61,11 +61,11 @@ impl Hierarchies {
         self.v1.iter().map(|(at, _)| at).chain(&self.v2).map(move |at| at.join(cgroup))
     }
 
-    /// Makes the parents of `cgroup` last until it is removed: neighbours remove empty parents at
-    /// any time, so the path is made again until the leaf itself exists.
+    /// Creates `cgroup`, which keeps its parents alive. Other shims may remove empty parents at any time, so creation
+    /// is retried until the leaf exists.
     pub fn hold(&self, cgroup: &str) -> io::Result<()> {
         const TRIES: u32 = 100;
-        // The hierarchy that nothing of ours is enforced by gets no directories.
+        // On a hybrid host, the v2 hierarchy enforces nothing and gets no directories.
         let unused = (!self.is_unified()).then_some(self.v2.as_ref()).flatten();
         for path in self.paths(cgroup) {
             if unused.is_some_and(|v2| path.starts_with(v2)) {
@@ -80,22 +80,22 @@ impl Hierarchies {
             }
         }
         match &self.v2 {
-            // Only now: with the leaf in them the parents stay.
+            // Do this last: the parents cannot be removed once the leaf exists.
             Some(v2) if self.is_unified() => enable(v2, cgroup),
             _ => Ok(()),
         }
     }
 
-    /// Whether memory in `cgroup`, which exists, can be limited together with swap.
+    /// Returns whether the existing `cgroup` supports a swap limit.
     pub fn counts_swap(&self, cgroup: &str) -> bool {
         let file = if self.is_unified() { "memory.swap.max" } else { "memory.memsw.limit_in_bytes" };
         self.of("memory").is_some_and(|at| at.join(cgroup.trim_start_matches('/')).join(file).exists())
     }
 
-    /// Moves the calling process into it. Where a task has divided it only its parts can hold processes: then into that
-    /// of `init`, the task's first process.
+    /// Moves the calling process into `cgroup`. If the task has created child cgroups, only those can hold processes;
+    /// it then joins the one that holds `init`, the task's first process.
     pub fn join(&self, cgroup: &str, init: i32) -> io::Result<()> {
-        let gone = || io::Error::new(io::ErrorKind::NotFound, "it is gone");
+        let gone = || io::Error::new(io::ErrorKind::NotFound, "the cgroup no longer exists");
         let mut any = false;
         for path in self.paths(cgroup).filter(|path| path.is_dir()) {
             match fs::write(path.join("cgroup.procs"), "0") {
@@ -110,15 +110,16 @@ impl Hierarchies {
         if any { Ok(()) } else { Err(gone()) }
     }
 
-    /// The folder in version 2 of the cgroup that a process is in.
+    /// Returns the directory of a process's v2 cgroup.
     fn unified_of(&self, pid: i32) -> Option<PathBuf> {
         let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         let own = cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?;
         Some(self.v2.as_ref()?.join(own))
     }
 
-    /// Has the kernel count what goes to and from the disks. Under v1 it begins to with the first line that is written about
-    /// a disk, in whatever group; one that bounds nothing will do. It blocks, for some 30 ms a disk.
+    /// Enables disk I/O accounting on cgroup v1. Blocks for about 30 ms per disk.
+    ///
+    /// The kernel starts accounting for a disk once any cgroup has a rule for it, even a rule without a limit.
     pub fn count_disks(&self, parents: &str) {
         let blkio = self.v1.iter().find(|(_, names)| names.iter().any(|name| name == "blkio"));
         let Some((at, _)) = blkio else { return };
@@ -126,18 +127,18 @@ impl Hierarchies {
         let _ = fs::create_dir_all(&own);
         for disk in fs::read_dir("/sys/block").into_iter().flatten().flatten() {
             let read = |name: &str| fs::read_to_string(disk.path().join(name)).unwrap_or_default();
-            // Loop devices without a file have nothing to count.
+            // Skip loop devices without a backing file.
             if read("size").trim() != "0" {
                 let line = format!("{} 0", read("dev").trim());
-                // A disk that refuses it is told of as idle.
+                // A disk that rejects the rule is reported as idle.
                 let _ = fs::write(own.join("blkio.throttle.read_bps_device"), line);
             }
         }
-        // And what is above it, where that holds nothing else.
+        // Remove the temporary cgroup and its empty parents.
         own.ancestors().take_while(|path| path != at).all(|path| fs::remove_dir(path).is_ok());
     }
 
-    /// How many processes the kernel killed there for want of memory.
+    /// Returns the number of OOM kills in `cgroup`.
     pub fn oom_kills(&self, cgroup: &str) -> u64 {
         let Some(memory) = self.of("memory") else { return 0 };
         let file = if self.is_unified() { "memory.events" } else { "memory.oom_control" };
@@ -146,7 +147,7 @@ impl Hierarchies {
         count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
     }
 
-    /// The processes in it, in any hierarchy, and in the parts that a task has divided it into.
+    /// Returns the processes in `cgroup` and its descendants, in all hierarchies.
     pub fn processes(&self, cgroup: &str) -> BTreeSet<i32> {
         let (mut groups, mut pids) = (vec![cgroup.to_owned()], BTreeSet::new());
         while let Some(group) = groups.pop() {
@@ -159,33 +160,33 @@ impl Hierarchies {
         pids
     }
 
-    /// The names of those directly below it, in any hierarchy.
+    /// Returns the names of the direct children of `cgroup`, in all hierarchies.
     pub fn below(&self, cgroup: &str) -> BTreeSet<String> {
         let entries = self.paths(cgroup).filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
         let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         folders.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// Removes it and what tasks made below it; `false` where something still holds it.
+    /// Removes `cgroup` and its descendants. Returns `false` if any of them is still in use.
     pub fn remove(&self, cgroup: &str) -> bool {
-        // All of them, whatever becomes of one.
+        // Try every hierarchy, even after a failure.
         let refused = self.paths(cgroup).filter(|path| !remove_tree(path)).count();
         refused == 0
     }
 
-    /// Removes the parents of `cgroup` that hold nothing any more.
+    /// Removes the empty parents of `cgroup`.
     pub fn remove_parents(&self, cgroup: &str) {
         for path in self.paths(cgroup) {
             let depth = cgroup.trim_matches('/').split('/').count();
             let mut parents = path.ancestors().skip(1).take(depth.saturating_sub(1));
-            // A parent with other children refuses, and so do those above it.
+            // Stop at the first parent that has other children.
             while parents.next().is_some_and(|parent| fs::remove_dir(parent).is_ok()) {}
         }
     }
 }
 
-/// Has the controllers reach `cgroup`: under v2 a group has those alone that all groups above it hand down. The container
-/// library sees to that only where it makes the group itself.
+/// Enables the controllers in every ancestor of `cgroup`, as v2 requires. The container library does this only for
+/// cgroups that it creates itself.
 fn enable(v2: &Path, cgroup: &str) -> io::Result<()> {
     let Some(parents) = Path::new(cgroup.trim_matches('/')).parent() else { return Ok(()) };
     let mut path = v2.to_owned();
@@ -202,7 +203,7 @@ fn enable(v2: &Path, cgroup: &str) -> io::Result<()> {
         }
         let file = path.join("cgroup.subtree_control");
         fs::write(&file, missing.join(" ")).map_err(|error| {
-            io::Error::new(error.kind(), format!("{} to {}: {error}", missing.join(" "), file.display()))
+            io::Error::new(error.kind(), format!("cannot write {} to {}: {error}", missing.join(" "), file.display()))
         })?;
     }
     Ok(())
@@ -227,9 +228,9 @@ fn remove_tree(path: &Path) -> bool {
 mod tests {
     use super::*;
 
-    /// Files stand in for the kernel's: what is written to them is seen, and nothing follows from it.
+    /// Plain files stand in for the kernel's, so writes can be observed and have no effect.
     #[test]
-    fn controllers_are_handed_down_to_the_leaf_and_no_further() {
+    fn controllers_are_enabled_in_ancestors_but_not_in_the_leaf() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         fs::create_dir_all(at("rialto/peer")).unwrap();
@@ -243,7 +244,7 @@ mod tests {
         hierarchies.hold("/rialto/peer/task").unwrap();
 
         let written = |path: &str| fs::read_to_string(at(path).join("cgroup.subtree_control")).ok();
-        assert_eq!(written("").as_deref(), Some("+pids +io"), "what was missing");
+        assert_eq!(written("").as_deref(), Some("+pids +io"), "only the missing controllers");
         assert_eq!(written("rialto").as_deref(), Some("cpu memory pids\n"), "nothing was missing");
         assert_eq!(written("rialto/peer").as_deref(), Some("+cpu +memory +pids"));
         assert!(at("rialto/peer/task").is_dir());
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_a_part_of_a_cgroup_is_in_it() {
+    fn processes_include_those_of_child_cgroups() {
         let root = tempfile::tempdir().unwrap();
         for (group, processes) in [("task", ""), ("task/part", "12\n7\n"), ("task/part/deeper", "9\n")] {
             fs::create_dir(root.path().join(group)).unwrap();

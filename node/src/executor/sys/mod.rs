@@ -1,4 +1,12 @@
-//! Thin wrappers around Linux interfaces.
+//! Wrappers around Linux interfaces. They do not depend on the rest of the executor.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `cgroup` | The cgroup hierarchies |
+//! | `process` | Process identity, pidfds and clocks |
+//! | `probe` | Checks that this host can run containers |
+//! | `remove_tree` | Deletes directory trees of any depth |
+//! | `sparse`, `xattr` | Copies sparse files and extended attributes |
 
 pub(super) mod cgroup;
 pub(super) mod probe;

@@ -1,4 +1,4 @@
-//! Whether this process can run containers here.
+//! Checks whether this process can run containers.
 
 use std::fs;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -11,18 +11,18 @@ use super::process::mask;
 
 const CAP_SYS_ADMIN: u32 = 21;
 
-/// `Err` with the reason, for people, where it cannot.
+/// Checks that this process can run containers. The error is a message for users.
 pub fn probe() -> Result<(), String> {
     if !nix::unistd::geteuid().is_root() {
-        return Err("containers need root, and this peer does not run as root".into());
+        return Err("containers need root, but this peer does not run as root".into());
     }
     let status = fs::read_to_string("/proc/self/status").map_err(|error| format!("/proc/self/status: {error}"))?;
     if mask(&status, "CapEff").unwrap_or(0) & (1 << CAP_SYS_ADMIN) == 0 {
-        return Err("containers need the capability CAP_SYS_ADMIN, and this peer lacks it".into());
+        return Err("containers need the capability CAP_SYS_ADMIN, which this peer lacks".into());
     }
     for kind in ["pid", "mnt", "ipc", "uts", "cgroup"] {
         if !Path::new("/proc/self/ns").join(kind).exists() {
-            return Err(format!("this kernel has no {kind} namespaces"));
+            return Err(format!("this kernel does not support {kind} namespaces"));
         }
     }
     let hierarchies = Hierarchies::find().map_err(|error| format!("/proc/self/mounts: {error}"))?;
@@ -31,22 +31,22 @@ pub fn probe() -> Result<(), String> {
             return Err(format!("no cgroup hierarchy below /sys/fs/cgroup has the {controller} controller"));
         };
         let writable = nix::unistd::access(at, nix::unistd::AccessFlags::W_OK);
-        writable.map_err(|errno| format!("{} cannot be written to: {}", at.display(), errno.desc()))?;
+        writable.map_err(|errno| format!("cannot write to {}: {}", at.display(), errno.desc()))?;
     }
     if !has_overlayfs() {
-        tracing::warn!("this kernel has no overlayfs: only the image `host` runs here");
+        tracing::warn!("this kernel does not support overlayfs; only the image `host` can run on this machine");
     }
     Ok(())
 }
 
-/// Asks for it as a mount would, so that the kernel loads its module where it is one.
+/// Checks for overlayfs with `fsopen`, which also loads the kernel module if necessary.
 fn has_overlayfs() -> bool {
-    /// As <linux/mount.h> has it.
+    /// From `linux/mount.h`.
     const FSOPEN_CLOEXEC: libc::c_uint = 1;
-    // SAFETY: the name ends in a zero and outlives the call, which keeps no reference to it.
+    // SAFETY: the name is a C string, and the call keeps no reference to it.
     let context = unsafe { libc::syscall(libc::SYS_fsopen, c"overlay".as_ptr(), FSOPEN_CLOEXEC) };
     match RawFd::try_from(context) {
-        // SAFETY: the kernel has just opened it for us, and nobody else knows of it.
+        // SAFETY: the kernel just returned the descriptor, and it has no other owner.
         Ok(context) if context >= 0 => drop(unsafe { OwnedFd::from_raw_fd(context) }),
         _ => return false,
     }

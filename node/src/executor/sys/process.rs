@@ -1,4 +1,4 @@
-//! Naming a process so that nobody else is ever mistaken for it: a pid alone is used again.
+//! Identifies processes safely despite PID reuse, and reads the system clocks.
 
 use std::fs;
 use std::io;
@@ -9,21 +9,21 @@ use nix::errno::Errno;
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
-/// How much sooner than others what a task runs is killed where memory is short: the machine's own services outlive it.
+/// The `oom_score_adj` of task processes. Under memory pressure they are killed before the host's own services.
 pub const OOM_SCORE: &str = "200";
-/// What was killed is gone after this, ms, but where the kernel itself waits for something.
+/// How many milliseconds to wait for a killed process. Only one that is blocked in the kernel takes longer.
 const KILLED_MS_MAX: u16 = 10_000;
 
-/// One process of one boot of this machine.
+/// Identifies one process within one boot of this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub pid: i32,
-    /// Clock ticks since the boot at which it started.
+    /// The start time, in clock ticks since boot.
     pub start_time: u64,
 }
 
 impl Process {
-    /// The process that has `pid` now; `None` where there is none, or only its corpse.
+    /// Returns the process that has `pid` now, or `None` if there is none or it is a zombie.
     pub fn of(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name in parentheses may hold anything, even parentheses: fields are counted after it.
@@ -33,27 +33,27 @@ impl Process {
         (!matches!(state, "Z" | "X")).then_some(Self { pid, start_time })
     }
 
-    /// A descriptor of exactly this process; `None` where it is gone.
+    /// Opens a pidfd for exactly this process. Returns `None` if it has exited.
     pub fn open(self) -> Option<Pidfd> {
         let pidfd = Pidfd::of(self.pid).ok()?;
-        // The descriptor pins whoever has the pid now; only then is the question who that is settled.
+        // Open the pidfd first and verify afterwards, because the PID could be reused.
         (Process::of(self.pid) == Some(self)).then_some(pidfd)
     }
 }
 
-/// A descriptor of a process: readable once it has ended.
+/// A process descriptor. It becomes readable when the process exits.
 pub struct Pidfd(pub OwnedFd);
 
 impl Pidfd {
     /// Opens whatever process has `pid`.
     pub fn of(pid: i32) -> io::Result<Self> {
-        // SAFETY: the call takes no pointers, and what it returns belongs to nobody else.
+        // SAFETY: the call takes no pointers and returns a new descriptor.
         let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        // SAFETY: the descriptor was made just now.
+        // SAFETY: the descriptor was just created and has no other owner.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd as i32) }))
     }
 
-    /// Sends a signal; a process that has ended already is no error.
+    /// Sends a signal. It is not an error if the process has already exited.
     pub fn signal(&self, signal: i32) -> io::Result<()> {
         use std::os::fd::AsRawFd;
         let info = std::ptr::null::<libc::siginfo_t>();
@@ -65,14 +65,14 @@ impl Pidfd {
         }
     }
 
-    /// Ends the process, and waits for that, but not for ever.
+    /// Kills the process and waits a limited time for it to exit.
     pub fn kill(&self) {
         if self.signal(libc::SIGKILL).is_ok() {
             self.wait(KILLED_MS_MAX);
         }
     }
 
-    /// Waits until the process has ended, or for so many milliseconds; whether it has.
+    /// Waits at most `ms_max` milliseconds for the process to exit. Returns whether it has.
     pub fn wait(&self, ms_max: u16) -> bool {
         use nix::poll::{PollFd, PollFlags, poll};
         use std::os::fd::AsFd;
@@ -81,25 +81,25 @@ impl Pidfd {
     }
 }
 
-/// A set of `/proc/PID/status`, such as `CapEff` or `SigCgt`, as a mask: its members by their numbers.
+/// Parses a bit mask, such as `CapEff` or `SigCgt`, from the text of `/proc/PID/status`.
 pub fn mask(status: &str, name: &str) -> Option<u64> {
     let digits = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     u64::from_str_radix(digits.trim(), 16).ok()
 }
 
-/// Names this boot of the machine: another one, and every process of the last is gone.
+/// Returns the ID of the current boot. If it has changed, all earlier processes are gone.
 pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
-/// The clock that counts while the machine sleeps, too, ms since the boot.
+/// Returns the milliseconds since boot, including time in suspend.
 pub fn boot_ms() -> u64 {
     use nix::time::{ClockId, clock_gettime};
     let at = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or_else(|_| Duration::ZERO, Duration::from);
     at.as_millis() as u64
 }
 
-/// The wall clock, ms since 1970.
+/// Returns the wall-clock time in milliseconds since 1970.
 pub fn wall_ms() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
@@ -124,7 +124,7 @@ mod tests {
         let mut child = std::process::Command::new("true").spawn().unwrap();
         let pid = child.id() as i32;
         assert!(Pidfd::of(pid).unwrap().wait(5_000));
-        assert_eq!(Process::of(pid), None, "a corpse is no process");
+        assert_eq!(Process::of(pid), None, "a zombie does not count");
         child.wait().unwrap();
     }
 }

@@ -1,7 +1,7 @@
-//! Deletes folders that tasks have written, or archives have filled, however deep these are.
+//! Deletes directory trees of any depth, such as those written by tasks or unpacked from archives.
 //!
-//! The standard library goes down a tree by one stack frame and one descriptor for each folder, and whoever may write may
-//! make tens of thousands of them, one in the other. Here folders are brought up to the top instead, one after the other.
+//! The standard library uses one stack frame and one descriptor per level, and a task can nest tens of thousands of
+//! directories. This module instead moves each subdirectory up to the top level before deleting it.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 
 use nix::libc;
 
-/// How often another may put something into a folder just before it would have gone: seconds of work.
+/// How often to retry when another process adds an entry just before a directory is removed. This amounts to seconds of
+/// work.
 const REFILLED_MAX: usize = 100_000;
 
-/// Deletes a folder with everything in it. Nothing that is put there meanwhile leads out of it.
+/// Deletes a directory and its contents. It follows no symlink, even one that is created meanwhile.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let top = open(path)?;
     let (mut number, mut refilled) = (0_u64, 0);
@@ -36,7 +37,8 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
                 let below = below?;
                 if below.file_type()?.is_dir() {
                     match fs::rename(below.path(), free_name(&top, &mut number)) {
-                        // A full disk has no room for more names: what was deleted is free once its journal is written.
+                        // A full disk has no space for new names. Deleted space becomes free once the journal is
+                        // written.
                         Err(error) if error.kind() == io::ErrorKind::StorageFull && refilled < REFILLED_MAX => {
                             refilled += REFILLED_MAX / 1_000;
                             top.sync_all()?;
@@ -49,7 +51,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
                 }
             }
             match fs::remove_dir(entry.path()) {
-                // Who deletes that folder alone brings up into it what lies deeper: it is seen at the next look.
+                // A concurrent deletion of this directory moves deeper entries up into it. The next pass finds them.
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty && refilled < REFILLED_MAX => {
                     refilled += 1;
                 }
@@ -60,7 +62,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     unless_gone(fs::remove_dir(path))
 }
 
-/// Another may be deleting the same.
+/// Ignores `NotFound`, because another thread may be deleting the same tree.
 fn unless_gone(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -68,12 +70,12 @@ fn unless_gone(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// A folder, and no link to one.
+/// Opens a directory without following a symlink.
 fn open(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
 }
 
-/// The path of an open folder, wherever it is by now.
+/// Returns a path to an open directory that stays valid if it is moved.
 fn within(folder: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()))
 }
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_puts_there_meanwhile_goes_too() {
+    fn entries_added_during_the_deletion_are_deleted_too() {
         let around = tempfile::tempdir().unwrap();
         let (top, inner) = (around.path().join("top"), around.path().join("top/inner"));
         for _ in 0..10 {
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_goes_however_deep_it_is_and_nothing_that_it_leads_to() {
+    fn a_deep_tree_is_deleted_without_following_symlinks() {
         let around = tempfile::tempdir().unwrap();
         let (top, other) = (around.path().join("top"), around.path().join("other"));
         fs::create_dir(&top).unwrap();

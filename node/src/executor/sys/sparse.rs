@@ -1,32 +1,31 @@
-//! Copying files that have holes: what is nothing but zeros is not written, so that a copy takes no more room than what
-//! it was made of.
+//! Copies files sparsely. Runs of zeros become holes, so a copy takes no more disk space than its source.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-/// A hole is at least as long as this, and the block of most file systems divides it.
+/// The minimum hole size. It is a multiple of the block size of most file systems.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Copies all that is to be read into an empty file.
+/// Copies everything from `from` into an empty file.
 pub fn copy(mut from: impl Read, to: &mut File) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     let mut length = 0;
     loop {
         let count = fill(&mut from, &mut piece)?;
         length += count as u64;
-        // Only whole pieces: small files have no holes worth the name.
+        // Only whole chunks become holes: small files would gain nothing.
         match count == PIECE_BYTES && piece.iter().all(|byte| *byte == 0) {
             true => drop(to.seek(SeekFrom::Current(count as i64))?),
             false => to.write_all(&piece[..count])?,
         }
         if count < PIECE_BYTES {
-            // What ends in a hole is as long all the same.
+            // Set the length explicitly, in case the file ends in a hole.
             return to.set_len(length);
         }
     }
 }
 
-/// Reads until the piece is full, or there is no more.
+/// Reads until the buffer is full or the input ends.
 fn fill(from: &mut impl Read, piece: &mut [u8]) -> io::Result<usize> {
     let mut at = 0;
     while at < piece.len() {
@@ -47,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_the_same_and_takes_no_more_room() {
+    fn a_copy_is_identical_and_sparse() {
         let mut content = vec![0; 5 << 20];
         content[(2 << 20) + 5] = 7;
         for tail in [&b""[..], b"end"] {

@@ -1,32 +1,33 @@
-//! The control protocol between a daemon and a shim: lines of JSON over a Unix socket.
+//! The control protocol between the daemon and a shim: JSON lines over a Unix socket.
 //!
-//! Version 1. The one that connects says `{"verb":"hello","version":N}` with the newest version it
-//! speaks; the shim answers `{"answer":"hello","version":M}` with the lower of N and its own, and
-//! both keep to M. A shim lives as long as its task, so a newer daemon meets older shims: a verb
-//! that a shim does not know is answered by `refused` and changes nothing, and fields that a
-//! reader does not know are skipped.
+//! This is version 1. The client sends `{"verb":"hello","version":N}` with its newest version. The shim responds
+//! `{"answer":"hello","version":M}` with the lower of N and its own version, and both then use M.
+//!
+//! A shim lives as long as its task, so a newer daemon talks to older shims. A shim responds to an unknown request with
+//! `refused` and changes nothing. Both sides ignore unknown fields.
 
 use serde::{Deserialize, Serialize};
 
 use super::dir::Exit;
 
-/// The longest line, either way.
+/// The maximum line length in either direction.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What a shim is asked.
+/// A request to a shim.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]
 pub enum Ask {
     Hello {
         version: u32,
     },
-    /// Answered by `state`, at once and at each change.
+    /// Subscribes to the task's state. The shim sends `state` at once and on each change.
     Watch,
-    /// The stop signal now, SIGKILL after the grace. A shorter grace replaces a longer one.
+    /// Sends the stop signal, then SIGKILL after the grace period. An earlier deadline replaces a later one.
     Stop {
         grace_ms: u64,
     },
-    /// The task's lease is sure until then, by the boot-time clock, ms: it is ended by then unless it is renewed again.
+    /// Sets the lease deadline, in milliseconds of the boot-time clock. Without another renewal, the task is dead by
+    /// then.
     Renew {
         until_ms: u64,
     },
@@ -34,17 +35,17 @@ pub enum Ask {
     Kill {
         signal: i32,
     },
-    /// Answered by `output` as soon as the log reaches beyond `after`.
+    /// Waits for output. The shim sends `output` once the log extends past `after`.
     Output {
         after: u64,
     },
-    /// Answered by `done`; from then on the connection carries frames of [`rialto_protocol::session`].
+    /// Attaches to the task's streams. After `done`, the connection carries [`rialto_protocol::session`] frames.
     Attach,
     #[serde(other)]
     Unknown,
 }
 
-/// What a shim says.
+/// A response from a shim.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub enum Answer {
@@ -55,7 +56,7 @@ pub enum Answer {
         state: State,
     },
     Done,
-    /// Where the log ends now.
+    /// The current end position of the log.
     Output {
         end: u64,
     },
@@ -66,7 +67,7 @@ pub enum Answer {
     Unknown,
 }
 
-/// How the task fares.
+/// The state of the task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -81,9 +82,9 @@ pub enum State {
     },
 }
 
-/// A line of the protocol.
+/// Encodes a message as one line.
 pub fn line(message: &impl Serialize) -> Vec<u8> {
-    // These types hold strings, numbers and nothing that JSON could refuse.
+    // These types contain only strings and numbers, so encoding cannot fail.
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
     line
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_skipped_and_not_an_error() {
+    fn unknown_requests_and_fields_are_not_errors() {
         let ask: Ask = serde_json::from_str(r#"{"verb":"exec","command":["sh"]}"#).unwrap();
         assert_eq!(ask, Ask::Unknown);
         let ask: Ask = serde_json::from_str(r#"{"verb":"stop","grace_ms":5,"why":"drain"}"#).unwrap();
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_read_back() {
+    fn messages_round_trip() {
         let state = State::Ended { exit: Exit { exit_code: Some(3), oom_killed: true, ..Exit::failed("") } };
         let text = line(&Answer::State { state: state.clone() });
         assert_eq!(text.last(), Some(&b'\n'));

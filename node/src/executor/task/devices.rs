@@ -1,5 +1,7 @@
-//! Devices of this machine that are handed to the tasks that claimed them: a class has units, a unit is one or several
-//! device files. GPUs are claimed by their numbers; of anything else that is counted whichever units are free are given.
+//! Assigns this machine's devices to the tasks that claimed them.
+//!
+//! A device class has units, and a unit is one or more device files. A claim names specific GPUs by number. For any
+//! other class it gives a count, and the task gets any free units.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,29 +9,29 @@ use rialto_protocol::model::container::DeviceFile;
 use rialto_protocol::model::resources::{GPU_PREFIX, GPUS};
 use serde::{Deserialize, Serialize};
 
-/// Device files of one class.
+/// The device files of one class.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct DeviceClass {
-    /// What each unit has for itself.
+    /// The device files of each unit.
     pub units: Vec<Vec<String>>,
-    /// What every task gets that has a unit.
+    /// Device files that every task with a unit also gets.
     #[serde(default)]
     pub shared: Vec<String>,
 }
 
-/// A unit that a task has.
+/// One unit of a device class, assigned to a task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Unit {
     pub class: String,
     pub number: usize,
 }
 
-/// The units for a claim that takes so much of each dimension; `used` are those of others.
+/// Chooses the units for a claim that takes the amounts in `takes`. `used` are the units of other tasks.
 ///
 /// # Errors
 ///
-/// The class of which there are not enough.
+/// Returns a message that names the class with too few free units.
 pub fn units(
     classes: &BTreeMap<String, DeviceClass>,
     takes: &BTreeMap<String, u64>,
@@ -46,7 +48,10 @@ pub fn units(
             let all = (0..class.units.len()).map(|number| Unit { class: dimension.clone(), number });
             let free: Vec<Unit> = all.filter(|unit| !used.contains(unit)).take(*amount as usize).collect();
             if (free.len() as u64) < *amount {
-                return Err(format!("{dimension}: {amount} are claimed, and {} are free", free.len()));
+                return Err(format!(
+                    "not enough {dimension} devices: the task needs {amount} and {} are free",
+                    free.len()
+                ));
             }
             given.extend(free);
         }
@@ -54,7 +59,8 @@ pub fn units(
     Ok(given)
 }
 
-/// The device files of these units, each once, and the variables that tell a task of them: `RIALTO_FPGA=0,3`.
+/// Returns the distinct device files of these units and the environment variables that list them, such as
+/// `RIALTO_FPGA=0,3`.
 pub fn files(classes: &BTreeMap<String, DeviceClass>, units: &[Unit]) -> (Vec<DeviceFile>, BTreeMap<String, String>) {
     let mut paths = BTreeSet::new();
     let mut variables: BTreeMap<String, String> = BTreeMap::new();
@@ -62,7 +68,7 @@ pub fn files(classes: &BTreeMap<String, DeviceClass>, units: &[Unit]) -> (Vec<De
         let Some(class) = classes.get(&unit.class) else { continue };
         paths.extend(class.units.get(unit.number).into_iter().flatten().chain(&class.shared).cloned());
         if unit.class == GPUS {
-            // Its claim has told the task already.
+            // The claim has already set the task's GPU variables.
             continue;
         }
         let upper = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
@@ -87,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn who_claims_a_unit_gets_one_that_is_free() {
+    fn a_claim_gets_free_units() {
         let classes = BTreeMap::from([
             ("fpga".to_string(), class(&[&["/dev/f0"], &["/dev/f1"], &["/dev/f2"]], &["/dev/fctl"])),
             ("gpu".to_string(), class(&[&["/dev/g0"], &["/dev/g1"]], &["/dev/gctl"])),

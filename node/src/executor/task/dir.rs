@@ -1,5 +1,7 @@
-//! The folder of one task: everything that must outlive the daemon lies there. All files are JSON
-//! with a version; a field that a reader does not know is skipped.
+//! The task directory, which holds all state of a task that must survive a daemon restart.
+//!
+//! The state files are versioned JSON, and readers ignore unknown fields. Daemons and shims of different releases share
+//! these files, so their names and fields must not change.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,23 +23,23 @@ use super::userns::Remap;
 use crate::executor::sys::process::Process;
 use crate::executor::sys::remove_tree::remove_tree;
 
-/// The version of the files, and of the control protocol: see [`super::control`].
+/// The version of the files and of the [control protocol](super::control).
 pub const VERSION: u32 = 1;
 
-/// More than an exit takes, with a reason of a few sentences.
+/// The space reserved for `exit.json`. It is enough for a reason of a few sentences.
 const EXIT_BYTES: usize = 4_096;
 
-/// `DATA/executor/tasks/CLAIM`.
+/// The directory `DATA/executor/tasks/CLAIM`.
 #[derive(Clone, Debug)]
 pub struct Folder(PathBuf);
 
-/// What a shim is to run: written by the daemon before the shim exists.
+/// The task that a shim runs (`plan.json`). The daemon writes it before starting the shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
     pub version: u32,
-    /// The claim in hexadecimal: the container's id.
+    /// The claim ID in hexadecimal, which is also the container ID.
     pub claim: String,
-    /// Absolute below each hierarchy: `/PREFIX/CLAIM`.
+    /// The path in each cgroup hierarchy: `/PREFIX/CLAIM`.
     pub cgroup: String,
     pub hostname: String,
     pub image: Image,
@@ -45,47 +47,47 @@ pub struct Plan {
     pub command: Vec<String>,
     pub environment: BTreeMap<String, String>,
     pub limits: Limits,
-    /// Volumes and folders, as they lie on this machine.
+    /// The volumes and bind mounts, with their host paths.
     #[serde(default)]
     pub mounts: Vec<Mounted>,
-    /// Devices that it has for itself.
+    /// The device units assigned to the task.
     #[serde(default)]
     pub units: Vec<Unit>,
-    /// What its service asks of the container.
+    /// The service's container options.
     #[serde(default)]
     pub container: Container,
-    /// The machine's `/etc` as tasks may see it.
+    /// The filtered copy of the host's `/etc`.
     pub etc: PathBuf,
-    /// Of a task with a network of its own: where its own `hosts` and `resolv.conf` lie.
+    /// For a task with its own network, the directory with its `hosts` and `resolv.conf`.
     #[serde(default)]
     pub names: Option<PathBuf>,
-    /// Never to be seen by a task, wherever they lie.
+    /// Paths that the task must never see.
     pub hide: Vec<PathBuf>,
-    /// An empty folder: each shim mounts there, and sees there, its own.
+    /// The staging directory: an empty mount point on which each shim mounts a private tmpfs.
     pub bench: PathBuf,
-    /// Which users of the machine those of the task are; `None`: the same.
+    /// The user namespace mapping. With `None`, the task uses the host's UIDs and GIDs.
     #[serde(default)]
     pub remap: Option<Remap>,
-    /// The log's bound.
+    /// The size limit of the log.
     pub log_bytes_max: u64,
-    /// TCP ports at which its program is to listen before anybody is sent there.
+    /// The TCP ports that the task must listen on before it receives traffic.
     #[serde(default)]
     pub listens: Vec<u16>,
-    /// It runs under a lease: for as long as that says, and no longer.
+    /// Whether the task may run only while it has a lease.
     #[serde(default)]
     pub leased: bool,
 }
 
-/// Until when a task may run: written by the daemon with each renewal, before its shim is told.
+/// A task's lease (`lease.json`). The daemon writes it on each renewal, before it notifies the shim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// By the boot-time clock, ms.
+    /// The deadline, in milliseconds of the boot-time clock.
     pub until_ms: u64,
-    /// The task's own, between its stop signal and SIGKILL.
+    /// The task's grace period between the stop signal and SIGKILL.
     pub grace_ms: u64,
 }
 
-/// What the root of a container is made of.
+/// The source of a container's root file system.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Image {
@@ -93,12 +95,12 @@ pub enum Image {
     Layers(Box<Layers>),
 }
 
-/// The layers of an image, and what it says about its programs.
+/// The layers and run-time configuration of an image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Layers {
-    /// The manifest's, `sha256:…`.
+    /// The manifest's digest, as `sha256:HEX`.
     pub digest: String,
-    /// Where the layers lie, and their names, topmost first.
+    /// The directory of unpacked layers. `layers` names those of this image, topmost first.
     pub store: PathBuf,
     pub layers: Vec<String>,
     pub entrypoint: Vec<String>,
@@ -106,18 +108,18 @@ pub struct Layers {
     pub environment: Vec<String>,
     pub working_dir: String,
     pub user: String,
-    /// Paths that hold data.
+    /// The paths that the image declares as volumes.
     #[serde(default)]
     pub volumes: Vec<String>,
-    /// `SIGQUIT`, `QUIT` or a number; SIGTERM where the image names none.
+    /// The stop signal, such as `SIGQUIT`, `QUIT` or a number. The default is SIGTERM.
     #[serde(default)]
     pub stop_signal: Option<String>,
-    /// How the image says it is to be looked after.
+    /// The image's health check.
     #[serde(default)]
     pub health: Option<HealthCheck>,
 }
 
-/// What the kernel enforces; `None` is unlimited.
+/// The cgroup limits of a task. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Limits {
     pub cpu_millis: Option<u64>,
@@ -125,39 +127,39 @@ pub struct Limits {
     pub pids: u64,
 }
 
-/// Who looks after the task, since when: written by the shim.
+/// The processes of a task and its start time (`life.json`). The shim writes it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Life {
     pub version: u32,
     pub boot_id: String,
     pub shim: Process,
-    /// The container's first process, from the moment it is about to run.
+    /// The container's first process. It is set just before the container starts.
     #[serde(default)]
     pub init: Option<Process>,
-    /// Wall clock, ms.
+    /// Wall-clock time in milliseconds.
     #[serde(default)]
     pub started_at: Option<u64>,
 }
 
-/// How it ended: the last thing that is written.
+/// How a task ended (`exit.json`). It is the last file to be written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     pub version: u32,
-    /// `None`: it never ran, or nobody can know.
+    /// `None` if the task never ran or its exit code is unknown.
     pub exit_code: Option<i32>,
     #[serde(default)]
     pub oom_killed: bool,
-    /// Its lease ended, and that ended it.
+    /// Whether lease expiry ended the task.
     #[serde(default)]
     pub expired: bool,
-    /// Wall clock, ms.
+    /// Wall-clock time in milliseconds.
     pub ended_at: u64,
     #[serde(default)]
     pub reason: Option<String>,
 }
 
 impl Exit {
-    /// An end without an exit code.
+    /// Creates a failure without an exit code.
     pub fn failed(reason: impl Into<String>) -> Self {
         let ended_at = crate::executor::sys::process::wall_ms();
         Self {
@@ -170,18 +172,20 @@ impl Exit {
         }
     }
 
-    /// What the brain is told.
+    /// Converts the exit to a report for the brain.
     pub fn report(&self) -> TaskReport {
         match self.exit_code {
             Some(exit_code) if self.expired => TaskReport::Expired { exit_code, ended_at: self.ended_at },
             Some(exit_code) => TaskReport::Exited { exit_code, oom_killed: self.oom_killed, ended_at: self.ended_at },
-            None => TaskReport::Failed { reason: self.reason.clone().unwrap_or_else(|| "it never ran".into()) },
+            None => {
+                TaskReport::Failed { reason: self.reason.clone().unwrap_or_else(|| "the task never started".into()) }
+            }
         }
     }
 }
 
 impl Plan {
-    /// The manifest's digest; none for `host`.
+    /// Returns the image's manifest digest, or `None` for the image `host`.
     pub fn digest(&self) -> Option<String> {
         match &self.image {
             Image::Host => None,
@@ -191,13 +195,15 @@ impl Plan {
 }
 
 impl Plan {
-    /// Whether a small init goes before its program. Who changes its user does not die with its parent any more, and a
-    /// task under a lease must: its shim ends it.
+    /// Returns whether the task runs under the minimal init.
+    ///
+    /// A leased task always does. It must die with its shim, and a program that changes its user loses its parent-death
+    /// signal.
     pub fn has_init(&self) -> bool {
         self.container.init || self.leased
     }
 
-    /// What asks the task to end.
+    /// Returns the signal that requests a graceful stop.
     pub fn stop_signal(&self) -> i32 {
         if let Some(number) = self.container.stop_signal.as_deref().and_then(signal) {
             return number;
@@ -210,7 +216,7 @@ impl Plan {
     }
 }
 
-/// A signal by its name, with or without `SIG`, or by its number.
+/// Parses a signal name, with or without `SIG`, or a signal number.
 fn signal(text: &str) -> Option<i32> {
     let bare = text.trim().to_ascii_uppercase();
     let bare = bare.strip_prefix("SIG").unwrap_or(&bare);
@@ -229,50 +235,50 @@ fn signal(text: &str) -> Option<i32> {
 }
 
 impl Folder {
-    /// Names the folder; it need not exist.
+    /// Refers to the directory at `path`, which need not exist.
     pub fn at(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Makes it, for root's eyes alone.
+    /// Creates the directory, accessible only to its owner.
     pub fn create(&self) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)
     }
 
-    /// Its path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// The container as it was described to the kernel.
+    /// Returns the path of the container's OCI configuration.
     pub fn description(&self) -> PathBuf {
         self.0.join("config.json")
     }
 
-    /// Where volumes lie that end with the task.
+    /// Returns the directory of anonymous volumes, which are deleted with the task.
     pub fn volumes(&self) -> PathBuf {
         self.0.join("volumes")
     }
 
-    /// What the shim itself has to say when it cannot go on.
+    /// Returns the path of the shim's standard error.
     pub fn complaints(&self) -> PathBuf {
         self.0.join("shim.err")
     }
 
-    /// Opens the control socket's door: from now on a connection succeeds for as long as anybody
-    /// holds it, and so it tells whether a shim lives.
+    /// Binds the control socket. Connections succeed as long as a process holds the listener, which shows whether the
+    /// shim is alive.
     pub fn listen(&self) -> io::Result<UnixListener> {
         let _ = fs::remove_file(self.0.join("control.sock"));
         self.in_reach("control.sock", UnixListener::bind)
     }
 
-    /// Knocks at the control socket; refused where no shim lives.
+    /// Connects to the control socket. Fails if no shim is running.
     pub fn connect(&self) -> io::Result<UnixStream> {
         self.in_reach("control.sock", UnixStream::connect)
     }
 
-    /// A socket's path may have 107 bytes and a data folder may lie deeper: the way through a
-    /// descriptor is always short.
+    /// Runs `act` with a short path through a descriptor. A socket path is limited to 107 bytes, and the data
+    /// directory's path may be longer.
     fn in_reach<T>(&self, name: &str, act: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
         use std::os::fd::AsRawFd;
         let folder = File::open(&self.0)?;
@@ -291,7 +297,7 @@ impl Folder {
         self.read("life.json")
     }
 
-    /// Not forced to the disk: after another boot there is no life to know of.
+    /// Does not sync: the processes are gone after a reboot anyway.
     pub fn write_life(&self, life: &Life) -> io::Result<()> {
         self.write("life.json", life)
     }
@@ -300,7 +306,7 @@ impl Folder {
         self.read("lease.json")
     }
 
-    /// Not forced to the disk: no lease outlives a boot.
+    /// Does not sync: no lease survives a reboot.
     pub fn write_lease(&self, lease: &Lease) -> io::Result<()> {
         self.write("lease.json", lease)
     }
@@ -309,15 +315,15 @@ impl Folder {
         self.read("exit.json")
     }
 
-    /// Sets room aside for how it will have ended: a task that fills the disk must not take it.
+    /// Reserves disk space for the exit record, in case the task fills the disk.
     pub fn reserve_exit(&self) -> io::Result<()> {
         fs::write(self.0.join("exit.json.new"), [b' '; EXIT_BYTES])
     }
 
-    /// On the disk when it returns.
+    /// Writes the exit record and syncs it to disk.
     pub fn write_exit(&self, exit: &Exit) -> io::Result<()> {
         let temporary = self.0.join("exit.json.new");
-        // Over what was set aside, if it was: what follows the JSON is blank.
+        // Overwrite the reserved space, if any, and pad the JSON with spaces.
         let mut file = File::options().write(true).create(true).truncate(false).open(&temporary)?;
         let mut bytes = serde_json::to_vec(exit)?;
         bytes.resize(bytes.len().max(EXIT_BYTES), b' ');
@@ -327,17 +333,17 @@ impl Folder {
         File::open(&self.0)?.sync_all()
     }
 
-    /// What its health check said last.
+    /// Reads the last recorded health status.
     pub fn read_health(&self) -> io::Result<Health> {
         self.read("health.json")
     }
 
-    /// Not forced to the disk: the next check says it again.
+    /// Does not sync: the next check produces the status again.
     pub fn write_health(&self, health: Health) -> io::Result<()> {
         self.write("health.json", &health)
     }
 
-    /// Removes what only a living task needs; the log and the exit stay.
+    /// Removes the files that only a running task needs. The log and the exit record stay.
     pub fn clear(&self) {
         for folder in ["upper", "work", "volumes"] {
             let _ = remove_tree(&self.0.join(folder));
@@ -345,7 +351,7 @@ impl Folder {
         let _ = fs::remove_file(self.0.join("control.sock"));
     }
 
-    /// Removes everything.
+    /// Removes the whole directory.
     pub fn remove(&self) -> io::Result<()> {
         match remove_tree(&self.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -357,7 +363,7 @@ impl Folder {
         Ok(serde_json::from_slice(&fs::read(self.0.join(name))?)?)
     }
 
-    /// Whole or not at all.
+    /// Writes a JSON file atomically.
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let temporary = self.0.join(format!("{name}.new"));
         fs::write(&temporary, serde_json::to_vec(value)?)?;
@@ -370,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_are_named_in_many_ways() {
+    fn signals_are_parsed_by_name_and_number() {
         for (text, number) in [
             ("SIGQUIT", Some(libc::SIGQUIT)),
             ("usr1", Some(libc::SIGUSR1)),

@@ -1,8 +1,9 @@
-//! The log of one task: what it wrote, when, and on which stream, in the order in which it came.
+//! The on-disk format of a task's log.
 //!
-//! Two files, `log` and the older `log.1`, each at most half of the bound. A file begins with the
-//! position of its first byte in everything ever written, so a reader never loses its place when
-//! the older half is dropped. A frame is: wall clock in ms (8 bytes), stream (1), length (4), bytes.
+//! There are two files, `log` and the older `log.1`, each at most half of the size limit. A file starts with the
+//! position of its first byte in the whole log, so a reader keeps its place when the older half is dropped.
+//!
+//! A frame has the wall-clock time in milliseconds (8 bytes), the stream (1 byte), the length (4 bytes) and the data.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -11,26 +12,26 @@ use std::path::{Path, PathBuf};
 const MAGIC: &[u8; 8] = b"rialtol1";
 const HEAD: u64 = 16;
 const FRAME_HEAD: usize = 13;
-/// The longest run of bytes in one frame.
+/// The most data in one frame.
 pub const FRAME_BYTES_MAX: usize = 64 << 10;
 
-/// Which of a task's two streams.
+/// One of a task's two output streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     Stdout,
     Stderr,
 }
 
-/// Something that a task wrote.
+/// A chunk of a task's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     pub stream: Stream,
     pub bytes: Vec<u8>,
-    /// Wall clock, ms.
+    /// The time of writing, in wall-clock milliseconds.
     pub at: u64,
 }
 
-/// The one writer.
+/// The log's only writer.
 pub struct Writer {
     folder: PathBuf,
     file: File,
@@ -40,7 +41,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a new log in `folder`, of at most `bytes_max`.
+    /// Creates a log of at most `bytes_max` bytes in `folder`.
     pub fn create(folder: &Path, bytes_max: u64) -> io::Result<Self> {
         let half = (bytes_max / 2).max((FRAME_HEAD + FRAME_BYTES_MAX) as u64);
         let file = begin(folder, 0)?;
@@ -51,7 +52,7 @@ impl Writer {
     pub fn write(&mut self, stream: Stream, bytes: &[u8], at: u64) -> io::Result<()> {
         if self.length > 0 && self.length + (FRAME_HEAD + bytes.len()) as u64 > self.half {
             let next = self.base + self.length;
-            // The new half is there before the old one makes way: a disk that is full changes nothing.
+            // Create the new file before rotating, so that a full disk changes nothing.
             let file = prepare(&self.folder, next)?;
             fs::rename(self.folder.join("log"), self.folder.join("log.1"))?;
             fs::rename(self.folder.join("log.new"), self.folder.join("log"))?;
@@ -63,7 +64,7 @@ impl Writer {
         frame.extend((bytes.len() as u32).to_le_bytes());
         frame.extend(bytes);
         if let Err(error) = self.file.write_all(&frame) {
-            // Half a frame would make those after it unreadable.
+            // A partial frame would make all later frames unreadable.
             self.file.set_len(HEAD + self.length)?;
             self.file.seek(SeekFrom::Start(HEAD + self.length))?;
             return Err(error);
@@ -72,7 +73,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The position after the last frame.
+    /// Returns the position after the last frame.
     pub fn end(&self) -> u64 {
         self.base + self.length
     }
@@ -84,7 +85,7 @@ fn begin(folder: &Path, base: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// A reader must never meet a `log` without its head: it has another name until it has one.
+/// Writes the header under a temporary name, so that readers never see a `log` without one.
 fn prepare(folder: &Path, base: u64) -> io::Result<File> {
     let mut file = File::create(folder.join("log.new"))?;
     file.write_all(MAGIC)?;
@@ -92,10 +93,11 @@ fn prepare(folder: &Path, base: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Reads what lies at and after `position`, at most about `bytes_max`; with it the position to go
-/// on from. A log that does not exist is empty; what was dropped is skipped.
+/// Reads about `bytes_max` bytes from `position` on. Returns the output and the next position.
+///
+/// A missing log is empty. Output that was already dropped is skipped.
 pub fn read(folder: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Output>, u64)> {
-    // The newer first: if the halves change places in between, the older is read twice, not never.
+    // Open the newer file first. If the log rotates in between, a file is opened twice instead of being missed.
     let mut halves: Vec<(u64, File)> = Vec::new();
     for name in ["log", "log.1"] {
         let mut file = match File::open(folder.join(name)) {
@@ -106,7 +108,7 @@ pub fn read(folder: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Out
         let mut head = [0; HEAD as usize];
         file.read_exact(&mut head)?;
         if &head[..8] != MAGIC {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "this is no log of a task"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not a task log"));
         }
         let base = u64::from_le_bytes(std::array::from_fn(|at| head[8 + at]));
         if halves.iter().all(|(other, _)| *other != base) {
@@ -136,7 +138,7 @@ pub fn read(folder: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Out
     Ok((outputs, next))
 }
 
-/// Reads whole frames; how many bytes they took. A frame that is being written is left for later.
+/// Parses complete frames and returns their total size. A frame that is still being written is left for later.
 fn frames(mut bytes: &[u8], outputs: &mut Vec<Output>) -> io::Result<u64> {
     let all = bytes.len();
     while bytes.len() >= FRAME_HEAD {
@@ -144,7 +146,7 @@ fn frames(mut bytes: &[u8], outputs: &mut Vec<Output>) -> io::Result<u64> {
         let stream = if bytes[8] == 0 { Stream::Stdout } else { Stream::Stderr };
         let length = u32::from_le_bytes(std::array::from_fn(|i| bytes[9 + i])) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "this log is damaged"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the task's log is corrupt"));
         }
         let Some(payload) = bytes.get(FRAME_HEAD..FRAME_HEAD + length) else { break };
         outputs.push(Output { stream, bytes: payload.to_vec(), at });
@@ -153,7 +155,7 @@ fn frames(mut bytes: &[u8], outputs: &mut Vec<Output>) -> io::Result<u64> {
     Ok((all - bytes.len()) as u64)
 }
 
-/// The last `lines` lines of what was written.
+/// Returns the last `lines` lines of the output.
 pub fn tail(mut outputs: Vec<Output>, lines: usize) -> Vec<Output> {
     if lines == 0 {
         return Vec::new();
@@ -161,7 +163,7 @@ pub fn tail(mut outputs: Vec<Output>, lines: usize) -> Vec<Output> {
     let mut wanted = lines;
     for at in (0..outputs.len()).rev() {
         let bytes = &outputs[at].bytes;
-        // The newline at the very end closes the last line, and begins none.
+        // A final newline ends the last line and does not start a new one.
         let looked_at = if at + 1 == outputs.len() { bytes.len().saturating_sub(1) } else { bytes.len() };
         for index in (0..looked_at).rev() {
             if bytes[index] == b'\n' {
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_from_any_place() {
+    fn output_can_be_read_from_any_position() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path(), 0, 1000).unwrap(), (vec![], 0));
         let mut log = Writer::create(folder.path(), 1 << 20).unwrap();
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_holds_and_a_follower_keeps_its_place() {
+    fn the_size_limit_holds_and_a_follower_keeps_its_place() {
         let folder = tempfile::tempdir().unwrap();
         let bytes_max = 300_000;
         let mut log = Writer::create(folder.path(), bytes_max).unwrap();

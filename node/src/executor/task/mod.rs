@@ -1,4 +1,13 @@
-//! The state and resources of one task, shared by the daemon, the shim and `enter`.
+//! The state and resources of one task. The daemon, the shim and `rialtod enter` share this code.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `dir` | The task directory and its state files |
+//! | `control` | The protocol of the shim's control socket |
+//! | `log_file` | The log format |
+//! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
+//! | `devices` | Device assignment |
+//! | `passwd`, `userns` | Users of an image; user namespace remapping |
 
 pub(super) mod control;
 pub mod devices;

@@ -1,5 +1,5 @@
-//! Whom a program of an image runs as, and where: names as the image's own `/etc/passwd` and
-//! `/etc/group` read. Nothing in an image may lead a look outside of it.
+//! Resolves users and groups from an image's `/etc/passwd` and `/etc/group`, and creates its working directory.
+//! Symlinks in the image cannot lead outside it.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,7 +14,7 @@ use super::userns::Remap;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A user by number.
+/// A user's numeric IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     pub uid: u32,
@@ -22,7 +22,7 @@ pub struct User {
     pub groups: Vec<u32>,
 }
 
-/// What `user[:group]` means in the image below `root`; an empty one is root.
+/// Resolves `user[:group]` in the image at `root`. An empty string means root.
 pub fn user_of(root: &Path, text: &str) -> Result<User, String> {
     let (user, group) = match text.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
@@ -33,7 +33,7 @@ pub fn user_of(root: &Path, text: &str) -> Result<User, String> {
     resolve(user, group, &passwd, &groups)
 }
 
-/// The home of a user of the image below `root`; none where the image does not know the user.
+/// Returns a user's home directory in the image at `root`, or `None` if the image has no such user.
 pub fn home_of(root: &Path, uid: u32) -> Option<String> {
     let passwd = read_in(root, "etc/passwd").unwrap_or_default();
     let mut entries = passwd.lines().map(|line| line.split(':').collect::<Vec<_>>());
@@ -41,7 +41,7 @@ pub fn home_of(root: &Path, uid: u32) -> Option<String> {
     entry.map(|fields| fields.get(5).filter(|home| !home.is_empty()).map_or("/".into(), |home| home.to_string()))
 }
 
-/// The number of a group of the image below `root`, by its name or number.
+/// Resolves a group name or number in the image at `root`.
 pub fn group_of(root: &Path, text: &str) -> Result<u32, String> {
     let groups = read_in(root, "etc/group").unwrap_or_default();
     group(text, &groups).ok_or_else(|| format!("the image has no group {text:?}"))
@@ -60,8 +60,9 @@ fn resolve(user: &str, group: Option<&str>, passwd: &str, groups: &str) -> Resul
     });
     let (name, uid, gid) = match (&entry, number) {
         (Some(fields), _) => {
-            let read =
-                |text: &str| text.parse::<u32>().map_err(|_| format!("the image's passwd file is wrong about {user}"));
+            let read = |text: &str| {
+                text.parse::<u32>().map_err(|_| format!("the image's /etc/passwd has an invalid entry for {user}"))
+            };
             (Some(fields[0]), read(fields[2])?, read(fields[3])?)
         }
         (None, Some(uid)) => (None, uid, 0),
@@ -77,16 +78,16 @@ fn resolve(user: &str, group: Option<&str>, passwd: &str, groups: &str) -> Resul
     Ok(User { uid, gid, groups: others.filter_map(|fields| fields[2].parse().ok()).collect() })
 }
 
-/// Makes the working folder, as `mkdir -p` of its root would inside of the image.
+/// Creates the working directory, like `mkdir -p` run by root inside the image.
 pub fn make_working_dir(root: &Path, remap: Option<Remap>, path: &str) -> io::Result<()> {
     let mut at: OwnedFd = File::open(root)?.into();
     let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty() && *name != ".").collect();
     if names.contains(&"..") {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the working folder's path goes upwards"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the working directory must not contain '..'"));
     }
     let whole = File::open(root)?;
     for count in 1..=names.len() {
-        // From the root each time: a link may lead anywhere inside.
+        // Resolve from the root each time: a symlink may point anywhere inside the image.
         let path = names[..count].join("/");
         at = match openat2(&whole, path.as_str(), how(OFlag::O_DIRECTORY | OFlag::O_PATH)) {
             Ok(found) => found,
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_in_an_image_leads_nowhere_else() {
+    fn a_symlink_in_the_image_cannot_escape_it() {
         let root = tempfile::tempdir().unwrap();
         let outside = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("etc")).unwrap();

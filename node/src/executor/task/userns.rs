@@ -1,9 +1,10 @@
-//! Tasks whose users are nobody on the machine: where the setting `userns-remap` says so, each container has a user
-//! namespace of its own, in which the users and groups 0, 1, … are FIRST, FIRST + 1, … of the machine. What lies on the
-//! disk keeps the numbers that tasks know: image layers and volumes are shown to a container by mounts that translate
-//! (idmapped mounts), so that nothing is rewritten when the setting changes.
+//! User namespace remapping (the setting `userns-remap`).
 //!
-//! What such a task cannot have is what only the machine's own root has: `privileged`, and the rights in [`BEYOND`].
+//! Each container gets its own user namespace, in which the IDs 0, 1, … map to the unprivileged host IDs FIRST, FIRST +
+//! 1, …. Image layers and volumes keep the IDs that tasks see and are exposed through idmapped mounts, so changing the
+//! setting rewrites no files.
+//!
+//! A remapped task cannot be `privileged` or have capabilities over the host, such as `NET_ADMIN` or `SYS_TIME`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -28,12 +29,11 @@ use super::mounts::detached;
 use super::passwd::User;
 use crate::executor::sys::process::Pidfd;
 
-/// Below this lie the machine's own users.
+/// Lower IDs belong to the host's own users.
 const FIRST_MIN: u32 = 65_536;
-/// Images use the numbers up to 65535: `nobody` is 65534.
+/// Images use IDs up to 65535; `nobody` is 65534.
 const COUNT_MIN: u32 = 65_536;
-/// Rights over what is the machine's and no user namespace's. The kernel would not honour them; a task that asks for one
-/// is told so.
+/// Capabilities that have no effect in a user namespace. A task that requests one fails with an explanation.
 const BEYOND: [&str; 20] = [
     "AUDIT_CONTROL",
     "AUDIT_READ",
@@ -56,13 +56,13 @@ const BEYOND: [&str; 20] = [
     "SYS_TTY_CONFIG",
     "WAKE_ALARM",
 ];
-/// Folders that every machine has for others to mount in. See [`bench`].
+/// Standard directories that can serve as the staging mount point. See [`staging_dir`].
 const PLACES: [&str; 4] = ["/mnt", "/media", "/srv", "/home"];
 
-/// Which users and groups of the machine those of its tasks are.
+/// The range of host UIDs and GIDs that the IDs of tasks map to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remap {
-    /// What root is.
+    /// The host ID of the container's root.
     pub first: u32,
     pub count: u32,
 }
@@ -71,50 +71,54 @@ impl FromStr for Remap {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no range of users: write FIRST:COUNT, such as 100000:65536, or none");
+        let wrong = || format!("invalid ID range {text:?}; use FIRST:COUNT, such as 100000:65536, or none");
         let (first, count) = text.split_once(':').ok_or_else(wrong)?;
         let remap = Self { first: first.parse().map_err(|_| wrong())?, count: count.parse().map_err(|_| wrong())? };
         if remap.first < FIRST_MIN {
-            return Err(format!("{text:?} begins among the machine's own users: at {FIRST_MIN} or above"));
+            return Err(format!(
+                "the range {text:?} overlaps the machine's own users; start it at {FIRST_MIN} or above"
+            ));
         }
         if remap.count < COUNT_MIN {
-            return Err(format!("{text:?} has too few users for what images use: {COUNT_MIN} or more"));
+            return Err(format!(
+                "the range {text:?} is too small for the IDs that images use; use a count of {COUNT_MIN} or more"
+            ));
         }
-        // The last number means nobody to the kernel.
+        // The kernel reserves `u32::MAX` as an invalid ID.
         match remap.first.checked_add(remap.count) {
             Some(_) => Ok(remap),
-            None => Err(format!("{text:?} ends beyond the last user there can be, {}", u32::MAX - 1)),
+            None => Err(format!("the range {text:?} extends past the highest possible ID, {}", u32::MAX - 1)),
         }
     }
 }
 
 impl Remap {
-    /// What the machine calls a user or group of a task.
+    /// Maps a container UID or GID to the host's.
     pub fn outside(self, id: u32) -> io::Result<u32> {
-        let beyond =
-            || format!("{id} is beyond the {} users and groups that tasks have here (userns-remap)", self.count);
+        let beyond = || format!("ID {id} is outside the {} IDs that userns-remap provides on this machine", self.count);
         (id < self.count).then(|| self.first + id).ok_or_else(|| io::Error::other(beyond()))
     }
 
-    /// What a task calls one of the machine; others are nobody to it.
+    /// Maps a host UID or GID to the container's. Returns `None` if it is outside the range.
     pub fn inside(self, id: u32) -> Option<u32> {
         id.checked_sub(self.first).filter(|id| *id < self.count)
     }
 
-    /// A new user namespace. It lives for as long as the descriptor, and what is in it.
+    /// Creates a user namespace with this mapping. It exists as long as the descriptor or a process in it does.
     pub fn namespace(self) -> io::Result<OwnedFd> {
-        // Two children made at once would each hold open what the other waits to see closed.
+        // Two concurrent children would each inherit the pipe that the other waits to see closed.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let (waits, go) = pipe2(OFlag::O_CLOEXEC)?;
         let flags = libc::CLONE_NEWUSER | libc::SIGCHLD;
-        // SAFETY: without a stack of its own and without shared memory this is fork; what the child does is safe after a
-        // fork of a process with several threads.
+        // SAFETY: without a new stack or shared memory, `clone` acts as `fork`. The child makes only async-signal-safe
+        // calls.
         let child = Errno::result(unsafe { libc::syscall(libc::SYS_clone, flags as libc::c_ulong, 0, 0, 0, 0) });
         let child = match child {
             Ok(0) => {
                 let mut byte = 0_u8;
-                // SAFETY: descriptors and memory of its own; it ends at once when its parent has closed the pipe.
+                // SAFETY: the child uses only its own descriptors and memory, and exits once the parent closes the
+                // pipe.
                 unsafe {
                     libc::close(go.as_raw_fd());
                     libc::read(waits.as_raw_fd(), (&raw mut byte).cast(), 1);
@@ -123,10 +127,13 @@ impl Remap {
             }
             Ok(child) => child as i32,
             Err(Errno::ENOSPC | Errno::EUSERS) => {
-                let why = "this machine makes no more user namespaces: see the sysctl user.max_user_namespaces";
+                let why =
+                    "this machine has reached its limit of user namespaces; raise the sysctl user.max_user_namespaces";
                 return Err(io::Error::other(why));
             }
-            Err(Errno::EINVAL) => return Err(io::Error::other("this kernel has no user namespaces (CONFIG_USER_NS)")),
+            Err(Errno::EINVAL) => {
+                return Err(io::Error::other("this kernel does not support user namespaces (CONFIG_USER_NS)"));
+            }
             Err(errno) => return Err(errno.into()),
         };
         let map = format!("0 {} {}", self.first, self.count);
@@ -141,23 +148,23 @@ impl Remap {
     }
 }
 
-/// What the machine calls a user or group of a task.
+/// Maps a container UID or GID to the host's.
 pub fn outside(remap: Option<Remap>, id: u32) -> io::Result<u32> {
     remap.map_or(Ok(id), |remap| remap.outside(id))
 }
 
-/// What the machine calls a task's user, all of whose groups it has a name for.
+/// Returns the host UID of a task's user. Fails if the user or one of its groups is outside the range.
 pub fn owner(remap: Option<Remap>, user: &User) -> io::Result<u32> {
     user.groups.iter().chain([&user.gid]).try_for_each(|group| outside(remap, *group).map(drop))?;
     outside(remap, user.uid)
 }
 
-/// What a task calls a user or group of the machine; one that it has no name for is its root.
+/// Maps a host UID or GID to the container's. An ID outside the range maps to root.
 pub fn inside(remap: Option<Remap>, id: u32) -> u32 {
     remap.map_or(id, |remap| remap.inside(id).unwrap_or(0))
 }
 
-/// Gives what was made for a task to its root.
+/// Makes the container's root user the owner of `path`.
 pub fn to_root(remap: Option<Remap>, path: &Path) -> io::Result<()> {
     match remap {
         Some(Remap { first, .. }) => chown(path, Some(first), Some(first)),
@@ -165,7 +172,7 @@ pub fn to_root(remap: Option<Remap>, path: &Path) -> io::Result<()> {
     }
 }
 
-/// The users of one container: in its shim.
+/// The user namespace of one container, held by its shim.
 pub struct Users {
     pub remap: Remap,
     pub namespace: OwnedFd,
@@ -176,30 +183,31 @@ impl Users {
         Ok(Self { remap, namespace: remap.namespace()? })
     }
 
-    /// Where its namespace can be opened, by this process and its children.
+    /// Returns a path at which this process and its children can open the namespace.
     pub fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.namespace.as_raw_fd()).into()
     }
 }
 
-/// What a service asks for that its container cannot have here.
+/// Returns an error message if a service requests something that a remapped container cannot have.
 pub fn refusal(container: &Container) -> Option<String> {
-    let why = "tasks here have users of their own (userns-remap in the machine's rialtod.toml)";
+    let why = "this machine runs tasks in user namespaces (userns-remap in its rialtod.toml)";
     if container.privileged {
-        return Some(format!("a privileged task has the rights of the machine's root, and {why}"));
+        return Some(format!("cannot run a privileged task: {why}"));
     }
     let added = container.cap_add.iter().find(|name| BEYOND.contains(&name.as_str()));
-    added.map(|name| format!("the right {name} is over what is the machine's, and {why}"))
+    added.map(|name| format!("cannot grant the capability {name}, which applies to the whole host: {why}"))
 }
 
-/// Whether a right does nothing in a user namespace.
+/// Returns whether a capability has no effect in a user namespace.
 pub fn is_beyond(capability: &str) -> bool {
     BEYOND.contains(&capability)
 }
 
-/// Where a shim makes its container ready: root of the container is nobody on the machine, and does not get to a bench
-/// below the peer's own folder, which is closed. In the mount namespace of the shim any folder serves that everybody
-/// gets to, and that holds nothing that the shim needs.
+/// Chooses the staging directory of a remapped container.
+///
+/// The container's root user cannot traverse the peer's private data directory. In the shim's mount namespace, any
+/// world-searchable directory will do if it contains nothing that the shim needs.
 pub fn bench(plan: &Plan, folder: &Path) -> io::Result<PathBuf> {
     let needed: Vec<PathBuf> = (plan.mounts.iter().map(|mounted| mounted.from.as_path()))
         .chain([folder, plan.bench.as_path(), plan.etc.as_path()])
@@ -211,13 +219,15 @@ pub fn bench(plan: &Plan, folder: &Path) -> io::Result<PathBuf> {
             && !needed.iter().any(|path| path.starts_with(place))
     };
     let found = PLACES.iter().find(serves).map(PathBuf::from);
-    found.ok_or_else(|| io::Error::other(format!("none of {} can be mounted on to prepare it", PLACES.join(", "))))
+    found.ok_or_else(|| {
+        io::Error::other(format!("none of {} is usable as the container's staging mount point", PLACES.join(", ")))
+    })
 }
 
-/// Becomes root of a container's user namespace: its files are what this process makes and reads from now on.
+/// Becomes root in a container's user namespace. From then on this process accesses files as that user.
 pub fn become_root(pidfd: &Pidfd) -> io::Result<()> {
     setns(&pidfd.0, CloneFlags::CLONE_NEWUSER)?;
-    // SAFETY: numbers, and a list of none.
+    // SAFETY: the calls take only integers and an empty list.
     unsafe {
         Errno::result(libc::setgroups(0, std::ptr::null()))?;
         Errno::result(libc::setresgid(0, 0, 0))?;
@@ -226,17 +236,17 @@ pub fn become_root(pidfd: &Pidfd) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether this kernel, and the file system that `data` lies on, can do all of it; why not, where not. It tries.
+/// Checks, by trying it, that the kernel and the file system of `data` support remapping.
 pub fn probe(remap: Remap, data: &Path) -> io::Result<()> {
     let data = data.to_owned();
-    // A thread can have mounts of its own; they end with it.
+    // A thread can have its own mount namespace, whose mounts disappear with it.
     let tried = std::thread::spawn(move || try_out(remap, &data)).join();
-    tried.unwrap_or_else(|_| Err(io::Error::other("a thread has panicked")))
+    tried.unwrap_or_else(|_| Err(io::Error::other("the thread that checks user namespace support panicked")))
 }
 
 fn try_out(remap: Remap, data: &Path) -> io::Result<()> {
     let said = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what}: {error}"));
-    let users = Users::make(remap).map_err(|error| said("user namespaces", error))?;
+    let users = Users::make(remap).map_err(|error| said("cannot create a user namespace", error))?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
     let bench = data.join("executor/bench");
@@ -247,17 +257,19 @@ fn try_out(remap: Remap, data: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
     }
-    let way_out = "Linux 5.12 or later can, on ext4, xfs and btrfs";
+    let way_out = "this needs Linux 5.12 or later and ext4, xfs or btrfs";
     detached::show(&lower, &shown, 0, libc::MS_PRIVATE, Some(&users))
-        .map_err(|error| said(&format!("{} cannot be shown with other owners; {way_out}", data.display()), error))?;
-    // Of this thread alone, as its mounts are.
+        .map_err(|error| said(&format!("cannot create an idmapped mount of {} ({way_out})", data.display()), error))?;
+    // After `unshare`, the working directory is private to this thread.
     std::env::set_current_dir(&bench)?;
     mount(Some("overlay"), &whole, Some("overlay"), MsFlags::MS_RDONLY, Some("lowerdir=lower:empty")).map_err(
-        |errno| said("overlayfs does not take layers with other owners; Linux 5.19 or later does", errno.into()),
+        |errno| said("overlayfs does not support idmapped layers (this needs Linux 5.19 or later)", errno.into()),
     )?;
     match fs::metadata(&whole)?.uid() {
         uid if uid == remap.first => Ok(()),
-        uid => Err(io::Error::other(format!("overlayfs shows root's files as those of {uid}"))),
+        uid => Err(io::Error::other(format!(
+            "overlayfs does not apply the ID mapping: root's files appear with UID {uid}"
+        ))),
     }
 }
 
@@ -266,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_two_numbers_that_belong_to_nobody() {
+    fn a_range_must_be_valid_and_above_the_hosts_users() {
         assert_eq!("100000:65536".parse(), Ok(Remap { first: 100_000, count: 65_536 }));
         for wrong in
             ["", "100000", "a:b", "0:65536", "1000:65536", "100000:1000", "4294900000:70000", "-1:65536", "1:2:3"]
@@ -293,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_translated_both_ways_within_the_range_alone() {
+    fn ids_are_mapped_both_ways_only_within_the_range() {
         let remap = Remap { first: 100_000, count: 65_536 };
         for id in [0, 1000, 65_535] {
             assert_eq!(remap.inside(remap.outside(id).unwrap()), Some(id));

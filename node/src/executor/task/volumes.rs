@@ -1,8 +1,14 @@
-//! The named volumes of this machine, on its disk: below `DATA/volumes` a folder for each, by the volume's id. In it
-//! `data` is what tasks see, and `name` tells people whose it is; `lock` is held by who uses it and `starting` by who
-//! makes it ready, and `filling` and `restoring` are what is to take the place of `data` when it is whole. Nothing that
-//! lies there by chance means that data is to be deleted: that says `leaving` alone, of a volume that no record tells of
-//! any more.
+//! Stores this machine's named volumes, each in `DATA/volumes/ID`.
+//!
+//! | Entry | Purpose |
+//! |---|---|
+//! | `data` | The content that tasks see |
+//! | `name` | The volume's name, for administrators |
+//! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring the volume |
+//! | `filling`, `restoring` | New content that replaces `data` once it is complete |
+//! | `leaving` | Marks a deletion in progress |
+//!
+//! Cleanup deletes a volume's data only if it has the `leaving` mark and the ledger no longer has the volume.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,32 +23,34 @@ use rialto_protocol::ids::VolumeId;
 use super::mounts::clear;
 use crate::executor::sys::remove_tree::remove_tree;
 
-/// Instead of a task's folder: the next arguments are that of a volume, and the task that has it.
+/// The `rialtod enter` flag that replaces the task directory. The volume's directory and the task that uses it follow.
 pub const VOLUME: &str = "--volume";
-/// What a folder that is being deleted is called, so that a life that ends in between leaves no half of one.
+/// A directory gets this prefix before it is deleted, so that a crash cannot leave a partial volume.
 const GOING: &str = "going-";
-/// Somebody deletes the volume: first this is written, then its record goes, then the folder.
+/// The deletion mark. It is written first; then the ledger record is removed, and then the directory.
 const LEAVING: &str = "leaving";
-/// What tasks see.
+/// The directory that tasks see.
 pub const DATA: &str = "data";
-/// What is to be seen, until it is whole; afterwards what was.
+/// Holds the new content during a restore, and the old content after the swap.
 pub const RESTORING: &str = "restoring";
 
-/// `DATA/volumes`.
+/// The directory `DATA/volumes`.
 #[derive(Clone, Debug)]
 pub struct VolumeStore(PathBuf);
 
 impl VolumeStore {
-    /// Names the folder.
+    /// Opens the store, creating its directory if necessary.
     pub fn open(data: &Path) -> io::Result<Self> {
         let folder = data.join("volumes");
         fs::DirBuilder::new().recursive(true).mode(0o711).create(&folder)?;
         Ok(Self(folder))
     }
 
-    /// Goes on with what an earlier life did not finish: deletes what was being deleted and is in nobody's record, and
-    /// what copies have left. It takes as long as that takes. `known`: asked for after what is there was listed, so that
-    /// nobody makes a volume in between.
+    /// Completes the work of an interrupted run: deletes marked volumes that the ledger no longer has, and the remains
+    /// of restores. May take long.
+    ///
+    /// It calls `known` after listing the directory, so that a volume created in between is not mistaken for a deleted
+    /// one.
     pub fn sweep(&self, known: impl FnOnce() -> Option<BTreeSet<VolumeId>>) -> io::Result<()> {
         let names: Vec<String> =
             fs::read_dir(&self.0)?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
@@ -69,28 +77,28 @@ impl VolumeStore {
         self.0.join(id.hex())
     }
 
-    /// The folder around what tasks see, which is there; `name`: whose it is.
+    /// Creates the volume if necessary and returns the directory that contains its `data`.
     pub fn around(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
         self.make(id, name).map(|_| self.folder(id))
     }
 
-    /// It is about to be deleted, or is not any more.
+    /// Sets or clears the deletion mark.
     pub fn mark(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
         let mark = self.folder(id).join(LEAVING);
         match leaving {
-            // Nobody has used it yet: there is nothing to delete.
+            // The volume was never used, so there is nothing to delete.
             true if !self.folder(id).is_dir() => Ok(()),
             true => fs::File::create(mark)?.sync_all(),
             false => clear(&mark),
         }
     }
 
-    /// What tasks see of it.
+    /// Returns the directory that tasks see.
     pub fn data(&self, id: VolumeId) -> PathBuf {
         self.folder(id).join(DATA)
     }
 
-    /// Makes it, unless it is there.
+    /// Creates the volume if necessary and returns its `data` directory.
     pub fn make(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
         let data = self.data(id);
         if !data.is_dir() {
@@ -101,7 +109,7 @@ impl VolumeStore {
         Ok(data)
     }
 
-    /// Deletes it with everything in it.
+    /// Deletes the volume and its content.
     pub fn remove(&self, id: VolumeId) -> io::Result<()> {
         let going = self.0.join(format!("{GOING}{}", id.hex()));
         match fs::rename(self.folder(id), &going) {
@@ -111,14 +119,14 @@ impl VolumeStore {
         }
     }
 
-    /// The bytes that it takes on the disk, and how many files it has.
+    /// Returns the volume's disk usage in bytes and its number of files.
     pub fn measure(&self, id: VolumeId) -> io::Result<(u64, u64)> {
         let (mut bytes, mut files) = (0, 0);
         let mut folders = vec![self.data(id)];
         while let Some(folder) = folders.pop() {
             let entries = match fs::read_dir(&folder) {
                 Ok(entries) => entries,
-                // A task at work deletes what it likes.
+                // A running task may delete files during the scan.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
@@ -135,7 +143,7 @@ impl VolumeStore {
     }
 }
 
-/// Deletes what a copy has left, unless it goes on.
+/// Deletes the remains of a restore, unless it is still running.
 fn settle(volume: &Path) -> io::Result<()> {
     let beside = volume.join(RESTORING);
     if !beside.exists() {
@@ -147,7 +155,7 @@ fn settle(volume: &Path) -> io::Result<()> {
     }
 }
 
-/// The turn to restore a volume; none: somebody has it.
+/// Tries to take the restore lock. Returns `None` if another process holds it.
 pub fn turn(volume: &Path) -> io::Result<Option<Flock<fs::File>>> {
     let lock = fs::File::options().create(true).append(true).open(volume.join("restore.lock"))?;
     match Flock::lock(lock, FlockArg::LockExclusiveNonblock) {
@@ -177,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_has_left_goes_and_data_that_somebody_has_stays() {
+    fn a_sweep_deletes_crash_leftovers_and_keeps_other_data() {
         let data = tempfile::tempdir().unwrap();
         let store = VolumeStore::open(data.path()).unwrap();
         let [kept, lost, taken_back, halfway] = [1, 2, 3, 4].map(|byte| VolumeId([byte; 16]));
@@ -185,7 +193,7 @@ mod tests {
             fs::write(store.make(id, "shop/data").unwrap().join("a"), "1").unwrap();
         }
         fs::create_dir_all(data.path().join("volumes").join(format!("{GOING}x/y"))).unwrap();
-        // The daemon died before or after the record went.
+        // The daemon died before or after the ledger record was removed.
         store.mark(lost, true).unwrap();
         store.mark(taken_back, true).unwrap();
         fs::create_dir_all(store.folder(halfway).join(RESTORING).join("half")).unwrap();
@@ -193,10 +201,10 @@ mod tests {
         let known = || Some(BTreeSet::from([taken_back, halfway]));
         let going_on = turn(&store.folder(halfway)).unwrap();
         store.sweep(known).unwrap();
-        assert!(store.folder(halfway).join(RESTORING).exists(), "somebody is at it");
+        assert!(store.folder(halfway).join(RESTORING).exists(), "a restore is running");
         drop(going_on);
         store.sweep(known).unwrap();
-        // Of one that no record tells of, but that nobody deleted, the data stays: a ledger can be lost.
+        // An unmarked volume without a record keeps its data, because the ledger may have been lost.
         for (id, stays) in [(kept, true), (lost, false), (taken_back, true), (halfway, true)] {
             assert_eq!(store.data(id).join("a").exists(), stays, "{id:?}");
         }

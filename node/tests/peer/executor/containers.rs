@@ -1,4 +1,5 @@
-//! Tasks in real containers. Skipped, with the reason, where containers cannot run.
+//! Tests the lifecycle, limits, isolation and adoption of tasks in real containers. Skipped where containers cannot
+//! run.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
@@ -43,11 +44,11 @@ on_containers! {
 on_containers! {
     async fn a_small_init_hands_every_signal_on_once(peer) {
         let small = |spec| with(spec, |container| container.init = true);
-        // Those for real time have no names.
+        // Real-time signals have no names.
         assert_eq!(peer.run(small(script("kill -40 $$"))).await.0, 128 + 40);
         let heeds = "trap 'exit 5' 40; kill -40 1; while :; do sleep 0.01; done";
         assert_eq!(peer.run(small(script(heeds))).await.0, 5);
-        // The keys of a terminal reach the program by themselves.
+        // Terminal signals reach the program directly.
         let program = "\
 import signal, sys
 signal.signal(signal.SIGINT, lambda *_: print('interrupted', flush=True))
@@ -76,7 +77,7 @@ on_containers! {
 }
 
 on_containers! {
-    /// Somebody's health check or `exec` that is about to enter keeps the cgroup.
+    /// A health check or `exec` that is about to enter keeps the cgroup busy.
     async fn who_is_still_in_a_tasks_cgroup_ends_with_it(peer) {
         let claim = peer.start(host(&["sleep", "60"]));
         peer.running(claim).await;
@@ -96,7 +97,7 @@ on_containers! {
         peer.stop(claim, GRACE_MS);
         peer.until(claim, exited(3)).await;
         assert_eq!(peer.output(claim).await, "ready\nbye\n");
-        // Once more: told as ended all the same.
+        // A repeated stop reports the exit again.
         peer.stop(claim, GRACE_MS);
         peer.until(claim, exited(3)).await;
     }
@@ -180,7 +181,7 @@ on_containers! {
             assert!(said.lines().any(|found| found == line), "{line:?} in {said}");
         }
         assert!(said.contains("PATH=/usr/local/sbin:"), "{said}");
-        assert!(!said.contains("CARGO"), "nothing of the peer's own: {said}");
+        assert!(!said.contains("CARGO"), "the peer's environment is not inherited: {said}");
     }
 }
 
@@ -194,7 +195,7 @@ on_containers! {
         assert_eq!(text_of(&all, Stream::Stderr), "two\n");
         assert!(all.windows(2).all(|pair| pair[0].at <= pair[1].at));
         assert_eq!(text(&logs.read(claim, Some(2), ANY_TIME).await.unwrap()), "two\nthree");
-        // The last line of a time, and not what of the last line is of that time.
+        // The time range is applied before the line count.
         let before = 0..all.last().unwrap().at;
         assert_eq!(text(&logs.read(claim, Some(1), before).await.unwrap()), "two\n");
     }
@@ -235,7 +236,7 @@ on_containers! {
     }
 }
 
-/// Where a task reads its limit of memory.
+/// Returns the file from which a task reads its memory limit.
 pub fn memory_file() -> &'static str {
     match std::path::Path::new("/sys/fs/cgroup/memory").exists() {
         true => "/sys/fs/cgroup/memory/memory.limit_in_bytes",
@@ -285,7 +286,7 @@ on_containers! {
             let own = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
             assert!(!said.contains(own.to_str().unwrap()), "{kind}: {said}");
         }
-        assert!(!said.contains(&peer.prefix), "it does not see where its cgroup lies: {said}");
+        assert!(!said.contains(&peer.prefix), "the task cannot see its cgroup's path: {said}");
     }
 }
 
@@ -331,8 +332,7 @@ on_containers! {
         assert!(said.contains("CapEff:\t00000000000404fb") && said.contains("CapBnd:\t00000000000404fb"), "{said}");
         assert_eq!(said.matches("Operation not permitted").count(), 3, "{said}");
         assert!(said.contains("dmesg: ") && said.ends_with("\n0\n"), "{said}");
-        // Threads, processes and the network are allowed where namespaces and the kernel's
-        // cryptography are not.
+        // Threads, processes and networking are allowed. Namespaces and kernel cryptography are not.
         let program = "\
 import ctypes, errno, socket, subprocess, threading
 thread = threading.Thread(target=print, args=('thread',), kwargs={'flush': True})
@@ -357,7 +357,7 @@ for call in ((56, 0x10000000 | 17, 0, 0, 0, 0), (41, 1 << 32 | socket.AF_ALG, 5,
 
 #[cfg(target_arch = "x86_64")]
 on_containers! {
-    /// They have a table of system calls of their own, in which the same is refused.
+    /// 32-bit programs have their own system call table, and the same calls are denied in it.
     async fn programs_of_32_bits_run_and_may_do_no_more(peer) {
         // Each makes one call, and exits with its error.
         let program = "\
@@ -392,7 +392,7 @@ on_containers! {
         let ends = peer.start(script("sleep 0.3; echo done; exit 5"));
         peer.running(ends).await;
         peer.die();
-        // Its end is written down while nobody looks.
+        // The exit is recorded while no daemon is running.
         while !peer.folder(ends).join("exit.json").exists() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -402,7 +402,7 @@ on_containers! {
         assert!(exited(5)(&of(ends)));
         assert_eq!(peer.output(ends).await, "done\n");
         peer.line(stays, "tick").await;
-        // And again, with a disk that takes no copy of the machine's /etc, and with orders that come at once.
+        // Restart again, with a copy of /etc that cannot be updated and with commands that arrive at once.
         let etc = peer.data.path().join("executor/etc");
         std::fs::rename(&etc, etc.with_extension("before")).unwrap();
         std::fs::write(&etc, "").unwrap();
@@ -412,13 +412,13 @@ on_containers! {
         peer.stop(stays, 0);
         peer.until(stays, exited(137)).await;
         let found = peer.come_back().await;
-        assert_eq!(found.len(), 2, "both are ended, and said so again until they are forgotten");
+        assert_eq!(found.len(), 2, "ended tasks are reported until they are forgotten");
         assert!(!peer.output(stays).await.contains("again"));
     }
 }
 
 on_containers! {
-    /// Whether their peer's identity was deleted with them or is still there.
+    /// This holds whether or not the peer's identity was deleted too.
     async fn tasks_whose_folder_was_deleted_end_before_others_are_taken(peer) {
         let peers = peer.prefix.clone();
         let (tasks, elsewhere) = (peer.data.path().join("executor"), peer.data.path().join("moved"));
@@ -434,7 +434,7 @@ on_containers! {
             std::fs::rename(&tasks, &moved).unwrap();
             peer.prefix = format!("{peers}/{next}");
             peer.come_back().await;
-            assert!(runs.exists(), "whoever has the folder finds its task, {next}");
+            assert!(runs.exists(), "a task whose directory was only moved keeps running, {next}");
             std::fs::remove_dir_all(&moved).unwrap();
             peer.come_back().await;
             assert!(!runs.exists(), "{next}");
@@ -449,7 +449,7 @@ on_containers! {
         peer.running(claim).await;
         peer.kill_shim(claim);
         peer.until(claim, exited(137)).await;
-        // And when nobody looks.
+        // The same without a running daemon.
         let claim = peer.start(host(&["sleep", "60"]));
         peer.running(claim).await;
         peer.die();
@@ -468,7 +468,7 @@ on_containers! {
         peer.ended(claim).await;
         peer.die();
         peer.shim_gone(claim).await;
-        // As a machine that lost its power leaves it.
+        // Recreate the state after a power loss.
         std::fs::remove_file(peer.folder(claim).join("exit.json")).unwrap();
         let life = peer.folder(claim).join("life.json");
         let text = std::fs::read_to_string(&life).unwrap();
@@ -481,7 +481,7 @@ on_containers! {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert!(matches!(&found[..], [(found, TaskReport::Failed { reason })] if *found == claim && reason.contains("restarted")), "{found:?}");
-        assert_eq!(peer.come_back().await, found, "and stay so");
+        assert_eq!(peer.come_back().await, found, "a second restart reports the same");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Images: an OCI layout made here of the machine's static busybox, good ones and hostile ones.
+//! Tests containers that run from OCI images. The images are built from the host's static busybox.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -65,7 +65,7 @@ fn has_busybox() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_image_runs_as_it_says() {
+async fn an_image_runs_with_its_configuration() {
     if !containers_run() || !has_busybox() {
         return;
     }
@@ -94,16 +94,16 @@ async fn an_image_runs_as_it_says() {
     );
     spec.environment.insert("WHO".into(), "task".into());
     let (_, said) = peer.run(spec.clone()).await;
-    // What a program says by two ways has no order.
+    // The order between standard output and standard error is undefined.
     let said = said.replacen("touch: /opt/x: Permission denied\n", "", 1);
     assert_eq!(said, "task\ngone\nreplaced\nnewnewother\n/srv/owned 640 1000 2 1000000000\nowned1000\n");
 
-    // A device file of the image's is no way to the machine's devices.
+    // A device file in the image gives no access to the host's devices.
     let (code, said) = peer.run(of_image("busy/box:1", &["stat -c '%F %t:%T' /srv/disk; cat /srv/disk"])).await;
     assert!(said.starts_with("block special file 8:0") && said.contains("/srv/disk': Permission denied"), "{said}");
     assert_eq!(code, 1);
 
-    // What one task writes is its own.
+    // A task's writes are private.
     let claim = peer.start(of_image("busy/box:1", &["echo mine > /srv/data/new/file || exit 9; ls /srv/data/new"]));
     let report = peer.running(claim).await;
     assert!(matches!(report, TaskReport::Running { image_digest: Some(digest), .. } if digest == info.digest));
@@ -119,7 +119,7 @@ async fn an_image_runs_as_it_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_is_stopped_as_its_image_says() {
+async fn a_task_gets_its_images_stop_signal() {
     if !containers_run() || !has_busybox() {
         return;
     }
@@ -145,7 +145,7 @@ async fn a_task_is_stopped_as_its_image_says() {
 }
 
 #[test]
-fn what_an_image_says_of_itself_is_kept() {
+fn the_image_configuration_is_kept() {
     if !rialto_test_support::require_root() {
         return;
     }
@@ -168,12 +168,12 @@ fn what_an_image_says_of_itself_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_image_says_how_its_containers_are_looked_after() {
+async fn the_images_health_check_is_used() {
     if !containers_run() || !has_busybox() {
         return;
     }
     let mut peer = Peer::new().await;
-    // It finds the task well three times, and then no more.
+    // The check passes three times and then fails.
     let line = "echo >> /tries; test $(busybox wc -l < /tries) -le 3";
     let check = json!({"Test": ["CMD-SHELL", line], "Interval": 50_000_000, "Retries": 2});
     let layout = Layout::new().image(&layers(), json!({"Env": ["PATH=/bin"], "Healthcheck": check}));
@@ -182,7 +182,7 @@ async fn an_image_says_how_its_containers_are_looked_after() {
     let is = |wanted: Health| move |report: &TaskReport| matches!(report, TaskReport::Running { health, .. } if *health == wanted);
     peer.until(claim, is(Health::Healthy)).await;
     peer.until(claim, is(Health::Unhealthy)).await;
-    // What a service says goes before what its image does.
+    // The service's setting overrides the image's.
     let mut spec = of_image("checked", &["sleep", "60"]);
     spec.container.health = Some(HealthCheck { test: Some(HealthTest::Nothing), ..HealthCheck::default() });
     let unchecked = peer.start(spec);
@@ -191,7 +191,7 @@ async fn an_image_says_how_its_containers_are_looked_after() {
 }
 
 #[test]
-fn what_is_imported_once_is_not_unpacked_again() {
+fn a_repeated_import_does_not_unpack_again() {
     if !has_busybox() || !rialto_test_support::require_root() {
         return;
     }
@@ -225,7 +225,7 @@ fn what_is_imported_once_is_not_unpacked_again() {
 }
 
 #[test]
-fn a_link_within_an_image_may_lead_anywhere_within() {
+fn an_absolute_symlink_resolves_within_the_layer() {
     if !rialto_test_support::require_root() {
         return;
     }
@@ -237,7 +237,7 @@ fn a_link_within_an_image_may_lead_anywhere_within() {
     assert_eq!(fs::read(root.join("usr/lib/so")).unwrap(), b"x");
 }
 
-/// Another machine's images, at hand without a network.
+/// Serves another machine's images without a network.
 struct Neighbour {
     images: Images,
     asked: AtomicUsize,
@@ -304,7 +304,7 @@ async fn a_missing_image_is_fetched_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_runs_the_manifest_it_names_whatever_has_its_name_here() {
+async fn a_task_runs_its_digest_even_if_the_name_refers_to_another_image() {
     if !containers_run() || !has_busybox() {
         return;
     }
@@ -320,20 +320,20 @@ async fn a_task_runs_the_manifest_it_names_whatever_has_its_name_here() {
         spec
     };
     assert_eq!(peer.run(spec(&newer.digest)).await, (0, "age=\n".into()));
-    assert_eq!(peer.images().get("shared"), Some(older.clone()), "what was imported keeps its name");
+    assert_eq!(peer.images().get("shared"), Some(older.clone()), "the imported image keeps its name");
     let beside = peer.images().get(&format!("shared@{}", newer.digest)).unwrap();
     assert_eq!((&beside.digest, beside.bytes), (&newer.digest, newer.bytes));
     assert_eq!(peer.run(spec(&older.digest)).await, (0, "age=old\n".into()));
     let claim = peer.start(spec(&format!("sha256:{}", "0".repeat(64))));
     let report = peer.ended(claim).await;
-    assert!(matches!(&report, TaskReport::Failed { reason } if reason.contains("cannot be fetched")), "{report:?}");
+    assert!(matches!(&report, TaskReport::Failed { reason } if reason.contains("cannot pull the image")), "{report:?}");
     assert_eq!(peer.images().collect(Some(Duration::ZERO)).unwrap().images, [beside]);
     assert_eq!(peer.images().list(), [older]);
     peer.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_peer_sends_is_checked() {
+async fn blobs_from_a_peer_are_verified() {
     if !containers_run() || !has_busybox() {
         return;
     }
@@ -348,7 +348,7 @@ async fn what_a_peer_sends_is_checked() {
     peer.close().await;
 }
 
-/// Reading it whole into memory is not what an import does.
+/// An import does not read the whole archive into memory.
 #[test]
 fn an_import_streams() {
     if !rialto_test_support::require_root() {

@@ -1,4 +1,4 @@
-//! Tasks under leases, in real containers: their shims end them in time, whether there is a daemon or not.
+//! Tests that shims stop leased tasks in time, with or without a running daemon.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use rialto_protocol::ids::ClaimId;
 use rialto_protocol::lease::KILL_MS;
 use rialto_protocol::model::{Guard, TaskSpec};
 
-/// One that does not end when it is asked to.
+/// A leased task that ignores the stop signal.
 fn leased(grace_ms: u64) -> TaskSpec {
     let spec = script("trap 'echo asked' TERM; echo ready; while :; do sleep 0.01; done");
     TaskSpec { guard: Some(Guard::Lease), grace_ms, ..spec }
@@ -20,7 +20,7 @@ fn expired(code: i32) -> impl Fn(&TaskReport) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_ends_with_its_lease_and_goes_on_with_each_renewal() {
+async fn a_task_ends_with_its_lease_and_a_renewal_extends_it() {
     if !containers_run() {
         return;
     }
@@ -37,7 +37,7 @@ async fn a_task_ends_with_its_lease_and_goes_on_with_each_renewal() {
     assert!(renewed.elapsed() > Duration::from_millis(3_900 - KILL_MS), "after {:?}", renewed.elapsed());
     assert_eq!(peer.output(claim).await, "ready\nasked\n");
 
-    // A lease that is lost ends it at once.
+    // A lost lease ends the task at once.
     let claim = ClaimId([8; 16]);
     peer.deadlines.set(claim, clock::now().ms + 60_000);
     peer.start_as(claim, leased(10_000));
@@ -47,7 +47,7 @@ async fn a_task_ends_with_its_lease_and_goes_on_with_each_renewal() {
     peer.until(claim, expired(137)).await;
     assert!(lost.elapsed() < Duration::from_secs(1), "{:?}", lost.elapsed());
 
-    // Without one nothing starts, nor with one that is about to end.
+    // A task does not start without a lease, or with one that is about to expire.
     for (claim, left_ms) in [(ClaimId([9; 16]), None), (ClaimId([10; 16]), Some(200))] {
         left_ms.inspect(|left| peer.deadlines.set(claim, clock::now().ms + left));
         peer.start_as(claim, leased(500));
@@ -58,7 +58,7 @@ async fn a_task_ends_with_its_lease_and_goes_on_with_each_renewal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_ends_with_its_shim_whoever_it_has_become() {
+async fn a_leased_task_dies_with_its_shim_after_changing_its_user() {
     if !containers_run() {
         return;
     }
@@ -77,14 +77,14 @@ async fn a_task_ends_with_its_shim_whoever_it_has_become() {
         }
     });
     let gone = gone.await;
-    // Whatever is left goes now.
+    // Clean up any survivor.
     peer.come_back().await;
-    assert!(gone.is_ok(), "it lives on without anybody to end it");
+    assert!(gone.is_ok(), "the task outlived its shim");
     peer.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_daemon_the_shim_keeps_to_the_lease() {
+async fn the_shim_enforces_the_lease_without_a_daemon() {
     if !containers_run() {
         return;
     }
@@ -100,7 +100,7 @@ async fn without_a_daemon_the_shim_keeps_to_the_lease() {
     let found = peer.come_back().await;
     assert!(matches!(&found[..], [(of, report)] if *of == claim && expired(137)(report)), "{found:?}");
 
-    // One that comes back in time goes on with it.
+    // A daemon that restarts in time renews the lease.
     let claim = ClaimId([8; 16]);
     peer.deadlines.set(claim, clock::now().ms + 4_000);
     peer.start_as(claim, leased(100));

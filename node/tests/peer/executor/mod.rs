@@ -1,4 +1,13 @@
-//! The executor on a machine of its own.
+//! Tests of the executor on a single machine.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `containers` | Lifecycle, limits, isolation and adoption |
+//! | `sessions` | Exec, attach, copy, health checks and container options |
+//! | `images`, `volumes`, `userns`, `lease` | Tasks with images, mounts, remapped users and leases |
+//! | `null` | The null executor |
+//! | `speed` | Benchmarks |
+//! | `support` | The test fixture |
 
 mod containers;
 mod images;

@@ -1,4 +1,4 @@
-//! The executor that does nothing, fast.
+//! Tests the null executor.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,12 +30,12 @@ fn claim(number: u32) -> ClaimId {
 async fn next(told: &mut mpsc::Receiver<Told>) -> TaskReport {
     match told.recv().await.unwrap() {
         Told::Task { report, .. } => report,
-        Told::Found => panic!("nothing was to be found twice"),
+        Told::Found => panic!("Found must be sent only once"),
     }
 }
 
 #[tokio::test]
-async fn tasks_end_when_their_command_says() {
+async fn the_command_sets_the_duration_of_a_task() {
     let (reports, mut told) = mpsc::channel(64);
     let executor = Executor::null(reports);
     assert_eq!(told.recv().await, Some(Told::Found));
@@ -57,7 +57,7 @@ async fn tasks_end_when_their_command_says() {
 }
 
 #[tokio::test]
-async fn thousands_a_second() {
+async fn thousands_of_tasks_finish_per_second() {
     const TASKS: u32 = 20_000;
     let (reports, mut told) = mpsc::channel(64);
     let executor = Executor::null(reports);

@@ -1,5 +1,4 @@
-//! Hands on running containers: commands and copies in them, their own streams, their health, what
-//! they use, and what a service may ask of them. Needs root; says so and passes where it is not.
+//! Tests exec, copy and attach sessions, health checks, resource usage and container options. Skipped without root.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -17,7 +16,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_runs_in_the_container_as_the_task_does() {
+async fn exec_runs_with_the_tasks_environment_and_restrictions() {
     if !containers_run() {
         return;
     }
@@ -30,7 +29,7 @@ async fn a_command_runs_in_the_container_as_the_task_does() {
     let shown = exec(&peer, claim, &["sh", "-c", "echo $COLOUR; echo oops >&2; hostname; cat /tmp/own; exit 3"]).await;
     assert_eq!((shown.code, shown.errors.as_str()), (Some(3), "oops\n"), "{shown:?}");
     assert_eq!(shown.output, "red\nmain-1\n1\n");
-    // The same limits and rights as the task's own program.
+    // It has the same limits and capabilities as the task's own program.
     let status = "grep -E '^(CapBnd|CapEff|NoNewPrivs|Seccomp):' /proc/$1/status";
     let own = exec(&peer, claim, &["sh", "-c", status, "-", "1"]).await.output;
     let entered = exec(&peer, claim, &["sh", "-c", status, "-", "self"]).await.output;
@@ -43,11 +42,11 @@ async fn a_command_runs_in_the_container_as_the_task_does() {
     let refused = exec(&peer, claim, &["unshare", "--mount", "true"]).await;
     assert_ne!(refused.code, Some(0), "{refused:?}");
     let pids = exec(&peer, claim, &["sh", "-c", "ls /proc | grep -c '^[0-9]*$'"]).await.output;
-    assert!(pids.trim().parse::<u32>().unwrap() < 8, "it sees the container's processes alone: {pids}");
+    assert!(pids.trim().parse::<u32>().unwrap() < 8, "it sees only the container's processes: {pids}");
     let cgroups = peer.cgroup_file(claim, "pids", "cgroup.procs");
     let mut long = Session::open(&peer, claim, Open::Exec(command(&["sh", "-c", "echo here; sleep 60"]))).await;
     long.until("here").await;
-    assert!(std::fs::read_to_string(cgroups).unwrap().lines().count() >= 2, "it counts for the task");
+    assert!(std::fs::read_to_string(cgroups).unwrap().lines().count() >= 2, "it runs in the task's cgroup");
     long.say(&Frame::Signal(15)).await;
     assert_eq!(long.end().await.code, Some(128 + 15));
 
@@ -68,7 +67,7 @@ async fn a_command_runs_in_the_container_as_the_task_does() {
     session.say(&Frame::InputEnd).await;
     let outcome = session.end().await;
     assert_eq!((outcome.code, outcome.output.as_str()), (Some(0), "65534\n/usr\nblue\nfrom here\n"), "{outcome:?}");
-    // The task's own first process gets into a folder that is closed to its user, too.
+    // Like the task's first process, it can start in a directory that its user cannot access.
     let closed = Exec { user: Some("nobody".into()), working_dir: Some("/root".into()), ..command(&["pwd"]) };
     let outcome = Session::open(&peer, claim, Open::Exec(closed)).await.end().await;
     assert_eq!((outcome.code, outcome.output.as_str()), (Some(0), "/root\n"), "{outcome:?}");
@@ -76,7 +75,7 @@ async fn a_command_runs_in_the_container_as_the_task_does() {
     let outcome = Session::open(&peer, claim, Open::Exec(nobody)).await.end().await;
     assert!(outcome.failed.is_some_and(|why| why.contains("no-such-user")));
 
-    // Whoever goes takes the command along.
+    // A disconnect ends the command.
     let mut left = Session::open(&peer, claim, Open::Exec(command(&["sh", "-c", "echo here; exec sleep 4711"]))).await;
     left.until("here").await;
     drop(left);
@@ -86,7 +85,7 @@ async fn a_command_runs_in_the_container_as_the_task_does() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    waited.await.expect("the command goes with its client");
+    waited.await.expect("the command ends when its client disconnects");
     peer.stop(claim, 0);
     peer.ended(claim).await;
     assert!(peer.executor().sessions().unwrap().enter(claim).await.is_err());
@@ -94,7 +93,7 @@ async fn a_command_runs_in_the_container_as_the_task_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_terminal_is_one() {
+async fn exec_with_a_terminal_supports_resize_and_interrupt() {
     if !containers_run() {
         return;
     }
@@ -110,8 +109,8 @@ async fn a_terminal_is_one() {
     session.say(&Frame::Resize(Size { columns: 50, rows: 20 })).await;
     session.say(&Frame::Input(b"stty size\n".to_vec())).await;
     session.until("20 50").await;
-    // The key for an interrupt reaches what runs in the foreground, and not the shell. It is one process: a shell that is
-    // about to start another keeps an interrupt to itself.
+    // Ctrl-C reaches the foreground process, not the shell. That must be a single process: a shell that is about to
+    // start another one swallows the interrupt.
     session.say(&Frame::Input(b"sh -c 'echo beg''un; read line'\n".to_vec())).await;
     session.until("begun").await;
     session.say(&Frame::Input(vec![3])).await;
@@ -122,7 +121,7 @@ async fn a_terminal_is_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_copied_both_ways_and_no_link_leads_outside() {
+async fn files_are_copied_both_ways_and_symlinks_cannot_escape() {
     if !containers_run() {
         return;
     }
@@ -154,7 +153,8 @@ async fn files_are_copied_both_ways_and_no_link_leads_outside() {
     }
     names.sort();
     assert_eq!(names, ["a", "a/b", "a/b/f", "a/link"]);
-    for (path, why) in [("/no/such", "no such file"), ("relative", "no absolute path"), ("/tmp/way/secret", "no such")]
+    for (path, why) in
+        [("/no/such", "no such file"), ("relative", "not a valid absolute path"), ("/tmp/way/secret", "no such")]
     {
         let failed = Session::open(&peer, claim, read(path)).await.end().await.failed;
         assert!(failed.as_ref().is_some_and(|failed| failed.contains(why)), "{path}: {failed:?}");
@@ -171,7 +171,7 @@ async fn files_are_copied_both_ways_and_no_link_leads_outside() {
             header.set_gid(7);
             header.set_mtime(0);
             header.set_size(text.len() as u64);
-            // As a hostile archive would name it.
+            // Write the name unchecked, as a malicious archive would.
             header.as_gnu_mut().unwrap().name[..name.len()].copy_from_slice(name.as_bytes());
             header.set_cksum();
             builder.append(&header, text.as_bytes()).unwrap();
@@ -190,7 +190,7 @@ async fn files_are_copied_both_ways_and_no_link_leads_outside() {
     let shown = exec(&peer, claim, &["sh", "-c", "cat /tmp/new /tmp/other; stat -c %a:%u /tmp/new"]).await.output;
     assert_eq!(shown, "onetwo640:0\n");
     assert!(write("/tmp", packed(&[("../../evil", "x")])).await.failed.is_some());
-    // A file of several names stays one, with what else belongs to it, and has its owner where that is asked for.
+    // Hard links are preserved, and so are owners if requested.
     let make = "mkdir /tmp/l; cd /tmp/l; echo x > one; ln one two; chown 5:6 one; mkdir sub; ln one sub/three";
     assert_eq!(exec(&peer, claim, &["sh", "-c", make]).await.code, Some(0));
     let linked = Session::open(&peer, claim, read("/tmp/l")).await.end().await.archive;
@@ -210,7 +210,7 @@ async fn files_are_copied_both_ways_and_no_link_leads_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_tasks_own_streams_are_attached_to() {
+async fn clients_attach_to_the_tasks_streams() {
     if !containers_run() {
         return;
     }
@@ -263,14 +263,14 @@ async fn health(peer: &mut Peer, claim: ClaimId, wanted: Health) {
     peer.until(claim, |report| matches!(report, TaskReport::Running { health, .. } if *health == wanted)).await;
 }
 
-/// It is told to be unhealthy, and of this.
+/// Waits until the task is reported unhealthy with this message.
 async fn ailment(peer: &mut Peer, claim: ClaimId, wanted: &str) {
     let is_it = |report: &TaskReport| matches!(report, TaskReport::Running { health: Health::Unhealthy, ailment, .. } if ailment.as_deref() == Some(wanted));
     peer.until(claim, is_it).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_is_told_and_outlives_the_daemon() {
+async fn health_is_reported_and_survives_a_daemon_restart() {
     if !containers_run() {
         return;
     }
@@ -278,7 +278,7 @@ async fn health_is_told_and_outlives_the_daemon() {
     let sick = with(host(&["sleep", "600"]), |c| c.health = Some(check(HealthTest::Shell("test -e /tmp/well".into()))));
     let claim = peer.start(sick);
     health(&mut peer, claim, Health::Starting).await;
-    ailment(&mut peer, claim, "its command ends with 1").await;
+    ailment(&mut peer, claim, "the command exited with code 1").await;
     exec(&peer, claim, &["touch", "/tmp/well"]).await;
     health(&mut peer, claim, Health::Healthy).await;
     let found = peer.come_back().await;
@@ -287,7 +287,7 @@ async fn health_is_told_and_outlives_the_daemon() {
     exec(&peer, claim, &["rm", "/tmp/well"]).await;
     health(&mut peer, claim, Health::Unhealthy).await;
 
-    // While it starts failures do not count; a check that never ends has failed.
+    // Failures in the start period do not count. A check that times out has failed.
     let slow = HealthCheck {
         start_period_ms: Some(600_000),
         start_interval_ms: Some(50),
@@ -318,13 +318,13 @@ async fn health_is_told_and_outlives_the_daemon() {
     }
     let hangs = HealthCheck { timeout_ms: Some(100), ..check(HealthTest::Command(words(&["sleep", "100"]))) };
     let fail = [
-        (check(http("/bad")), format!("GET /bad at port {port} answers with 500")),
-        (check(HealthTest::Tcp { port: 1 }), "nothing answers at port 1".into()),
+        (check(http("/bad")), format!("GET /bad on port {port} returned status 500")),
+        (check(HealthTest::Tcp { port: 1 }), "cannot connect to port 1".into()),
         (
             check(HealthTest::Shell("no-such-program".into())),
-            "its command ends with 127: the image has no such command".into(),
+            "the command exited with code 127: it was not found in the image".into(),
         ),
-        (hangs, "no answer within 100ms".into()),
+        (hangs, "the check timed out after 100ms".into()),
     ];
     for (check, wanted) in fail {
         let claim = peer.start(with(host(&["sleep", "600"]), |c| c.health = Some(check)));
@@ -334,7 +334,7 @@ async fn health_is_told_and_outlives_the_daemon() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_check_it_starts_until_it_listens() {
+async fn a_task_without_a_check_is_starting_until_it_listens() {
     if !containers_run() {
         return;
     }
@@ -348,18 +348,18 @@ async fn without_a_check_it_starts_until_it_listens() {
     health(&mut peer, soon, Health::Starting).await;
     let _held = std::net::TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
     health(&mut peer, soon, Health::None).await;
-    // Who says that nothing is to be looked at means this, too.
+    // Disabling the health check also disables the port check.
     let nothing = with(listening(&ports[..1]), |c| c.health = Some(check(HealthTest::Nothing)));
     let unchecked = peer.start(nothing);
     let first = peer.running(unchecked).await;
     assert!(matches!(first, TaskReport::Running { health: Health::None, .. }), "{first:?}");
-    // A file may name a port that nobody opens.
+    // An app file may name a port that the task never opens.
     health(&mut peer, never, Health::None).await;
     peer.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_service_asks_of_its_containers_holds() {
+async fn container_options_are_applied() {
     if !containers_run() {
         return;
     }
@@ -464,21 +464,21 @@ async fn what_a_service_asks_of_its_containers_holds() {
         let plain: Vec<&str> = plain.into_iter().map(str::trim).filter(|line| !line.starts_with("ls:")).collect();
         assert_eq!(plain, wanted, "{text}");
     }
-    // What would change the machine's own network is no task's to set, while it has none of its own.
+    // A task on the host network may not set network sysctls.
     let claim = peer.start(with(host(&["true"]), |c| drop(c.sysctls.insert("net.core.somaxconn".into(), "1".into()))));
     let report = peer.ended(claim).await;
     assert!(matches!(&report, TaskReport::Failed { reason } if reason.contains("net.core.somaxconn")), "{report:?}");
     peer.close().await;
 }
 
-/// A profile in Docker's form that allows everything but these calls.
+/// Returns a Docker-format profile that allows everything except these calls.
 fn all_but(calls: &[&str]) -> Seccomp {
     let refused = json!({"names": calls, "action": "SCMP_ACT_ERRNO", "errnoRet": 1});
     Seccomp::profile(json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [refused]}).to_string()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_is_asked_to_end_as_its_service_says() {
+async fn stop_signal_pre_stop_and_grace_period_are_applied() {
     if !containers_run() {
         return;
     }
@@ -493,21 +493,21 @@ async fn a_task_is_asked_to_end_as_its_service_says() {
     assert!(exited(4)(&peer.ended(claim).await));
     assert_eq!(peer.output(claim).await, "up\nbefore\ntold\n");
 
-    // Behind a small init too, which has no right to signal whom the program has become.
+    // This also works behind the minimal init, which may not signal the program's new user.
     let other = "exec setpriv --reuid 1000 --regid 1000 --clear-groups \
                  sh -c 'trap \"exit 6\" TERM; echo up; while :; do sleep 0.05; done'";
     let claim = peer.start(with(script(other), |c| (c.init, c.cap_drop) = (true, words(&["KILL"]))));
     peer.line(claim, "up").await;
     peer.stop(claim, GRACE_MS);
     assert!(exited(6)(&peer.ended(claim).await));
-    // One that ignores everything is killed when the grace is over.
+    // A task that ignores the signal is killed after the grace period.
     let claim = peer.start(script("trap '' TERM; echo up; while :; do sleep 0.05; done"));
     peer.line(claim, "up").await;
     let began = std::time::Instant::now();
     peer.stop(claim, 300);
     assert!(exited(128 + 9)(&peer.ended(claim).await));
     assert!((300..3_000).contains(&(began.elapsed().as_millis() as u64)));
-    // The daemon dies while a task is being stopped: the end comes all the same.
+    // The task still ends if the daemon dies while stopping it.
     let claim = peer.start(script("trap '' TERM; echo up; while :; do sleep 0.05; done"));
     peer.line(claim, "up").await;
     peer.stop(claim, 600);
@@ -520,7 +520,7 @@ async fn a_task_is_asked_to_end_as_its_service_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_task_uses_is_counted_and_bounded() {
+async fn resource_usage_is_measured_and_limited() {
     if !containers_run() {
         return;
     }
@@ -540,7 +540,7 @@ async fn what_a_task_uses_is_counted_and_bounded() {
     peer.stop(claim, 0);
     peer.ended(claim).await;
 
-    // A fork bomb stays within its bound, and so does a task that writes without pause.
+    // A fork bomb stays within its limit, and so does the log of a task that writes continuously.
     let mut bomb = script("echo up; b() { b | b & }; b; while :; do sleep 1; done");
     bomb.limits.set("pids", 40);
     let claim = peer.start(bomb);
@@ -558,7 +558,7 @@ async fn what_a_task_uses_is_counted_and_bounded() {
     peer.close().await;
 }
 
-/// Some are killed, some entered; what is left fails the test.
+/// Some tasks are killed and some are entered. Any leftover fails the test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_hundred_starts_and_stops_leave_nothing() {
     if !containers_run() {
@@ -584,7 +584,7 @@ async fn five_hundred_starts_and_stops_leave_nothing() {
             after_first = descriptors();
         }
     }
-    // Other tests have descriptors in this process, too, for a while.
+    // Other tests in this process also hold descriptors temporarily.
     let few = async {
         while descriptors() > after_first + 8 {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,5 +1,6 @@
-//! How long a container takes, side by side with crun on the same root, limits and seccomp
-//! profile. Not a test: `cargo test --release --workspace --test peer -- --ignored --nocapture executor::speed`.
+//! Benchmarks container start-up against crun, with the same root, limits and seccomp profile.
+//!
+//! Run `cargo test --release --workspace --test peer -- --ignored --nocapture executor::speed`.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -18,7 +19,7 @@ async fn create_start_exit_delete() {
         return;
     }
     let mut peer = Peer::new().await;
-    // What a container is described by, as a running one has it.
+    // Take the OCI configuration from a running container.
     let claim = peer.start(host(&["sleep", "60"]));
     peer.running(claim).await;
     let config = std::fs::read(peer.config_file(claim)).unwrap();
@@ -42,10 +43,10 @@ async fn create_start_exit_delete() {
         theirs.push(begun.elapsed());
         their_work.push(children_work() - before);
     }
-    println!("rialto, order to told end: {}", spread(&mut ours));
-    println!("crun run:                  {}", spread(&mut theirs));
-    println!("processor time of a shim and its container: {}", spread(&mut our_work));
-    println!("processor time of crun and its container:   {}", spread(&mut their_work));
+    println!("rialto, start to exit report: {}", spread(&mut ours));
+    println!("crun run:                     {}", spread(&mut theirs));
+    println!("CPU time of a shim and its container: {}", spread(&mut our_work));
+    println!("CPU time of crun and its container:   {}", spread(&mut their_work));
     peer.close().await;
 }
 
@@ -71,7 +72,7 @@ async fn a_hundred_tasks_at_once() {
         let shims: Vec<(u64, u64)> = claims.iter().map(|claim| memory_kb(peer.shim(*claim))).collect();
         let sum = |of: fn(&(u64, u64)) -> u64| shims.iter().map(of).sum::<u64>() / TASKS as u64;
         let (pss, private) = (sum(|shim| shim.0), sum(|shim| shim.1));
-        println!("a shim takes {private} KiB for itself, {pss} KiB with its share of what others use, too (PSS)");
+        println!("a shim uses {private} KiB of private memory and {pss} KiB PSS");
         let begun = Instant::now();
         claims.iter().for_each(|claim| peer.stop(*claim, 0));
         let mut waiting = claims.clone();
@@ -87,12 +88,12 @@ async fn a_hundred_tasks_at_once() {
             peer.shim_gone(*claim).await;
         }
     }
-    println!("{TASKS} tasks, order to the last one told to run: {}", spread(&mut to_run));
-    println!("{TASKS} tasks, stop to the last one told to have ended: {}", spread(&mut to_end));
+    println!("{TASKS} tasks, start until the last is reported running: {}", spread(&mut to_run));
+    println!("{TASKS} tasks, stop until the last is reported ended: {}", spread(&mut to_end));
     peer.close().await;
 }
 
-/// A process's share of memory, and what it has for itself, KiB.
+/// Returns a process's PSS and private memory, in KiB.
 fn memory_kb(pid: i32) -> (u64, u64) {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
     (field(&text, "Pss:"), field(&text, "Private_Clean:") + field(&text, "Private_Dirty:"))
@@ -103,7 +104,7 @@ fn field(text: &str, name: &str) -> u64 {
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// A bundle, and a mount namespace without the v2 hierarchy: crun refuses a hybrid machine.
+/// An OCI bundle and a mount namespace without the v2 hierarchy, because crun rejects a hybrid host.
 struct Crun {
     bundle: tempfile::TempDir,
     holder: std::process::Child,
@@ -160,7 +161,7 @@ impl Crun {
     }
 }
 
-/// Processor time of all children that were waited for, and theirs: what a busy machine cannot change.
+/// Returns the CPU time of all reaped descendants. Unlike wall time, it does not depend on the machine's load.
 fn children_work() -> Duration {
     let usage = nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_CHILDREN).unwrap();
     let of = |time: nix::sys::time::TimeVal| Duration::new(time.tv_sec() as u64, time.tv_usec() as u32 * 1000);

@@ -1,5 +1,4 @@
-//! Tasks whose users are nobody on the machine (`userns-remap`), in real containers. Needs root; says so and passes
-//! where it is not.
+//! Tests user namespace remapping (`userns-remap`) in real containers. Skipped without root.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -39,7 +38,7 @@ fn allowing(allows: &[String]) -> Provisions {
     Provisions { allows: allows.to_vec(), secrets: Some(Arc::new(Keeper)), ..Provisions::default() }
 }
 
-/// What the machine says of a task's first process.
+/// Returns a field of the host's `/proc/PID/status` for a task's first process.
 fn status(peer: &Peer, claim: ClaimId, field: &str) -> String {
     let life = fs::read(peer.folder(claim).join("life.json")).unwrap();
     let life: serde_json::Value = serde_json::from_slice(&life).unwrap();
@@ -48,7 +47,7 @@ fn status(peer: &Peer, claim: ClaimId, field: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// An image with a shell, and a folder of somebody who is not root.
+/// Imports an image with a shell and a directory that a non-root user owns.
 fn image(peer: &Peer) {
     let busybox = fs::read("/bin/busybox").unwrap();
     let mut layer = Layer::new()
@@ -84,7 +83,7 @@ fn data(path: &str) -> Mounts {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tasks_root_is_nobody_on_the_machine() {
+async fn a_tasks_root_is_unprivileged_on_the_host() {
     if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
@@ -101,7 +100,7 @@ async fn a_tasks_root_is_nobody_on_the_machine() {
     assert_eq!(said, wanted);
     assert_eq!(status(&peer, claim, "Uid:"), [(); 4].map(|()| FIRST.to_string()).join(" "));
     assert_eq!(fs::metadata(peer.folder(claim).join("upper/new")).unwrap().uid(), FIRST);
-    // Whoever enters is one of its users, too.
+    // Exec sessions run in the same user namespace.
     let outcome =
         exec(&peer, claim, &["sh", "-c", "id -u; cat /var/db/seed; echo x > /by-exec; echo > /dev/stdout"]).await;
     assert_eq!((outcome.code, outcome.output.as_str(), outcome.errors.as_str()), (Some(0), "0\nseed\n", ""));
@@ -113,7 +112,7 @@ async fn a_tasks_root_is_nobody_on_the_machine() {
     let on_terminal = Exec { terminal: Some(size), ..command(&["sh", "-c", "test -t 0 && echo yes > /dev/tty"]) };
     let outcome = Session::open(&peer, claim, Open::Exec(on_terminal)).await.end().await;
     assert_eq!((outcome.code, outcome.output.as_str()), (Some(0), "yes\r\n"), "{}", outcome.errors);
-    // What is copied in is its root's, and what is copied out has the owners that it knows.
+    // Files copied in belong to the container's root. Files copied out have the container's IDs.
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     header.set_mode(0o640);
@@ -138,7 +137,7 @@ async fn a_tasks_root_is_nobody_on_the_machine() {
     let mut limited = sh(&format!("exec 2>/dev/null; cat {at}; echo 1 > {at} || echo no"));
     limited.limits.set("memory_bytes", 32 << 20);
     assert_eq!(peer.run(limited).await, (0, "33554432\nno\n".into()));
-    // One that was started with users of its own keeps them, whatever the setting is by then.
+    // A running task keeps its mapping when the setting changes.
     peer.remap(None);
     peer.come_back().await;
     assert_eq!(exec(&peer, claim, &["id", "-u"]).await.output, "0\n");
@@ -149,7 +148,7 @@ async fn a_tasks_root_is_nobody_on_the_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volumes_keep_the_numbers_that_tasks_know() {
+async fn volumes_store_the_ids_that_tasks_see() {
     if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
@@ -168,7 +167,7 @@ async fn volumes_keep_the_numbers_that_tasks_know() {
         peer.run(web("cd /var/db && cat seed && touch by-web && stat -c %u by-web")).await,
         (0, "seed1000\n".into())
     );
-    // The setting goes, and comes back with other users: the same data, and nobody wrote anything anew.
+    // Disable the setting, then enable it with another range. The data appears unchanged.
     for remap in [None, Some(Remap { first: 500_000, ..REMAP })] {
         peer.remap(remap);
         peer.come_back().await;
@@ -179,7 +178,7 @@ async fn volumes_keep_the_numbers_that_tasks_know() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_machines_root_has_is_out_of_reach() {
+async fn files_of_the_hosts_root_are_inaccessible() {
     if !containers_run() {
         return;
     }
@@ -214,7 +213,7 @@ async fn what_the_machines_root_has_is_out_of_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_service_asks_for_works_or_is_refused() {
+async fn container_options_work_or_are_rejected() {
     if !containers_run() {
         return;
     }

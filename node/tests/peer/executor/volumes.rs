@@ -1,4 +1,4 @@
-//! Volumes, folders of the machine, configs, secrets and devices in real containers; and what is hard on a machine.
+//! Tests volumes, bind mounts, configs, secrets and devices in real containers, and tasks that stress the host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -68,7 +68,7 @@ async fn a_volume_outlives_its_tasks_and_is_shared_by_them() {
     assert_eq!(fs::read_to_string(lies.join("data/file")).unwrap(), "one\n");
     assert_eq!(fs::read_to_string(lies.join("name")).unwrap(), "test/data\n");
 
-    // Without a name it ends with the task, and memory is memory.
+    // An anonymous volume is deleted with its task, and a tmpfs is in memory.
     let volumes = vec![VolumeMount { name: None, ..volume("", "/srv/own") }];
     let mut spec = mounting(
         script("echo x > /srv/own/file; echo y > /srv/fast/file; grep -c ' /srv/fast tmpfs .*size=1024k' /proc/mounts"),
@@ -83,7 +83,7 @@ async fn a_volume_outlives_its_tasks_and_is_shared_by_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_volume_begins_with_what_its_image_has() {
+async fn a_new_volume_is_populated_from_the_image() {
     if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
@@ -117,7 +117,7 @@ async fn a_new_volume_begins_with_what_its_image_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn folders_of_the_machine_are_shown_where_it_allows_them() {
+async fn bind_mounts_work_only_where_the_machine_allows_them() {
     if !containers_run() {
         return;
     }
@@ -145,7 +145,7 @@ async fn folders_of_the_machine_are_shown_where_it_allows_them() {
     peer.close().await;
 }
 
-/// Something mounted for a test, on this machine.
+/// A mount on the host for the duration of a test.
 struct Mount(std::path::PathBuf);
 
 impl Mount {
@@ -164,7 +164,7 @@ impl Drop for Mount {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_mounted_below_a_folder_is_as_read_only_as_the_folder() {
+async fn submounts_of_a_read_only_bind_mount_are_read_only() {
     if !containers_run() {
         return;
     }
@@ -182,13 +182,13 @@ async fn what_is_mounted_below_a_folder_is_as_read_only_as_the_folder() {
     let (code, said) = peer.run(with(&root, true, text)).await;
     assert!(code == 0 && said.starts_with("below\n") && said.ends_with("no\n"), "{code} {said}");
     assert!(!root.join("disk/new").exists());
-    // Where it may be written to it is, and what the machine unmounts stays as long as somebody has it.
+    // A writable bind mount can be written to.
     let claim = peer.start(with(&root.join("disk"), false, "echo x > /srv/here/new; echo up; sleep 60"));
     peer.line(claim, "up").await;
     assert!(root.join("disk/new").exists());
     peer.stop(claim, 0);
     peer.ended(claim).await;
-    // The peer's own folder, which holds its key, is nobody's, whatever is allowed and by whichever way.
+    // The data directory holds the peer's key. It can never be mounted, whatever is allowed and by whatever path.
     drop(below);
     peer.close().await;
     let mut peer = Peer::providing(Provisions { allows: vec!["bind=/*".into()], ..Provisions::default() }).await;
@@ -200,7 +200,7 @@ async fn what_is_mounted_below_a_folder_is_as_read_only_as_the_folder() {
     for host in [&data, &data.join("volumes"), &round, &round.join("volumes"), data.parent().unwrap(), Path::new("/")] {
         let claim = peer.start(with(host, true, "true"));
         match peer.ended(claim).await {
-            TaskReport::Failed { reason } => assert!(reason.contains("the peer's own folder"), "{reason}"),
+            TaskReport::Failed { reason } => assert!(reason.contains("the peer's private directory"), "{reason}"),
             other => panic!("{}: {other:?}", host.display()),
         }
     }
@@ -208,7 +208,7 @@ async fn what_is_mounted_below_a_folder_is_as_read_only_as_the_folder() {
     peer.close().await;
 }
 
-/// A copy out of a volume, or into it.
+/// A backup or restore session.
 struct Copy {
     stream: UnixStream,
     decoder: Decoder,
@@ -227,7 +227,7 @@ impl Copy {
         self.stream.write_all(&frame.encode()).await.unwrap();
     }
 
-    /// What came, and why it came to nothing, if it did.
+    /// Returns the received archive and the error, if any.
     async fn end(mut self) -> (Vec<u8>, Option<String>) {
         let (mut archive, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
         loop {
@@ -238,7 +238,7 @@ impl Copy {
                 Some(other) => panic!("{other:?}"),
                 None => {
                     let count = self.stream.read(&mut buffer).await.unwrap();
-                    assert!(count > 0, "it broke off");
+                    assert!(count > 0, "the connection closed early");
                     self.decoder.push(&buffer[..count]);
                 }
             }
@@ -256,7 +256,7 @@ impl Copy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_is_restored_as_a_whole_or_not_at_all() {
+async fn a_restore_is_atomic() {
     if !containers_run() {
         return;
     }
@@ -273,11 +273,11 @@ async fn a_volume_is_restored_as_a_whole_or_not_at_all() {
         0
     );
 
-    // What breaks off, is cut short or makes no sense changes nothing.
+    // An interrupted, truncated or invalid archive changes nothing.
     let look = "cat /srv/link; test -e /srv/later; stat -c '%u:%g %a' /srv";
     let as_it_was = (0, "two\n0:0 2700\n".to_string());
     let cut = Copy::restored(&peer, &archive[..archive.len() - 1024]).await;
-    assert!(cut.as_ref().is_some_and(|why| why.contains("cut short")), "{cut:?}");
+    assert!(cut.as_ref().is_some_and(|why| why.contains("truncated")), "{cut:?}");
     assert!(Copy::restored(&peer, b"no archive at all").await.is_some());
     assert!(Copy::restored(&peer, &[]).await.is_some());
     let mut gone = Copy::open(&peer, Open::Write { path: "/".into(), kept: true }).await;
@@ -288,11 +288,13 @@ async fn a_volume_is_restored_as_a_whole_or_not_at_all() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), comes).await.expect("it is unpacked beside");
+    tokio::time::timeout(std::time::Duration::from_secs(10), comes)
+        .await
+        .expect("the archive is extracted next to the data");
     let second = Copy::restored(&peer, &archive).await;
-    assert!(second.as_ref().is_some_and(|why| why.contains("restored already")), "{second:?}");
-    assert_eq!(peer.run(with(look)).await, as_it_was, "a task sees nothing of it");
-    // One that has begun meanwhile keeps what it has.
+    assert!(second.as_ref().is_some_and(|why| why.contains("already in progress")), "{second:?}");
+    assert_eq!(peer.run(with(look)).await, as_it_was, "a task does not see the partial restore");
+    // A task that started meanwhile keeps its data.
     let waits = peer.start(with("echo up; until test -e /srv/go; do sleep 0.05; done; cat /srv/link"));
     peer.line(waits, "up").await;
     gone.say(&Frame::Input(archive[2048..].to_vec())).await;
@@ -306,7 +308,7 @@ async fn a_volume_is_restored_as_a_whole_or_not_at_all() {
     assert_eq!(peer.output(waits).await, "up\ntwo\n");
     assert!(!beside.exists());
 
-    // Then all of it is as it was, and nothing else is there.
+    // A successful restore brings back exactly the archived content.
     assert_eq!(Copy::restored(&peer, &archive).await, None);
     let all = "cat /srv/link; ls /srv; stat -c '%u:%g %a' /srv /srv/sub";
     assert_eq!(peer.run(with(all)).await, (0, "one\nlink\nsub\n33:34 2750\n5:6 2711\n".into()));
@@ -334,12 +336,12 @@ fn attribute_of(path: &Path, name: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_holds_all_that_a_file_is() {
+async fn a_backup_preserves_links_holes_and_attributes() {
     use std::os::unix::fs::MetadataExt;
     if !containers_run() {
         return;
     }
-    // As setcap writes it for cap_net_bind_service=ep, with a line's end among its bytes.
+    // The value that setcap writes for cap_net_bind_service=ep, with a newline among its bytes.
     const RIGHTS: &[u8] = &[1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, b'\n', 0, 0, 0, 0, 0, 0, 0];
     let mut peer = Peer::new().await;
     let with =
@@ -385,7 +387,7 @@ async fn a_full_disk_ends_neither_peer_nor_task() {
         |text: &str| mounting(script(text), Mounts { volumes: vec![volume("data", "/srv")], ..Mounts::default() });
     assert_eq!(peer.run(with("echo kept > /srv/kept")).await.0, 0);
     let (archive, _) = Copy::open(&peer, Open::Read { path: "/".into() }).await.end().await;
-    // One that writes all the time: before, meanwhile and afterwards.
+    // This task writes before, while and after the disk is full.
     let line = "x".repeat(1000);
     let chatter = peer.start(script(&format!(
         "n=0; while :; do n=$((n + 1)); echo $n {line}; [ $((n % 5)) = 0 ] && sleep 0.01; done"
@@ -393,7 +395,7 @@ async fn a_full_disk_ends_neither_peer_nor_task() {
     peer.line(chatter, "100 xxx").await;
     let (code, said) = peer.run(with("dd if=/dev/zero of=/srv/full bs=64k 2>/dev/null; exit $(($? + 2))")).await;
     assert_eq!((code, said.as_str()), (3, ""), "it ends like any program");
-    // Nothing new begins, and that is said; what runs goes on, also when the daemon comes back.
+    // New tasks fail with a reason. Running tasks continue, even across a daemon restart.
     let refused = peer.start(script("true"));
     let report = peer.ended(refused).await;
     assert!(matches!(&report, TaskReport::Failed { reason } if reason.contains("No space left")), "{report:?}");
@@ -408,7 +410,7 @@ async fn a_full_disk_ends_neither_peer_nor_task() {
     let lies = peer.data.path().join("volumes").join(VolumeId([1; 16]).hex());
     assert_eq!(fs::read_to_string(lies.join("data/kept")).unwrap(), "kept\n");
     assert!(!lies.join("restoring").exists());
-    // With room everything is as before.
+    // Once space is free, everything works again.
     fs::remove_file(lies.join("data/full")).unwrap();
     assert_eq!(Copy::restored(&peer, &archive).await, None);
     assert_eq!(peer.run(with("cat /srv/*")).await, (0, "kept\n".into()));
@@ -420,7 +422,7 @@ async fn a_full_disk_ends_neither_peer_nor_task() {
         }
     })
     .await
-    .expect("its log goes on");
+    .expect("the log continues");
     for text in peer.output(chatter).await.lines().rev().skip(1).take(1000) {
         assert!(text.split_once(' ').is_some_and(|(_, rest)| rest == line), "{text:?}");
     }
@@ -430,7 +432,7 @@ async fn a_full_disk_ends_neither_peer_nor_task() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_come_along_and_secrets_touch_no_disk() {
+async fn configs_and_secrets_are_mounted_and_secrets_stay_off_the_disk() {
     if !containers_run() {
         return;
     }
@@ -450,7 +452,7 @@ async fn files_come_along_and_secrets_touch_no_disk() {
     let said = peer.executor().logs().unwrap().read(claim, None, ANY_TIME).await.unwrap();
     let stdout = text_of(&said, rialto_node::executor::logs::Stream::Stdout);
     assert!(stdout.starts_with("port=1\n33 7 400\ntmpfs\n"), "{stdout}");
-    // It printed the secret itself: nothing but its log has it.
+    // The task printed the secret, so only its log contains it.
     let found = holding(peer.data.path(), SECRET);
     assert!(found.iter().all(|path| path.to_string_lossy().contains("log")), "{found:?}");
     peer.stop(claim, 0);
@@ -472,7 +474,7 @@ async fn files_come_along_and_secrets_touch_no_disk() {
     peer.close().await;
 }
 
-/// The files below a folder that hold a text.
+/// Returns the files below a directory that contain `text`.
 fn holding(folder: &Path, text: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -510,7 +512,7 @@ impl Drop for Nodes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_claims_a_device_has_it_alone() {
+async fn a_claimed_device_is_exclusive() {
     if !containers_run() {
         return;
     }
@@ -533,7 +535,7 @@ async fn who_claims_a_device_has_it_alone() {
     assert_eq!(peer.run(claiming(&text, &[("wire", 1), ("gpu_milli:0", 1000)])).await, (0, "has 1\n4\n".into()));
     let too_many = peer.start(claiming("true", &[("wire", 2)]));
     assert!(matches!(peer.ended(too_many).await, TaskReport::Failed { .. }));
-    // A daemon that comes back knows who has what.
+    // A restarted daemon knows the existing assignments.
     peer.come_back().await;
     let second = peer.start(claiming("echo has $RIALTO_WIRE; sleep 60", &[("wire", 1)]));
     peer.line(second, "has 1").await;
@@ -555,7 +557,7 @@ async fn a_fork_bomb_stays_in_its_container() {
     let bomb = TaskSpec { limits, ..script("echo armed; b() { b | b & }; b 2>/dev/null; while :; do sleep 1; done") };
     let claim = peer.start(bomb);
     peer.line(claim, "armed").await;
-    // Its neighbours start and end as ever, and it is stopped as any other.
+    // Other tasks run normally, and the fork bomb can be stopped like any task.
     assert_eq!(peer.run(script("echo well")).await, (0, "well\n".into()));
     let pids = peer.cgroup_file(claim, "pids", "pids.current");
     if let Ok(count) = fs::read_to_string(&pids) {
@@ -575,7 +577,7 @@ async fn ten_thousand_lines_a_second_are_kept_up_with() {
     const LINES: usize = 20_000;
     let text = format!("i=0; while [ $i -lt 20 ]; do seq {} ; sleep 0.1; i=$((i+1)); done; echo last", LINES / 20);
     let claim = peer.start(script(&text));
-    // Meanwhile others are not held up by it.
+    // Other tasks are not delayed meanwhile.
     assert_eq!(peer.run(script("echo well")).await, (0, "well\n".into()));
     assert!(matches!(peer.ended(claim).await, TaskReport::Exited { exit_code: 0, .. }));
     let said = peer.output(claim).await;

@@ -1,4 +1,4 @@
-//! Archives made to do harm: each is refused, says why, and leaves nothing behind, here or anywhere.
+//! Tests that invalid and malicious archives are rejected with a reason and leave nothing behind.
 
 use std::fs;
 use std::io::Write;
@@ -11,11 +11,11 @@ use rialto_test_support::require_root;
 use serde_json::json;
 use tar::EntryType;
 
-/// What one image may unpack to here.
+/// The unpack limits for these tests.
 const BYTES_MAX: u64 = 8 << 20;
 const ENTRIES_MAX: u64 = 500;
 
-/// Imports what must be refused; nothing may be left of it.
+/// Asserts that the import fails with the message `wanted` and leaves nothing behind.
 fn refused(what: &str, archive: &[u8], wanted: &str) {
     let data = tempfile::tempdir().unwrap();
     let settings = Settings { bytes_max: Some(BYTES_MAX), entries_max: Some(ENTRIES_MAX), ..Default::default() };
@@ -38,7 +38,7 @@ fn good() -> Layout {
     Layout::new().image(&[Layer::new().file("a", b"x").done()], json!({}))
 }
 
-/// A good layout with something else in place of one of its files.
+/// Returns a valid layout with one file replaced or removed.
 fn with(path: &str, bytes: Option<&[u8]>) -> Vec<u8> {
     let layout = good();
     match bytes {
@@ -57,7 +57,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     pack(0, bytes)
 }
 
-/// So many zeros, as gzip makes them small.
+/// Returns this many zeros, compressed with gzip.
 fn zeros(bytes: usize) -> Vec<u8> {
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     let block = vec![0; 1 << 20];
@@ -65,7 +65,7 @@ fn zeros(bytes: usize) -> Vec<u8> {
     packed.finish().unwrap()
 }
 
-/// A header and nothing of what it promises.
+/// Returns a tar header without its content.
 fn header(kind: EntryType, name: &str, size: u64) -> Vec<u8> {
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(kind);
@@ -79,7 +79,7 @@ fn header(kind: EntryType, name: &str, size: u64) -> Vec<u8> {
     header.as_bytes().to_vec()
 }
 
-/// An extended header that says one thing of the next member.
+/// Returns a PAX record.
 fn says(key: &str, value: &str) -> Vec<u8> {
     let rest = format!(" {key}={value}\n");
     let mut length = rest.len() + 1;
@@ -90,7 +90,7 @@ fn says(key: &str, value: &str) -> Vec<u8> {
 }
 
 #[test]
-fn archives_that_are_no_images() {
+fn invalid_archives_are_rejected() {
     if !require_root() {
         return;
     }
@@ -102,16 +102,16 @@ fn archives_that_are_no_images() {
         format!("blobs/sha256/{}", first.file_name().to_str().unwrap())
     };
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
-        ("rubbish", b"rubbish".to_vec(), "cannot be read"),
+        ("rubbish", b"rubbish".to_vec(), "cannot read"),
         ("nothing", Vec::new(), "oci-layout"),
-        ("upwards", Layer::new().file("../oci-layout", b"{}").done(), "leads out"),
-        ("absolute", Layer::new().file("/etc/oci-layout", b"{}").done(), "leads out"),
+        ("upwards", Layer::new().file("../oci-layout", b"{}").done(), "points outside"),
+        ("absolute", Layer::new().file("/etc/oci-layout", b"{}").done(), "points outside"),
         ("link", Layer::new().link("index.json", "/etc/shadow").done(), "link"),
         ("hard link", Layer::new().hard_link("index.json", "/etc/shadow").done(), "link"),
-        ("device", Layer::new().entry(EntryType::Char, "index.json", 0o666, 0, b"", None).done(), "no file"),
-        ("fifo", Layer::new().entry(EntryType::Fifo, "index.json", 0o666, 0, b"", None).done(), "no file"),
-        ("no digest", Layer::new().file("blobs/sha256/x", b"{}").done(), "no digest"),
-        ("a digest upwards", Layer::new().file("blobs/sha256/..", b"{}").done(), "leads out"),
+        ("device", Layer::new().entry(EntryType::Char, "index.json", 0o666, 0, b"", None).done(), "not a regular file"),
+        ("fifo", Layer::new().entry(EntryType::Fifo, "index.json", 0o666, 0, b"", None).done(), "not a regular file"),
+        ("no digest", Layer::new().file("blobs/sha256/x", b"{}").done(), "is not a SHA-256 digest"),
+        ("a digest upwards", Layer::new().file("blobs/sha256/..", b"{}").done(), "points outside"),
         ("wrong digest", Layer::new().file(&blob(b"a"), b"b").done(), "has the digest"),
         ("torn index", with("index.json", Some(b"{")), "index"),
         ("no layout", with("oci-layout", None), "oci-layout"),
@@ -159,7 +159,7 @@ fn archives_that_are_no_images() {
 }
 
 #[test]
-fn layers_that_reach_out() {
+fn layers_cannot_write_outside_their_directory() {
     if !require_root() {
         return;
     }
@@ -169,10 +169,10 @@ fn layers_that_reach_out() {
     let up = "../../../../../../../..";
     let pax = |key: &str, value: &str| Layer::new().entry(EntryType::XHeader, "pax", 0o644, 0, &says(key, value), None);
     let cases: Vec<(&str, Layer, &str)> = vec![
-        ("upwards", Layer::new().file("../../escaped", b"x"), "leads out"),
-        ("down and up", Layer::new().file("a/../../escaped", b"x"), "leads out"),
-        ("upwards by an extension", pax("path", "../escaped").file("a", b"x"), "leads out"),
-        // Through a link that an earlier entry made: nothing is there within the layer.
+        ("upwards", Layer::new().file("../../escaped", b"x"), "points outside"),
+        ("down and up", Layer::new().file("a/../../escaped", b"x"), "points outside"),
+        ("upwards by an extension", pax("path", "../escaped").file("a", b"x"), "points outside"),
+        // These go through a symlink from an earlier entry. Its target does not exist within the layer.
         ("link, then file", Layer::new().link("door", target).file("door/escaped", b"x"), "door"),
         ("link upwards, then folder", Layer::new().link("door", &format!("{up}/tmp")).dir("door/escaped"), "door"),
         ("link of a link", Layer::new().link("one", target).link("two", "one").file("two/escaped", b"x"), "two"),
@@ -182,14 +182,14 @@ fn layers_that_reach_out() {
         ("whiteout through a link", Layer::new().link("door", target).file("door/.wh.kept", b""), "door"),
         ("opaque through a link", Layer::new().link("door", target).file("door/.wh..wh..opq", b""), "door"),
         ("hard link outside", Layer::new().hard_link("shadow", "/etc/shadow"), "shadow:"),
-        ("hard link upwards", Layer::new().hard_link("shadow", &format!("{up}/etc/shadow")), "leads out"),
+        ("hard link upwards", Layer::new().hard_link("shadow", &format!("{up}/etc/shadow")), "points outside"),
         ("hard link through a link", Layer::new().link("etc", "/etc").hard_link("shadow", "etc/shadow"), "shadow"),
-        ("hard link of a folder", Layer::new().dir("dir").hard_link("dir2", "dir"), "folder"),
+        ("hard link of a folder", Layer::new().dir("dir").hard_link("dir2", "dir"), "points to a directory"),
         ("hard link to nothing", Layer::new().hard_link("a", "b"), "a:"),
-        ("hard link without a target", Layer::new().entry(EntryType::Link, "a", 0o644, 0, b"", None), "nowhere"),
+        ("hard link without a target", Layer::new().entry(EntryType::Link, "a", 0o644, 0, b"", None), "has no target"),
         ("linkpath by an extension", pax("linkpath", "/etc/shadow").hard_link("a", "b"), "a:"),
         ("owner beyond numbers", pax("uid", "4294967295").file("a", b"x"), "owner"),
-        ("a size that lies", pax("size", "5").file("a", b"x"), "two sizes"),
+        ("a size that lies", pax("size", "5").file("a", b"x"), "two different sizes"),
         ("sparse", Layer::new().entry(EntryType::GNUSparse, "a", 0o644, 0, b"", None), "sparse"),
         ("sparse by an extension", pax("GNU.sparse.realsize", "99999999999").file("a", b"x"), "sparse"),
         ("an extension of nothing", pax("path", "a"), "ends before"),
@@ -199,7 +199,7 @@ fn layers_that_reach_out() {
         let left: Vec<_> = fs::read_dir(outside.path()).unwrap().flatten().map(|entry| entry.file_name()).collect();
         assert_eq!(left, ["kept"], "{what}");
     }
-    // Some builders write absolute names: the layer's own root is meant.
+    // Some builders write absolute names, which are relative to the layer's root.
     let own =
         Layer::new().file(&format!("{target}/kept"), b"own").entry(EntryType::GNULongName, "l", 0, 0, b"/long\0", None);
     let data = tempfile::tempdir().unwrap();
@@ -215,7 +215,7 @@ fn layers_that_reach_out() {
 }
 
 #[test]
-fn layers_that_are_bombs() {
+fn decompression_bombs_are_rejected() {
     if !require_root() {
         return;
     }
@@ -223,7 +223,7 @@ fn layers_that_are_bombs() {
         let layer = (0..count).fold(Layer::new(), |layer, n| layer.file(&format!("f{n}"), b""));
         layer.done()
     };
-    // A layer's own packing: what unpacks to more than its image may have, whoever promises what.
+    // A layer may not unpack to more than the image limit, whatever its headers claim.
     let bomb = |mut head: Vec<u8>, tail: usize| {
         head.extend(vec![0; tail]);
         head
@@ -235,11 +235,23 @@ fn layers_that_are_bombs() {
         ("bytes behind the end", bomb(Layer::new().file("a", b"x").done(), 16 << 20), "more bytes"),
         ("more entries than may be", many(ENTRIES_MAX + 1), "more entries"),
         ("more folders than may be, by one path", deep.done(), "more entries"),
-        ("a long name without an end", bomb(header(EntryType::GNULongName, "l", 2 << 20), 4 << 20), "than is sane"),
-        ("a long link without an end", bomb(header(EntryType::GNULongLink, "l", 2 << 20), 4 << 20), "than is sane"),
-        ("an extension without an end", bomb(header(EntryType::XHeader, "x", 2 << 20), 4 << 20), "than is sane"),
-        ("a global one", bomb(header(EntryType::XGlobalHeader, "g", 2 << 20), 4 << 20), "than is sane"),
-        ("an extension of exabytes", header(EntryType::XHeader, "x", 1 << 60), "than is sane"),
+        (
+            "a long name without an end",
+            bomb(header(EntryType::GNULongName, "l", 2 << 20), 4 << 20),
+            "of an entry are too large",
+        ),
+        (
+            "a long link without an end",
+            bomb(header(EntryType::GNULongLink, "l", 2 << 20), 4 << 20),
+            "of an entry are too large",
+        ),
+        (
+            "an extension without an end",
+            bomb(header(EntryType::XHeader, "x", 2 << 20), 4 << 20),
+            "of an entry are too large",
+        ),
+        ("a global one", bomb(header(EntryType::XGlobalHeader, "g", 2 << 20), 4 << 20), "of an entry are too large"),
+        ("an extension of exabytes", header(EntryType::XHeader, "x", 1 << 60), "of an entry are too large"),
         (
             "many extensions of one member",
             {
@@ -262,13 +274,13 @@ fn layers_that_are_bombs() {
         })
         .collect();
     refused("three layers of entries", &Layout::new().image(&layers, json!({})).archive(), "more entries");
-    // The archive itself: a gigabyte in a megabyte, of which nothing is an image.
+    // The archive itself is a gigabyte compressed to a megabyte and contains no image.
     refused("zeros", &zeros(1 << 30), "oci-layout");
 }
 
-/// A layer whose bytes are right and whose image promises another one.
+/// The blob matches its digest, but the image's configuration names a different layer.
 #[test]
-fn a_layer_that_is_another_one() {
+fn a_layer_with_the_wrong_diff_id_is_rejected() {
     if !require_root() {
         return;
     }
@@ -283,12 +295,12 @@ fn a_layer_that_is_another_one() {
     index["manifests"][0]["digest"] = layout.blob(&manifest).into();
     index["manifests"][0]["size"] = manifest.len().into();
     fs::write(layout.path().join("index.json"), serde_json::to_vec(&index).unwrap()).unwrap();
-    refused("another layer", &layout.archive(), "not to sha256");
+    refused("another layer", &layout.archive(), "but the image specifies sha256");
 }
 
-/// One without numbers would be overlayfs' own word for something that is hidden.
+/// Device 0:0 would be an overlayfs whiteout.
 #[test]
-fn devices_are_what_the_archive_says_and_hide_nothing() {
+fn device_files_are_unpacked_but_cannot_be_whiteouts() {
     if !require_root() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Pulling from a real registry, over wires that break, through doors that are shut, of blobs that rot.
+//! Tests pulls from a real registry, including authentication, broken connections and corrupt blobs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,11 +18,11 @@ use super::support::*;
 const FOREVER: u64 = u64::MAX;
 
 fn store(data: &Path, registries: Registries) -> Images {
-    // However full the disk of this machine may be.
+    // Never evict, however full this machine's disk is.
     Images::with(data, Settings { registries, free_bytes_min: Some(0), ..Default::default() }).unwrap()
 }
 
-/// Bytes that no packing makes smaller.
+/// Returns incompressible bytes.
 fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut step = || {
@@ -34,7 +34,7 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     (0..bytes).map(|_| step()).collect()
 }
 
-/// Three layers of half a megabyte each, all packed.
+/// Returns an image with three layers of half a megabyte each.
 fn image() -> Layout {
     let layer = |seed: u64| Layer::new().dir("data").file(&format!("data/{seed}"), &noise(seed, 512 << 10)).done();
     Layout::new().image(&[layer(1), layer(2), layer(3)], json!({"Env": ["A=b"], "Cmd": ["/bin/x"]}))
@@ -69,9 +69,10 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
     let wire = Wire::to(registry.address, FOREVER).await;
     let by_digest = format!("{}/shop/web@{}", wire.address, info.digest);
     assert_eq!(images.pull(&by_digest, &[], &()).await.unwrap().digest, info.digest);
-    assert!(wire.answered() < 20_000, "everything but the manifest was here: {} bytes", wire.answered());
+    assert!(wire.answered() < 20_000, "only the manifest should be downloaded: {} bytes", wire.answered());
 
-    for (missing, reason) in [("shop/web:2", "does not have it"), ("shop/none:1", "does not have it")] {
+    for (missing, reason) in [("shop/web:2", "not found in the registry"), ("shop/none:1", "not found in the registry")]
+    {
         let error = images.pull(&format!("{}/{missing}", registry.address), &[], &()).await.unwrap_err();
         assert!(matches!(&error, ImageError::Missing(text) if text.contains(reason)), "{error}");
     }
@@ -80,14 +81,14 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bare_name_is_asked_of_the_default_registry_and_its_mirrors() {
+async fn a_bare_name_is_pulled_from_the_default_registrys_mirrors() {
     if !registry_runs() || !require_root() {
         return;
     }
     let registry = Registry::start(Door::Open);
     registry.push(image().path(), "web:latest", false);
     let data = tempfile::tempdir().unwrap();
-    // The first mirror is nobody, the second has it, and the registry itself is never asked.
+    // The first mirror is unreachable and the second has the image, so the registry itself is never contacted.
     let mirrors = vec!["127.0.0.1:1".to_owned(), registry.address.to_string()];
     let host = BTreeMap::from([("r.invalid".to_owned(), Host { mirrors, ..Default::default() })]);
     let images = store(data.path(), Registries { default: Some("r.invalid".into()), host, ..Default::default() });
@@ -96,7 +97,7 @@ async fn a_bare_name_is_asked_of_the_default_registry_and_its_mirrors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_manifest_for_this_machine_is_chosen_of_an_index() {
+async fn this_platforms_manifest_is_chosen_from_an_index() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -115,11 +116,11 @@ async fn the_manifest_for_this_machine_is_chosen_of_an_index() {
     let foreign = Layout::new().index(&[("s390x", layer(b"other"))]);
     registry.push(foreign.path(), "foreign:1", false);
     let error = images.pull(&format!("{}/foreign:1", registry.address), &[], &()).await.unwrap_err();
-    assert!(error.to_string().contains("not made for"), "{error}");
+    assert!(error.to_string().contains("not available for this machine's platform"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_door_opens_to_the_right_password_only() {
+async fn basic_authentication_needs_the_right_password() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -127,7 +128,7 @@ async fn a_door_opens_to_the_right_password_only() {
     registry.push(image().path(), "web:1", true);
     let name = format!("{}/web:1", registry.address);
     for (user, password, reason) in
-        [(USER, "wrong", Some("denies it")), (USER, PASSWORD, None), ("", "", Some("has none for it"))]
+        [(USER, "wrong", Some("denied access")), (USER, PASSWORD, None), ("", "", Some("has none for it"))]
     {
         let data = tempfile::tempdir().unwrap();
         let images = store(
@@ -149,7 +150,7 @@ async fn a_door_opens_to_the_right_password_only() {
     }
 }
 
-/// What somebody has logged in with, wherever.
+/// The same login for every registry.
 struct LoggedIn(&'static str, &'static str);
 
 impl Logins for LoggedIn {
@@ -160,7 +161,7 @@ impl Logins for LoggedIn {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_opens_where_the_machine_has_nothing_of_its_own() {
+async fn a_cluster_login_is_used_if_the_machine_has_no_credentials() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -186,11 +187,11 @@ async fn a_login_opens_where_the_machine_has_nothing_of_its_own() {
     let login = |password: &str| Login { user: USER.into(), password: password.into() };
     images.enter(&host, login(PASSWORD)).await.unwrap();
     let error = images.enter(&host, login("wrong")).await.unwrap_err().to_string();
-    assert!(error.contains("denies it"), "{error}");
+    assert!(error.contains("denied access"), "{error}");
     assert!(images.enter("127.0.0.1:1", login(PASSWORD)).await.is_err());
 }
 
-/// A `config.json` as Docker and skopeo write it: by skopeo's own hand would ask the registry first.
+/// Writes a `config.json` as Docker and skopeo do. `skopeo login` would contact the registry first.
 fn logins(folder: &Path, registry: &Registry, user: &str, password: &str) -> Option<std::path::PathBuf> {
     use base64::Engine;
     let auth = base64::prelude::BASE64_STANDARD.encode(format!("{user}:{password}"));
@@ -201,7 +202,7 @@ fn logins(folder: &Path, registry: &Registry, user: &str, password: &str) -> Opt
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_is_asked_of_the_server_that_the_registry_names() {
+async fn a_token_is_requested_from_the_server_that_the_registry_names() {
     if !registry_runs() || !require_root() || !require_program("openssl") {
         return;
     }
@@ -233,14 +234,14 @@ async fn a_token_is_asked_of_the_server_that_the_registry_names() {
     let settings =
         |password| Registries { credentials: logins(data.path(), &registry, USER, password), ..Default::default() };
     let wrong = store(data.path(), settings("wrong")).pull(&name, &[], &()).await.unwrap_err();
-    assert!(wrong.to_string().contains("denies it"), "{wrong}");
+    assert!(wrong.to_string().contains("denied access"), "{wrong}");
     let images = store(data.path(), settings(PASSWORD));
     assert_eq!(images.pull(&name, &[], &()).await.unwrap().name, name);
     server.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_is_believed_only_where_it_is_named() {
+async fn a_custom_ca_is_trusted_only_if_configured() {
     if !registry_runs() || !require_root() || !require_program("openssl") {
         return;
     }
@@ -260,7 +261,7 @@ async fn a_certificate_is_believed_only_where_it_is_named() {
     }
 }
 
-/// A token that lets anybody do anything, in the form that docker-registry reads: RFC 7519, signed by RS256.
+/// Returns an RS256-signed JWT (RFC 7519) that grants pull and push access in docker-registry.
 fn token(keys: &Path) -> String {
     let certificate = fs::read_to_string(keys.join("cert.pem")).unwrap();
     let chain: String = certificate.lines().filter(|line| !line.starts_with("---")).collect();
@@ -284,7 +285,7 @@ fn encode(bytes: &[u8], for_addresses: bool) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pull_goes_on_where_its_wire_broke() {
+async fn a_pull_resumes_after_a_broken_connection() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -296,12 +297,12 @@ async fn a_pull_goes_on_where_its_wire_broke() {
     let name = format!("{}/web:1", wire.address);
     let info = images.pull(&name, &[], &()).await.unwrap();
     let (all, answered) = (info.bytes, wire.answered());
-    assert!(answered < all + all / 5, "{answered} bytes were asked for of {all}");
+    assert!(answered < all + all / 5, "downloaded {answered} bytes for an image of {all}");
     assert_eq!(partials(data.path()), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pull_goes_on_after_a_restart() {
+async fn a_pull_resumes_after_a_restart() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -315,7 +316,7 @@ async fn a_pull_goes_on_after_a_restart() {
         let mut watch = images.progress(&name).watch();
         let pull = images.pull(&name, &[], &());
         let some = watch.wait_for(|pulling| pulling.layers.iter().any(|layer| layer.bytes > 200 << 10));
-        // Nobody waits for it any more: the pull ends in the middle.
+        // Drop the pull in the middle.
         tokio::select! {
             done = pull => panic!("it was too quick: {done:?}"),
             seen = some => drop(seen.unwrap()),
@@ -334,7 +335,7 @@ async fn a_pull_goes_on_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotten_blob_is_refused_and_leaves_nothing() {
+async fn a_corrupt_blob_is_rejected_and_leaves_nothing() {
     if !registry_runs() || !require_root() {
         return;
     }

@@ -1,4 +1,6 @@
-//! How long a pull takes beside other tools: `cargo test --release --workspace --test peer -- --ignored --nocapture images::speed`.
+//! Benchmarks a pull against skopeo and umoci.
+//!
+//! Run `cargo test --release --workspace --test peer -- --ignored --nocapture images::speed`.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +14,7 @@ use serde_json::json;
 
 const ROUNDS: usize = 5;
 
-/// Twenty-five megabytes of files of all sizes, which pack to a little less than half.
+/// Returns 25 MB of files of mixed sizes, which compress to a little under half.
 fn layer(seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut step = || {
@@ -47,7 +49,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn a_pull_beside_skopeo_and_umoci() {
+async fn a_pull_compared_with_skopeo_and_umoci() {
     if !registry_runs() || !require_program("umoci") || !require_root() {
         return;
     }

@@ -1,4 +1,4 @@
-//! What is kept, what is given back, and who asks the registry when many need the same.
+//! Tests garbage collection, eviction, and the election of one peer to pull from the registry.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ fn shared() -> Vec<u8> {
     Layer::new().file("shared", &[7; 20_000]).done()
 }
 
-/// Of two layers, of which one is in every image.
+/// Returns an image with two layers, one of which all images share.
 fn image(seed: u8) -> Layout {
     Layout::new().image(&[shared(), Layer::new().file("own", &[seed; 100_000]).done()], json!({}))
 }
@@ -30,7 +30,7 @@ fn count(data: &Path, folder: &str) -> usize {
 }
 
 #[test]
-fn what_no_name_needs_is_given_back() {
+fn unreferenced_data_is_collected() {
     if !require_root() {
         return;
     }
@@ -49,21 +49,21 @@ fn what_no_name_needs_is_given_back() {
     assert!(changes.has_changed().unwrap());
     assert_eq!((count(data.path(), "layers"), count(data.path(), "blobs/sha256")), (2, 4));
     assert_eq!(images.remove("web:1").unwrap(), None);
-    // An image under two names goes with the second.
+    // An image with two names is deleted with the second one.
     images.import_folder(Naming::As("other"), image(2).path()).unwrap();
     assert!(images.remove("web:2").unwrap().is_some());
     assert_eq!(count(data.path(), "layers"), 2);
-    // A name that means something else now leaves its old layers to the collector.
+    // Reassigning a name leaves its old layers to the collector.
     images.import_folder(Naming::As("other"), image(3).path()).unwrap();
     assert_eq!(count(data.path(), "layers"), 3);
     assert!(images.collect(None).unwrap().bytes > 100_000);
     assert_eq!((count(data.path(), "layers"), images.list().len()), (2, 1));
-    assert_eq!(images.collect(Some(Duration::ZERO)).unwrap().images, [], "what was imported cannot be had again");
+    assert_eq!(images.collect(Some(Duration::ZERO)).unwrap().images, [], "an imported image cannot be pulled again");
     assert_eq!(count(data.path(), "incoming"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_task_runs_on_stays_until_it_ends() {
+async fn a_running_task_keeps_its_image() {
     if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
@@ -78,7 +78,7 @@ async fn what_a_task_runs_on_stays_until_it_ends() {
     let claim = peer.start(of_image("busy", &["sh", "-c", script]));
     peer.line(claim, "up").await;
     assert!(peer.images().remove("busy").unwrap().is_some());
-    // The packed layer, too: should it fail, it starts again from that.
+    // The compressed layer stays too, because a restart of the task may need it.
     assert_eq!((count(peer.data.path(), "layers"), count(peer.data.path(), "blobs/sha256")), (1, 3));
     peer.stop(claim, GRACE_MS);
     peer.ended(claim).await;
@@ -89,7 +89,7 @@ async fn what_a_task_runs_on_stays_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_costs_what_can_be_had_again() {
+async fn low_disk_space_evicts_only_images_that_can_be_pulled_again() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -97,7 +97,7 @@ async fn a_full_disk_costs_what_can_be_had_again() {
     registry.push(image(1).path(), "one:1", false);
     registry.push(image(2).path(), "two:1", false);
     let data = tempfile::tempdir().unwrap();
-    // However full the disk of this machine may be.
+    // Never evict, however full this machine's disk is.
     let content = Settings { free_bytes_min: Some(0), ..Default::default() };
     let images = Images::with(data.path(), content).unwrap();
     images.import_folder(Naming::As("imported"), image(3).path()).unwrap();
@@ -105,27 +105,27 @@ async fn a_full_disk_costs_what_can_be_had_again() {
     for repository in ["one", "two"] {
         images.pull(&name(repository), &[], &()).await.unwrap();
     }
-    assert!(images.relieve(0).unwrap().images.is_empty(), "the disk has room");
-    // The same folder, and a machine that wants more room than any disk has.
+    assert!(images.relieve(0).unwrap().images.is_empty(), "the disk has enough space");
+    // Open the same directory, but require more free space than any disk has.
     let settings = Settings { free_bytes_min: Some(u64::MAX), ..Default::default() };
     let short = Images::with(data.path(), settings).unwrap();
     let given: Vec<_> = short.relieve(0).unwrap().images.into_iter().map(|image| image.name).collect();
-    assert_eq!(given, [name("one"), name("two")], "the longest unused first");
+    assert_eq!(given, [name("one"), name("two")], "least recently used first");
     assert_eq!((short.list().len(), count(data.path(), "layers")), (1, 2));
-    // And by age.
+    // Eviction by age.
     images.pull(&name("one"), &[], &()).await.unwrap();
     assert!(images.collect(Some(Duration::from_secs(3600))).unwrap().images.is_empty());
     assert_eq!(images.collect(Some(Duration::ZERO)).unwrap().images.len(), 1);
 }
 
-/// The stores of a few peers, within reach of each other.
+/// The image stores of several peers that can reach each other.
 #[derive(Default)]
 struct Village {
     stores: Mutex<BTreeMap<PeerId, Images>>,
     turns: Turns,
 }
 
-/// How one of them asks the others.
+/// One peer's client for the other stores.
 struct Resident {
     me: PeerId,
     village: Arc<Village>,
@@ -179,7 +179,7 @@ async fn ten_peers_cost_the_registry_one_pull() {
     };
     let layers: Vec<_> = (1..=8).map(noise).collect();
     let registry = Registry::start(Door::Open);
-    // All packed as a registry keeps them: it would pack others itself, and call them otherwise.
+    // Compress all layers with gzip. Otherwise the push would recompress them and change their digests.
     let layout = Layout::new().plain().image(&layers, json!({"Cmd": ["/nothing"]}));
     registry.push(layout.path(), "web:1", false);
     let wire = Wire::to(registry.address, u64::MAX).await;
@@ -188,7 +188,7 @@ async fn ten_peers_cost_the_registry_one_pull() {
     for has_died in [false, true] {
         let village = Arc::new(Village::default());
         if has_died {
-            // It had begun with everything, and gives nothing.
+            // A dead peer was elected for every blob.
             let layers = manifest["layers"].as_array().unwrap().iter().chain([&manifest["config"]]);
             for digest in layers.filter_map(|blob| Digest::parse(blob["digest"].as_str()?)) {
                 village.turns.take(&digest, PeerId([99; 32]), None);
@@ -205,14 +205,14 @@ async fn ten_peers_cost_the_registry_one_pull() {
         let claims: Vec<_> = peers.iter().map(|peer| peer.start(of_image(&name, &[]))).collect();
         let mut size = 0;
         for (peer, claim) in peers.iter_mut().zip(claims) {
-            // Its program does not exist: the image is what counts.
+            // The program does not exist; only the pull matters.
             assert!(exited(127)(&peer.ended(claim).await));
             size = peer.images().get(&name).unwrap().bytes;
             assert_eq!(count(peer.data.path(), "layers"), 8);
         }
         let asked = wire.answered() - before;
-        // Manifests and the heads of answers are small beside it.
-        assert!(asked * 10 < size * 11, "{has_died}: {asked} bytes were asked for, of an image of {size}");
+        // Manifests and response headers add little.
+        assert!(asked * 10 < size * 11, "{has_died}: downloaded {asked} bytes for an image of {size}");
         for peer in peers {
             peer.close().await;
         }

@@ -1,4 +1,4 @@
-//! What comes out of an image is what other tools make of it: umoci's trees, skopeo's archives.
+//! Tests compatibility with other tools: unpacked trees match umoci's, and skopeo's archives can be imported.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -17,13 +17,13 @@ use rialto_test_support::{require_program, require_root};
 use serde_json::json;
 use tar::EntryType;
 
-/// One thing in a tree, as far as programs can see it.
+/// The observable state of one entry in a tree.
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
     mode: u32,
     owner: (u32, u32),
     date: (i64, i64),
-    /// A file's content, or where a link leads.
+    /// A file's content or a symlink's target.
     content: Vec<u8>,
     attributes: BTreeMap<String, Vec<u8>>,
     links: u64,
@@ -49,7 +49,7 @@ fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
                 owner: (found.uid(), found.gid()),
                 date: (found.mtime(), found.mtime_nsec()),
                 attributes: if found.is_symlink() { BTreeMap::new() } else { attributes(&path) },
-                // overlayfs counts folders otherwise.
+                // overlayfs reports different link counts for directories.
                 links: if found.is_dir() { 0 } else { found.nlink() },
                 content,
             };
@@ -59,7 +59,7 @@ fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
     seen
 }
 
-/// Those that a container can see; what tools keep beside for themselves is none of them.
+/// Returns the extended attributes that a container can see, without those that tools add for themselves.
 fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
     let path = CString::new(path.as_os_str().as_encoded_bytes()).unwrap();
     let mut names = vec![0_u8; 4096];
@@ -79,7 +79,7 @@ fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
     names.map(|name| (name.clone(), value(&name))).collect()
 }
 
-/// The store's layers of an image, stacked as a container sees them, in a mount namespace of their own.
+/// Mounts an image's layers as an overlay in a private mount namespace and returns the resulting tree.
 fn stacked(data: &Path, ids: Vec<String>) -> BTreeMap<PathBuf, Seen> {
     let layers = data.join("executor/images/layers");
     let at = tempfile::tempdir().unwrap();
@@ -91,11 +91,11 @@ fn stacked(data: &Path, ids: Vec<String>) -> BTreeMap<PathBuf, Seen> {
         mount(Some("overlay"), at.path(), Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
         look(at.path())
     };
-    // The folder outlives the namespace in which it is busy.
+    // The directory must outlive the namespace in which it is a mount point.
     std::thread::scope(|scope| scope.spawn(seen).join().unwrap())
 }
 
-/// An extended header of one attribute.
+/// Adds a PAX header with one extended attribute.
 fn attribute(layer: Layer, name: &str, value: &[u8]) -> Layer {
     let rest = [format!(" SCHILY.xattr.{name}=").as_bytes(), value, b"\n"].concat();
     let mut length = rest.len() + 2;
@@ -145,12 +145,12 @@ fn everything() -> Vec<Vec<u8>> {
         .file("mixed/.wh.1", b"")
         .file("mixed/2", b"changed")
         .entry(EntryType::Regular, "bin/owned", 0o600, 1001, b"another", None)
-        // A whiteout is about the layers below, wherever it stands.
+        // A whiteout applies to lower layers, wherever it appears in the archive.
         .file("replaced", b"now a file")
         .file("again/.wh.0", b"")
         .file("again/0", b"again")
         .file(".wh.link", b"")
-        // Folders that the layer says nothing about are as they were below.
+        // Directories without an entry in this layer keep their metadata from below.
         .file("tmp/left", b"x")
         .file("home/new", b"x")
         .dir("folder")
@@ -171,7 +171,7 @@ fn ids(layers: &[Vec<u8>]) -> Vec<String> {
 }
 
 #[test]
-fn a_tree_is_the_one_that_umoci_makes() {
+fn the_unpacked_tree_matches_umocis() {
     if !require_root() || !require_program("umoci") {
         return;
     }
@@ -195,7 +195,7 @@ fn a_tree_is_the_one_that_umoci_makes() {
 }
 
 #[test]
-fn archives_of_other_tools_are_read_as_they_come() {
+fn archives_of_other_tools_are_imported_as_streams() {
     if !require_root() || !require_program("skopeo") {
         return;
     }
@@ -240,7 +240,7 @@ fn archives_of_other_tools_are_read_as_they_come() {
 }
 
 #[test]
-fn of_several_images_the_one_that_is_asked_for_is_taken() {
+fn the_requested_image_is_chosen_from_several() {
     if !require_root() {
         return;
     }
@@ -258,7 +258,7 @@ fn of_several_images_the_one_that_is_asked_for_is_taken() {
         let error = images.import_folder(naming, layout.path()).unwrap_err().to_string();
         assert!(error.contains("choose one of web:1, db:latest, 2"), "{naming:?}: {error}");
     }
-    // What has no name is no other image: cosign puts signatures there, and names nothing.
+    // An unnamed entry is not a separate image: cosign stores its signatures that way.
     for (name, layer) in [("", &web), ("db:1", &db)] {
         let layout = Layout::new().images(&[("", web.clone()), (name, db.clone())]);
         images.import_folder(Naming::As("signed"), layout.path()).unwrap();
@@ -267,9 +267,9 @@ fn of_several_images_the_one_that_is_asked_for_is_taken() {
     }
 }
 
-/// Jib's names, and those of Bazel's rules_oci.
+/// Covers the file names of Jib and of Bazel's rules_oci.
 #[test]
-fn writers_of_dockers_format_have_names_of_their_own() {
+fn docker_archives_with_other_file_names_are_imported() {
     if !require_root() {
         return;
     }
@@ -295,7 +295,7 @@ fn writers_of_dockers_format_have_names_of_their_own() {
     }
 }
 
-/// A pipe: it gives what it has, and never all at once.
+/// A reader that returns small pieces, like a pipe.
 struct Trickle<'a>(&'a [u8]);
 
 impl std::io::Read for Trickle<'_> {

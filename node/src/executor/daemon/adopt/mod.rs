@@ -1,5 +1,7 @@
-//! What earlier lives of this peer left: shims that live are listened to again; of tasks whose
-//! shims are gone it is found out how they ended.
+//! Adopts the tasks that an earlier run of the daemon left behind.
+//!
+//! The daemon reconnects to each shim that is still running. For a task whose shim is gone, it determines how the task
+//! ended.
 
 mod orphans;
 
@@ -24,26 +26,26 @@ use crate::executor::sys::process::{Pidfd, boot_id, wall_ms};
 use crate::executor::sys::remove_tree::remove_tree;
 use crate::executor::task::dir::{Exit, Folder, VERSION};
 
-/// Ended by SIGKILL, as everything is that dies with its shim.
+/// The exit code for SIGKILL. A container that dies with its shim ends with this code.
 const KILLED: i32 = 128 + 9;
 
 struct Left {
     claim: ClaimId,
     wished: watch::Receiver<Wish>,
     report: TaskReport,
-    /// A connection to its shim, where one lives.
+    /// A connection to the shim, if the shim is still running.
     shim: Option<std::os::unix::net::UnixStream>,
     ended: bool,
 }
 
-/// Puts everything on the roll before it returns; tells of it in the background.
+/// Adds every task found on disk to the task table before returning, and reports the tasks in the background.
 pub(super) fn adopt(containers: &Arc<Containers>) -> io::Result<()> {
     let mut found = Vec::new();
     for entry in fs::read_dir(containers.tasks())?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         match ClaimId::from_hex(&name) {
             Some(claim) => found.extend(look(containers, claim)),
-            // What was being removed when the last life ended.
+            // The previous run ended while it was removing this entry.
             None => drop(remove_tree(&entry.path())),
         }
     }
@@ -52,7 +54,7 @@ pub(super) fn adopt(containers: &Arc<Containers>) -> io::Result<()> {
         if let Some(network) = &background.config.network {
             let live = found.iter().filter(|left| left.shim.is_some()).map(|left| left.claim).collect();
             if let Err(error) = network.sweep(&live).await {
-                warn!(%error, "links of tasks that are gone cannot be removed");
+                warn!(%error, "cannot remove the network interfaces of ended tasks");
             }
         }
         let count = found.len();
@@ -61,11 +63,11 @@ pub(super) fn adopt(containers: &Arc<Containers>) -> io::Result<()> {
             take_over(&background, left).await;
         }
         if count > 0 {
-            info!(alive = count - ended.len(), ended = ended.len(), "found tasks of an earlier life");
+            info!(alive = count - ended.len(), ended = ended.len(), "adopted tasks from the previous run");
         }
         orphans::end(&background).await;
         background.say(Told::Found).await;
-        // Only now: it takes long where tasks wrote much, and others wait to hear that they ended.
+        // Clean up last: it is slow for tasks that wrote a lot, and the cluster is waiting for the exit reports.
         for claim in ended {
             clear(&background, claim).await;
         }
@@ -77,10 +79,10 @@ fn look(containers: &Arc<Containers>, claim: ClaimId) -> Option<Left> {
     let folder = containers.folder(claim);
     let exit = folder.read_exit().ok();
     let life = folder.read_life().ok();
-    // Whether anybody holds the door of the control socket tells, without waiting for an answer.
+    // A successful connection shows that the shim is alive, without waiting for a response.
     let shim = folder.connect().ok();
     let (phase, report) = match (&exit, &shim, &life) {
-        // Even if its shim is still clearing up: that is done for it.
+        // The shim may still be cleaning up. The daemon completes the cleanup for it.
         (Some(exit), ..) => (Phase::Ended, exit.report()),
         (_, Some(_), Some(life)) if life.started_at.is_some() => {
             let plan = folder.read_plan().ok();
@@ -95,7 +97,7 @@ fn look(containers: &Arc<Containers>, claim: ClaimId) -> Option<Left> {
         }
         (_, Some(_), _) => (Phase::Starting, TaskReport::Starting),
         (None, None, Some(_)) => (Phase::Live, TaskReport::Starting),
-        // Its shim never came to life: it can be started as if it had never been tried.
+        // The shim never started, so the task can be started again from scratch.
         (None, None, None) => {
             let _ = folder.remove();
             return None;
@@ -115,9 +117,9 @@ async fn take_over(containers: &Arc<Containers>, left: Left) {
             let containers_ = containers.clone();
             containers.job(async move { containers_.see_through(claim, shim, wished, None).await });
         }
-        Some(Err(error)) => warn!(%claim, %error, "a shim cannot be listened to"),
+        Some(Err(error)) => warn!(%claim, %error, "cannot connect to the task's shim"),
         None if ended => {
-            // Its shim may have died between writing the end down and cleaning up.
+            // The shim may have died between recording the exit and cleaning up.
             let exit = containers.conclude(claim).await;
             containers.say(Told::Task { claim, report: exit.report() }).await;
         }
@@ -129,7 +131,7 @@ async fn take_over(containers: &Arc<Containers>, left: Left) {
     }
 }
 
-/// Deletes what only a living task needs. One that was forgotten meanwhile has no folder of its own any more.
+/// Deletes the files that only a running task needs. A task that was forgotten meanwhile no longer owns its directory.
 async fn clear(containers: &Containers, claim: ClaimId) {
     if containers.roll.phase(claim) == Some(Phase::Ended) {
         let folder = containers.folder(claim);
@@ -137,21 +139,22 @@ async fn clear(containers: &Containers, claim: ClaimId) {
     }
 }
 
-/// Sees to it that nothing of a task runs any more, and says how it ended. Its shim is gone, or
-/// shall be. What it left of another boot is still there.
+/// Kills any remaining process of a task and returns how the task ended. The shim is already gone or is killed here.
+///
+/// Files left from an earlier boot are not deleted.
 pub(super) fn conclude(folder: &Folder, hierarchies: &Hierarchies) -> Exit {
     let written = folder.read_exit().ok();
     let life = folder.read_life().ok();
     let same_boot = life.as_ref().is_some_and(|life| boot_id().is_ok_and(|boot| boot == life.boot_id));
     if !same_boot && (life.is_some() || written.is_some()) {
         return written.unwrap_or_else(|| {
-            let exit = Exit::failed("the machine was restarted while it ran");
+            let exit = Exit::failed("the machine restarted while the task was running");
             write_down(folder, &exit);
             exit
         });
     }
     if let Some(life) = &life {
-        // The container's first process follows its shim, and all others follow that one.
+        // Killing the shim kills the container's first process, which in turn kills all others.
         let processes = [Some(life.shim), life.init];
         for pidfd in processes.into_iter().flatten().filter_map(|process| process.open()) {
             pidfd.kill();
@@ -165,7 +168,7 @@ pub(super) fn conclude(folder: &Folder, hierarchies: &Hierarchies) -> Exit {
         }
         Err(_) => false,
     };
-    // The shim may have written it in its last moment.
+    // The shim may have recorded the exit just before it died.
     if let Some(exit) = folder.read_exit().ok().or(written) {
         folder.clear();
         return exit;
@@ -177,7 +180,7 @@ pub(super) fn conclude(folder: &Folder, hierarchies: &Hierarchies) -> Exit {
             oom_killed,
             expired: false,
             ended_at: wall_ms(),
-            reason: Some("its shim was killed".into()),
+            reason: Some("the task's shim process was killed".into()),
         },
         None => Exit::failed(complaint(folder)),
     };
@@ -186,7 +189,7 @@ pub(super) fn conclude(folder: &Folder, hierarchies: &Hierarchies) -> Exit {
     exit
 }
 
-/// Kills whoever is left in a task's cgroup, and removes it.
+/// Kills every process left in a task's cgroup and removes the cgroup.
 fn vacate(hierarchies: &Hierarchies, cgroup: &str) {
     for pid in hierarchies.processes(cgroup) {
         Pidfd::of(pid).iter().for_each(Pidfd::kill);
@@ -194,24 +197,24 @@ fn vacate(hierarchies: &Hierarchies, cgroup: &str) {
     if hierarchies.remove(cgroup) {
         hierarchies.remove_parents(cgroup);
     } else {
-        warn!(cgroup, "a cgroup cannot be removed");
+        warn!(cgroup, "cannot remove the task's cgroup");
     }
 }
 
 fn write_down(folder: &Folder, exit: &Exit) {
     if let Err(error) = folder.write_exit(exit) {
-        warn!(%error, "the end of a task cannot be written down");
+        warn!(%error, "cannot record the task's exit");
     }
 }
 
-/// What the shim had to say before it gave up.
+/// Builds a failure reason from the shim's standard error.
 fn complaint(folder: &Folder) -> String {
     const CHARS_MAX: usize = 500;
     let said = fs::read(folder.complaints()).unwrap_or_default();
     let said = String::from_utf8_lossy(&said);
     match said.trim() {
-        "" => "its shim ended before the container was made".into(),
-        text => format!("its shim gave up: {}", text.chars().take(CHARS_MAX).collect::<String>()),
+        "" => "the task's shim process exited before it created the container".into(),
+        text => format!("the task's shim process failed: {}", text.chars().take(CHARS_MAX).collect::<String>()),
     }
 }
 
@@ -222,7 +225,7 @@ mod tests {
     use crate::executor::task::dir::Life;
 
     #[test]
-    fn after_another_boot_an_end_is_known_before_anything_is_deleted() {
+    fn after_a_reboot_the_exit_is_known_before_files_are_deleted() {
         let data = tempfile::tempdir().unwrap();
         let folder = Folder::at(data.path());
         let shim = Process { pid: 1, start_time: 0 };

@@ -1,9 +1,10 @@
-//! Tasks whose folder was deleted while they ran, perhaps together with their peer's identity. Nobody will ever find
-//! them again, so they are ended before the room that they take is offered.
+//! Stops orphaned tasks: tasks whose directory was deleted while they ran, perhaps along with their peer's identity.
 //!
-//! Other peers of the machine may be away for a moment, and leave their tasks running on purpose; and whoever has a
-//! task's folder finds the task, wherever that was moved. So only what was started from this very data folder, and has
-//! no folder anywhere any more, is lost.
+//! No daemon can adopt such a task, so it is stopped before its resources are offered to the cluster.
+//!
+//! Other peers on this machine may be down briefly and leave their tasks running on purpose. A peer can also adopt a
+//! task whose directory was moved. A task therefore counts as orphaned only if it was started from this data directory
+//! and its own directory no longer exists anywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,7 +23,7 @@ use crate::executor::network::{Network, Overlay, Settings};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::{Pidfd, Process};
 
-/// Between SIGTERM and their end. Which signal each would rather have was in the folder.
+/// The time between SIGTERM and SIGKILL. The task's own stop signal was recorded in the deleted directory.
 const GRACE: Duration = Duration::from_secs(10);
 
 struct Task {
@@ -32,15 +33,15 @@ struct Task {
     init: Pidfd,
 }
 
-/// What became of a task's folder.
+/// The reason why a task's directory is missing.
 enum Fate {
     Deleted,
-    /// To this data folder.
+    /// It was moved to this data directory.
     Moved(String),
 }
 
-/// Ends them, and takes away the networks of other identities that had them: rules that lead to nobody would stand in
-/// the way of new ones.
+/// Stops orphaned tasks and removes the networks of the earlier identities that owned them. Their stale rules would
+/// shadow new ones.
 pub(super) async fn end(containers: &Containers) {
     let Some((peers, own)) = containers.config.prefix.rsplit_once('/') else { return };
     let (hierarchies, peers, tasks) = (containers.hierarchies.clone(), peers.to_owned(), containers.tasks());
@@ -54,7 +55,7 @@ pub(super) async fn end(containers: &Containers) {
     }
 }
 
-/// Returns who had some and has no others, by the names of their cgroups.
+/// Stops orphaned tasks. Returns the cgroup names of the peers that had orphans and have no other tasks.
 fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<String> {
     let (mut lost, mut whose, mut moved) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
     for peer in hierarchies.below(peers) {
@@ -70,8 +71,12 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
         }
     }
     for (data, count) in moved {
-        let way_out = format!("'rialtod --stop-tasks --data {data}' ends them or says how");
-        warn!(count, "tasks of an earlier identity run on: a peer may find them where their folder is now; {way_out}");
+        let way_out = format!("to stop them, run 'rialtod --stop-tasks --data {data}'");
+        warn!(
+            count,
+            "tasks of an earlier identity are still running and their data directory was moved; start a peer there \
+             to adopt them; {way_out}"
+        );
     }
     for task in &lost {
         let _ = task.init.signal(libc::SIGTERM);
@@ -79,26 +84,27 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
     let kill_at = Instant::now() + GRACE;
     let left_ms = || kill_at.saturating_duration_since(Instant::now()).as_millis() as u16;
     for Task { cgroup, shim, init } in &lost {
-        // A signal to this process cuts a wait short.
+        // A signal to this process interrupts the wait.
         while left_ms() > 0 && !init.wait(left_ms()) {}
         shim.kill();
         vacate(hierarchies, cgroup);
     }
     if !lost.is_empty() {
-        warn!(count = lost.len(), "tasks whose folder was deleted were still running, and have been ended");
+        warn!(count = lost.len(), "stopped tasks that were still running after their directory was deleted");
     }
     whose.retain(|peer| hierarchies.processes(&format!("{peers}/{peer}")).is_empty());
     whose
 }
 
-/// A task that was started from this folder, if that is not there any more.
+/// Returns the task that was started from `folder`, if that directory no longer exists.
 fn look(hierarchies: &Hierarchies, cgroup: String, folder: &Path) -> Option<(Task, Fate)> {
-    // Whoever is just being started has a folder before anything else.
+    // A starting task always has its directory before it has a process.
     if !is_gone(folder) {
         return None;
     }
     let processes = hierarchies.processes(&cgroup);
-    // A container's first process is the child of its shim, which is in no task's cgroup: so no task can pass for one.
+    // A container's first process is the child of its shim. The shim is in no task's cgroup, so a task cannot pose as a
+    // shim.
     let (init, shim) = processes.iter().find_map(|pid| {
         let init = Process::of(*pid)?;
         let shim = Process::of(parent(*pid)?).filter(|shim| !processes.contains(&shim.pid))?;
@@ -122,7 +128,7 @@ fn is_shim_of(pid: i32, folder: &Path) -> bool {
     fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(arguments.as_bytes()))
 }
 
-/// The log that a shim writes leads to its task's folder, wherever that is by now. `None`: it cannot be told.
+/// Locates a task's directory through the log file that its shim has open. Returns `None` if the result is unclear.
 fn fate_of(shim: i32, folder: &Path) -> Option<Fate> {
     let place = format!("/executor/tasks/{}", folder.file_name()?.to_str()?);
     fs::read_dir(format!("/proc/{shim}/fd")).ok()?.flatten().find_map(|file| {
@@ -131,7 +137,8 @@ fn fate_of(shim: i32, folder: &Path) -> Option<Fate> {
         match name {
             "/log" => log.exists().then(|| Fate::Moved(data.to_owned())),
             "/log (deleted)" => {
-                // As the shim sees it: one in a container, with a peer of its own, has other folders by the same names.
+                // Use the shim's view: a shim of a peer that runs in a container sees different directories at the same
+                // paths.
                 let folder = format!("/proc/{shim}/root{data}{place}");
                 let links = fs::metadata(file.path()).ok()?.nlink();
                 (links == 0 && is_gone(Path::new(&folder))).then_some(Fate::Deleted)
@@ -141,11 +148,11 @@ fn fate_of(shim: i32, folder: &Path) -> Option<Fate> {
     })
 }
 
-/// Everything there bears the first digits of its peer's id, fewer than a cgroup does.
+/// Removes another peer's network. Its names use a shorter prefix of the peer ID than the cgroup name `peer` does.
 async fn remove_network(own: &Network, peer: &str) {
     let Some(me) = PeerId::from_hex(&format!("{peer:0<64}")) else { return };
     match Network::open(Settings { me, range: own.range(), overlay: Overlay::Auto }) {
         Ok(network) => network.remove().await,
-        Err(error) => warn!(peer, %error, "the network of an identity that was lost cannot be removed"),
+        Err(error) => warn!(peer, %error, "cannot remove the task network of a deleted identity"),
     }
 }

@@ -1,6 +1,7 @@
-//! Folders and files of the machine in a container. The daemon checks where one really lies; the shim opens what lies
-//! at that place now, and mounts what it has opened: whoever may write there and lays a link in between gets an error,
-//! and never another folder.
+//! Bind mounts of host files and directories.
+//!
+//! The daemon resolves and checks the real path. The shim opens that path without following symlinks and mounts the
+//! open descriptor. Swapping in a symlink between the two steps causes an error and never exposes another directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,8 +19,10 @@ use rialto_protocol::model::volume::Bind;
 use super::{Mounted, Source, detached};
 use crate::executor::task::userns::{Remap, Users, to_root};
 
-/// A folder of the machine. Where a link leads is allowed, too, or it is not shown; what is the peer's own, its key
-/// before all, never is. `hidden`: folders that no task may see; `remap`: who tasks are.
+/// Resolves a bind mount and checks that its real path is allowed.
+///
+/// The path must not overlap `hidden`, the peer's private directories, which hold its key. `remap` determines the owner
+/// of a directory that has to be created.
 pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Remap>) -> io::Result<Mounted> {
     let host = Path::new(&bind.host);
     let said = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", bind.host));
@@ -27,12 +30,15 @@ pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Re
         let ask = format!("bind={}{}", real.display(), if bind.read_only { ":ro" } else { "" });
         if unallowed(&[ask], allows).is_some() {
             let (host, real) = (&bind.host, real.display());
-            let message = format!("{host} is {real} on this machine, and 'allow' in its rialtod.toml does not say");
+            let message = format!(
+                "cannot bind-mount {host}: it resolves to {real}, which this machine does not allow; to 'allow' in \
+                 its rialtod.toml, add"
+            );
             return Err(io::Error::other(format!("{message} bind={real}")));
         }
         match hidden.iter().find_map(|hidden| overlap(real, hidden)) {
             None => Ok(()),
-            Some(why) => Err(io::Error::other(format!("{} is shown to no task: {why}", bind.host))),
+            Some(why) => Err(io::Error::other(format!("cannot bind-mount {}: {why}", bind.host))),
         }
     };
     let real = match fs::canonicalize(host) {
@@ -43,7 +49,7 @@ pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Re
             let rest = host.strip_prefix(above).map_err(io::Error::other)?;
             check(&real.join(rest))?;
             make(&real, rest).map_err(said)?;
-            // It is made for the task, whose root is to write there.
+            // The task's root user must be able to write to the new directory.
             to_root(remap, &real.join(rest)).map_err(said)?;
             real.join(rest)
         }
@@ -54,7 +60,7 @@ pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Re
     Ok(Mounted { from: real, at, read_only, fill: false, source: Source::Machine })
 }
 
-/// What is wrong where one of two folders lies in the other, by whatever mounts.
+/// Describes the overlap if one directory contains the other, even through a bind mount.
 fn overlap(real: &Path, hidden: &Path) -> Option<String> {
     let hidden = fs::canonicalize(hidden).ok()?;
     let id = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
@@ -62,13 +68,13 @@ fn overlap(real: &Path, hidden: &Path) -> Option<String> {
         |inner: &Path, outer: &Path| id(outer).is_some_and(|outer| inner.ancestors().any(|one| id(one) == Some(outer)));
     let own = hidden.display();
     match (lies_in(real, &hidden), lies_in(&hidden, real)) {
-        (true, _) => Some(format!("it lies in the peer's own folder {own}")),
-        (_, true) => Some(format!("the peer's own folder {own} lies in it")),
+        (true, _) => Some(format!("it is inside the peer's private directory {own}")),
+        (_, true) => Some(format!("it contains the peer's private directory {own}")),
         _ => None,
     }
 }
 
-/// Makes folders one in another, and follows no link on the way.
+/// Creates nested directories without following symlinks.
 fn make(above: &Path, rest: &Path) -> io::Result<()> {
     let mut folder = open(AT_FDCWD, above, OFlag::O_DIRECTORY)?;
     for part in rest.components().filter(|part| matches!(part, Component::Normal(_))) {
@@ -82,24 +88,27 @@ fn make(above: &Path, rest: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What lies at a path that has no links in it, now as when it was checked.
+/// Opens a checked path. Fails if the path now contains a symlink.
 fn open(folder: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC | flags)
         .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     openat2(folder, path, how).map_err(|errno| match errno {
-        Errno::ELOOP => io::Error::other(format!("a link has been laid into {} since it was checked", path.display())),
+        Errno::ELOOP => {
+            io::Error::other(format!("a symlink appeared in {} after the path was checked", path.display()))
+        }
         errno => errno.into(),
     })
 }
 
-/// Shows what lies at `from` at the new place `to`, with everything that is mounted below it: without devices, and where
-/// it is to be read alone, nothing of it can be written to. What the machine mounts there later stays outside. Folders of
-/// the machine keep their owners, whoever the `users` are: nobody in a task becomes root there.
+/// Bind-mounts `from` recursively at the new path `to`, with `nodev`. With `read_only`, submounts are read-only too.
+///
+/// Later mounts on the host do not propagate. Host paths are never idmapped, so a remapped task cannot act as root on
+/// them.
 pub fn place(from: &Path, source: Source, read_only: bool, users: Option<&Users>, to: &Path) -> io::Result<()> {
     let found: File = match source {
         Source::Machine => open(AT_FDCWD, from, OFlag::empty())?.into(),
-        // Only this peer can lay links there, and it may have done so above.
+        // Only this peer can create symlinks here, and the data directory's own path may contain some.
         Source::Volume | Source::Own => {
             let real = fs::canonicalize(from)?;
             open(AT_FDCWD, &real, OFlag::empty())?.into()
@@ -120,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_shown_only_where_it_really_is_allowed() {
+    fn a_bind_mount_is_checked_by_its_real_path() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().canonicalize().unwrap().join(name);
         fs::create_dir(at("srv")).unwrap();
@@ -133,7 +142,7 @@ mod tests {
         };
         assert_eq!(of("srv/new/deep", false, true).unwrap(), at("srv/new/deep"));
         assert!(at("srv/new/deep").is_dir());
-        assert!(of("srv/none", false, false).is_err(), "it is not there");
+        assert!(of("srv/none", false, false).is_err(), "the path does not exist");
         for hidden in ["srv/link", "srv/link/rialto-new", "srv/broken", "srv/broken/new", "other"] {
             assert!(of(hidden, false, true).is_err(), "{hidden}");
         }
@@ -144,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_shown_the_peers_own_folder() {
+    fn the_data_directory_cannot_be_bind_mounted() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().canonicalize().unwrap().join(name);
         for folder in ["lib/rialto/volumes", "lib/other", "elsewhere"] {
@@ -169,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_laid_after_the_check_leads_nowhere() {
+    fn a_symlink_created_after_the_check_is_rejected() {
         let root = tempfile::tempdir().unwrap();
         let real = root.path().canonicalize().unwrap();
         fs::create_dir_all(real.join("in/deep")).unwrap();

@@ -1,5 +1,5 @@
-//! Showing what lies at one place at another: the mount is made out of sight, is given its attributes, and only then
-//! gets its place, so that nobody ever sees it without them.
+//! Creates bind mounts with the detached mount API. A mount gets its attributes before it is attached, so it is never
+//! visible without them.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -13,12 +13,14 @@ use nix::libc;
 
 use crate::executor::task::userns::Users;
 
-/// As <linux/mount.h> has it.
+/// From `linux/mount.h`.
 const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 4;
 
-/// Shows `found` at `to`, with everything that is mounted below it. `attributes`: `MOUNT_ATTR_…`, for all of it;
-/// `propagation`: with `MS_PRIVATE` what is mounted later on the one side is not seen on the other, 0 leaves that as it
-/// is. With `users` its files have the owners there that those know by their numbers on the disk.
+/// Bind-mounts `found` recursively at `to`.
+///
+/// `attributes` are `MOUNT_ATTR_*` flags for the whole tree. `propagation` is `MS_PRIVATE` to stop later mounts from
+/// propagating, or 0 to leave it unchanged. With `users`, the mount is idmapped: the task sees the owner IDs that are
+/// stored on disk.
 pub fn show(found: &impl AsFd, to: &Path, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<()> {
     let tree = out_of_sight(found, attributes, propagation, users)?;
     let to = CString::new(to.as_os_str().as_bytes())?;
@@ -31,12 +33,13 @@ pub fn show(found: &impl AsFd, to: &Path, attributes: u64, propagation: u64, use
     Ok(())
 }
 
-/// A program to be run by this descriptor: who finds it as `/proc/PID/exe` of what runs cannot change the file.
+/// Returns a descriptor for executing `program` from a read-only mount, so that the file cannot be modified through
+/// `/proc/PID/exe`.
 pub fn read_only(program: &Path) -> io::Result<OwnedFd> {
     out_of_sight(&File::open(program)?, libc::MOUNT_ATTR_RDONLY, libc::MS_PRIVATE, None)
 }
 
-/// The mount, which is there for as long as it is open or has a place.
+/// Creates a detached mount. It exists while it is open or attached.
 fn out_of_sight(found: &impl AsFd, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<OwnedFd> {
     let below = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE) as libc::c_uint;
     let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | below;
@@ -44,7 +47,7 @@ fn out_of_sight(found: &impl AsFd, attributes: u64, propagation: u64, users: Opt
     let fd = found.as_fd().as_raw_fd();
     // SAFETY: the path is a C string, and the descriptor is open.
     let tree = Errno::result(unsafe { libc::syscall(libc::SYS_open_tree, fd, none, flags) })?;
-    // SAFETY: the kernel has just opened it for us, and nobody else knows of it.
+    // SAFETY: the kernel just returned the descriptor, and it has no other owner.
     let tree = unsafe { OwnedFd::from_raw_fd(tree as i32) };
     let (idmap, namespace) = users.map_or((0, 0), |users| (libc::MOUNT_ATTR_IDMAP, users.namespace.as_raw_fd() as u64));
     let attributes = libc::mount_attr { attr_set: attributes | idmap, attr_clr: 0, propagation, userns_fd: namespace };
@@ -56,11 +59,12 @@ fn out_of_sight(found: &impl AsFd, attributes: u64, propagation: u64, users: Opt
     Errno::result(set).map_err(|errno| match errno {
         Errno::ENOSYS => {
             let message =
-                "this kernel cannot restrict what is mounted below a folder (mount_setattr): 5.12 or later can";
+                "this kernel lacks mount_setattr, which is needed to restrict submounts; upgrade to Linux 5.12 \
+                     or later";
             io::Error::new(io::ErrorKind::Unsupported, message)
         }
         Errno::EINVAL if users.is_some() => {
-            let message = "its file system, or one below it, cannot show other owners (idmapped mounts)";
+            let message = "the file system, or one mounted below it, does not support idmapped mounts";
             io::Error::new(io::ErrorKind::Unsupported, message)
         }
         errno => errno.into(),
@@ -77,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_run_and_its_file_cannot_be_changed() {
+    fn a_read_only_program_runs_and_cannot_be_modified() {
         let shell = match read_only(Path::new("/bin/sh")) {
             Ok(shell) => shell,
             Err(error) => return rialto_test_support::skip(format!("cannot mount: {error}")),
@@ -85,7 +89,7 @@ mod tests {
         let path = format!("/proc/self/fd/{}", shell.as_raw_fd());
         let status = Command::new(&path).arg0("sh").args(["-c", "exit 7"]).status().unwrap();
         assert_eq!(status.code(), Some(7));
-        // The permissions that it has.
+        // Set the permissions that it already has.
         let refused = fs::set_permissions(&path, fs::metadata(&path).unwrap().permissions()).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ReadOnlyFilesystem);
     }

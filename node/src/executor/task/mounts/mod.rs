@@ -1,5 +1,14 @@
-//! What is mounted into a container beside its image: decided by the daemon, where volumes and folders are found and
-//! checked, and carried out by the shim, in whose own mount namespace the image can be seen.
+//! The mounts of a container in addition to its image: bind mounts, volumes, configs and secrets.
+//!
+//! The daemon resolves and checks them with [`find`]. The shim prepares them with [`lay`], in its own mount namespace,
+//! where the image is visible.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `bind` | Checks and mounts host paths |
+//! | `detached` | The detached mount system calls |
+//! | `populate` | Copies image content into a new volume |
+//! | `volume_lock` | Locks volumes that are in use |
 
 mod bind;
 pub mod detached;
@@ -25,46 +34,48 @@ use super::volumes::VolumeStore;
 pub use populate::{clear, dress};
 pub use volume_lock::{Held, alone};
 
-/// The most bytes that a shim takes of secrets.
+/// The size limit of the secrets that a shim reads.
 const GIFT_BYTES_MAX: u64 = 16 << 20;
 
-/// One folder or file of the machine in a container.
+/// A host file or directory to mount in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mounted {
     pub from: PathBuf,
-    /// In the container.
+    /// The path in the container.
     pub at: String,
     pub read_only: bool,
-    /// Where it is empty it begins with what the image has there.
+    /// Whether to populate an empty volume with the image's content at that path.
     pub fill: bool,
     #[serde(default)]
     pub source: Source,
 }
 
-/// Whose it is.
+/// The kind of a mount's source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
-    /// The machine's, which allows it.
+    /// A host path that the machine allows.
     #[default]
     Machine,
-    /// A volume: the folder around it says who uses it.
+    /// A volume. Its parent directory holds the lock files.
     Volume,
-    /// A file of the task's own, which its shim has written.
+    /// A file that was written for this task.
     Own,
 }
 
-/// What is mounted into a container, and its volumes, held for as long as this is.
+/// The prepared mounts of a container and the locks on its volumes.
 pub struct Laid {
-    /// Before all others: a folder that a task has at `/etc` covers them.
+    /// `hosts` and `resolv.conf`. They are mounted first, so that a task's own mount at `/etc` covers them.
     pub names: Vec<Mounted>,
     pub mounts: Vec<Mounted>,
     pub held: Vec<Held>,
 }
 
-/// Finds everything that is to be mounted, and makes what is to be made. `volumes`: by their names in the cluster;
-/// `hidden`: folders that no task may see; `remap`: who tasks are.
-#[expect(clippy::too_many_arguments, reason = "all that a machine knows of its mounts")]
+/// Resolves all mounts of a task and creates missing directories.
+///
+/// `volumes` maps cluster-wide volume names to IDs. `hidden` lists directories that no task may see. `remap` is the
+/// user namespace mapping.
+#[expect(clippy::too_many_arguments, reason = "mounts depend on the task and on several host settings")]
 pub fn find(
     mounts: &Mounts,
     app: &str,
@@ -109,14 +120,14 @@ fn clean(path: &str) -> PathBuf {
     Path::new(path).components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
-/// A volume of the task's own: it goes with the task's folder.
+/// Creates an anonymous volume, which is deleted with the task's directory.
 fn anonymous(folder: &Folder, number: usize) -> io::Result<PathBuf> {
     let path = folder.volumes().join(number.to_string()).join("data");
     fs::create_dir_all(&path)?;
     Ok(path)
 }
 
-/// Secrets on their way to a shim, by the places of their files: in memory alone.
+/// Writes secrets to a memfd for the shim, so that they never reach the disk. They are keyed by file index.
 pub fn gift(secrets: &BTreeMap<usize, Vec<u8>>) -> io::Result<OwnedFd> {
     let mut file = fs::File::from(memfd_create(c"secrets", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(&serde_json::to_vec(secrets)?)?;
@@ -124,12 +135,12 @@ pub fn gift(secrets: &BTreeMap<usize, Vec<u8>>) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// Whether a plan's files come with a gift.
+/// Returns whether a plan has secret files.
 pub fn has_gift(plan: &Plan) -> bool {
     plan.container.mounts.files.iter().any(|file| matches!(file.content, Content::Sealed(_)))
 }
 
-/// What the daemon gave along as descriptor 1, which becomes what a program expects there. In the shim.
+/// In the shim, reads the secrets from descriptor 1 and puts `/dev/null` in its place.
 pub fn take_gift(plan: &Plan) -> io::Result<BTreeMap<usize, Vec<u8>>> {
     if !has_gift(plan) {
         return Ok(BTreeMap::new());
@@ -141,8 +152,8 @@ pub fn take_gift(plan: &Plan) -> io::Result<BTreeMap<usize, Vec<u8>>> {
     Ok(serde_json::from_slice(&bytes)?)
 }
 
-/// Holds and fills volumes and writes files, on the shim's own bench, which is memory; then everything that is to be
-/// mounted, as it is to be seen. In the shim, in a mount namespace of its own.
+/// In the shim's mount namespace, locks and populates the volumes and writes the config and secret files to the staging
+/// tmpfs. Returns the mounts for the container.
 pub fn lay(plan: &Plan, root: &Path, users: Option<&Users>, mut gift: BTreeMap<usize, Vec<u8>>) -> io::Result<Laid> {
     let (mut all, mut held) = (Vec::new(), Vec::new());
     let places = plan.bench.join("mounts");
@@ -159,10 +170,10 @@ pub fn lay(plan: &Plan, root: &Path, users: Option<&Users>, mut gift: BTreeMap<u
         if *source == Source::Volume {
             let volume = from.parent().ok_or(io::ErrorKind::InvalidInput)?;
             let ready = || if *fill { populate::fill(root, at, from, plan.remap) } else { Ok(()) };
-            held.push(volume_lock::shared(volume, ready).map_err(|error| said("what the image has at", error))?);
+            held.push(volume_lock::shared(volume, ready).map_err(|error| said("cannot prepare the volume at", error))?);
         }
         let place = places.join(number.to_string());
-        bind::place(from, *source, *read_only, users, &place).map_err(|error| said("what is mounted at", error))?;
+        bind::place(from, *source, *read_only, users, &place).map_err(|error| said("cannot mount", error))?;
         all.push(Mounted { from: place, ..mounted.clone() });
     }
     let folder = plan.bench.join("files");
@@ -170,17 +181,17 @@ pub fn lay(plan: &Plan, root: &Path, users: Option<&Users>, mut gift: BTreeMap<u
     for (number, FileMount { path, content, uid, gid, mode }) in plan.container.mounts.files.iter().enumerate() {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
-            Content::Sealed(_) => {
-                gift.remove(&number).ok_or_else(|| io::Error::other(format!("{path} was not given")))?
-            }
+            Content::Sealed(_) => gift
+                .remove(&number)
+                .ok_or_else(|| io::Error::other(format!("the secret for {path} was not passed to the shim")))?,
             Content::File(name) | Content::Variable(name) => {
-                return Err(io::Error::other(format!("{name} was not sent along")));
+                return Err(io::Error::other(format!("the content of {name} was not sent with the app")));
             }
         };
         let from = folder.join(number.to_string());
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&from)?;
         file.write_all(&bytes)?;
-        let said = |error: io::Error| io::Error::other(format!("the owner of {path}: {error}"));
+        let said = |error: io::Error| io::Error::other(format!("cannot map the owner of {path}: {error}"));
         let (uid, gid) = (outside(plan.remap, *uid).map_err(said)?, outside(plan.remap, *gid).map_err(said)?);
         chown(&from, Some(uid), Some(gid))?;
         fs::set_permissions(&from, std::os::unix::fs::PermissionsExt::from_mode(*mode))?;
@@ -189,7 +200,7 @@ pub fn lay(plan: &Plan, root: &Path, users: Option<&Users>, mut gift: BTreeMap<u
     Ok(Laid { names, mounts: all, held })
 }
 
-/// The files that say how a task finds names: its own, or on the machine's network the machine's.
+/// Returns the mounts for `hosts` and `resolv.conf`: the task's own files, or the host's on the host network.
 fn names(plan: &Plan) -> Vec<Mounted> {
     if plan.digest().is_none() && plan.names.is_none() {
         return Vec::new();
@@ -209,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gift_is_memory() {
+    fn secrets_round_trip_through_a_memfd() {
         let secrets = BTreeMap::from([(0, vec![0, 255]), (3, b"x".to_vec())]);
         let mut text = Vec::new();
         fs::File::from(gift(&secrets).unwrap()).read_to_end(&mut text).unwrap();

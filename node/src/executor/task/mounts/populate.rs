@@ -1,5 +1,5 @@
-//! A new volume begins with what the image has at its place, as Docker does it. Nothing in an image leads the look
-//! outside of it.
+//! Populates a new volume with the image's content at the mount point, as Docker does. Symlinks in the image cannot
+//! lead outside it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, FileTimes};
@@ -17,14 +17,15 @@ use crate::executor::sys::remove_tree::remove_tree;
 use crate::executor::sys::{sparse, xattr};
 use crate::executor::task::userns::{Remap, inside};
 
-/// Folders in folders.
+/// The maximum directory depth.
 const DEPTH_MAX: usize = 256;
 
-/// What is copied, until it is whole: beside what tasks see.
+/// The name of the temporary copy, next to the volume's data.
 const FILLING: &str = "filling";
 
-/// Fills the folder `to`, if it is empty, with what lies below `at` in the image: the whole of it at once, or nothing.
-/// Nobody else has the folder meanwhile. What an earlier life broke off begins anew; what tasks see is never emptied.
+/// Atomically copies the image's directory `at` into `to`, if `to` is empty.
+///
+/// The caller must hold the volume exclusively. An interrupted copy starts over, and existing data is never deleted.
 pub fn fill(root: &Path, at: &str, to: &Path, remap: Option<Remap>) -> io::Result<()> {
     let filling = to.parent().ok_or(io::ErrorKind::InvalidInput)?.join(FILLING);
     clear(&filling)?;
@@ -38,13 +39,13 @@ pub fn fill(root: &Path, at: &str, to: &Path, remap: Option<Remap>) -> io::Resul
         .and_then(|()| dress(&File::open(from.join("."))?, remap, &File::open(&filling)?))
         .and_then(|()| fs::rename(&filling, to));
     if copied.is_err() {
-        // Room on a full disk; what cannot be deleted is, before the next one.
+        // Free the space on a full disk. If this fails, the next attempt deletes the rest.
         let _ = clear(&filling);
     }
     copied
 }
 
-/// Deletes what lies there, if anything does.
+/// Deletes a file or directory, if it exists.
 pub fn clear(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => remove_tree(path),
@@ -54,7 +55,7 @@ pub fn clear(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The image's folder there, if it has one.
+/// Opens the image's directory `at`, if it exists.
 fn folder_in(root: &Path, at: &str) -> io::Result<Option<OwnedFd>> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
@@ -66,7 +67,7 @@ fn folder_in(root: &Path, at: &str) -> io::Result<Option<OwnedFd>> {
     }
 }
 
-/// `links`: files that have several names, by what they are, with the first copy.
+/// Copies a directory's contents. `links` holds the first copy of each hard-linked file, by device and inode.
 fn copy_folder(
     from: &Path,
     to: &Path,
@@ -75,7 +76,7 @@ fn copy_folder(
     depth: usize,
 ) -> io::Result<()> {
     if depth > DEPTH_MAX {
-        return Err(io::Error::other(format!("more than {DEPTH_MAX} folders lie in one another")));
+        return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} levels deep")));
     }
     for entry in fs::read_dir(from)? {
         let (from, to) = {
@@ -107,18 +108,18 @@ fn copy_folder(
             own(&found, remap, &to)?;
             fs::set_permissions(&to, fs::Permissions::from_mode(found.mode() & 0o7777))?;
         }
-        // Sockets mean nothing without who listens, and device files are no data.
+        // Skip sockets and device files, which hold no data.
     }
     Ok(())
 }
 
-/// On the disk a volume's files have the owners that tasks know.
+/// Sets the owner. On disk, a volume's files have the IDs that tasks see.
 fn own(found: &fs::Metadata, remap: Option<Remap>, to: &Path) -> io::Result<()> {
     lchown(to, Some(inside(remap, found.uid())), Some(inside(remap, found.gid())))
 }
 
-/// Gives a file or folder the owner, attributes, permissions and time of another, in the order in which none undoes
-/// another. `remap`: who owns the other on the machine.
+/// Copies the owner, extended attributes, mode and time, in an order in which no step undoes another. `remap` is the
+/// mapping through which `from` is seen.
 pub fn dress(from: &File, remap: Option<Remap>, to: &File) -> io::Result<()> {
     let found = from.metadata()?;
     fchown(to, Some(inside(remap, found.uid())), Some(inside(remap, found.gid())))?;
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_volume_begins_as_the_image_has_it_and_no_other() {
+    fn only_an_empty_volume_is_populated_from_the_image() {
         let (root, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let to = volume.path().join("data");
         fs::create_dir(&to).unwrap();
@@ -158,8 +159,8 @@ mod tests {
 
         fs::write(inside.join("later"), "2").unwrap();
         fill(root.path(), "/var/lib/db", &to, None).unwrap();
-        assert!(!to.join("later").exists(), "it is not empty any more");
-        // Whatever a life that was cut short has left, what tasks have written stays.
+        assert!(!to.join("later").exists(), "the volume is no longer empty");
+        // The tasks' data stays, whatever an interrupted copy left behind.
         for left in ["a mark", "half a copy"] {
             match left {
                 "a mark" => drop(File::create(volume.path().join(FILLING)).unwrap()),
@@ -170,7 +171,7 @@ mod tests {
             assert_eq!(fs::read_to_string(to.join("written")).unwrap(), left);
             assert!(to.join("sub/a").exists() && !to.join("later").exists() && !volume.path().join(FILLING).exists());
         }
-        // Of one that never was filled the copy begins anew.
+        // For a volume that was never populated, the copy starts over.
         fs::remove_dir_all(&to).unwrap();
         fs::create_dir(&to).unwrap();
         fs::create_dir_all(volume.path().join(FILLING).join("half")).unwrap();
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_copied_whole_leaves_nothing() {
+    fn a_failed_copy_leaves_nothing() {
         let (root, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let to = volume.path().join("data");
         fs::create_dir(&to).unwrap();
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_of_the_image_leads_nowhere_else() {
+    fn a_symlink_in_the_image_cannot_escape_it() {
         let (root, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let to = volume.path().join("data");
         fs::create_dir(&to).unwrap();

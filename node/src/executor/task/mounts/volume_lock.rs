@@ -1,5 +1,7 @@
-//! Who uses a volume. A task holds each of its volumes, together with others, for as long as its shim lives; whoever
-//! replaces what lies in one holds it alone. The kernel lets go of what a process held, however that ends.
+//! File locks on volumes.
+//!
+//! A shim holds a shared lock on each volume of its task. A restore takes an exclusive lock. The kernel releases a
+//! process's locks however it exits.
 
 use std::fs::File;
 use std::io;
@@ -8,24 +10,24 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-/// Beside a volume's data: who has it,
+/// The lock file that the users of a volume hold. It is next to the volume's data.
 const LOCK: &str = "lock";
-/// and whose turn it is to make it ready.
+/// The lock file that serializes the preparation of a volume.
 const TURN: &str = "starting";
 
-/// A volume that is held: until this is dropped.
+/// A lock on a volume. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Held(Flock<File>);
 
 impl Held {
-    /// Lets others hold it, too.
+    /// Downgrades to a shared lock.
     fn share(self) -> io::Result<Self> {
         self.0.relock(FlockArg::LockShared)?;
         Ok(self)
     }
 }
 
-/// Holds a volume alone; none: somebody else holds it. `volume` is the folder around its data.
+/// Tries to lock a volume exclusively. Returns `None` if it is in use. `volume` is the directory that contains `data`.
 pub fn alone(volume: &Path) -> io::Result<Option<Held>> {
     match lock(volume, LOCK, FlockArg::LockExclusiveNonblock) {
         Ok(held) => Ok(Some(Held(held))),
@@ -34,10 +36,12 @@ pub fn alone(volume: &Path) -> io::Result<Option<Held>> {
     }
 }
 
-/// Holds a volume together with others, once nobody holds it alone. Whoever comes first makes it ready before anybody
-/// else has it; an empty one that others use is as they want it.
+/// Takes a shared lock, waiting for any exclusive one to be released.
+///
+/// The first user runs `ready` under an exclusive lock. A volume that is already in use is left as it is, even if it is
+/// empty.
 pub fn shared(volume: &Path, ready: impl FnOnce() -> io::Result<()>) -> io::Result<Held> {
-    // One after the other: whoever finds others at it finds it ready, or somebody who replaces it.
+    // Serialize this step. Any other holder is then either a user of a prepared volume or a restore.
     let _turn = lock(volume, TURN, FlockArg::LockExclusive)?;
     let held = match alone(volume)? {
         Some(first) => {
@@ -46,7 +50,7 @@ pub fn shared(volume: &Path, ready: impl FnOnce() -> io::Result<()>) -> io::Resu
         }
         None => {
             let held = Held(lock(volume, LOCK, FlockArg::LockShared)?);
-            // It was replaced, and nobody has it now.
+            // If the upgrade succeeds, the holder was a restore and the volume has no other user.
             match held.0.relock(FlockArg::LockExclusiveNonblock) {
                 Ok(()) => ready()?,
                 Err(Errno::EWOULDBLOCK) => {}
@@ -71,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_replaces_a_volume_has_it_alone() {
+    fn an_exclusive_lock_needs_an_unused_volume() {
         let volume = tempfile::tempdir().unwrap();
         let mut made = 0;
         let first = shared(volume.path(), || {
@@ -84,7 +88,7 @@ mod tests {
             Ok(())
         })
         .unwrap();
-        assert_eq!(made, 1, "the second finds it ready");
+        assert_eq!(made, 1, "the second user does not prepare it again");
         assert!(alone(volume.path()).unwrap().is_none());
         drop(first);
         assert!(alone(volume.path()).unwrap().is_none());
@@ -94,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_later_waits_for_who_makes_it_ready() {
+    fn a_shared_lock_waits_for_an_exclusive_one() {
         let volume = tempfile::tempdir().unwrap();
         let first = alone(volume.path()).unwrap().unwrap();
         let (said, hear) = std::sync::mpsc::channel();
@@ -111,11 +115,11 @@ mod tests {
     }
 
     #[test]
-    fn of_several_that_wait_one_makes_it_ready() {
+    fn only_one_of_several_waiters_prepares_the_volume() {
         use std::sync::atomic::{AtomicUsize, Ordering};
         let volume = tempfile::tempdir().unwrap();
         let made = AtomicUsize::new(0);
-        // Whoever was at it has failed.
+        // The first preparation fails.
         assert!(shared(volume.path(), || Err(io::ErrorKind::StorageFull.into())).is_err());
         let first = alone(volume.path()).unwrap().unwrap();
         let start = || {
@@ -127,7 +131,7 @@ mod tests {
         std::thread::scope(|scope| {
             let waiting = [(); 8].map(|()| scope.spawn(start));
             drop(first);
-            // All of them have it at once.
+            // All of them hold the lock at once.
             let held = waiting.map(|one| one.join().unwrap().unwrap());
             assert_eq!((held.len(), made.load(Ordering::Relaxed)), (8, 1));
         });

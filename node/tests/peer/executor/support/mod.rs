@@ -1,5 +1,4 @@
-//! A peer's executor on a machine of its own, as far as tests need one: own data folder, own
-//! cgroup prefix. What it leaves behind fails the test.
+//! The test fixture: an executor with its own data directory and cgroup prefix. Any leftover fails the test.
 
 pub mod session;
 
@@ -22,7 +21,7 @@ use tokio::sync::mpsc;
 pub const GRACE_MS: u64 = 5_000;
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Whether containers can run here; says why not.
+/// Returns whether containers can run here, and records a skip if not.
 pub fn containers_run() -> bool {
     match probe() {
         Ok(()) => true,
@@ -38,13 +37,13 @@ pub struct Peer {
     pub prefix: String,
     executor: Option<Executor>,
     told: mpsc::Receiver<Told>,
-    /// Ends that came while another task was waited for.
+    /// Exit reports that arrived while waiting for another task.
     ended: HashMap<ClaimId, TaskReport>,
     fetch: Arc<dyn Fetch>,
     hide: Vec<PathBuf>,
     provisions: Provisions,
     remap: Option<Remap>,
-    /// Until when its tasks may run.
+    /// The lease deadlines of the tasks.
     pub deadlines: Deadlines,
 }
 
@@ -65,12 +64,12 @@ impl Peer {
         Self::with(Arc::new(()), Vec::new(), provisions, None).await
     }
 
-    /// Tasks have users of their own.
+    /// Creates a peer that runs tasks in user namespaces.
     pub async fn remapping(remap: Remap, provisions: Provisions) -> Self {
         Self::with(Arc::new(()), Vec::new(), provisions, Some(remap)).await
     }
 
-    /// Its data lies in `folder`.
+    /// Creates a peer whose data directory is inside `folder`.
     pub async fn within(folder: &Path) -> Self {
         Self::at(tempfile::tempdir_in(folder).unwrap(), Arc::new(()), Vec::new(), Provisions::default(), None).await
     }
@@ -104,17 +103,17 @@ impl Peer {
         self.executor().images().unwrap().clone()
     }
 
-    /// From the next life on tasks have users of their own, or not.
+    /// Sets the user namespace mapping for the next restart.
     pub fn remap(&mut self, remap: Option<Remap>) {
         self.remap = remap;
     }
 
-    /// The daemon dies.
+    /// Simulates the death of the daemon.
     pub fn die(&mut self) {
         self.executor = None;
     }
 
-    /// And comes back; what it tells until it has found everything.
+    /// Restarts the daemon and returns its reports about adopted tasks.
     pub async fn come_back(&mut self) -> Vec<(ClaimId, TaskReport)> {
         self.executor = None;
         self.deadlines = Deadlines::default();
@@ -149,7 +148,7 @@ impl Peer {
         tokio::time::timeout(Duration::from_secs(20), self.told.recv()).await.expect("in time").expect("an executor")
     }
 
-    /// The next report of `claim` that is as wanted; those before it are skipped, and of others all but their ends.
+    /// Waits for a matching report of `claim`. Other reports are skipped, but exits of other tasks are kept for later.
     pub async fn until(&mut self, claim: ClaimId, wanted: impl Fn(&TaskReport) -> bool) -> TaskReport {
         loop {
             let report = match self.ended.remove(&claim) {
@@ -179,7 +178,7 @@ impl Peer {
         self.until(claim, has_ended).await
     }
 
-    /// Runs to the end: the exit code, and what it wrote.
+    /// Runs a task and returns its exit code and output.
     pub async fn run(&mut self, spec: TaskSpec) -> (i32, String) {
         let claim = self.start(spec);
         let report = self.ended(claim).await;
@@ -211,7 +210,7 @@ impl Peer {
         self.data.path().join("executor/tasks").join(claim.hex())
     }
 
-    /// The cgroup of a task below the controller that `file` belongs to.
+    /// Returns the path of `file` in a task's cgroup for `controller`.
     pub fn cgroup_file(&self, claim: ClaimId, controller: &str, file: &str) -> PathBuf {
         let hierarchy = if is_unified() { PathBuf::from(CGROUPS) } else { Path::new(CGROUPS).join(controller) };
         hierarchy.join(&self.prefix).join(claim.hex()).join(file)
@@ -234,7 +233,7 @@ impl Peer {
         life["shim"]["pid"].as_i64().unwrap() as i32
     }
 
-    /// The container's description, which only its shim's mount namespace holds.
+    /// Returns the path of the container's OCI configuration in its shim's mount namespace.
     pub fn config_file(&self, claim: ClaimId) -> PathBuf {
         let bench = self.data.path().join("executor/bench/config.json");
         Path::new("/proc").join(self.shim(claim).to_string()).join("root").join(bench.strip_prefix("/").unwrap())
@@ -246,7 +245,7 @@ impl Peer {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
     }
 
-    /// Ends everything and looks for leftovers.
+    /// Stops all tasks and checks for leftovers.
     pub async fn close(mut self) {
         self.executor().stop_all(0).await;
         self.executor = None;
@@ -260,7 +259,7 @@ impl Peer {
             let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap().contains(&data);
             (cgroups, processes, mounts)
         };
-        // The shim's last steps come after it has told of the end.
+        // The shim cleans up after it has reported the exit.
         for _ in 0..200 {
             if clean() == (false, false, false) {
                 return;
@@ -271,7 +270,7 @@ impl Peer {
     }
 }
 
-/// A test that failed leaves nothing behind either.
+/// Cleans up after a failed test.
 impl Drop for Peer {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -365,12 +364,12 @@ pub fn of_image(image: &str, command: &[&str]) -> TaskSpec {
     }
 }
 
-/// Whether all controllers share one hierarchy of cgroups (version 2).
+/// Returns whether the host uses only cgroup v2.
 fn is_unified() -> bool {
     Path::new(CGROUPS).join("cgroup.controllers").exists()
 }
 
-/// Where each hierarchy of cgroups begins.
+/// Returns the root of each cgroup hierarchy.
 fn hierarchies() -> Vec<PathBuf> {
     if is_unified() { vec![CGROUPS.into()] } else { list(CGROUPS) }
 }

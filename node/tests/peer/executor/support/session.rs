@@ -1,4 +1,4 @@
-//! Sessions with running containers, as their clients have them.
+//! A test client for sessions with running containers.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::Peer;
 
-/// What a session came to.
+/// The output and result of a session.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub code: Option<i32>,
@@ -21,7 +21,7 @@ pub struct Outcome {
     pub failed: Option<String>,
 }
 
-/// A session, and what it has come to so far.
+/// An open session and its output so far.
 pub struct Session {
     pub stream: UnixStream,
     pub decoder: Decoder,
@@ -44,7 +44,7 @@ impl Session {
         self.stream.write_all(&frame.encode()).await.unwrap();
     }
 
-    /// Hears one more frame; `false` at the end.
+    /// Receives one frame. Returns `false` at the end of the session.
     pub async fn hear(&mut self) -> bool {
         loop {
             if let Some(frame) = self.decoder.pull().unwrap() {

@@ -1,4 +1,4 @@
-//! Images that tests put together: OCI layouts of layers of any kind, hostile ones too.
+//! Builds OCI layouts and layers for tests, including malicious ones.
 
 pub mod registry;
 
@@ -9,13 +9,13 @@ use std::path::Path;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-/// This machine, in the words of OCI.
+/// The OCI name of this machine's architecture.
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
-/// A layout that is being put together.
+/// A builder for an OCI image layout.
 pub struct Layout {
     folder: tempfile::TempDir,
-    /// How each layer is packed, in turn: by gzip (0), zstd (1) or not at all (2).
+    /// The compression of successive layers, repeating: gzip (0), zstd (1) or none (2).
     packing: Vec<usize>,
 }
 
@@ -27,7 +27,7 @@ impl Layout {
         Self { folder, packing: vec![0, 1, 2] }
     }
 
-    /// All layers are packed by gzip, as the oldest tools expect.
+    /// Compresses all layers with gzip, as older tools expect.
     pub fn plain(self) -> Self {
         Self { packing: vec![0], ..self }
     }
@@ -46,13 +46,13 @@ impl Layout {
         format!("sha256:{hex}")
     }
 
-    /// Finishes it: layers are tar streams, packed by gzip, zstd and not at all in turn.
+    /// Finishes the layout with one image. `layers` are uncompressed tar streams.
     pub fn image(self, layers: &[Vec<u8>], config: serde_json::Value) -> Self {
         let manifest = self.made_for(ARCHITECTURE, layers, config);
         self.named(&[manifest])
     }
 
-    /// Finishes it with several images of one layer each, by their names, if they have any.
+    /// Finishes the layout with several single-layer images. An empty name means no name.
     pub fn images(self, images: &[(&str, Vec<u8>)]) -> Self {
         let of = |(name, layer): &(&str, Vec<u8>)| {
             let mut manifest = self.made_for(ARCHITECTURE, std::slice::from_ref(layer), json!({}));
@@ -66,7 +66,7 @@ impl Layout {
         self.named(&all)
     }
 
-    /// Finishes it as an index of images of one layer each, one for each architecture.
+    /// Finishes the layout with an index of single-layer images, one per architecture.
     pub fn index(self, images: &[(&str, Vec<u8>)]) -> Self {
         let all: Vec<_> = images
             .iter()
@@ -147,7 +147,7 @@ pub fn pack(number: usize, layer: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A layer that is being put together.
+/// A builder for a layer's tar stream.
 pub struct Layer(tar::Builder<Vec<u8>>);
 
 impl Layer {
@@ -155,7 +155,7 @@ impl Layer {
         Self(tar::Builder::new(Vec::new()))
     }
 
-    /// A device file that everybody may read and write.
+    /// Adds a device file with mode 0666.
     pub fn device(mut self, kind: tar::EntryType, path: &str, (major, minor): (u32, u32)) -> Self {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(kind);
@@ -188,7 +188,7 @@ impl Layer {
         header.set_gid(owner);
         header.set_mtime(1_000_000_000);
         header.set_size(bytes.len() as u64);
-        // Written as it is: the library would refuse the paths that a hostile archive has.
+        // Write the name directly: the library would reject malicious paths.
         header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
         if let Some(link) = link {
             header.as_old_mut().linkname[..link.len()].copy_from_slice(link.as_bytes());

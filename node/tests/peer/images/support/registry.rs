@@ -1,4 +1,5 @@
-//! Debian's docker-registry on a loopback port, skopeo that pushes to it, and a wire between that can break.
+//! Runs Debian's docker-registry on a loopback port, pushes to it with skopeo, and provides a proxy that can break
+//! connections.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -13,32 +14,32 @@ use tokio::net::{TcpListener, TcpStream};
 
 pub const USER: &str = "ada";
 pub const PASSWORD: &str = "secret";
-/// The password's bcrypt, which is all that the registry takes.
+/// The bcrypt hash of the password. The registry accepts no other kind.
 const HASH: &str = "$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a";
 
-/// Whether the programs are there; says what is missing.
+/// Returns whether the required programs are installed, and records a skip if not.
 pub fn registry_runs() -> bool {
     ["docker-registry", "skopeo"].into_iter().all(rialto_test_support::require_program)
 }
 
-/// Who is let in.
+/// The registry's authentication and transport.
 pub enum Door {
     Open,
     /// [`USER`] with [`PASSWORD`].
     Password,
-    /// Who has a token of this server; its certificate.
+    /// Tokens from the server at `realm`, signed with `certificate`.
     Token {
         realm: String,
         certificate: PathBuf,
     },
-    /// Everybody, by TLS.
+    /// Anonymous access over TLS.
     Tls {
         certificate: PathBuf,
         key: PathBuf,
     },
 }
 
-/// A key and a certificate for this machine, `key.pem` and `cert.pem`, that nobody else vouches for.
+/// Creates a key and a self-signed certificate for the loopback address: `key.pem` and `cert.pem`.
 pub fn certificate(folder: &Path) -> PathBuf {
     let certificate = folder.join("cert.pem");
     let made = Command::new("openssl")
@@ -53,7 +54,7 @@ pub fn certificate(folder: &Path) -> PathBuf {
     certificate
 }
 
-/// A registry of its own, with its own folder.
+/// A registry process with its own directory.
 pub struct Registry {
     pub folder: tempfile::TempDir,
     pub address: SocketAddr,
@@ -94,12 +95,12 @@ impl Registry {
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
-        // It says which port the kernel gave it.
+        // The registry logs the port that the kernel assigned.
         let address = lines.find_map(|line| {
             let (_, rest) = line.split_once("listening on ")?;
             rest.split(['"', ',', ' ']).next()?.parse().ok()
         });
-        // What it says further is read away, or it would stand still.
+        // Drain its further output, or it would block.
         std::thread::spawn(move || lines.for_each(drop));
         Self { folder, address: address.expect("it listens"), process }
     }
@@ -130,18 +131,18 @@ impl Drop for Registry {
     }
 }
 
-/// A wire to a registry: it counts what goes through, and breaks when it is told to.
+/// A TCP proxy to a registry. It counts response bytes and can break connections.
 pub struct Wire {
     pub address: SocketAddr,
-    /// Bytes of answers, so far.
+    /// The response bytes so far.
     pub answered: Arc<AtomicU64>,
-    /// How many bytes each connection may still answer in all; then it breaks.
+    /// The number of response bytes after which a new connection breaks.
     left: Arc<AtomicU64>,
     accepting: tokio::task::JoinHandle<()>,
 }
 
 impl Wire {
-    /// Each connection breaks after so many bytes of answers.
+    /// Starts a proxy whose connections break after `breaks_after` response bytes.
     pub async fn to(registry: SocketAddr, breaks_after: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -171,7 +172,7 @@ impl Wire {
         Self { address, answered, left, accepting }
     }
 
-    /// From now on connections break after so many bytes.
+    /// Sets the number of response bytes after which new connections break.
     pub fn breaks_after(&self, bytes: u64) {
         self.left.store(bytes, Ordering::SeqCst);
     }
