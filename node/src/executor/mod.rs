@@ -50,8 +50,8 @@ mod shim;
 mod sys;
 mod task;
 
-pub use daemon::config::{Config, Provisions, Unseal};
-pub use daemon::messages::{Order, Told};
+pub use daemon::config::{Config, HostResources, Unseal};
+pub use daemon::messages::{Command, ExecutorEvent};
 pub use daemon::sessions::Sessions;
 pub use daemon::stats::Usage;
 pub use daemon::{Executor, deadlines, logs};
@@ -60,3 +60,7 @@ pub use shim::shim_main;
 pub use sys::probe::probe;
 pub(crate) use sys::process;
 pub use task::{devices, userns};
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{Command as Order, ExecutorEvent as Told, HostResources as Provisions};

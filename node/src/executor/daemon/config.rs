@@ -24,7 +24,7 @@ pub struct Config {
     /// The network for tasks with their own addresses. With `None`, all tasks use the host network.
     pub network: Option<Network>,
     /// The host resources that tasks may use.
-    pub provisions: Provisions,
+    pub provisions: HostResources,
     /// The user namespace mapping for tasks. With `None`, tasks use the host's UIDs and GIDs.
     pub remap: Option<Remap>,
     /// The lease deadlines of tasks.
@@ -37,7 +37,7 @@ pub struct Config {
 
 /// Host resources that tasks may use in addition to the defaults.
 #[derive(Clone, Default)]
-pub struct Provisions {
+pub struct HostResources {
     /// The host access that this machine allows; see [`rialto_protocol::model::Machine::allows`].
     pub allows: Vec<String>,
     /// The devices of this machine, by class name.

@@ -14,8 +14,8 @@ pub struct Deadlines(Arc<Mutex<BTreeMap<ClaimId, watch::Sender<Option<u64>>>>>);
 impl Deadlines {
     /// Allows a task to run until `until_ms`.
     pub fn set(&self, claim: ClaimId, until_ms: u64) {
-        self.with(claim, |told| {
-            told.send_replace(Some(until_ms));
+        self.with(claim, |sender| {
+            sender.send_replace(Some(until_ms));
         });
     }
 
@@ -26,7 +26,7 @@ impl Deadlines {
 
     /// Subscribes to a task's deadline. The value is `None` until a deadline is set.
     pub fn of(&self, claim: ClaimId) -> watch::Receiver<Option<u64>> {
-        self.with(claim, |told| told.subscribe())
+        self.with(claim, |sender| sender.subscribe())
     }
 
     fn with<T>(&self, claim: ClaimId, act: impl FnOnce(&watch::Sender<Option<u64>>) -> T) -> T {

@@ -93,7 +93,7 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
         return Ok(());
     }
     if found.is_dir() {
-        return copy_folder(from, found, to, depth, left);
+        return copy_dir(from, found, to, depth, left);
     }
     if !found.is_file() || found.len() > FILE_BYTES_MAX || is_same(found, to) {
         return Ok(());
@@ -105,7 +105,7 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
     fs::rename(&temporary, to)
 }
 
-fn copy_folder(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize) -> io::Result<()> {
+fn copy_dir(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize) -> io::Result<()> {
     // A directory's mtime changes with its entries. Files rewritten in place are rare in directories of links and
     // certificates, and are picked up at the next daemon start.
     if is_same(found, to) {
@@ -146,12 +146,12 @@ mod tests {
 
     #[test]
     fn the_copy_has_passwd_and_no_secrets() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            refresh(folder.path()).unwrap();
-            assert_eq!(fs::read("/etc/passwd").unwrap(), fs::read(folder.path().join("passwd")).unwrap());
+            refresh(dir.path()).unwrap();
+            assert_eq!(fs::read("/etc/passwd").unwrap(), fs::read(dir.path().join("passwd")).unwrap());
             for secret in ["shadow", "gshadow", "ssh", "ssl/private"] {
-                assert!(!folder.path().join(secret).exists(), "{secret}");
+                assert!(!dir.path().join(secret).exists(), "{secret}");
             }
         }
     }

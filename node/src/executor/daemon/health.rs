@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::sessions;
-use super::supervisor::Containers;
+use super::supervisor::Supervisor;
 use crate::executor::sys::process::wall_ms;
 use crate::executor::task::dir::{Image, Plan};
 
@@ -27,7 +27,7 @@ const START_INTERVAL_MS: u64 = 5_000;
 /// The shortest allowed interval or timeout.
 const INTERVAL_MS_MIN: u64 = 50;
 /// The most bytes to read while waiting for an HTTP status line.
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// A health check with all defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,8 +55,8 @@ impl Check {
         let test = own.and_then(|own| own.test.clone()).or_else(|| image?.test.clone());
         let test = test.filter(|test| *test != HealthTest::Nothing)?;
         let time = |field: fn(&HealthCheck) -> Option<u64>, usual: u64| {
-            let said = own.and_then(field).or_else(|| field(image?));
-            Duration::from_millis(said.unwrap_or(usual))
+            let configured = own.and_then(field).or_else(|| field(image?));
+            Duration::from_millis(configured.unwrap_or(usual))
         };
         let least = Duration::from_millis(INTERVAL_MS_MIN);
         Some(Self {
@@ -79,13 +79,13 @@ impl Check {
 
 /// The current health of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct HealthStatus {
     pub health: Health,
     /// For an unhealthy task, a description of the failed check for users.
     pub ailment: Option<String>,
 }
 
-impl From<Health> for Found {
+impl From<Health> for HealthStatus {
     fn from(health: Health) -> Self {
         Self { health, ailment: None }
     }
@@ -93,12 +93,12 @@ impl From<Health> for Found {
 
 /// The health that results from a series of checks. It does no I/O: [`watch()`] feeds it the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Verdict {
+struct HealthState {
     health: Health,
     failures: u32,
 }
 
-impl Verdict {
+impl HealthState {
     fn after(self, succeeded: bool, counts: bool, retries: u32) -> Self {
         match (succeeded, self.health) {
             (true, _) => Self { health: Health::Healthy, failures: 0 },
@@ -114,45 +114,45 @@ impl Verdict {
 
 /// Checks a task until the returned receiver is dropped. Starts from the status recorded in the task's directory.
 pub fn watch(
-    containers: &Arc<Containers>,
+    supervisor: &Arc<Supervisor>,
     claim: ClaimId,
     plan: Plan,
     check: Check,
     started_at: u64,
-) -> watch::Receiver<Found> {
-    let folder = containers.folder(claim);
-    let before = folder.read_health().unwrap_or(Health::Starting);
-    let (tell, told) = watch::channel(Found::from(before));
-    let background = containers.clone();
-    containers.job(async move {
-        let mut verdict = Verdict { health: before, failures: 0 };
+) -> watch::Receiver<HealthStatus> {
+    let dir = supervisor.dir(claim);
+    let before = dir.read_health().unwrap_or(Health::Starting);
+    let (sender, receiver) = watch::channel(HealthStatus::from(before));
+    let background = supervisor.clone();
+    supervisor.job(async move {
+        let mut state = HealthState { health: before, failures: 0 };
         let ran = Duration::from_millis(wall_ms().saturating_sub(started_at));
         let begun = Instant::now().checked_sub(ran).unwrap_or_else(Instant::now);
-        let mut next = Instant::now() + first_wait(&check, verdict.health);
+        let mut next = Instant::now() + first_wait(&check, state.health);
         loop {
             tokio::select! {
                 () = sleep_until(next) => {}
-                () = tell.closed() => return,
+                () = sender.closed() => return,
             }
             let counts = begun.elapsed() >= check.start_period;
             let tried = tokio::select! {
                 tried = try_once(&background, claim, &plan, &check) => tried,
-                () = tell.closed() => return,
+                () = sender.closed() => return,
             };
-            let now = verdict.after(tried.is_ok(), counts, check.retries);
-            if now.health != verdict.health {
-                if let Err(error) = folder.write_health(now.health) {
+            let now = state.after(tried.is_ok(), counts, check.retries);
+            if now.health != state.health {
+                if let Err(error) = dir.write_health(now.health) {
                     tracing::debug!(%claim, %error, "cannot record the task's health");
                 }
                 let ailment = tried.err().filter(|_| now.health == Health::Unhealthy);
-                let _ = tell.send(Found { health: now.health, ailment });
+                let _ = sender.send(HealthStatus { health: now.health, ailment });
             }
-            verdict = now;
-            let starts = verdict.health == Health::Starting && begun.elapsed() < check.start_period;
+            state = now;
+            let starts = state.health == Health::Starting && begun.elapsed() < check.start_period;
             next = Instant::now() + if starts { check.start_interval } else { check.interval };
         }
     });
-    told
+    receiver
 }
 
 /// Returns the delay before the first check. It is short, so that dependents need not wait a full interval.
@@ -165,19 +165,19 @@ fn first_wait(check: &Check, health: Health) -> Duration {
 }
 
 /// Runs one check. The error is a message for users. It omits the command's output, because every machine receives it.
-async fn try_once(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, check: &Check) -> Result<(), String> {
+async fn try_once(supervisor: &Arc<Supervisor>, claim: ClaimId, plan: &Plan, check: &Check) -> Result<(), String> {
     let tried = async {
         match &check.test {
             HealthTest::Nothing => Ok(()),
-            HealthTest::Command(words) => succeeds(containers, claim, words.clone()).await,
+            HealthTest::Command(words) => succeeds(supervisor, claim, words.clone()).await,
             HealthTest::Shell(line) => {
                 let words = ["/bin/sh", "-c", line].map(str::to_owned).to_vec();
-                succeeds(containers, claim, words).await
+                succeeds(supervisor, claim, words).await
             }
-            HealthTest::Tcp { port } => connect(containers, claim, plan, *port).await.map(drop),
+            HealthTest::Tcp { port } => connect(supervisor, claim, plan, *port).await.map(drop),
             HealthTest::Http { port, path } => {
-                let stream = connect(containers, claim, plan, *port).await?;
-                match answers(stream, path).await {
+                let stream = connect(supervisor, claim, plan, *port).await?;
+                match http_status(stream, path).await {
                     Some(200..400) => Ok(()),
                     Some(status) => Err(format!("GET {path} on port {port} returned status {status}")),
                     None => Err(format!("GET {path} on port {port} returned no valid HTTP response")),
@@ -190,8 +190,8 @@ async fn try_once(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, che
         .unwrap_or_else(|_| Err(format!("the check timed out after {:?}", check.timeout)))
 }
 
-async fn succeeds(containers: &Containers, claim: ClaimId, command: Vec<String>) -> Result<(), String> {
-    match run(containers, claim, command).await? {
+async fn succeeds(supervisor: &Supervisor, claim: ClaimId, command: Vec<String>) -> Result<(), String> {
+    match run(supervisor, claim, command).await? {
         0 => Ok(()),
         126 => Err("the command exited with code 126: it cannot be executed".into()),
         127 => Err("the command exited with code 127: it was not found in the image".into()),
@@ -201,10 +201,10 @@ async fn succeeds(containers: &Containers, claim: ClaimId, command: Vec<String>)
 
 /// Runs a command in the container and returns its exit code. Dropping the future closes the session, which ends the
 /// command.
-pub(super) async fn run(containers: &Containers, claim: ClaimId, command: Vec<String>) -> Result<i32, String> {
+pub(super) async fn run(supervisor: &Supervisor, claim: ClaimId, command: Vec<String>) -> Result<i32, String> {
     const CUT: &str = "the session closed before the command finished; the task may be exiting";
     let cut = |_| CUT.to_string();
-    let mut session = sessions::enter(containers, claim).map_err(|error| error.to_string())?;
+    let mut session = sessions::enter(supervisor, claim).map_err(|error| error.to_string())?;
     let exec = Exec { command, ..Exec::default() };
     session.write_all(&Frame::Open(Open::Exec(exec)).encode()).await.map_err(cut)?;
     let (mut decoder, mut buffer) = (Decoder::default(), vec![0; 8192]);
@@ -225,16 +225,16 @@ pub(super) async fn run(containers: &Containers, claim: ClaimId, command: Vec<St
 }
 
 /// Connects to a port of the task from inside its network namespace.
-async fn connect(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, own: u16) -> Result<TcpStream, String> {
+async fn connect(supervisor: &Arc<Supervisor>, claim: ClaimId, plan: &Plan, own: u16) -> Result<TcpStream, String> {
     // On the host network, a port from the app file maps to a different host port.
     let port = plan.environment.get(&format!("RIALTO_PORT_{own}")).and_then(|text| text.parse().ok()).unwrap_or(own);
     let mut hosts = vec!["127.0.0.1".to_owned()];
     hosts.extend(plan.environment.get("RIALTO_ADDRESS").cloned());
-    let folder = containers.folder(claim);
+    let dir = supervisor.dir(claim);
     let (send, receive) = tokio::sync::oneshot::channel();
     // Use a dedicated thread: it cannot be reused after it has changed its network namespace.
     let spawned = std::thread::Builder::new().name("health".into()).stack_size(128 << 10).spawn(move || {
-        let _ = send.send(connect_inside(&folder, &hosts, port));
+        let _ = send.send(connect_inside(&dir, &hosts, port));
     });
     spawned.map_err(|error| format!("cannot start a thread for the check: {error}"))?;
     let stream = receive.await.ok().flatten().ok_or_else(|| format!("cannot connect to port {own}"))?;
@@ -243,42 +243,42 @@ async fn connect(containers: &Arc<Containers>, claim: ClaimId, plan: &Plan, own:
 }
 
 fn connect_inside(
-    folder: &crate::executor::task::dir::Folder,
+    dir: &crate::executor::task::dir::TaskDir,
     hosts: &[String],
     port: u16,
 ) -> Option<std::net::TcpStream> {
     const CONNECT_MAX: Duration = Duration::from_secs(5);
-    let init = folder.read_life().ok()?.init?.open()?;
+    let init = dir.read_shim_info().ok()?.init?.open()?;
     nix::sched::setns(&init.0, nix::sched::CloneFlags::CLONE_NEWNET).ok()?;
     let addresses = hosts.iter().filter_map(|host| Some(std::net::SocketAddr::new(host.parse().ok()?, port)));
     addresses.into_iter().find_map(|address| std::net::TcpStream::connect_timeout(&address, CONNECT_MAX).ok())
 }
 
 /// Sends a GET request for `path` and returns the response status.
-async fn answers(mut stream: TcpStream, path: &str) -> Option<u16> {
+async fn http_status(mut stream: TcpStream, path: &str) -> Option<u16> {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: rialto-health\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    while !answer.contains(&b'\n') && answer.len() < ANSWER_BYTES_MAX {
+    let mut response = Vec::new();
+    while !response.contains(&b'\n') && response.len() < RESPONSE_BYTES_MAX {
         let mut buffer = [0; 512];
         let count = stream.read(&mut buffer).await.ok().filter(|count| *count > 0)?;
-        answer.extend_from_slice(&buffer[..count]);
+        response.extend_from_slice(&buffer[..count]);
     }
-    status(&answer)
+    status(&response)
 }
 
 /// Parses the status code from a line such as `HTTP/1.1 200 OK`.
-fn status(answer: &[u8]) -> Option<u16> {
-    let line = answer.split(|byte| *byte == b'\n').next()?;
+fn status(response: &[u8]) -> Option<u16> {
+    let line = response.split(|byte| *byte == b'\n').next()?;
     let line = std::str::from_utf8(line).ok()?.strip_prefix("HTTP/1.")?;
     line.split(' ').nth(1)?.trim().parse().ok()
 }
 
 /// Runs a service's pre-stop command for at most the grace period.
-pub(super) async fn pre_stop(containers: &Containers, claim: ClaimId, command: Vec<String>, grace: Duration) {
+pub(super) async fn pre_stop(supervisor: &Supervisor, claim: ClaimId, command: Vec<String>, grace: Duration) {
     tokio::select! {
-        done = succeeds(containers, claim, command) => if let Err(error) = done {
+        done = succeeds(supervisor, claim, command) => if let Err(error) = done {
             tracing::info!(%claim, error, "the task's pre-stop command failed");
         },
         () = sleep(grace) => {}
@@ -308,13 +308,13 @@ mod tests {
 
     #[test]
     fn unhealthy_takes_several_failures_and_healthy_one_success() {
-        let start = Verdict { health: Health::Starting, failures: 0 };
+        let start = HealthState { health: Health::Starting, failures: 0 };
         assert_eq!(start.after(false, false, 1).health, Health::Starting, "failures in the start period do not count");
         let failing = start.after(false, true, 2);
         assert_eq!(failing.health, Health::Starting);
         assert_eq!(failing.after(false, true, 2).health, Health::Unhealthy);
         let healthy = failing.after(true, true, 2);
-        assert_eq!(healthy, Verdict { health: Health::Healthy, failures: 0 });
+        assert_eq!(healthy, HealthState { health: Health::Healthy, failures: 0 });
         assert_eq!(healthy.after(false, false, 2).health, Health::Healthy);
         assert_eq!(healthy.after(false, false, 2).after(false, false, 2).health, Health::Unhealthy);
     }

@@ -10,10 +10,10 @@ use rialto_protocol::ids::ClaimId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::shim_client::Client;
-use super::task_table::{Phase, Roll};
-use crate::executor::task::control::{Answer, Ask};
-use crate::executor::task::dir::Folder;
+use super::shim_client::ShimClient;
+use super::task_table::{Phase, TaskTable};
+use crate::executor::task::control::{Request, Response};
+use crate::executor::task::dir::TaskDir;
 pub use crate::executor::task::log_file::{Output, Stream};
 use crate::executor::task::log_file::{read, tail};
 
@@ -28,7 +28,7 @@ pub const ANY_TIME: Range<u64> = 0..u64::MAX;
 #[derive(Clone)]
 pub struct LogStore {
     pub(super) tasks: PathBuf,
-    pub(super) roll: Arc<Roll>,
+    pub(super) table: Arc<TaskTable>,
 }
 
 impl LogStore {
@@ -39,7 +39,7 @@ impl LogStore {
 
     /// Returns whether this machine has, or is about to have, a log for the task.
     pub fn has(&self, claim: ClaimId) -> bool {
-        self.roll.phase(claim).is_some() || self.path(claim).is_dir()
+        self.table.phase(claim).is_some() || self.path(claim).is_dir()
     }
 
     /// Returns the output written within `times` (wall-clock milliseconds), or only its last `lines` lines.
@@ -100,8 +100,8 @@ impl LogStore {
     ) -> io::Result<()> {
         let (mut outputs, mut position, at) = self.read_all(claim, lines, &times).await?;
         outputs.push(Output { stream: Stream::Stdout, bytes: Vec::new(), at });
-        let mut phases = self.roll.watch(claim);
-        let mut client: Option<Client> = None;
+        let mut phases = self.table.watch(claim);
+        let mut client: Option<ShimClient> = None;
         let mut is_over = false;
         while !to.is_closed() {
             for output in outputs.drain(..) {
@@ -127,17 +127,17 @@ impl LogStore {
                 Phase::Starting => changed(&mut phases, to).await,
                 Phase::Live => {
                     if client.is_none() {
-                        client = Client::connect(&Folder::at(self.path(claim))).await.ok();
+                        client = ShimClient::connect(&TaskDir::at(self.path(claim))).await.ok();
                     }
-                    let ask = Ask::Output { after: position };
-                    let told = match &mut client {
+                    let request = Request::Output { after: position };
+                    let has_output = match &mut client {
                         Some(client) => tokio::select! {
-                            told = client.ask(&ask) => matches!(told, Ok(Answer::Output { .. })),
+                            has_output = client.request(&request) => matches!(has_output, Ok(Response::Output { .. })),
                             () = changed(&mut phases, to) => true,
                         },
                         None => false,
                     };
-                    if !told {
+                    if !has_output {
                         // The shim is gone, so the task table will soon report the exit.
                         client = None;
                         changed(&mut phases, to).await;

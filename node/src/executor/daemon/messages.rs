@@ -7,11 +7,11 @@ use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::TaskSpec;
 
 /// The failure reason for a task that this machine never started.
-pub(super) const NOTHING_HERE: &str = "this machine has no container for the task";
+pub(super) const NO_CONTAINER: &str = "this machine has no container for the task";
 
 /// A command for an executor.
 #[derive(Clone, Debug)]
-pub enum Order {
+pub enum Command {
     /// Starts a task, unless it was already started.
     Start { claim: ClaimId, spec: Arc<TaskSpec> },
     /// Sends the stop signal, then SIGKILL after the grace period. If sent twice, the earlier deadline applies.
@@ -22,7 +22,7 @@ pub enum Order {
 
 /// An event that an executor reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum ExecutorEvent {
     /// The state of a task changed.
     Task { claim: ClaimId, report: TaskReport },
     /// All tasks left by earlier runs of the daemon have been reported. Sent once, after startup.

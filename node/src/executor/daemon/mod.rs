@@ -39,16 +39,16 @@ use tokio::time::Instant;
 use crate::executor::images::{Fetch, Images};
 use config::Config;
 use logs::LogStore;
-use messages::{Order, Told};
+use messages::{Command, ExecutorEvent};
 use sessions::Sessions;
-use supervisor::Containers;
+use supervisor::Supervisor;
 
 /// Runs tasks. Dropping it leaves the containers running, so that the next executor can adopt them.
 pub struct Executor(Kind);
 
 enum Kind {
-    Container(Arc<Containers>),
-    Null(mpsc::UnboundedSender<Order>),
+    Container(Arc<Supervisor>),
+    Null(mpsc::UnboundedSender<Command>),
 }
 
 impl Executor {
@@ -57,34 +57,34 @@ impl Executor {
         config: Config,
         images: Images,
         fetch: Arc<dyn Fetch>,
-        reports: mpsc::Sender<Told>,
+        reports: mpsc::Sender<ExecutorEvent>,
     ) -> io::Result<Self> {
-        let containers = Arc::new(Containers::new(config, images, fetch, reports)?);
-        adopt::adopt(&containers)?;
-        Ok(Self(Kind::Container(containers)))
+        let supervisor = Arc::new(Supervisor::new(config, images, fetch, reports)?);
+        adopt::adopt(&supervisor)?;
+        Ok(Self(Kind::Container(supervisor)))
     }
 
     /// Creates an executor that only simulates tasks. Call it within a Tokio runtime.
-    pub fn null(reports: mpsc::Sender<Told>) -> Self {
+    pub fn null(reports: mpsc::Sender<ExecutorEvent>) -> Self {
         // The market limits this machine's claims, which bounds the queue.
-        let (orders, received) = mpsc::unbounded_channel();
+        let (commands, received) = mpsc::unbounded_channel();
         tokio::spawn(null::run(received, reports));
-        Self(Kind::Null(orders))
+        Self(Kind::Null(commands))
     }
 
     /// Submits a command. It is executed in the background.
-    pub fn order(&self, order: Order) {
+    pub fn order(&self, order: Command) {
         match &self.0 {
-            Kind::Container(containers) => containers.order(order),
+            Kind::Container(supervisor) => supervisor.order(order),
             // The null executor ends when its report receiver is dropped; commands no longer matter then.
-            Kind::Null(orders) => drop(orders.send(order)),
+            Kind::Null(commands) => drop(commands.send(order)),
         }
     }
 
     /// Returns the task logs, or `None` for the null executor.
     pub fn logs(&self) -> Option<LogStore> {
         match &self.0 {
-            Kind::Container(containers) => Some(containers.logs()),
+            Kind::Container(supervisor) => Some(supervisor.logs()),
             Kind::Null(_) => None,
         }
     }
@@ -92,7 +92,7 @@ impl Executor {
     /// Returns the image store, or `None` for the null executor.
     pub fn images(&self) -> Option<&Images> {
         match &self.0 {
-            Kind::Container(containers) => Some(&containers.images),
+            Kind::Container(supervisor) => Some(&supervisor.images),
             Kind::Null(_) => None,
         }
     }
@@ -100,7 +100,7 @@ impl Executor {
     /// Returns whether no task is starting or running.
     pub fn is_idle(&self) -> bool {
         match &self.0 {
-            Kind::Container(containers) => containers.roll.alive().is_empty(),
+            Kind::Container(supervisor) => supervisor.table.alive().is_empty(),
             Kind::Null(_) => true,
         }
     }
@@ -108,23 +108,23 @@ impl Executor {
     /// Returns the handle for container sessions, or `None` for the null executor.
     pub fn sessions(&self) -> Option<Sessions> {
         match &self.0 {
-            Kind::Container(containers) => Some(Sessions(containers.clone())),
+            Kind::Container(supervisor) => Some(Sessions(supervisor.clone())),
             Kind::Null(_) => None,
         }
     }
 
     /// Stops every task and waits until the last container is gone.
     pub async fn stop_all(&self, grace_ms: u64) {
-        if let Kind::Container(containers) = &self.0 {
-            containers.stop_all(Instant::now() + Duration::from_millis(grace_ms)).await;
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.stop_all(Instant::now() + Duration::from_millis(grace_ms)).await;
         }
     }
 }
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        if let Kind::Container(containers) = &self.0 {
-            containers.quit.cancel();
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.quit.cancel();
         }
     }
 }

@@ -13,26 +13,26 @@ use rialto_protocol::model::{Health, TaskSpec};
 use tokio::sync::mpsc;
 use tokio_util::time::{DelayQueue, delay_queue::Key};
 
-use super::messages::{Order, Told};
+use super::messages::{Command, ExecutorEvent};
 use crate::executor::sys::process::wall_ms;
 
 /// The exit code that a shell reports for SIGTERM.
 const TERMINATED: i32 = 128 + 15;
 
 /// Executes commands until either channel closes.
-pub(super) async fn run(mut orders: mpsc::UnboundedReceiver<Order>, reports: mpsc::Sender<Told>) {
+pub(super) async fn run(mut commands: mpsc::UnboundedReceiver<Command>, reports: mpsc::Sender<ExecutorEvent>) {
     let mut tasks: BTreeMap<ClaimId, Task> = BTreeMap::new();
     let mut ends: DelayQueue<ClaimId> = DelayQueue::new();
-    if reports.send(Told::Found).await.is_err() {
+    if reports.send(ExecutorEvent::Found).await.is_err() {
         return;
     }
     loop {
-        let (claim, told) = tokio::select! {
-            order = orders.recv() => match order {
+        let (claim, updates) = tokio::select! {
+            order = commands.recv() => match order {
                 None => return,
-                Some(Order::Start { claim, spec }) => (claim, start(&mut tasks, &mut ends, claim, &spec)),
-                Some(Order::Stop { claim, .. }) => (claim, stop(&mut tasks, &mut ends, claim)),
-                Some(Order::Forget { claim }) => {
+                Some(Command::Start { claim, spec }) => (claim, start(&mut tasks, &mut ends, claim, &spec)),
+                Some(Command::Stop { claim, .. }) => (claim, stop(&mut tasks, &mut ends, claim)),
+                Some(Command::Forget { claim }) => {
                     stop(&mut tasks, &mut ends, claim);
                     tasks.remove(&claim);
                     continue;
@@ -46,8 +46,8 @@ pub(super) async fn run(mut orders: mpsc::UnboundedReceiver<Order>, reports: mps
                 (claim, vec![task.last.clone()])
             }
         };
-        for report in told {
-            if reports.send(Told::Task { claim, report }).await.is_err() {
+        for report in updates {
+            if reports.send(ExecutorEvent::Task { claim, report }).await.is_err() {
                 return;
             }
         }
@@ -71,18 +71,18 @@ fn start(
     }
     let running =
         TaskReport::Running { image_digest: None, started_at: wall_ms(), health: Health::None, ailment: None };
-    let (last, end, told) = match lifetime(&spec.command) {
+    let (last, end, updates) = match lifetime(&spec.command) {
         Lifetime::Ends(after) if after.is_zero() => (exited(0), None, vec![running, exited(0)]),
         Lifetime::Ends(after) => (running.clone(), Some(ends.insert(claim, after)), vec![running]),
         Lifetime::Forever => (running.clone(), None, vec![running]),
     };
     tasks.insert(claim, Task { last, end });
-    told
+    updates
 }
 
 fn stop(tasks: &mut BTreeMap<ClaimId, Task>, ends: &mut DelayQueue<ClaimId>, claim: ClaimId) -> Vec<TaskReport> {
     let Some(task) = tasks.get_mut(&claim) else {
-        return vec![TaskReport::Failed { reason: super::messages::NOTHING_HERE.into() }];
+        return vec![TaskReport::Failed { reason: super::messages::NO_CONTAINER.into() }];
     };
     if let Some(key) = task.end.take() {
         ends.remove(&key);

@@ -11,15 +11,15 @@ use rialto_protocol::model::Health;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::health::Found;
-use super::supervisor::Containers;
+use super::health::HealthStatus;
+use super::supervisor::Supervisor;
 use crate::executor::sys::process::{Process, wall_ms};
 use crate::executor::task::dir::{Image, Plan};
 
 /// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
-const LISTENS_BY: Duration = Duration::from_secs(10);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The initial and the maximum polling interval.
-const LOOKS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// The socket state `LISTEN` in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
@@ -29,8 +29,8 @@ pub fn ports(plan: &Plan) -> &[u16] {
         Image::Host => None,
         Image::Layers(layers) => layers.health.as_ref(),
     };
-    let mut said = plan.container.health.iter().chain(image).filter_map(|health| health.test.as_ref());
-    if said.next().is_some() { &[] } else { &plan.listens }
+    let mut tests = plan.container.health.iter().chain(image).filter_map(|health| health.test.as_ref());
+    if tests.next().is_some() { &[] } else { &plan.listens }
 }
 
 /// Returns the health to report before the first poll.
@@ -44,35 +44,35 @@ pub fn first(plan: &Plan, started_at: u64) -> Health {
 
 /// Polls until the task listens, the timeout expires or the receiver is dropped.
 pub fn watch(
-    containers: &Arc<Containers>,
+    supervisor: &Arc<Supervisor>,
     claim: ClaimId,
     plan: &Plan,
     started_at: u64,
-) -> Option<watch::Receiver<Found>> {
+) -> Option<watch::Receiver<HealthStatus>> {
     let ports = ports(plan).to_vec();
     if first(plan, started_at) == Health::None {
         return None;
     }
-    let folder = containers.folder(claim);
-    let (tell, told) = watch::channel(Found::from(Health::Starting));
-    containers.job(async move {
+    let dir = supervisor.dir(claim);
+    let (sender, receiver) = watch::channel(HealthStatus::from(Health::Starting));
+    supervisor.job(async move {
         let end = Instant::now() + left(started_at);
-        let mut wait = LOOKS[0];
-        while Instant::now() < end && !tell.is_closed() {
-            let init = folder.read_life().ok().and_then(|life| life.init);
+        let mut wait = POLL_INTERVALS[0];
+        while Instant::now() < end && !sender.is_closed() {
+            let init = dir.read_shim_info().ok().and_then(|shim_info| shim_info.init);
             if init.is_some_and(|init| listens(init, &ports)) {
                 break;
             }
             sleep(wait).await;
-            wait = (wait * 2).min(LOOKS[1]);
+            wait = (wait * 2).min(POLL_INTERVALS[1]);
         }
-        let _ = tell.send(Health::None.into());
+        let _ = sender.send(Health::None.into());
     });
-    Some(told)
+    Some(receiver)
 }
 
 fn left(started_at: u64) -> Duration {
-    LISTENS_BY.saturating_sub(Duration::from_millis(wall_ms().saturating_sub(started_at)))
+    LISTEN_TIMEOUT.saturating_sub(Duration::from_millis(wall_ms().saturating_sub(started_at)))
 }
 
 /// Returns whether every port in `ports` has a listener in the network namespace of `init`.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use rialto_protocol::model::{Subnet, TaskSpec};
 
 /// Writes both files into a subdirectory of the task's directory and returns that subdirectory.
-pub fn write(folder: &Path, spec: &TaskSpec, hostname: &str, address: Ipv4Addr) -> io::Result<PathBuf> {
-    let names = folder.join("names");
+pub fn write(dir: &Path, spec: &TaskSpec, hostname: &str, address: Ipv4Addr) -> io::Result<PathBuf> {
+    let names = dir.join("names");
     fs::create_dir_all(&names)?;
     fs::write(names.join("resolv.conf"), resolv(&spec.task.app.name, Subnet::of(address).gateway()))?;
     let hosts = format!("127.0.0.1 localhost\n::1 localhost ip6-localhost\n{address} {hostname}\n");

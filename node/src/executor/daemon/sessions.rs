@@ -15,13 +15,13 @@ use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::stats::{self, Usage};
-use super::supervisor::Containers;
+use super::supervisor::Supervisor;
 use super::task_table::Phase;
-use crate::executor::task::volumes::VOLUME;
+use crate::executor::task::volumes::VOLUME_FLAG;
 
 /// Opens sessions with the tasks of this machine.
 #[derive(Clone)]
-pub struct Sessions(pub(super) Arc<Containers>);
+pub struct Sessions(pub(super) Arc<Supervisor>);
 
 impl Sessions {
     /// Starts a process that serves one exec or copy session in a container, and returns a connection to it.
@@ -35,8 +35,8 @@ impl Sessions {
     /// Returns a connection to the standard streams of the container's first process.
     pub async fn attach(&self, claim: ClaimId) -> io::Result<UnixStream> {
         self.check(claim)?;
-        let folder = self.0.folder(claim);
-        let stream = tokio::task::spawn_blocking(move || folder.connect()).await.map_err(io::Error::other)??;
+        let dir = self.0.dir(claim);
+        let stream = tokio::task::spawn_blocking(move || dir.connect()).await.map_err(io::Error::other)??;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
         super::shim_client::begin_attach(&stream).await?;
@@ -48,8 +48,8 @@ impl Sessions {
     /// `name` is the volume's name. `user` is the task that uses the volume, if any.
     pub fn copy_volume(&self, id: VolumeId, name: &str, user: Option<&str>) -> io::Result<UnixStream> {
         // A volume that no task has used yet has no directory, so create it.
-        let folder = self.0.volumes.around(id, name)?;
-        spawn(&self.0, &[VOLUME.as_ref(), folder.as_os_str(), user.unwrap_or_default().as_ref()])
+        let dir = self.0.volumes.around(id, name)?;
+        spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref()])
     }
 
     /// Sets or clears a volume's deletion mark. If the daemon stops during the deletion, its next run finds the mark.
@@ -63,17 +63,17 @@ impl Sessions {
         // Leave the other blocking threads to starting tasks.
         static DELETING: Semaphore = Semaphore::const_new(2);
         let store = self.0.volumes.clone();
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
-            let turn = DELETING.acquire().await;
+            let permit = DELETING.acquire().await;
             tokio::task::spawn_blocking(move || {
-                let _turn = turn;
-                if let Err(Err(error)) = tell.send(store.remove(id)) {
+                let _permit = permit;
+                if let Err(Err(error)) = sender.send(store.remove(id)) {
                     tracing::warn!(%error, "cannot delete the data of a volume");
                 }
             });
         });
-        told.await.map_err(io::Error::other)?
+        receiver.await.map_err(io::Error::other)?
     }
 
     /// Completes the volume deletions and cleanups that earlier runs left unfinished.
@@ -96,10 +96,10 @@ impl Sessions {
     pub async fn measure_volume(&self, id: VolumeId) -> io::Result<(u64, u64, PathBuf)> {
         // Limit concurrency: a client may give up and retry while a scan is still running.
         static MEASURING: Semaphore = Semaphore::const_new(2);
-        let turn = MEASURING.acquire().await.map_err(io::Error::other)?;
+        let permit = MEASURING.acquire().await.map_err(io::Error::other)?;
         let store = self.0.volumes.clone();
         let measured = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             let path = store.data(id);
             let (bytes, files) = if path.is_dir() { store.measure(id)? } else { (0, 0) };
             Ok((bytes, files, path))
@@ -109,12 +109,12 @@ impl Sessions {
 
     /// Returns the resource usage of all running tasks.
     pub async fn usage(&self) -> Vec<Usage> {
-        let containers = self.0.clone();
-        tokio::task::spawn_blocking(move || stats::read_all(&containers)).await.unwrap_or_default()
+        let supervisor = self.0.clone();
+        tokio::task::spawn_blocking(move || stats::read_all(&supervisor)).await.unwrap_or_default()
     }
 
     fn check(&self, claim: ClaimId) -> io::Result<()> {
-        match self.0.roll.phase(claim) {
+        match self.0.table.phase(claim) {
             Some(Phase::Live) => Ok(()),
             Some(Phase::Starting) => Err(io::Error::new(io::ErrorKind::NotConnected, "the task has not started yet")),
             Some(Phase::Ended) => Err(io::Error::new(io::ErrorKind::NotConnected, "the task has ended")),
@@ -124,14 +124,14 @@ impl Sessions {
 }
 
 /// Starts `rialtod enter` for a task. The process inherits its end of the connection.
-pub(super) fn enter(containers: &Containers, claim: ClaimId) -> io::Result<UnixStream> {
-    spawn(containers, &[containers.folder(claim).path().as_os_str()])
+pub(super) fn enter(supervisor: &Supervisor, claim: ClaimId) -> io::Result<UnixStream> {
+    spawn(supervisor, &[supervisor.dir(claim).path().as_os_str()])
 }
 
-fn spawn(containers: &Containers, arguments: &[&OsStr]) -> io::Result<UnixStream> {
+fn spawn(supervisor: &Supervisor, arguments: &[&OsStr]) -> io::Result<UnixStream> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
-    let mut process = tokio::process::Command::new(&containers.config.shim)
+    let mut process = tokio::process::Command::new(&supervisor.config.shim)
         .arg("enter")
         .args(arguments)
         .env_clear()
@@ -140,6 +140,6 @@ fn spawn(containers: &Containers, arguments: &[&OsStr]) -> io::Result<UnixStream
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    containers.runtime.spawn(async move { process.wait().await });
+    supervisor.runtime.spawn(async move { process.wait().await });
     UnixStream::from_std(ours)
 }

@@ -6,29 +6,29 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::executor::task::control::{Answer, Ask, LINE_BYTES_MAX, line};
-use crate::executor::task::dir::{Folder, VERSION};
+use crate::executor::task::control::{LINE_BYTES_MAX, Request, Response, line};
+use crate::executor::task::dir::{TaskDir, VERSION};
 
 /// Sends an attach request. Afterwards the connection carries session frames.
 pub async fn begin_attach(stream: &UnixStream) -> io::Result<()> {
-    let ask = line(&Ask::Attach);
-    write_whole(stream, &ask).await?;
+    let request = line(&Request::Attach);
+    write_whole(stream, &request).await?;
     // Read byte by byte: the data after the response belongs to the session.
-    let mut answer = Vec::new();
-    while answer.last() != Some(&b'\n') {
+    let mut response = Vec::new();
+    while response.last() != Some(&b'\n') {
         let mut byte = [0];
         stream.readable().await?;
         match stream.try_read(&mut byte) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) if answer.len() < LINE_BYTES_MAX => answer.push(byte[0]),
+            Ok(_) if response.len() < LINE_BYTES_MAX => response.push(byte[0]),
             Ok(_) => return Err(io::ErrorKind::InvalidData.into()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
     }
-    match serde_json::from_slice(&answer)? {
-        Answer::Done => Ok(()),
-        Answer::Refused { reason } => Err(io::Error::new(io::ErrorKind::NotConnected, reason)),
+    match serde_json::from_slice(&response)? {
+        Response::Done => Ok(()),
+        Response::Refused { reason } => Err(io::Error::new(io::ErrorKind::NotConnected, reason)),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }
@@ -46,18 +46,18 @@ async fn write_whole(stream: &UnixStream, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// A connection to one shim.
-pub struct Client {
+pub struct ShimClient {
     read: BufReader<OwnedReadHalf>,
     write: OwnedWriteHalf,
     /// An incomplete line. Keeping it here makes reading cancel-safe.
     partial: Vec<u8>,
 }
 
-impl Client {
+impl ShimClient {
     /// Connects to the shim and sends the version handshake.
-    pub async fn connect(folder: &Folder) -> io::Result<Self> {
-        let mut client = Self::over(folder.connect()?)?;
-        client.say(&Ask::Hello { version: VERSION }).await?;
+    pub async fn connect(dir: &TaskDir) -> io::Result<Self> {
+        let mut client = Self::over(dir.connect()?)?;
+        client.send(&Request::Hello { version: VERSION }).await?;
         Ok(client)
     }
 
@@ -69,12 +69,12 @@ impl Client {
     }
 
     /// Sends a request.
-    pub async fn say(&mut self, ask: &Ask) -> io::Result<()> {
-        self.write.write_all(&line(ask)).await
+    pub async fn send(&mut self, request: &Request) -> io::Result<()> {
+        self.write.write_all(&line(request)).await
     }
 
     /// Receives the next response, skipping `Hello`. Returns `None` when the shim is gone. Cancel-safe.
-    pub async fn hear(&mut self) -> io::Result<Option<Answer>> {
+    pub async fn receive(&mut self) -> io::Result<Option<Response>> {
         loop {
             let left = (LINE_BYTES_MAX - self.partial.len().min(LINE_BYTES_MAX)) as u64;
             let count = (&mut self.read).take(left).read_until(b'\n', &mut self.partial).await?;
@@ -89,15 +89,15 @@ impl Client {
             }
             let line = std::mem::take(&mut self.partial);
             match serde_json::from_slice(&line)? {
-                Answer::Hello { .. } | Answer::Unknown => {}
-                answer => return Ok(Some(answer)),
+                Response::Hello { .. } | Response::Unknown => {}
+                response => return Ok(Some(response)),
             }
         }
     }
 
     /// Sends a request and receives its response.
-    pub async fn ask(&mut self, ask: &Ask) -> io::Result<Answer> {
-        self.say(ask).await?;
-        self.hear().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    pub async fn request(&mut self, request: &Request) -> io::Result<Response> {
+        self.send(request).await?;
+        self.receive().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use rialto_protocol::ids::ClaimId;
 
-use super::supervisor::Containers;
+use super::supervisor::Supervisor;
 use super::task_table::Phase;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::wall_ms;
-use crate::executor::task::dir::Folder;
+use crate::executor::task::dir::TaskDir;
 
 /// The resource usage of one task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,22 +36,22 @@ pub struct Usage {
 }
 
 /// Reads the usage of every running task. Blocks.
-pub(super) fn read_all(containers: &Arc<Containers>) -> Vec<Usage> {
-    let alive = containers.roll.alive().into_iter();
-    let live = alive.filter(|claim| containers.roll.phase(*claim) == Some(Phase::Live));
-    live.filter_map(|claim| read(&containers.hierarchies, &containers.folder(claim), claim)).collect()
+pub(super) fn read_all(supervisor: &Arc<Supervisor>) -> Vec<Usage> {
+    let alive = supervisor.table.alive().into_iter();
+    let live = alive.filter(|claim| supervisor.table.phase(*claim) == Some(Phase::Live));
+    live.filter_map(|claim| read(&supervisor.hierarchies, &supervisor.dir(claim), claim)).collect()
 }
 
-fn read(hierarchies: &Hierarchies, folder: &Folder, claim: ClaimId) -> Option<Usage> {
-    let plan = folder.read_plan().ok()?;
+fn read(hierarchies: &Hierarchies, dir: &TaskDir, claim: ClaimId) -> Option<Usage> {
+    let plan = dir.read_plan().ok()?;
     let counts = Counts { hierarchies, cgroup: plan.cgroup.trim_start_matches('/') };
-    let life = folder.read_life().ok()?;
-    let init = life.init?;
+    let shim_info = dir.read_shim_info().ok()?;
+    let init = shim_info.init?;
     let (read_bytes, written_bytes) = counts.disk();
     Some(Usage {
         claim,
         at: wall_ms(),
-        ran_ms: wall_ms().saturating_sub(life.started_at?),
+        ran_ms: wall_ms().saturating_sub(shim_info.started_at?),
         cpu_us: counts.cpu_us()?,
         memory_bytes: counts.memory(),
         pids: counts.number("pids", "pids.current").unwrap_or(0),

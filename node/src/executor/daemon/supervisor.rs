@@ -24,18 +24,18 @@ use tracing::warn;
 
 use super::adopt::conclude;
 use super::config::Config;
-use super::health::{self, Check, Found};
+use super::health::{self, Check, HealthStatus};
 use super::logs::{LOG_BYTES_MAX, LogStore};
-use super::messages::{NOTHING_HERE, Order, Told};
+use super::messages::{Command, ExecutorEvent, NO_CONTAINER};
 use super::port_readiness;
-use super::shim_client::Client;
-use super::task_table::{Phase, Roll, Wish};
+use super::shim_client::ShimClient;
+use super::task_table::{Phase, StopRequest, TaskTable};
 use super::{etc, resolv_conf};
 use crate::executor::images::{Fetch, Images, Lease};
 use crate::executor::network::namespace::Namespace;
 use crate::executor::sys::cgroup::Hierarchies;
-use crate::executor::task::control::{Answer, Ask, State};
-use crate::executor::task::dir::{Exit, Folder, Image, Lease as TaskLease, Limits, Plan, VERSION};
+use crate::executor::task::control::{Request, Response, State};
+use crate::executor::task::dir::{Exit, Image, Lease as TaskLease, Limits, Plan, TaskDir, VERSION};
 use crate::executor::task::volumes::VolumeStore;
 use crate::executor::task::{devices, mounts, userns};
 
@@ -44,24 +44,24 @@ const HOST: &str = "host";
 /// The limit on processes and threads for a task that sets none.
 const PIDS_DEFAULT: u64 = 4096;
 /// How long a task may outlive its grace period before its shim is considered stuck.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The environment variable that gives tasks the address of the etcd API.
 const ETCD: &str = "RIALTO_ETCD";
 
 /// The decrypted secrets of a task, keyed by their index in its list of files.
-type Gift = BTreeMap<usize, Vec<u8>>;
+type SecretFiles = BTreeMap<usize, Vec<u8>>;
 
 /// The state that all task jobs share.
-pub(super) struct Containers {
+pub(super) struct Supervisor {
     pub config: Config,
     pub images: Images,
     pub volumes: VolumeStore,
     /// The devices assigned to each task. An assignment is recorded here before the task's plan is written.
     units: Mutex<BTreeMap<ClaimId, Vec<devices::Unit>>>,
     fetch: Arc<dyn Fetch>,
-    reports: mpsc::Sender<Told>,
-    pub roll: Arc<Roll>,
+    reports: mpsc::Sender<ExecutorEvent>,
+    pub table: Arc<TaskTable>,
     pub hierarchies: Arc<Hierarchies>,
     /// Limits concurrent starts. More would only compete for the same CPUs.
     starts: Semaphore,
@@ -72,12 +72,12 @@ pub(super) struct Containers {
     pub runtime: Handle,
 }
 
-impl Containers {
+impl Supervisor {
     pub fn new(
         mut config: Config,
         images: Images,
         fetch: Arc<dyn Fetch>,
-        reports: mpsc::Sender<Told>,
+        reports: mpsc::Sender<ExecutorEvent>,
     ) -> io::Result<Self> {
         config.data = std::path::absolute(&config.data)?;
         config.hide.push(config.data.clone());
@@ -92,14 +92,14 @@ impl Containers {
             config.shim = format!("/proc/self/fd/{}", program.as_raw_fd()).into();
         }
         for name in ["tasks", "bench"] {
-            Folder::at(config.data.join("executor").join(name)).create()?;
+            TaskDir::at(config.data.join("executor").join(name)).create()?;
         }
         refresh_etc(&config.data);
         let volumes = VolumeStore::open(&config.data)?;
         if let Some(remap) = config.remap {
-            let way_out = "remove --userns-remap to run tasks with the host's UIDs and GIDs";
-            let said = |error| io::Error::other(format!("--userns-remap: {error} ({way_out})"));
-            userns::probe(remap, &config.data).map_err(said)?;
+            let hint = "remove --userns-remap to run tasks with the host's UIDs and GIDs";
+            let explain = |error| io::Error::other(format!("--userns-remap: {error} ({hint})"));
+            userns::probe(remap, &config.data).map_err(explain)?;
         }
         let hierarchies = Arc::new(Hierarchies::find()?);
         let (counting, parents) = (hierarchies.clone(), config.prefix.clone());
@@ -112,7 +112,7 @@ impl Containers {
             units: Mutex::default(),
             fetch,
             reports,
-            roll: Arc::default(),
+            table: Arc::default(),
             hierarchies,
             starts: Semaphore::new((2 * cores).max(4)),
             quit: CancellationToken::new(),
@@ -121,8 +121,8 @@ impl Containers {
         })
     }
 
-    pub fn folder(&self, claim: ClaimId) -> Folder {
-        Folder::at(self.tasks().join(claim.hex()))
+    pub fn dir(&self, claim: ClaimId) -> TaskDir {
+        TaskDir::at(self.tasks().join(claim.hex()))
     }
 
     pub fn tasks(&self) -> PathBuf {
@@ -134,34 +134,34 @@ impl Containers {
     }
 
     pub fn logs(&self) -> LogStore {
-        LogStore { tasks: self.tasks(), roll: self.roll.clone() }
+        LogStore { tasks: self.tasks(), table: self.table.clone() }
     }
 
-    pub fn order(self: &Arc<Self>, order: Order) {
+    pub fn order(self: &Arc<Self>, order: Command) {
         match order {
-            Order::Start { claim, spec } => match self.roll.enter(claim, Phase::Starting, TaskReport::Starting) {
-                Ok(wished) => self.job(self.clone().begin(claim, spec, wished)),
+            Command::Start { claim, spec } => match self.table.enter(claim, Phase::Starting, TaskReport::Starting) {
+                Ok(stop_requests) => self.job(self.clone().begin(claim, spec, stop_requests)),
                 Err(last) => self.repeat(claim, last),
             },
-            Order::Stop { claim, grace_ms } => {
-                if let Err(last) = self.roll.wish(claim, after(grace_ms), false) {
-                    self.repeat(claim, last.unwrap_or_else(|| TaskReport::Failed { reason: NOTHING_HERE.into() }));
+            Command::Stop { claim, grace_ms } => {
+                if let Err(last) = self.table.request_stop(claim, after(grace_ms), false) {
+                    self.repeat(claim, last.unwrap_or_else(|| TaskReport::Failed { reason: NO_CONTAINER.into() }));
                 }
             }
-            Order::Forget { claim } => {
-                if self.roll.wish(claim, Instant::now(), true).is_err() {
-                    let containers = self.clone();
-                    self.runtime.spawn_blocking(move || containers.forget(claim));
+            Command::Forget { claim } => {
+                if self.table.request_stop(claim, Instant::now(), true).is_err() {
+                    let supervisor = self.clone();
+                    self.runtime.spawn_blocking(move || supervisor.forget(claim));
                 }
             }
         }
     }
 
-    pub async fn stop_all(&self, gone_by: Instant) {
-        for claim in self.roll.alive() {
-            let phase = self.roll.watch(claim);
+    pub async fn stop_all(&self, stop_by: Instant) {
+        for claim in self.table.alive() {
+            let phase = self.table.watch(claim);
             // An error means that the task has already ended.
-            let _ = self.roll.wish(claim, gone_by, false);
+            let _ = self.table.request_stop(claim, stop_by, false);
             if let Some(mut phase) = phase {
                 let _ = phase.wait_for(|phase| *phase == Phase::Ended).await;
             }
@@ -175,34 +175,39 @@ impl Containers {
     }
 
     fn repeat(self: &Arc<Self>, claim: ClaimId, report: TaskReport) {
-        let containers = self.clone();
-        self.job(async move { containers.say(Told::Task { claim, report }).await });
+        let supervisor = self.clone();
+        self.job(async move { supervisor.emit(ExecutorEvent::Task { claim, report }).await });
     }
 
-    pub async fn say(&self, told: Told) {
+    pub async fn emit(&self, event: ExecutorEvent) {
         // The receiver is gone only when the peer is shutting down.
-        let _ = self.reports.send(told).await;
+        let _ = self.reports.send(event).await;
     }
 
-    async fn tell(&self, claim: ClaimId, phase: Phase, report: TaskReport) {
-        if self.roll.note(claim, phase, &report) {
-            self.say(Told::Task { claim, report }).await;
+    async fn report_change(&self, claim: ClaimId, phase: Phase, report: TaskReport) {
+        if self.table.record(claim, phase, &report) {
+            self.emit(ExecutorEvent::Task { claim, report }).await;
         }
     }
 
     /// Runs a new task, from preparing its image to its exit.
-    async fn begin(self: Arc<Self>, claim: ClaimId, spec: Arc<TaskSpec>, mut wished: watch::Receiver<Wish>) {
-        self.say(Told::Task { claim, report: TaskReport::Starting }).await;
+    async fn begin(
+        self: Arc<Self>,
+        claim: ClaimId,
+        spec: Arc<TaskSpec>,
+        mut stop_requests: watch::Receiver<StopRequest>,
+    ) {
+        self.emit(ExecutorEvent::Task { claim, report: TaskReport::Starting }).await;
         let ready = tokio::select! {
             ready = self.prepare(&spec) => ready,
-            _ = wished.wait_for(|wish| wish.gone_by.is_some()) => Err("the task was stopped before it started".into()),
+            _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {
             Ok((image, lease, secrets, permit)) => match self.namespace_for(claim, &spec).await {
                 Ok(namespace) => {
-                    let containers = self.clone();
+                    let supervisor = self.clone();
                     let launch = move || {
-                        let launched = containers.launch(claim, &spec, image, &secrets);
+                        let launched = supervisor.launch(claim, &spec, image, &secrets);
                         // From here on, the task's plan protects the image from garbage collection.
                         drop(lease);
                         launched
@@ -212,28 +217,31 @@ impl Containers {
                         Some(namespace) => namespace.within(launch).await,
                         None => self.runtime.spawn_blocking(launch).await.map_err(io::Error::other).flatten(),
                     };
-                    let told = |error| format!("cannot start the task: {error}");
-                    launched.map(|client| (client, permit)).map_err(told)
+                    let describe = |error| format!("cannot start the task: {error}");
+                    launched.map(|client| (client, permit)).map_err(describe)
                 }
                 Err(reason) => Err(reason),
             },
             Err(reason) => Err(reason),
         };
         match launched {
-            Ok((client, permit)) => self.see_through(claim, client, wished, Some(permit)).await,
+            Ok((client, permit)) => self.supervise(claim, client, stop_requests, Some(permit)).await,
             Err(reason) => {
-                let (folder, exit) = (self.folder(claim), Exit::failed(reason));
-                folder.clear();
-                if let Err(error) = folder.create().and_then(|()| folder.write_exit(&exit)) {
+                let (dir, exit) = (self.dir(claim), Exit::failed(reason));
+                dir.clear();
+                if let Err(error) = dir.create().and_then(|()| dir.write_exit(&exit)) {
                     warn!(%claim, %error, "cannot record the task's exit");
                 }
-                self.end(claim, &exit, &wished).await;
+                self.end(claim, &exit, &stop_requests).await;
             }
         }
     }
 
     /// Obtains the image, the secrets and a start permit for a task.
-    async fn prepare(&self, spec: &TaskSpec) -> Result<(Image, Option<Lease>, Gift, SemaphorePermit<'_>), String> {
+    async fn prepare(
+        &self,
+        spec: &TaskSpec,
+    ) -> Result<(Image, Option<Lease>, SecretFiles, SemaphorePermit<'_>), String> {
         let secrets = self.open_secrets(spec).await?;
         let (image, lease) = match spec.image.as_str() {
             HOST => (Image::Host, None),
@@ -248,16 +256,16 @@ impl Containers {
     }
 
     /// Decrypts the secret files of a task.
-    async fn open_secrets(&self, spec: &TaskSpec) -> Result<Gift, String> {
-        let mut gift = Gift::new();
+    async fn open_secrets(&self, spec: &TaskSpec) -> Result<SecretFiles, String> {
+        let mut files = SecretFiles::new();
         for (number, file) in spec.container.mounts.files.iter().enumerate() {
             let Content::Sealed(name) = &file.content else { continue };
             let name = name.of(&spec.task.app.name);
             let none = || format!("secret {name}: secrets are not available on this machine");
             let secrets = self.config.provisions.secrets.as_ref().ok_or_else(none)?;
-            gift.insert(number, secrets.unseal(&name).await.map_err(|reason| format!("secret {name}: {reason}"))?);
+            files.insert(number, secrets.unseal(&name).await.map_err(|reason| format!("secret {name}: {reason}"))?);
         }
-        Ok(gift)
+        Ok(files)
     }
 
     /// Assigns free device units to a task.
@@ -267,11 +275,11 @@ impl Containers {
             return Ok(Vec::new());
         }
         let mut held = self.units.lock().unwrap_or_else(PoisonError::into_inner);
-        let alive: BTreeSet<ClaimId> = self.roll.alive().into_iter().filter(|other| *other != claim).collect();
+        let alive: BTreeSet<ClaimId> = self.table.alive().into_iter().filter(|other| *other != claim).collect();
         held.retain(|other, _| alive.contains(other));
         for other in &alive {
             // For an adopted task, only its plan records the devices.
-            let planned = || self.folder(*other).read_plan().map(|plan| plan.units).unwrap_or_default();
+            let planned = || self.dir(*other).read_plan().map(|plan| plan.units).unwrap_or_default();
             held.entry(*other).or_insert_with(planned);
         }
         let used = held.values().flatten().cloned().collect();
@@ -292,18 +300,17 @@ impl Containers {
     }
 
     /// Starts the shim. The control socket is bound first, so a running shim is always reachable.
-    fn launch(&self, claim: ClaimId, spec: &TaskSpec, image: Image, secrets: &Gift) -> io::Result<Client> {
+    fn launch(&self, claim: ClaimId, spec: &TaskSpec, image: Image, secrets: &SecretFiles) -> io::Result<ShimClient> {
         let etc = refresh_etc(&self.config.data);
-        let folder = self.folder(claim);
-        folder.create()?;
+        let dir = self.dir(claim);
+        dir.create()?;
         let remap = self.config.remap;
-        if let Some(refusal) = remap.and_then(|_| userns::refusal(&spec.container)) {
-            return Err(io::Error::other(refusal));
+        if let Some(unsupported) = remap.and_then(|_| userns::unsupported_option(&spec.container)) {
+            return Err(io::Error::other(unsupported));
         }
         let (wanted, app) = (&spec.container.mounts, &spec.task.app.name);
         let (store, allows) = (&self.volumes, &self.config.provisions.allows);
-        let mounted =
-            mounts::find(wanted, app, &spec.volumes, &image, &folder, store, allows, &self.config.hide, remap)?;
+        let mounted = mounts::find(wanted, app, &spec.volumes, &image, &dir, store, allows, &self.config.hide, remap)?;
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
         let mut plan = Plan { mounts: mounted, units, ..self.plan(claim, spec, image, etc) };
@@ -311,28 +318,32 @@ impl Containers {
         plan.environment.extend(variables);
         plan.environment.extend(self.etcd_for(spec).map(|etcd| (ETCD.to_string(), etcd.to_string())));
         if let Some(address) = spec.address {
-            plan.names = Some(resolv_conf::write(folder.path(), spec, &plan.hostname, address)?);
+            plan.names = Some(resolv_conf::write(dir.path(), spec, &plan.hostname, address)?);
         }
-        folder.write_plan(&plan)?;
+        dir.write_plan(&plan)?;
         if plan.leased {
             let none = || io::Error::other("the task needs a lease and has none");
             let until_ms = self.config.deadlines.of(claim).borrow().ok_or_else(none)?;
-            folder.write_lease(&TaskLease { until_ms, grace_ms: spec.grace_ms })?;
+            dir.write_lease(&TaskLease { until_ms, grace_ms: spec.grace_ms })?;
         }
-        let door = folder.listen()?;
-        let connection = folder.connect()?;
+        let listener = dir.listen()?;
+        let connection = dir.connect()?;
         let mut shim = tokio::process::Command::new(&self.config.shim)
             .arg("shim")
-            .arg(folder.path())
+            .arg(dir.path())
             .env_clear()
             .current_dir("/")
-            .stdin(OwnedFd::from(door))
-            .stdout(if mounts::has_gift(&plan) { Stdio::from(mounts::gift(secrets)?) } else { Stdio::null() })
-            .stderr(File::create(folder.complaints())?)
+            .stdin(OwnedFd::from(listener))
+            .stdout(if mounts::has_secrets(&plan) {
+                Stdio::from(mounts::secrets_memfd(secrets)?)
+            } else {
+                Stdio::null()
+            })
+            .stderr(File::create(dir.stderr_path())?)
             .spawn()?;
         // Reap the shim even if this executor is dropped.
         self.runtime.spawn(async move { shim.wait().await });
-        Client::over(connection)
+        ShimClient::over(connection)
     }
 
     /// Returns the address at which a task reaches the etcd API, if this peer serves it.
@@ -376,34 +387,34 @@ impl Containers {
     }
 
     /// Follows a shim until its task has ended. Passes stop requests and lease renewals on to it.
-    pub async fn see_through(
+    pub async fn supervise(
         self: &Arc<Self>,
         claim: ClaimId,
-        mut shim: Client,
-        mut wished: watch::Receiver<Wish>,
+        mut shim: ShimClient,
+        mut stop_requests: watch::Receiver<StopRequest>,
         mut permit: Option<SemaphorePermit<'_>>,
     ) {
         let mut stuck_at: Option<Instant> = None;
-        let plan = self.folder(claim).read_plan().ok();
+        let plan = self.dir(claim).read_plan().ok();
         let check = plan.as_ref().and_then(Check::of);
         let mut deadline = plan.as_ref().filter(|plan| plan.leased).map(|_| self.config.deadlines.of(claim));
         // Deliver a deadline that was set before the shim started.
         deadline.iter_mut().for_each(watch::Receiver::mark_changed);
-        let mut health: Option<watch::Receiver<Found>> = None;
+        let mut health: Option<watch::Receiver<HealthStatus>> = None;
         let mut runs: Option<TaskReport> = None;
         let mut preparing: Option<oneshot::Receiver<()>> = None;
-        for ask in [Ask::Hello { version: VERSION }, Ask::Watch] {
+        for request in [Request::Hello { version: VERSION }, Request::Watch] {
             // A dead shim is detected by the read below.
-            let _ = shim.say(&ask).await;
+            let _ = shim.send(&request).await;
         }
         // Deliver a stop request that arrived before the shim started.
-        wished.mark_changed();
+        stop_requests.mark_changed();
         let exit = loop {
             tokio::select! {
-                heard = shim.hear() => match heard {
-                    Ok(Some(Answer::State { state: State::Ended { exit } })) => break exit,
-                    Ok(Some(Answer::State { state: State::Starting })) => {}
-                    Ok(Some(Answer::State { state: State::Running { started_at, digest } })) => {
+                received = shim.receive() => match received {
+                    Ok(Some(Response::State { state: State::Ended { exit } })) => break exit,
+                    Ok(Some(Response::State { state: State::Starting })) => {}
+                    Ok(Some(Response::State { state: State::Running { started_at, digest } })) => {
                         permit = None;
                         health = match (health, &plan, &check) {
                             (None, Some(plan), Some(check)) => {
@@ -413,10 +424,10 @@ impl Containers {
                             (known, ..) => known,
                         };
                         let now = health.as_ref().map(|health| health.borrow().clone()).unwrap_or_default();
-                        let Found { health, ailment } = now;
+                        let HealthStatus { health, ailment } = now;
                         let report = TaskReport::Running { image_digest: digest, started_at, health, ailment };
                         runs = Some(report.clone());
-                        self.tell(claim, Phase::Live, report).await;
+                        self.report_change(claim, Phase::Live, report).await;
                     }
                     Ok(Some(_)) => {}
                     Ok(None) | Err(_) => break self.conclude(claim).await,
@@ -426,36 +437,36 @@ impl Containers {
                         (*health, *ailment) = (now.health, now.ailment);
                     }
                     if let Some(report) = runs.clone() {
-                        self.tell(claim, Phase::Live, report).await;
+                        self.report_change(claim, Phase::Live, report).await;
                     }
                 }
-                Ok(()) = wished.changed() => {
-                    let gone_by = wished.borrow_and_update().gone_by;
-                    if let Some(gone_by) = gone_by {
+                Ok(()) = stop_requests.changed() => {
+                    let stop_by = stop_requests.borrow_and_update().stop_by;
+                    if let Some(stop_by) = stop_by {
                         let first = plan.as_ref().and_then(|plan| plan.container.pre_stop.clone());
                         // Run the pre-stop command only for a running task's first stop request. A second request skips
                         // it.
                         match first.filter(|_| stuck_at.is_none() && runs.is_some()) {
-                            Some(command) => preparing = Some(self.prepare_stop(claim, command, gone_by)),
-                            None => stop(&mut shim, gone_by).await,
+                            Some(command) => preparing = Some(self.prepare_stop(claim, command, stop_by)),
+                            None => stop(&mut shim, stop_by).await,
                         }
-                        stuck_at = Some(gone_by + PATIENCE);
+                        stuck_at = Some(stop_by + STUCK_TIMEOUT);
                     }
                 }
                 until_ms = next_deadline(&mut deadline) => {
-                    let folder = self.folder(claim);
-                    let lease = folder.read_lease().map(|lease| TaskLease { until_ms, ..lease });
-                    if let Err(error) = lease.and_then(|lease| folder.write_lease(&lease)) {
+                    let dir = self.dir(claim);
+                    let lease = dir.read_lease().map(|lease| TaskLease { until_ms, ..lease });
+                    if let Err(error) = lease.and_then(|lease| dir.write_lease(&lease)) {
                         warn!(%claim, %error, "cannot record the task's lease");
                     }
                     // A dead shim is detected by the next read.
-                    let _ = shim.say(&Ask::Renew { until_ms }).await;
+                    let _ = shim.send(&Request::Renew { until_ms }).await;
                 }
                 () = prepared(&mut preparing) => {
                     preparing = None;
-                    let gone_by = wished.borrow().gone_by;
-                    if let Some(gone_by) = gone_by {
-                        stop(&mut shim, gone_by).await;
+                    let stop_by = stop_requests.borrow().stop_by;
+                    if let Some(stop_by) = stop_by {
+                        stop(&mut shim, stop_by).await;
                     }
                 }
                 () = sleep_until(stuck_at.unwrap_or_else(Instant::now)), if stuck_at.is_some() => {
@@ -465,16 +476,16 @@ impl Containers {
             }
         };
         drop(permit);
-        self.end(claim, &exit, &wished).await;
+        self.end(claim, &exit, &stop_requests).await;
     }
 
     /// Runs the pre-stop command. The returned channel closes when it has finished.
-    fn prepare_stop(self: &Arc<Self>, claim: ClaimId, command: Vec<String>, gone_by: Instant) -> oneshot::Receiver<()> {
+    fn prepare_stop(self: &Arc<Self>, claim: ClaimId, command: Vec<String>, stop_by: Instant) -> oneshot::Receiver<()> {
         let (done, prepared) = oneshot::channel();
-        let containers = self.clone();
+        let supervisor = self.clone();
         self.job(async move {
-            let grace = gone_by.saturating_duration_since(Instant::now());
-            health::pre_stop(&containers, claim, command, grace).await;
+            let grace = stop_by.saturating_duration_since(Instant::now());
+            health::pre_stop(&supervisor, claim, command, grace).await;
             drop(done);
         });
         prepared
@@ -482,28 +493,28 @@ impl Containers {
 
     /// Determines how a task ended when its shim cannot report it.
     pub async fn conclude(&self, claim: ClaimId) -> Exit {
-        let (folder, hierarchies) = (self.folder(claim), self.hierarchies.clone());
-        let concluded = self.runtime.spawn_blocking(move || conclude(&folder, &hierarchies)).await;
+        let (dir, hierarchies) = (self.dir(claim), self.hierarchies.clone());
+        let concluded = self.runtime.spawn_blocking(move || conclude(&dir, &hierarchies)).await;
         concluded.unwrap_or_else(|error| Exit::failed(error.to_string()))
     }
 
-    async fn end(self: &Arc<Self>, claim: ClaimId, exit: &Exit, wished: &watch::Receiver<Wish>) {
-        self.tell(claim, Phase::Ended, exit.report()).await;
+    async fn end(self: &Arc<Self>, claim: ClaimId, exit: &Exit, stop_requests: &watch::Receiver<StopRequest>) {
+        self.report_change(claim, Phase::Ended, exit.report()).await;
         self.config.deadlines.forget(&claim);
         if let Some(network) = &self.config.network {
             network.detach(claim).await;
         }
-        if wished.borrow().forget {
-            let containers = self.clone();
-            self.runtime.spawn_blocking(move || containers.forget(claim));
+        if stop_requests.borrow().forget {
+            let supervisor = self.clone();
+            self.runtime.spawn_blocking(move || supervisor.forget(claim));
         }
     }
 
     fn forget(&self, claim: ClaimId) {
-        if let Err(error) = self.folder(claim).remove() {
+        if let Err(error) = self.dir(claim).remove() {
             warn!(%claim, %error, "cannot remove the task's directory");
         }
-        self.roll.strike(claim);
+        self.table.remove(claim);
     }
 }
 
@@ -517,14 +528,14 @@ fn refresh_etc(data: &Path) -> PathBuf {
     etc
 }
 
-async fn stop(shim: &mut Client, gone_by: Instant) {
-    let grace = gone_by.saturating_duration_since(Instant::now());
+async fn stop(shim: &mut ShimClient, stop_by: Instant) {
+    let grace = stop_by.saturating_duration_since(Instant::now());
     // A dead shim is detected by the next read.
-    let _ = shim.say(&Ask::Stop { grace_ms: grace.as_millis() as u64 }).await;
+    let _ = shim.send(&Request::Stop { grace_ms: grace.as_millis() as u64 }).await;
 }
 
 /// Waits for the next change of health. Never completes for a task without checks.
-async fn next_health(health: &mut Option<watch::Receiver<Found>>) -> Option<Found> {
+async fn next_health(health: &mut Option<watch::Receiver<HealthStatus>>) -> Option<HealthStatus> {
     let receiver = match health {
         Some(receiver) => receiver,
         None => std::future::pending().await,

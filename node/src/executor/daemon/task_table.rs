@@ -21,9 +21,9 @@ pub enum Phase {
 
 /// A request to stop a task. The default value requests nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct StopRequest {
     /// The time by which the task must have exited.
-    pub gone_by: Option<Instant>,
+    pub stop_by: Option<Instant>,
     /// Whether to delete the task's directory afterwards.
     pub forget: bool,
 }
@@ -31,53 +31,58 @@ pub struct Wish {
 struct Entry {
     last: TaskReport,
     phase: watch::Sender<Phase>,
-    wish: watch::Sender<Wish>,
+    stop: watch::Sender<StopRequest>,
 }
 
 /// All tasks that were started and not yet forgotten. The brain bounds their number.
 #[derive(Default)]
-pub struct Roll(Mutex<BTreeMap<ClaimId, Entry>>);
+pub struct TaskTable(Mutex<BTreeMap<ClaimId, Entry>>);
 
-impl Roll {
+impl TaskTable {
     /// Adds a task. If it is already in the table, returns `Err` with its last report.
-    pub fn enter(&self, claim: ClaimId, phase: Phase, first: TaskReport) -> Result<watch::Receiver<Wish>, TaskReport> {
+    pub fn enter(
+        &self,
+        claim: ClaimId,
+        phase: Phase,
+        first: TaskReport,
+    ) -> Result<watch::Receiver<StopRequest>, TaskReport> {
         let mut entries = self.entries();
         if let Some(entry) = entries.get(&claim) {
             return Err(entry.last.clone());
         }
-        let (wish, wished) = watch::channel(Wish::default());
-        entries.insert(claim, Entry { last: first, phase: watch::Sender::new(phase), wish });
-        Ok(wished)
+        let (stop, stop_requests) = watch::channel(StopRequest::default());
+        entries.insert(claim, Entry { last: first, phase: watch::Sender::new(phase), stop });
+        Ok(stop_requests)
     }
 
     /// Records a task's phase and report. Returns whether the report is new.
-    pub fn note(&self, claim: ClaimId, phase: Phase, report: &TaskReport) -> bool {
+    pub fn record(&self, claim: ClaimId, phase: Phase, report: &TaskReport) -> bool {
         let mut entries = self.entries();
         let Some(entry) = entries.get_mut(&claim) else { return true };
-        let is_news = entry.last != *report;
+        let is_new = entry.last != *report;
         entry.last = report.clone();
         entry.phase.send_replace(phase);
-        is_news
+        is_new
     }
 
     /// Requests that a task stop. Of two deadlines, the earlier applies.
     ///
     /// Returns `Err` with the last report if the task has ended, and `Err(None)` if it is unknown.
-    pub fn wish(&self, claim: ClaimId, gone_by: Instant, forget: bool) -> Result<(), Option<TaskReport>> {
+    pub fn request_stop(&self, claim: ClaimId, stop_by: Instant, forget: bool) -> Result<(), Option<TaskReport>> {
         let entries = self.entries();
         let entry = entries.get(&claim).ok_or(None)?;
         if *entry.phase.borrow() == Phase::Ended {
             return Err(Some(entry.last.clone()));
         }
-        entry.wish.send_modify(|wish| {
-            wish.gone_by = Some(wish.gone_by.map_or(gone_by, |earlier| earlier.min(gone_by)));
-            wish.forget |= forget;
+        entry.stop.send_modify(|stop| {
+            stop.stop_by = Some(stop.stop_by.map_or(stop_by, |earlier| earlier.min(stop_by)));
+            stop.forget |= forget;
         });
         Ok(())
     }
 
     /// Removes a task.
-    pub fn strike(&self, claim: ClaimId) {
+    pub fn remove(&self, claim: ClaimId) {
         self.entries().remove(&claim);
     }
 

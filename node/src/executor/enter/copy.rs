@@ -18,10 +18,10 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{FRAME_BYTES_MAX, Failed, Frame};
 use tar::{Builder, EntryType, Header};
 
-use super::frames::{Heard, Talk};
+use super::frames::{Connection, Received};
 use super::{broken, failed};
 use crate::executor::images::ImageError;
-use crate::executor::images::tar_entries::{self, Member};
+use crate::executor::images::tar_entries::{self, TarEntry};
 use crate::executor::sys::{sparse, xattr};
 
 /// The ownership of files that are copied in.
@@ -34,45 +34,45 @@ pub enum Owners {
 }
 
 /// Flags that locate an entry without opening or following it.
-const LOOK: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
+const LOCATE: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 /// The maximum directory depth.
 const DEPTH_MAX: usize = 256;
 /// The most hard-linked files to track. Further links are archived as separate files.
 const LINKS_MAX: usize = 1 << 18;
 
 /// Sends the file or directory at `path` as an archive, under its own name.
-pub fn read(root: &File, path: &str, talk: &mut Talk) -> Result<(), Failed> {
+pub fn read(root: &File, path: &str, connection: &mut Connection) -> Result<(), Failed> {
     let (parent, name) = place(path)?;
     let missing = |error: io::Error| at(path, error);
-    let folder = open(root, &parent, OFlag::O_PATH | OFlag::O_DIRECTORY).map_err(missing)?;
-    let mut packing = Packing::new(talk);
+    let dir = open(root, &parent, OFlag::O_PATH | OFlag::O_DIRECTORY).map_err(missing)?;
+    let mut packing = ArchiveWriter::new(connection);
     let added = match &name {
-        Some(name) => packing.add(&folder, name, Path::new(name), 0),
-        None => packing.add_content(&folder, Path::new("."), 0),
+        Some(name) => packing.add(&dir, name, Path::new(name), 0),
+        None => packing.add_content(&dir, Path::new("."), 0),
     };
     added.map_err(missing)?;
     packing.finish().map_err(broken("cannot send the archive"))
 }
 
 /// Sends the root directory itself and all its contents.
-pub fn read_whole(root: &File, talk: &mut Talk) -> Result<(), Failed> {
-    let mut packing = Packing::new(talk);
-    let added = packing.add_folder(root, Path::new("."), 0);
+pub fn read_whole(root: &File, connection: &mut Connection) -> Result<(), Failed> {
+    let mut packing = ArchiveWriter::new(connection);
+    let added = packing.add_dir(root, Path::new("."), 0);
     added.map_err(|error| at("/", error))?;
     packing.finish().map_err(broken("cannot send the archive"))
 }
 
 /// Writes a tar archive to the session.
-struct Packing<'a> {
-    archive: Builder<Outwards<'a>>,
+struct ArchiveWriter<'a> {
+    archive: Builder<FrameWriter<'a>>,
     /// The first archived path of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl<'a> Packing<'a> {
-    fn new(talk: &'a mut Talk) -> Self {
-        let outwards = Outwards { talk, held: Vec::with_capacity(FRAME_BYTES_MAX) };
-        Self { archive: Builder::new(outwards), links: BTreeMap::new() }
+impl<'a> ArchiveWriter<'a> {
+    fn new(connection: &'a mut Connection) -> Self {
+        let writer = FrameWriter { connection, held: Vec::with_capacity(FRAME_BYTES_MAX) };
+        Self { archive: Builder::new(writer), links: BTreeMap::new() }
     }
 
     fn finish(self) -> io::Result<()> {
@@ -82,19 +82,19 @@ impl<'a> Packing<'a> {
     /// Adds a directory entry. Sockets and device files are skipped because they hold no data.
     fn add(
         &mut self,
-        folder: &impl AsFd,
+        dir: &impl AsFd,
         name: &(impl AsRef<std::ffi::OsStr> + ?Sized),
         as_path: &Path,
         depth: usize,
     ) -> io::Result<()> {
         let name = Path::new(name.as_ref());
-        let found: File = openat(folder, name, LOOK, Mode::empty())?.into();
+        let found: File = openat(dir, name, LOCATE, Mode::empty())?.into();
         let metadata = found.metadata()?;
         let kind = metadata.file_type();
         let mut header = head(&metadata);
         if kind.is_dir() {
             let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-            return self.add_folder(&File::from(openat(folder, name, flags, Mode::empty())?), as_path, depth + 1);
+            return self.add_dir(&File::from(openat(dir, name, flags, Mode::empty())?), as_path, depth + 1);
         }
         if metadata.nlink() > 1 {
             let id = (metadata.dev(), metadata.ino());
@@ -107,14 +107,14 @@ impl<'a> Packing<'a> {
             }
         }
         if kind.is_symlink() {
-            return self.archive.append_link(&mut header, as_path, readlinkat(folder, name)?);
+            return self.archive.append_link(&mut header, as_path, readlinkat(dir, name)?);
         }
         if kind.is_fifo() {
             return self.archive.append_data(&mut header, as_path, io::empty());
         }
         if kind.is_file() {
             let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
-            let file: File = openat(folder, name, flags, Mode::empty())?.into();
+            let file: File = openat(dir, name, flags, Mode::empty())?.into();
             // Check that it is still the same file. Send exactly the size in the header, even if the file grows or
             // shrinks.
             let now = file.metadata()?;
@@ -128,20 +128,20 @@ impl<'a> Packing<'a> {
         Ok(())
     }
 
-    fn add_folder(&mut self, folder: &File, as_path: &Path, depth: usize) -> io::Result<()> {
-        self.add_attributes(folder)?;
-        self.archive.append_data(&mut head(&folder.metadata()?), as_path, io::empty())?;
-        self.add_content(folder, as_path, depth)
+    fn add_dir(&mut self, dir: &File, as_path: &Path, depth: usize) -> io::Result<()> {
+        self.add_attributes(dir)?;
+        self.archive.append_data(&mut head(&dir.metadata()?), as_path, io::empty())?;
+        self.add_content(dir, as_path, depth)
     }
 
-    fn add_content(&mut self, folder: &impl AsFd, as_path: &Path, depth: usize) -> io::Result<()> {
+    fn add_content(&mut self, dir: &impl AsFd, as_path: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
             return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} levels deep")));
         }
-        let listed = reopened(folder)?;
+        let listed = reopened(dir)?;
         for entry in fs::read_dir(format!("/proc/self/fd/{}", listed.as_raw_fd()))? {
             let name = entry?.file_name();
-            match self.add(folder, &name, &as_path.join(&name), depth) {
+            match self.add(dir, &name, &as_path.join(&name), depth) {
                 // The entry was deleted after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
@@ -172,12 +172,12 @@ fn head(metadata: &fs::Metadata) -> Header {
 
 /// Extracts an archive into the directory `path`. If `path` is not a directory but its parent is, the archive's single
 /// top-level entry is renamed to `path`.
-pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result<(), Failed> {
+pub fn write(root: &File, path: &str, owners: Owners, connection: &mut Connection) -> Result<(), Failed> {
     let (parent, name) = place(path)?;
     let whole = name.as_ref().map_or(parent.clone(), |name| parent.join(name));
-    let is_folder = open(root, &whole, OFlag::O_PATH | OFlag::O_DIRECTORY).is_ok();
-    let (folder, rename) = match name {
-        Some(name) if !is_folder => {
+    let is_dir = open(root, &whole, OFlag::O_PATH | OFlag::O_DIRECTORY).is_ok();
+    let (dir, rename) = match name {
+        Some(name) if !is_dir => {
             open(root, &parent, OFlag::O_PATH | OFlag::O_DIRECTORY).map_err(|error| at(path, error))?;
             (parent, Some(name))
         }
@@ -193,14 +193,14 @@ pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result
             None => inner,
         };
         // Drop the trailing slash that joining an empty path leaves.
-        let target = || folder.join(&inner).components().collect::<PathBuf>();
+        let target = || dir.join(&inner).components().collect::<PathBuf>();
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
-    let mut archive = Inwards { talk, held: Vec::new(), at: 0, ended: false, is_dry: false };
+    let mut archive = FrameReader { connection, held: Vec::new(), at: 0, ended: false, read_past_end: false };
     tar_entries::read(&mut archive, |member, content| {
         let Some(to) = target(&member.path)? else {
-            return match owners == Owners::Kept && member.kind.is_dir() && folder == Path::new(".") {
-                true => dress(root, owners, &member).map_err(|error| at("/", error)),
+            return match owners == Owners::Kept && member.kind.is_dir() && dir == Path::new(".") {
+                true => set_metadata(root, owners, &member).map_err(|error| at("/", error)),
                 false => Ok(()),
             };
         };
@@ -211,7 +211,7 @@ pub fn write(root: &File, path: &str, owners: Owners, talk: &mut Talk) -> Result
         };
         put.map_err(|error| at(&format!("/{}", to.display()), error))
     })?;
-    match archive.is_dry && owners == Owners::Kept {
+    match archive.read_past_end && owners == Owners::Kept {
         true => Err(failed(ErrorCode::Invalid, "the archive is truncated: its end marker is missing")),
         false => Ok(()),
     }
@@ -224,7 +224,7 @@ impl From<ImageError> for Failed {
 }
 
 /// Sets the owner, extended attributes, mode and time, in an order in which no step undoes another.
-fn dress(made: &impl AsFd, owners: Owners, member: &Member) -> io::Result<()> {
+fn set_metadata(made: &impl AsFd, owners: Owners, member: &TarEntry) -> io::Result<()> {
     own(made, owners, member)?;
     xattr::write(made, &member.attributes)?;
     fchmod(made.as_fd(), Mode::from_bits_truncate(member.mode & 0o7777))?;
@@ -235,7 +235,7 @@ fn dress(made: &impl AsFd, owners: Owners, member: &Member) -> io::Result<()> {
     Ok(())
 }
 
-fn own(made: &impl AsFd, owners: Owners, member: &Member) -> io::Result<()> {
+fn own(made: &impl AsFd, owners: Owners, member: &TarEntry) -> io::Result<()> {
     if owners == Owners::Root {
         return Ok(());
     }
@@ -272,8 +272,8 @@ fn open(root: &File, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
 }
 
 /// Reopens a directory so that it can be listed.
-fn reopened(folder: &impl AsFd) -> io::Result<OwnedFd> {
-    Ok(openat(folder, ".", OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?)
+fn reopened(dir: &impl AsFd) -> io::Result<OwnedFd> {
+    Ok(openat(dir, ".", OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?)
 }
 
 /// Opens the parent directory of `path` and returns it with the file name.
@@ -285,23 +285,23 @@ fn above<'a>(root: &File, path: &'a Path) -> io::Result<(OwnedFd, &'a Path)> {
 
 /// Creates a hard link to a file that was already extracted.
 fn link_to(root: &File, first: &Path, to: &Path) -> io::Result<()> {
-    let ((folder, name), (first_folder, first_name)) = (above(root, to)?, above(root, first)?);
+    let ((dir, name), (first_dir, first_name)) = (above(root, to)?, above(root, first)?);
     if first == to {
         return Ok(());
     }
-    clear(&folder, name)?;
-    Ok(linkat(&first_folder, first_name, &folder, name, AtFlags::empty())?)
+    clear(&dir, name)?;
+    Ok(linkat(&first_dir, first_name, &dir, name, AtFlags::empty())?)
 }
 
 /// Extracts one entry.
-fn put(root: &File, to: &Path, owners: Owners, member: &Member, content: &mut dyn Read) -> io::Result<()> {
-    let (folder, name) = above(root, to)?;
+fn put(root: &File, to: &Path, owners: Owners, member: &TarEntry, content: &mut dyn Read) -> io::Result<()> {
+    let (dir, name) = above(root, to)?;
     match member.kind {
         EntryType::Directory => {
-            match mkdirat(&folder, name, Mode::from_bits_truncate(0o755)) {
+            match mkdirat(&dir, name, Mode::from_bits_truncate(0o755)) {
                 Ok(()) => {
                     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-                    dress(&openat(&folder, name, flags, Mode::empty())?, owners, member)
+                    set_metadata(&openat(&dir, name, flags, Mode::empty())?, owners, member)
                 }
                 // Leave an existing directory unchanged. A symlink to a directory also counts.
                 Err(Errno::EEXIST) => open(root, to, OFlag::O_PATH | OFlag::O_DIRECTORY).map(drop),
@@ -309,34 +309,34 @@ fn put(root: &File, to: &Path, owners: Owners, member: &Member, content: &mut dy
             }
         }
         EntryType::Regular | EntryType::Continuous => {
-            clear(&folder, name)?;
+            clear(&dir, name)?;
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-            let mut file: File = openat(&folder, name, flags, Mode::from_bits_truncate(0o600))?.into();
+            let mut file: File = openat(&dir, name, flags, Mode::from_bits_truncate(0o600))?.into();
             sparse::copy(content, &mut file)?;
-            dress(&file, owners, member)
+            set_metadata(&file, owners, member)
         }
         EntryType::Symlink => {
             let link = member.link.as_deref().ok_or_else(|| io::Error::other("the symlink has no target"))?;
-            clear(&folder, name)?;
-            symlinkat(link, &folder, name)?;
-            own(&openat(&folder, name, LOOK, Mode::empty())?, owners, member)
+            clear(&dir, name)?;
+            symlinkat(link, &dir, name)?;
+            own(&openat(&dir, name, LOCATE, Mode::empty())?, owners, member)
         }
         EntryType::Fifo => {
-            clear(&folder, name)?;
+            clear(&dir, name)?;
             // Create it with its final mode: a later chmod by name could hit an entry that the container swapped in.
             let before = umask(Mode::empty());
-            let made = mkfifoat(&folder, name, Mode::from_bits_truncate(member.mode & 0o777));
+            let made = mkfifoat(&dir, name, Mode::from_bits_truncate(member.mode & 0o777));
             umask(before);
             made?;
-            own(&openat(&folder, name, LOOK, Mode::empty())?, owners, member)
+            own(&openat(&dir, name, LOCATE, Mode::empty())?, owners, member)
         }
         other => Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot copy an entry of type {other:?}"))),
     }
 }
 
 /// Removes an existing file. Fails if the entry is a directory.
-fn clear(folder: &OwnedFd, name: &Path) -> io::Result<()> {
-    match unlinkat(folder, name, UnlinkatFlags::NoRemoveDir) {
+fn clear(dir: &OwnedFd, name: &Path) -> io::Result<()> {
+    match unlinkat(dir, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
@@ -354,12 +354,12 @@ fn at(path: &str, error: io::Error) -> Failed {
 }
 
 /// Sends written bytes as `Output` frames.
-struct Outwards<'a> {
-    talk: &'a mut Talk,
+struct FrameWriter<'a> {
+    connection: &'a mut Connection,
     held: Vec<u8>,
 }
 
-impl Write for Outwards<'_> {
+impl Write for FrameWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(FRAME_BYTES_MAX - self.held.len());
         self.held.extend_from_slice(&bytes[..count]);
@@ -373,35 +373,35 @@ impl Write for Outwards<'_> {
         if self.held.is_empty() {
             return Ok(());
         }
-        self.talk.say(&Frame::Output(std::mem::take(&mut self.held)))
+        self.connection.send(&Frame::Output(std::mem::take(&mut self.held)))
     }
 }
 
 /// Reads bytes from `Input` frames.
-struct Inwards<'a> {
-    talk: &'a mut Talk,
+struct FrameReader<'a> {
+    connection: &'a mut Connection,
     held: Vec<u8>,
     at: usize,
     ended: bool,
     /// A read went past the end of the input, so the archive lacks its end marker.
-    is_dry: bool,
+    read_past_end: bool,
 }
 
-impl Read for Inwards<'_> {
+impl Read for FrameReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.at == self.held.len() && !self.ended {
-            match self.talk.hear()? {
-                Heard::Frame(Frame::Input(bytes)) => (self.held, self.at) = (bytes, 0),
-                Heard::Frame(Frame::InputEnd) => self.ended = true,
-                Heard::Frame(_) => {
+            match self.connection.receive()? {
+                Received::Frame(Frame::Input(bytes)) => (self.held, self.at) = (bytes, 0),
+                Received::Frame(Frame::InputEnd) => self.ended = true,
+                Received::Frame(_) => {
                     return Err(io::Error::other("received an unexpected frame instead of archive data"));
                 }
-                Heard::Nothing => {}
-                Heard::Gone => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Received::Nothing => {}
+                Received::Gone => return Err(io::ErrorKind::UnexpectedEof.into()),
             }
         }
         let count = buffer.len().min(self.held.len() - self.at);
-        self.is_dry |= count == 0 && !buffer.is_empty();
+        self.read_past_end |= count == 0 && !buffer.is_empty();
         buffer[..count].copy_from_slice(&self.held[self.at..self.at + count]);
         self.at += count;
         Ok(count)

@@ -14,7 +14,7 @@ use nix::unistd::{Pid, fchown, pipe2};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 
-use super::frames::{Heard, Talk};
+use super::frames::{Connection, Received};
 use super::join::{self, Program};
 use super::terminal::{self, Terminal};
 use super::{Entered, broken, failed};
@@ -22,40 +22,40 @@ use crate::executor::sys::process::Pidfd;
 use crate::executor::task::passwd;
 
 /// How long a process may keep running after its client disconnected and its streams were closed.
-const AFTER_CLIENT: Duration = Duration::from_secs(10);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most input to buffer for the process. Reading from the client pauses at this limit.
 const PENDING_MAX: usize = 4 * FRAME_BYTES_MAX;
 /// How often to send an empty frame to the client while the input buffer is full.
-const TOUCHED_EVERY: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// `POLLRDHUP`, which nix lacks: the client closed its end, although input may still be unread.
 const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
 /// The most reads of output after the process has exited. Other processes may still hold its streams.
 const REST_READS_MAX: usize = 64;
 
 /// Runs the command and returns its exit code.
-pub fn run(entered: &Entered, exec: &Exec, talk: &mut Talk) -> Result<i32, Failed> {
+pub fn run(entered: &Entered, exec: &Exec, connection: &mut Connection) -> Result<i32, Failed> {
     let root = entered.root().map_err(broken("cannot open the container's root directory"))?;
-    let spec = oci::Spec::load(entered.folder.description()).map_err(|error| {
+    let spec = oci::Spec::load(entered.dir.oci_config()).map_err(|error| {
         failed(ErrorCode::Internal, format!("cannot read the container's OCI configuration: {error}"))
     })?;
     let mut program = program(entered, exec, &spec)?;
-    let said = broken("cannot create the standard streams");
+    let stream_error = broken("cannot create the standard streams");
     let owner = entered.owner(&program.user)?;
-    let mut ends = ends(&root, exec, owner, &mut program).map_err(said)?;
-    let (complaint, complaints) =
+    let mut ends = ends(&root, exec, owner, &mut program).map_err(stream_error)?;
+    let (error_reader, error_pipe) =
         pipe2(OFlag::O_CLOEXEC).map_err(|errno| broken("cannot create a pipe")(errno.into()))?;
-    let pid = join::start(entered, &program, &spec, &complaints).map_err(|error| {
-        let told = told(&complaint);
-        failed(ErrorCode::Conflict, if told.is_empty() { error.to_string() } else { told })
+    let pid = join::start(entered, &program, &spec, &error_pipe).map_err(|error| {
+        let startup_error = startup_error(&error_reader);
+        failed(ErrorCode::Conflict, if startup_error.is_empty() { error.to_string() } else { startup_error })
     })?;
     // Close the ends that belong to the child.
-    drop((program, complaints));
+    drop((program, error_pipe));
     let pidfd = Pidfd::of(pid.as_raw()).map_err(broken("cannot open the new process"))?;
-    ends.carry(talk, &pidfd);
+    ends.relay(connection, &pidfd);
     let code = wait(pid);
-    let told = told(&complaint);
-    if !told.is_empty() {
-        let _ = talk.say(&Frame::ErrorOutput(format!("rialto: {told}\n").into_bytes()));
+    let startup_error = startup_error(&error_reader);
+    if !startup_error.is_empty() {
+        let _ = connection.send(&Frame::ErrorOutput(format!("rialto: {startup_error}\n").into_bytes()));
     }
     Ok(code)
 }
@@ -141,33 +141,33 @@ fn ends(root: &File, exec: &Exec, owner: u32, program: &mut Program) -> io::Resu
 
 impl Ends {
     /// Relays data in both directions until the process has exited and its output is sent.
-    fn carry(&mut self, talk: &mut Talk, pidfd: &Pidfd) {
+    fn relay(&mut self, connection: &mut Connection, pidfd: &Pidfd) {
         let mut client_gone: Option<Instant> = None;
         // Frames that arrived with the first one are already buffered and will not wake `poll`.
-        let held = talk.held().map(|frame| frame.map_or(Heard::Nothing, Heard::Frame));
-        let mut stays = self.hear(held, talk, pidfd);
+        let held = connection.held().map(|frame| frame.map_or(Received::Nothing, Received::Frame));
+        let mut stays = self.receive(held, connection, pidfd);
         self.copy_input();
         loop {
             let began = Instant::now();
-            let (heard, ended) = self.wait(talk, pidfd, client_gone);
+            let (received, ended) = self.wait(connection, pidfd, client_gone);
             if ended {
                 // Other processes may hold the streams forever. Send the available output and do not wait for more.
                 for _ in 0..REST_READS_MAX {
-                    if !self.copy_outputs(talk, client_gone.is_some()) {
+                    if !self.copy_outputs(connection, client_gone.is_some()) {
                         break;
                     }
                 }
                 return;
             }
-            match (heard, self.has_room()) {
+            match (received, self.has_capacity()) {
                 (true, true) => {
-                    let heard = talk.hear();
-                    stays &= self.hear(heard, talk, pidfd);
+                    let received = connection.receive();
+                    stays &= self.receive(received, connection, pidfd);
                 }
                 (true, false) => stays = false,
                 // The proxy that forwards input is blocked. It detects a disconnected client only by writing to it.
-                (false, false) if began.elapsed() >= TOUCHED_EVERY => {
-                    let _ = talk.say(&Frame::Output(Vec::new()));
+                (false, false) if began.elapsed() >= PROBE_INTERVAL => {
+                    let _ = connection.send(&Frame::Output(Vec::new()));
                 }
                 (false, _) => {}
             }
@@ -178,26 +178,26 @@ impl Ends {
                 self.outputs.clear();
                 let _ = pidfd.signal(libc::SIGHUP);
             }
-            if client_gone.is_some_and(|since| since.elapsed() >= AFTER_CLIENT) {
+            if client_gone.is_some_and(|since| since.elapsed() >= DISCONNECT_TIMEOUT) {
                 let _ = pidfd.signal(libc::SIGKILL);
             }
             self.copy_input();
-            self.copy_outputs(talk, client_gone.is_some());
+            self.copy_outputs(connection, client_gone.is_some());
         }
     }
 
     /// Returns whether the input buffer can take more data.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.pending.len() < PENDING_MAX
     }
 
     /// Waits for any event. Returns whether the client is readable (or has disconnected, if the input buffer is full)
     /// and whether the process has exited.
-    fn wait(&self, talk: &Talk, pidfd: &Pidfd, client_gone: Option<Instant>) -> (bool, bool) {
+    fn wait(&self, connection: &Connection, pidfd: &Pidfd, client_gone: Option<Instant>) -> (bool, bool) {
         let mut fds = vec![PollFd::new(pidfd.0.as_fd(), PollFlags::POLLIN)];
         // A closed connection would wake `poll` continuously.
         if client_gone.is_none() {
-            fds.push(PollFd::new(talk.fd(), if self.has_room() { PollFlags::POLLIN } else { CLOSED }));
+            fds.push(PollFd::new(connection.fd(), if self.has_capacity() { PollFlags::POLLIN } else { CLOSED }));
         }
         if let Some(input) = self.input.as_ref().filter(|_| !self.pending.is_empty()) {
             fds.push(PollFd::new(input.as_fd(), PollFlags::POLLOUT));
@@ -205,8 +205,8 @@ impl Ends {
         fds.extend(self.outputs.iter().map(|(_, file)| PollFd::new(file.as_fd(), PollFlags::POLLIN)));
         let timeout = match client_gone {
             Some(_) => PollTimeout::from(1_000_u16),
-            None if self.has_room() => PollTimeout::NONE,
-            None => PollTimeout::try_from(TOUCHED_EVERY).unwrap_or(PollTimeout::MAX),
+            None if self.has_capacity() => PollTimeout::NONE,
+            None => PollTimeout::try_from(PROBE_INTERVAL).unwrap_or(PollTimeout::MAX),
         };
         match poll(&mut fds, timeout) {
             Ok(_) => (client_gone.is_none() && fds[1].any().unwrap_or(true), fds[0].any().unwrap_or(true)),
@@ -215,22 +215,22 @@ impl Ends {
     }
 
     /// Handles a received frame and all buffered ones. Returns `false` if the client has disconnected.
-    fn hear(&mut self, mut heard: io::Result<Heard>, talk: &mut Talk, pidfd: &Pidfd) -> bool {
+    fn receive(&mut self, mut received: io::Result<Received>, connection: &mut Connection, pidfd: &Pidfd) -> bool {
         loop {
-            match heard {
-                Ok(Heard::Frame(Frame::Input(bytes))) => self.pending.extend(bytes),
-                Ok(Heard::Frame(Frame::InputEnd)) => self.input_ended = true,
-                Ok(Heard::Frame(Frame::Resize(size))) => {
+            match received {
+                Ok(Received::Frame(Frame::Input(bytes))) => self.pending.extend(bytes),
+                Ok(Received::Frame(Frame::InputEnd)) => self.input_ended = true,
+                Ok(Received::Frame(Frame::Resize(size))) => {
                     if let Some(master) = &self.master {
                         let _ = terminal::resize(master, size);
                     }
                 }
-                Ok(Heard::Frame(Frame::Signal(number))) => drop(pidfd.signal(i32::from(number.min(64)))),
-                Ok(Heard::Frame(_)) => return false,
-                Ok(Heard::Nothing) => return true,
-                Ok(Heard::Gone) | Err(_) => return false,
+                Ok(Received::Frame(Frame::Signal(number))) => drop(pidfd.signal(i32::from(number.min(64)))),
+                Ok(Received::Frame(_)) => return false,
+                Ok(Received::Nothing) => return true,
+                Ok(Received::Gone) | Err(_) => return false,
             }
-            heard = talk.held().map(|frame| frame.map_or(Heard::Nothing, Heard::Frame));
+            received = connection.held().map(|frame| frame.map_or(Received::Nothing, Received::Frame));
         }
     }
 
@@ -259,7 +259,7 @@ impl Ends {
     }
 
     /// Sends the available output. Returns whether there was any.
-    fn copy_outputs(&mut self, talk: &mut Talk, client_gone: bool) -> bool {
+    fn copy_outputs(&mut self, connection: &mut Connection, client_gone: bool) -> bool {
         let mut any = false;
         let mut buffer = vec![0; FRAME_BYTES_MAX];
         self.outputs.retain_mut(|(is_error, file)| match file.read(&mut buffer) {
@@ -268,7 +268,7 @@ impl Ends {
                 any = true;
                 let bytes = buffer[..count].to_vec();
                 let frame = if *is_error { Frame::ErrorOutput(bytes) } else { Frame::Output(bytes) };
-                client_gone || talk.say(&frame).is_ok()
+                client_gone || connection.send(&frame).is_ok()
             }
             Err(error) => matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted),
         });
@@ -288,10 +288,10 @@ fn wait(pid: Pid) -> i32 {
 }
 
 /// Reads the child's startup error without blocking. The writer has exited or is about to.
-fn told(complaint: &OwnedFd) -> String {
+fn startup_error(error_reader: &OwnedFd) -> String {
     const BYTES_MAX: usize = 1024;
-    let Ok(file) = complaint.try_clone() else { return String::new() };
-    let _ = fcntl(complaint.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
+    let Ok(file) = error_reader.try_clone() else { return String::new() };
+    let _ = fcntl(error_reader.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
     let mut bytes = vec![0; BYTES_MAX];
     let count = File::from(file).read(&mut bytes).unwrap_or(0);
     String::from_utf8_lossy(&bytes[..count]).into_owned()
@@ -316,7 +316,7 @@ mod tests {
         client.write_all(&Frame::Input(vec![0]).encode()).unwrap();
         // Like the proxy, leave the other direction open.
         client.shutdown(std::net::Shutdown::Write).unwrap();
-        ends.carry(&mut Talk::new(connection), &pidfd);
+        ends.relay(&mut Connection::new(connection), &pidfd);
         assert!(!process.wait().unwrap().success(), "the process received SIGHUP");
     }
 }

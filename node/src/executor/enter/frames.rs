@@ -8,14 +8,14 @@ use rialto_protocol::session::{Decoder, FRAME_BYTES_MAX, Frame};
 
 /// Sends and receives frames with blocking I/O. A slow client therefore slows the writing process, and no output piles
 /// up.
-pub struct Talk {
-    connection: UnixStream,
+pub struct Connection {
+    stream: UnixStream,
     decoder: Decoder,
     buffer: Vec<u8>,
 }
 
 /// The result of trying to receive a frame.
-pub enum Heard {
+pub enum Received {
     Frame(Frame),
     /// No complete frame has arrived yet.
     Nothing,
@@ -23,39 +23,39 @@ pub enum Heard {
     Gone,
 }
 
-impl Talk {
-    pub fn new(connection: UnixStream) -> Self {
-        Self { connection, decoder: Decoder::default(), buffer: vec![0; FRAME_BYTES_MAX] }
+impl Connection {
+    pub fn new(stream: UnixStream) -> Self {
+        Self { stream, decoder: Decoder::default(), buffer: vec![0; FRAME_BYTES_MAX] }
     }
 
     pub fn fd(&self) -> BorrowedFd<'_> {
-        self.connection.as_fd()
+        self.stream.as_fd()
     }
 
     /// Waits for the first frame.
-    pub fn hear_first(&mut self) -> io::Result<Frame> {
+    pub fn receive_first(&mut self) -> io::Result<Frame> {
         loop {
-            match self.hear()? {
-                Heard::Frame(frame) => return Ok(frame),
-                Heard::Nothing => {}
-                Heard::Gone => return Err(io::ErrorKind::UnexpectedEof.into()),
+            match self.receive()? {
+                Received::Frame(frame) => return Ok(frame),
+                Received::Nothing => {}
+                Received::Gone => return Err(io::ErrorKind::UnexpectedEof.into()),
             }
         }
     }
 
     /// Returns a buffered frame, or else reads once. The read blocks if no data is available.
-    pub fn hear(&mut self) -> io::Result<Heard> {
+    pub fn receive(&mut self) -> io::Result<Received> {
         if let Some(frame) = self.held()? {
-            return Ok(Heard::Frame(frame));
+            return Ok(Received::Frame(frame));
         }
-        match self.connection.read(&mut self.buffer) {
-            Ok(0) => Ok(Heard::Gone),
+        match self.stream.read(&mut self.buffer) {
+            Ok(0) => Ok(Received::Gone),
             Ok(count) => {
                 self.decoder.push(&self.buffer[..count]);
-                Ok(self.held()?.map_or(Heard::Nothing, Heard::Frame))
+                Ok(self.held()?.map_or(Received::Nothing, Received::Frame))
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Heard::Nothing),
-            Err(_) => Ok(Heard::Gone),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Received::Nothing),
+            Err(_) => Ok(Received::Gone),
         }
     }
 
@@ -64,17 +64,17 @@ impl Talk {
         self.decoder.pull().map_err(io::Error::other)
     }
 
-    pub fn say(&mut self, frame: &Frame) -> io::Result<()> {
-        self.connection.write_all(&frame.encode())
+    pub fn send(&mut self, frame: &Frame) -> io::Result<()> {
+        self.stream.write_all(&frame.encode())
     }
 
     /// Sends the final frame, then drains the input until the client disconnects. Closing with unread input could lose
     /// the frame.
-    pub fn say_last(&mut self, frame: &Frame) -> io::Result<()> {
-        self.say(frame)?;
-        self.connection.shutdown(std::net::Shutdown::Write)?;
-        self.connection.set_read_timeout(Some(std::time::Duration::from_secs(5)))?;
-        while !matches!(self.connection.read(&mut self.buffer), Ok(0) | Err(_)) {}
+    pub fn send_last(&mut self, frame: &Frame) -> io::Result<()> {
+        self.send(frame)?;
+        self.stream.shutdown(std::net::Shutdown::Write)?;
+        self.stream.set_read_timeout(Some(std::time::Duration::from_secs(5)))?;
+        while !matches!(self.stream.read(&mut self.buffer), Ok(0) | Err(_)) {}
         Ok(())
     }
 }

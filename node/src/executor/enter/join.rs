@@ -37,18 +37,18 @@ pub struct Program {
 
 /// Starts a child in the container that dies with this process.
 ///
-/// If the program cannot be executed, the child writes the reason to `complaints` and exits with 126 or 127.
-pub fn start(entered: &Entered, program: &Program, spec: &oci::Spec, complaints: &OwnedFd) -> io::Result<Pid> {
+/// If the program cannot be executed, the child writes the reason to `error_pipe` and exits with 126 or 127.
+pub fn start(entered: &Entered, program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd) -> io::Result<Pid> {
     let (read, write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
     // An intermediate process joins the container. This one stays outside, where the task cannot see it and is not
     // charged for it.
     match raw_clone(libc::SIGCHLD)? {
         0 => {
             let code = match join(entered, spec).and_then(|()| raw_clone(libc::CLONE_PARENT | libc::SIGCHLD)) {
-                Ok(0) => become_program(program, spec, complaints),
+                Ok(0) => become_program(program, spec, error_pipe),
                 Ok(pid) => i32::from(write_all(&write, &pid.to_ne_bytes()).is_err()),
                 Err(error) => {
-                    let _ = write_all(complaints, error.to_string().as_bytes());
+                    let _ = write_all(error_pipe, error.to_string().as_bytes());
                     1
                 }
             };
@@ -103,7 +103,7 @@ fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
 }
 
 /// Executes the program. Returns only on failure, with the exit code to use.
-fn become_program(program: &Program, spec: &oci::Spec, complaints: &OwnedFd) -> i32 {
+fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd) -> i32 {
     let (code, why) = match bind(program, spec) {
         Err(error) => (126, format!("{}: {error}", program.arguments[0])),
         Ok(()) => {
@@ -122,7 +122,7 @@ fn become_program(program: &Program, spec: &oci::Spec, complaints: &OwnedFd) -> 
             }
         }
     };
-    let _ = write_all(complaints, why.as_bytes());
+    let _ = write_all(error_pipe, why.as_bytes());
     code
 }
 
@@ -165,16 +165,16 @@ fn bind(program: &Program, spec: &oci::Spec) -> io::Result<()> {
         .map_err(failed("user"))?;
     let lost = |error| io::Error::other(format!("cannot set capabilities: {error}"));
     capabilities::reset_effective(system.as_ref()).map_err(lost)?;
-    if let Some(rights) = process.capabilities() {
-        let mut rights = rights.clone();
+    if let Some(caps) = process.capabilities() {
+        let mut caps = caps.clone();
         if program.user.uid != 0 {
-            rights.set_effective(Some(Default::default())).set_permitted(Some(Default::default()));
-        } else if rights.effective().as_ref().is_none_or(|held| held.is_empty()) {
+            caps.set_effective(Some(Default::default())).set_permitted(Some(Default::default()));
+        } else if caps.effective().as_ref().is_none_or(|held| held.is_empty()) {
             // The container runs as another user. A root session gets the container's bounding set.
-            let most = rights.bounding().clone();
-            rights.set_effective(most.clone()).set_permitted(most);
+            let most = caps.bounding().clone();
+            caps.set_effective(most.clone()).set_permitted(most);
         }
-        capabilities::drop_privileges(&rights, system.as_ref()).map_err(lost)?;
+        capabilities::drop_privileges(&caps, system.as_ref()).map_err(lost)?;
     }
     // Retry as the user: on a network file system, root may be the one without access.
     moved

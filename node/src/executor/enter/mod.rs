@@ -32,16 +32,16 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{Failed, Frame, Open};
 
 use crate::executor::sys::process::{Pidfd, boot_id};
-use crate::executor::task::dir::{Folder, Life, Plan};
+use crate::executor::task::dir::{Plan, ShimInfo, TaskDir};
 use crate::executor::task::passwd::User;
 use crate::executor::task::userns;
-use crate::executor::task::volumes::VOLUME;
+use crate::executor::task::volumes::VOLUME_FLAG;
 use copy::Owners;
-use frames::Talk;
+use frames::Connection;
 
 /// A running container. The pidfd identifies its first process even if the PID is reused.
 struct Entered {
-    folder: Folder,
+    dir: TaskDir,
     plan: Plan,
     init: i32,
     pidfd: Pidfd,
@@ -51,52 +51,52 @@ struct Entered {
 ///
 /// Call it before the process starts a second thread.
 pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
-    let Some(folder) = args.next() else {
+    let Some(dir) = args.next() else {
         eprintln!("rialtod enter is an internal command that the daemon starts with a task directory");
         exit(2);
     };
     let _ = setsid();
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
-    let Ok(mut talk) = take_connection() else { exit(1) };
-    let served = match (folder == VOLUME, args.next()) {
-        (true, Some(folder)) => {
+    let Ok(mut connection) = take_connection() else { exit(1) };
+    let served = match (dir == VOLUME_FLAG, args.next()) {
+        (true, Some(dir)) => {
             let user = args.next().unwrap_or_default();
-            volume::serve(folder.as_ref(), &user.to_string_lossy(), &mut talk)
+            volume::serve(dir.as_ref(), &user.to_string_lossy(), &mut connection)
         }
-        _ => serve(&Folder::at(folder), &mut talk),
+        _ => serve(&TaskDir::at(dir), &mut connection),
     };
     let last = match served {
         Ok(code) => Frame::Ended(code),
         Err(failed) => Frame::Failed(failed),
     };
     // A failure only means that the client has disconnected.
-    let _ = talk.say_last(&last);
+    let _ = connection.send_last(&last);
     exit(0)
 }
 
 /// Takes the connection from descriptor 0 and puts `/dev/null` in its place.
-fn take_connection() -> io::Result<Talk> {
+fn take_connection() -> io::Result<Connection> {
     // SAFETY: the daemon passed descriptor 0, and nothing else in this process uses it.
     let given = unsafe { std::os::fd::BorrowedFd::borrow_raw(0) };
     let connection = UnixStream::from(given.try_clone_to_owned()?);
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-    Ok(Talk::new(connection))
+    Ok(Connection::new(connection))
 }
 
-fn serve(folder: &Folder, talk: &mut Talk) -> Result<i32, Failed> {
-    let open = match talk.hear_first() {
+fn serve(dir: &TaskDir, connection: &mut Connection) -> Result<i32, Failed> {
+    let open = match connection.receive_first() {
         Ok(Frame::Open(open)) => open,
         Ok(_) => return Err(failed(ErrorCode::Invalid, "the first frame of a session must be an open frame")),
         Err(error) => return Err(failed(ErrorCode::Invalid, error.to_string())),
     };
-    let entered = Entered::find(folder)?;
+    let entered = Entered::find(dir)?;
     match open {
-        Open::Exec(exec) => exec::run(&entered, &exec, talk),
-        Open::Read { path } => copy::read(&entered.files()?, &path, talk).map(|()| 0),
+        Open::Exec(exec) => exec::run(&entered, &exec, connection),
+        Open::Read { path } => copy::read(&entered.files()?, &path, connection).map(|()| 0),
         Open::Write { path, kept } => {
             let owners = if kept { Owners::Kept } else { Owners::Root };
-            copy::write(&entered.files()?, &path, owners, talk).map(|()| 0)
+            copy::write(&entered.files()?, &path, owners, connection).map(|()| 0)
         }
         Open::Attach { .. } => {
             Err(failed(ErrorCode::Invalid, "attach sessions are served by the task's shim, not by rialtod enter"))
@@ -105,14 +105,14 @@ fn serve(folder: &Folder, talk: &mut Talk) -> Result<i32, Failed> {
 }
 
 impl Entered {
-    fn find(folder: &Folder) -> Result<Self, Failed> {
+    fn find(dir: &TaskDir) -> Result<Self, Failed> {
         let gone = |_| failed(ErrorCode::Conflict, "the task is not running");
-        let Life { boot_id: boot, init, .. } = folder.read_life().map_err(gone)?;
+        let ShimInfo { boot_id: boot, init, .. } = dir.read_shim_info().map_err(gone)?;
         let same_boot = boot_id().is_ok_and(|now| now == boot);
-        let init = init.filter(|_| same_boot && folder.read_exit().is_err());
+        let init = init.filter(|_| same_boot && dir.read_exit().is_err());
         let pidfd = init.and_then(|init| init.open()).ok_or_else(|| gone(io::ErrorKind::NotFound.into()))?;
-        let plan = folder.read_plan().map_err(gone)?;
-        Ok(Self { folder: folder.clone(), plan, init: init.map_or(0, |init| init.pid), pidfd })
+        let plan = dir.read_plan().map_err(gone)?;
+        Ok(Self { dir: dir.clone(), plan, init: init.map_or(0, |init| init.pid), pidfd })
     }
 
     /// Opens the container's root directory as its first process sees it.

@@ -13,21 +13,21 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::session::{Failed, Frame, Open};
 
 use super::copy::{self, Owners};
-use super::frames::Talk;
+use super::frames::Connection;
 use super::{broken, failed};
 use crate::executor::task::mounts;
-use crate::executor::task::volumes::{DATA, RESTORING, turn};
+use crate::executor::task::volumes::{DATA, RESTORING, lock_restore};
 
 /// Serves one backup or restore. `volume` is the directory that contains `data`. `user` is the task that uses the
 /// volume, if the daemon knows one.
-pub fn serve(volume: &Path, user: &str, talk: &mut Talk) -> Result<i32, Failed> {
+pub fn serve(volume: &Path, user: &str, connection: &mut Connection) -> Result<i32, Failed> {
     let invalid = |message: String| failed(ErrorCode::Invalid, message);
-    match talk.hear_first() {
+    match connection.receive_first() {
         Ok(Frame::Open(Open::Read { path })) if path == "/" => {
             let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
-            copy::read_whole(&data, talk)?;
+            copy::read_whole(&data, connection)?;
         }
-        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, talk)?,
+        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, connection)?,
         Ok(_) => return Err(invalid("a volume can only be read or written as a whole; use the path /".into())),
         Err(error) => return Err(invalid(error.to_string())),
     }
@@ -36,40 +36,40 @@ pub fn serve(volume: &Path, user: &str, talk: &mut Talk) -> Result<i32, Failed> 
 
 /// Extracts the archive next to the volume's data and swaps the two atomically. An earlier failure leaves the volume
 /// unchanged.
-fn restore(volume: &Path, user: &str, talk: &mut Talk) -> Result<(), Failed> {
+fn restore(volume: &Path, user: &str, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
     let busy =
         || failed(ErrorCode::Conflict, "a restore of this volume is already in progress; wait until it has finished");
-    let _turn = turn(volume).map_err(&wrong)?.ok_or_else(busy)?;
+    let _lock = lock_restore(volume).map_err(&wrong)?.ok_or_else(busy)?;
     let in_use = || {
         let user = if user.is_empty() { "a task" } else { user };
         failed(ErrorCode::Conflict, format!("the volume is in use by {user}; scale its service to 0 first"))
     };
     // Check now, so that the archive is not uploaded in vain.
     mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
-    let beside = volume.join(RESTORING);
-    mounts::clear(&beside).map_err(&wrong)?;
-    let restored = unpack(volume, &beside, talk).and_then(|()| {
+    let staging = volume.join(RESTORING);
+    mounts::clear(&staging).map_err(&wrong)?;
+    let restored = unpack(volume, &staging, connection).and_then(|()| {
         let _held = mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
-        swap(volume, &beside).map_err(&wrong)
+        swap(volume, &staging).map_err(&wrong)
     });
     // This is either a partial extraction or the volume's previous content.
-    let _ = mounts::clear(&beside);
+    let _ = mounts::clear(&staging);
     restored
 }
 
-fn unpack(volume: &Path, beside: &Path, talk: &mut Talk) -> Result<(), Failed> {
+fn unpack(volume: &Path, staging: &Path, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
-    fs::create_dir(beside).map_err(&wrong)?;
+    fs::create_dir(staging).map_err(&wrong)?;
     // Keep the volume's own owner and mode, unless the archive has an entry for it.
-    let (now, new) = (File::open(volume.join(DATA)).map_err(&wrong)?, File::open(beside).map_err(&wrong)?);
-    mounts::dress(&now, None, &new).map_err(&wrong)?;
-    copy::write(&new, "/", Owners::Kept, talk)
+    let (now, new) = (File::open(volume.join(DATA)).map_err(&wrong)?, File::open(staging).map_err(&wrong)?);
+    mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
+    copy::write(&new, "/", Owners::Kept, connection)
 }
 
-fn swap(volume: &Path, beside: &Path) -> io::Result<()> {
+fn swap(volume: &Path, staging: &Path) -> io::Result<()> {
     // Sync first, so that a power loss leaves either the old or the complete new content.
-    syncfs(File::open(beside)?)?;
-    renameat2(AT_FDCWD, beside, AT_FDCWD, &volume.join(DATA), RenameFlags::RENAME_EXCHANGE)?;
+    syncfs(File::open(staging)?)?;
+    renameat2(AT_FDCWD, staging, AT_FDCWD, &volume.join(DATA), RenameFlags::RENAME_EXCHANGE)?;
     File::open(volume)?.sync_all()
 }

@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn a_wrong_digest_or_size_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let to = folder.path().join("blob");
+        let dir = tempfile::tempdir().unwrap();
+        let to = dir.path().join("blob");
         assert_eq!(receive(&mut &b"abc"[..], &to, &Digest::of(b"abc"), 3).unwrap(), 3);
         assert!(receive(&mut &b"abd"[..], &to, &Digest::of(b"abc"), 3).is_err());
         assert!(receive(&mut &b"abc"[..], &to, &Digest::of(b"abc"), 2).is_err());

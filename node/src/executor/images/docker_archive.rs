@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::ImageError;
-use super::manifest::Named;
+use super::manifest::BlobRef;
 
 /// One image of an archive.
 #[derive(Debug, Deserialize)]
@@ -35,13 +35,13 @@ impl Saved {
     }
 
     /// Builds the equivalent OCI manifest. `files` holds the received files by path.
-    pub fn manifest(&self, files: &BTreeMap<String, Named>) -> Result<Vec<u8>, ImageError> {
+    pub fn manifest(&self, files: &BTreeMap<String, BlobRef>) -> Result<Vec<u8>, ImageError> {
         let find = |path: &String| {
             files
                 .get(path)
                 .ok_or_else(|| ImageError::Invalid(format!("the archive lacks {path}, which its manifest lists")))
         };
-        let of = |kind: &str, blob: &Named| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": blob.digest.to_string(), "size": blob.bytes});
+        let of = |kind: &str, blob: &BlobRef| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": blob.digest.to_string(), "size": blob.bytes});
         let layers: Vec<_> =
             self.layers.iter().map(|path| Ok(of("layer.v1.tar", find(path)?))).collect::<Result<_, ImageError>>()?;
         let manifest = json!({
@@ -63,7 +63,7 @@ pub fn is_part(path: &[&str]) -> bool {
             let ends = [".json", ".tar", ".tar.gz"].iter().find_map(|end| file.strip_suffix(end));
             ends.or_else(|| file.strip_prefix("sha256:")).is_some_and(is_hex)
         }
-        [folder, "layer.tar"] => is_hex(folder),
+        [dir, "layer.tar"] => is_hex(dir),
         _ => false,
     }
 }

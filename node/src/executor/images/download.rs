@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::blob::{Digest, Hashing, check};
 use super::fetch::{Bytes, Source, Sources};
-use super::manifest::Named;
+use super::manifest::BlobRef;
 use super::progress::Progress;
 use super::registry::RegistryError;
 use super::{ImageError, Images, blocking};
@@ -33,38 +33,38 @@ const WRITE_BYTES: usize = 128 << 10;
 #[derive(Default)]
 pub struct Download {
     /// Held while downloading. Other pulls wait for it and then find the blob in the store.
-    turn: tokio::sync::Mutex<()>,
+    mutex: tokio::sync::Mutex<()>,
     /// The number of bytes in `partial/`.
     pub at: watch::Sender<u64>,
     /// Set while this peer receives the blob from the peer that was elected to pull it.
-    pub comes_by_another: AtomicBool,
+    pub waits_for_peer: AtomicBool,
 }
 
 /// The reason why an attempt failed.
-enum Trouble {
+enum Failure {
     /// A retry may succeed.
-    Passing(String),
-    Lasting(ImageError),
+    Transient(String),
+    Permanent(ImageError),
 }
 
-impl From<io::Error> for Trouble {
+impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Trouble::Lasting(error.into())
+        Failure::Permanent(error.into())
     }
 }
 
-impl From<RegistryError> for Trouble {
+impl From<RegistryError> for Failure {
     fn from(error: RegistryError) -> Self {
         match error {
-            RegistryError::Unreachable(reason) => Trouble::Passing(reason),
-            other => Trouble::Lasting(other.into()),
+            RegistryError::Unreachable(reason) => Failure::Transient(reason),
+            other => Failure::Permanent(other.into()),
         }
     }
 }
 
 impl Images {
     /// Returns the download state of a blob, creating it if the download has not started.
-    pub(super) fn on_its_way(&self, digest: &Digest) -> Arc<Download> {
+    pub(super) fn download_state(&self, digest: &Digest) -> Arc<Download> {
         let mut downloads = self.0.downloads.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop the entries that are no longer in use.
         downloads.retain(|_, download| Arc::strong_count(download) > 1);
@@ -79,15 +79,15 @@ impl Images {
     /// Ensures that a verified blob is in the store. Downloads it from the first source that works.
     pub(super) async fn obtain(
         &self,
-        blob: &Named,
+        blob: &BlobRef,
         sources: &Sources<'_>,
         progress: &Progress,
     ) -> Result<(), ImageError> {
         if self.has_blob(&blob.digest) {
             return Ok(());
         }
-        let download = self.on_its_way(&blob.digest);
-        let _turn = download.turn.lock().await;
+        let download = self.download_state(&blob.digest);
+        let _guard = download.mutex.lock().await;
         if self.has_blob(&blob.digest) {
             return Ok(());
         }
@@ -95,11 +95,11 @@ impl Images {
         let mut search = sources.search(&blob.digest).await;
         while let Some(source) = search.next().await {
             let waits = matches!(source, Source::Fetcher(_));
-            download.comes_by_another.store(waits, Ordering::SeqCst);
+            download.waits_for_peer.store(waits, Ordering::SeqCst);
             // Waiting for another peer takes no download slot. Otherwise peers could deadlock.
             let _place = if waits { None } else { Some(self.0.at_once.acquire().await.map_err(io::Error::other)?) };
             let taken = self.take(blob, &source, sources, &download, progress).await;
-            download.comes_by_another.store(false, Ordering::SeqCst);
+            download.waits_for_peer.store(false, Ordering::SeqCst);
             match taken {
                 Ok(()) => return Ok(()),
                 Err(error) => reasons.push(format!("{}: {error}", source.name())),
@@ -110,7 +110,7 @@ impl Images {
 
     async fn take(
         &self,
-        blob: &Named,
+        blob: &BlobRef,
         source: &Source<'_>,
         sources: &Sources<'_>,
         download: &Download,
@@ -119,18 +119,18 @@ impl Images {
         let mut tries = 0;
         loop {
             let before = *download.at.borrow();
-            let trouble = match self.receive(blob, source, sources, download, progress).await {
+            let failure = match self.receive(blob, source, sources, download, progress).await {
                 Ok(()) => return Ok(()),
-                Err(trouble) => trouble,
+                Err(failure) => failure,
             };
             let gained = download.at.borrow().saturating_sub(before) >= GAIN_BYTES_MIN;
             tries = if gained { 1 } else { tries + 1 };
-            match trouble {
-                Trouble::Lasting(error) => return Err(error),
-                Trouble::Passing(reason) if tries >= source.tries_max(TRIES_MAX) => {
+            match failure {
+                Failure::Permanent(error) => return Err(error),
+                Failure::Transient(reason) if tries >= source.tries_max(TRIES_MAX) => {
                     return Err(ImageError::Missing(reason));
                 }
-                Trouble::Passing(reason) => {
+                Failure::Transient(reason) => {
                     tracing::debug!(digest = ?blob.digest, reason, tries, "retrying a blob download");
                     tokio::time::sleep((PAUSE_MIN * (1 << tries.min(10))).min(PAUSE_MAX)).await;
                 }
@@ -141,12 +141,12 @@ impl Images {
     /// Makes one attempt, resuming where the previous one ended.
     async fn receive(
         &self,
-        blob: &Named,
+        blob: &BlobRef,
         source: &Source<'_>,
         sources: &Sources<'_>,
         download: &Download,
         progress: &Progress,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), Failure> {
         let partial = self.partial_file(&blob.digest);
         let (mut seen, resumed) = self.so_far(blob, &partial, source).await?;
         let mut file = tokio::fs::OpenOptions::new().create(true).truncate(false).write(true).open(&partial).await?;
@@ -168,7 +168,7 @@ impl Images {
             tokio::fs::remove_file(&partial).await?;
             download.at.send_replace(0);
             // After a resume, the earlier part may be the corrupt one, so a retry can help.
-            return Err(if resumed { Trouble::Passing(error.to_string()) } else { Trouble::Lasting(error) });
+            return Err(if resumed { Failure::Transient(error.to_string()) } else { Failure::Permanent(error) });
         }
         file.sync_all().await?;
         drop(file);
@@ -181,10 +181,10 @@ impl Images {
     /// Hashes the partial file. Also returns whether it had any bytes.
     async fn so_far(
         &self,
-        blob: &Named,
+        blob: &BlobRef,
         partial: &Path,
         source: &Source<'_>,
-    ) -> Result<(Hashing<io::Sink>, bool), Trouble> {
+    ) -> Result<(Hashing<io::Sink>, bool), Failure> {
         let fresh = (Hashing::new(io::sink()), false);
         if !source.resumes() {
             return Ok(fresh);
@@ -199,7 +199,7 @@ impl Images {
             }
             Ok(seen)
         });
-        let seen = read.await.map_err(Trouble::Lasting)?;
+        let seen = read.await.map_err(Failure::Permanent)?;
         let resumed = seen.bytes > 0;
         Ok((seen, resumed))
     }
@@ -208,13 +208,13 @@ impl Images {
     /// fails.
     async fn write(
         &self,
-        blob: &Named,
+        blob: &BlobRef,
         stream: &mut Bytes,
         seen: &mut Hashing<io::Sink>,
         file: &mut tokio::fs::File,
         download: &Download,
         progress: &Progress,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), Failure> {
         let mut held = Vec::with_capacity(WRITE_BYTES);
         let mut broken = None;
         loop {
@@ -239,7 +239,7 @@ impl Images {
                 download.at.send_replace(seen.bytes);
             }
             if is_over {
-                return broken.map_or(Ok(()), |reason| Err(Trouble::Passing(reason)));
+                return broken.map_or(Ok(()), |reason| Err(Failure::Transient(reason)));
             }
         }
     }

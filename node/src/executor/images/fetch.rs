@@ -12,7 +12,7 @@ use rialto_protocol::ids::PeerId;
 
 use super::blob::Digest;
 use super::logins::log_in;
-use super::manifest::Named;
+use super::manifest::BlobRef;
 use super::name::Reference;
 use super::registry::{Registry, RegistryError};
 use super::{DOCUMENT_BYTES_MAX, ImageError, Images};
@@ -23,7 +23,7 @@ pub type Bytes = BoxStream<'static, io::Result<bytes::Bytes>>;
 /// The most elected peers to try for a layer before this peer pulls it from the registry itself.
 const FETCHERS_MAX: usize = 3;
 /// The idle timeout for a blob from a peer. It is longer than a registry's, because the peer may itself be waiting.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Requests images from other peers. The image store verifies the responses, so implementations need not.
 pub trait Fetch: Send + Sync {
@@ -150,7 +150,7 @@ impl<'a> Sources<'a> {
                     Some(digest) => self.fetch.blob(*peer, &digest.to_string()).await?,
                     None => self.fetch.manifest(*peer, self.image).await?,
                 };
-                let mut stream = attentive(stream);
+                let mut stream = with_idle_timeout(stream);
                 while let Some(chunk) = stream.next().await {
                     bytes.extend_from_slice(&chunk?);
                     if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
@@ -168,14 +168,16 @@ impl<'a> Sources<'a> {
     }
 
     /// Opens a blob at offset `from` or earlier. Returns the actual offset and the stream.
-    pub async fn open(&self, source: &Source<'_>, blob: &Named, from: u64) -> Result<(u64, Bytes), RegistryError> {
+    pub async fn open(&self, source: &Source<'_>, blob: &BlobRef, from: u64) -> Result<(u64, Bytes), RegistryError> {
         let digest = blob.digest.to_string();
         let stream = match source {
             Source::Registry(registry) => return registry.blob(&blob.digest, from).await,
             Source::Holder(peer) => self.fetch.blob(*peer, &digest).await,
             Source::Fetcher(peer) => self.fetch.blob_of(*peer, self.image, &digest, blob.bytes).await,
         };
-        stream.map(|stream| (0, attentive(stream))).map_err(|error| RegistryError::Unreachable(error.to_string()))
+        stream
+            .map(|stream| (0, with_idle_timeout(stream)))
+            .map_err(|error| RegistryError::Unreachable(error.to_string()))
     }
 }
 
@@ -210,10 +212,10 @@ impl<'s> Search<'s> {
 }
 
 /// Wraps a stream so that it fails when it is idle for too long.
-fn attentive(stream: Bytes) -> Bytes {
+fn with_idle_timeout(stream: Bytes) -> Bytes {
     let next = |mut stream: Bytes| async move {
         let silent = || io::Error::new(io::ErrorKind::TimedOut, "the peer sent no data for a minute");
-        let chunk = tokio::time::timeout(SILENCE_MAX, stream.next()).await.unwrap_or_else(|_| Some(Err(silent())));
+        let chunk = tokio::time::timeout(IDLE_TIMEOUT, stream.next()).await.unwrap_or_else(|_| Some(Err(silent())));
         chunk.map(|chunk| (chunk, stream))
     };
     futures::stream::unfold(stream, next).boxed()

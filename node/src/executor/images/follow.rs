@@ -8,14 +8,14 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::task::JoinHandle;
 
 use super::fetch::Bytes;
-use super::manifest::Named;
+use super::manifest::BlobRef;
 use super::{ImageError, Images, Lease};
 
 const READ_BYTES: usize = 256 << 10;
 
 struct Follow {
     images: Images,
-    blob: Named,
+    blob: BlobRef,
     /// Completes when the download has succeeded or failed.
     fetching: Option<JoinHandle<Result<(), ImageError>>>,
     sent: u64,
@@ -24,7 +24,7 @@ struct Follow {
 }
 
 /// Streams the part of the blob that is on disk, then the rest as it arrives. The reader must verify the digest.
-pub(super) fn follow(images: Images, blob: Named, fetching: JoinHandle<Result<(), ImageError>>) -> Bytes {
+pub(super) fn follow(images: Images, blob: BlobRef, fetching: JoinHandle<Result<(), ImageError>>) -> Bytes {
     let _lease = images.lease_blob(&blob.digest);
     let follow = Follow { images, blob, fetching: Some(fetching), sent: 0, over: false, _lease };
     let next = |mut follow: Follow| async move {
@@ -44,7 +44,7 @@ pub(super) fn follow(images: Images, blob: Named, fetching: JoinHandle<Result<()
 impl Follow {
     /// Returns the next chunk, or an empty one at the end.
     async fn next(&mut self) -> io::Result<bytes::Bytes> {
-        let download = self.images.on_its_way(&self.blob.digest);
+        let download = self.images.download_state(&self.blob.digest);
         let mut at = download.at.subscribe();
         loop {
             let there = if self.fetching.is_none() { self.blob.bytes } else { *at.borrow_and_update() };

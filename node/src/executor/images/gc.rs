@@ -12,14 +12,14 @@ use std::time::{Duration, SystemTime};
 use super::blob::Digest;
 use super::manifest::{Config, Manifest};
 use super::name::check_name;
-use super::resolve::Meaning;
+use super::resolve::Resolved;
 use super::{Entry, ImageError, ImageInfo, Images, Incoming, Origin, Reference};
-use crate::executor::task::dir::{Folder, Image};
+use crate::executor::task::dir::{Image, TaskDir};
 
 /// The store leaves a tenth of the disk free, up to this many bytes.
 const FREE_BYTES_MAX: u64 = 10 << 30;
 /// The estimated disk usage of an image, compressed and unpacked together, as a multiple of its compressed size.
-const ROOM: u64 = 4;
+const SIZE_FACTOR: u64 = 4;
 /// A partial download is deleted after this long without progress.
 const PARTIAL_FOR: Duration = Duration::from_secs(86_400);
 
@@ -143,12 +143,12 @@ impl Images {
     }
 
     /// Frees space for an image's missing blobs. Fails if even the compressed layers do not fit.
-    pub(super) fn make_room_for(&self, manifest: &Manifest) -> Result<(), ImageError> {
+    pub(super) fn free_space_for(&self, manifest: &Manifest) -> Result<(), ImageError> {
         let blobs = manifest.blobs().filter(|blob| !self.has_blob(&blob.digest));
         // An image may contain the same layer twice.
         let missing: BTreeMap<&Digest, u64> = blobs.map(|blob| (&blob.digest, blob.bytes)).collect();
         let bytes: u64 = missing.values().sum();
-        self.relieve(bytes.saturating_mul(ROOM))?;
+        self.relieve(bytes.saturating_mul(SIZE_FACTOR))?;
         let begun = |digest: &&Digest| fs::metadata(self.partial_file(digest)).map_or(0, |found| found.len());
         let to_come = bytes.saturating_sub(missing.keys().map(begun).sum());
         let (free, _) = self.disk_bytes()?;
@@ -168,7 +168,7 @@ impl Images {
 
     /// Returns the free and the total bytes of the disk.
     fn disk_bytes(&self) -> io::Result<(u64, u64)> {
-        let disk = nix::sys::statvfs::statvfs(&self.0.folder)?;
+        let disk = nix::sys::statvfs::statvfs(&self.0.dir)?;
         let unit = disk.fragment_size();
         Ok((disk.blocks_available() * unit, disk.blocks() * unit))
     }
@@ -179,7 +179,7 @@ impl Images {
             _ => {}
         }
         File::open(self.path("names"))?.sync_all()?;
-        self.tell_of_change();
+        self.notify_change();
         Ok(())
     }
 
@@ -220,9 +220,9 @@ impl Images {
     fn running(&self) -> Vec<(String, Vec<String>)> {
         let tasks = fs::read_dir(&self.0.tasks).into_iter().flatten().flatten();
         let made_of = tasks.filter_map(|task| {
-            let folder = Folder::at(task.path());
-            match folder.read_plan().ok()?.image {
-                Image::Layers(image) if folder.read_exit().is_err() => Some((image.digest, image.layers)),
+            let dir = TaskDir::at(task.path());
+            match dir.read_plan().ok()?.image {
+                Image::Layers(image) if dir.read_exit().is_err() => Some((image.digest, image.layers)),
                 _ => None,
             }
         });
@@ -238,7 +238,7 @@ impl Images {
             let needed = self.needed(&leases);
             self.set_aside("blobs/sha256", &needed.blobs, &incoming)?;
             self.set_aside("layers", &needed.layers, &incoming)?;
-            self.give_up_partials(partial_for, &leases)?;
+            self.delete_partials(partial_for, &leases)?;
         }
         Ok(Freed { images: Vec::new(), bytes: bytes_below(incoming.path()) })
     }
@@ -252,23 +252,23 @@ impl Images {
         for (digest, layers) in self.running() {
             needed.layers.extend(layers);
             // The task may have to restart after its image has lost its name.
-            let meaning = Digest::parse(&digest).and_then(|digest| self.meaning(&digest));
-            if let Some(Meaning { digests, manifest }) = meaning {
+            let resolved = Digest::parse(&digest).and_then(|digest| self.resolved(&digest));
+            if let Some(Resolved { digests, manifest }) = resolved {
                 needed.add(self, &digests, &manifest, None);
             }
         }
         for digest in self.list().iter().filter_map(|info| Digest::parse(&info.digest)) {
-            let Some(Meaning { digests, manifest }) = self.meaning(&digest) else { continue };
+            let Some(Resolved { digests, manifest }) = self.resolved(&digest) else { continue };
             needed.add(self, &digests, &manifest, self.config_of(&manifest).ok().as_ref());
         }
         needed
     }
 
     /// Moves unreferenced entries into `incoming`, which deletes them when it is dropped.
-    fn set_aside(&self, folder: &str, needed: &BTreeSet<String>, incoming: &Incoming) -> io::Result<()> {
-        let aside = incoming.path().join(folder.replace('/', "-"));
+    fn set_aside(&self, dir: &str, needed: &BTreeSet<String>, incoming: &Incoming) -> io::Result<()> {
+        let aside = incoming.path().join(dir.replace('/', "-"));
         fs::create_dir(&aside)?;
-        for entry in fs::read_dir(self.path(folder))?.flatten() {
+        for entry in fs::read_dir(self.path(dir))?.flatten() {
             let name = entry.file_name();
             if !name.to_str().is_some_and(|name| needed.contains(name)) {
                 fs::rename(entry.path(), aside.join(&name))?;
@@ -278,7 +278,7 @@ impl Images {
         Ok(())
     }
 
-    fn give_up_partials(&self, partial_for: Duration, leases: &Leases) -> io::Result<()> {
+    fn delete_partials(&self, partial_for: Duration, leases: &Leases) -> io::Result<()> {
         let downloads = self.0.downloads.lock().unwrap_or_else(PoisonError::into_inner);
         for entry in fs::read_dir(self.path("partial"))?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -306,15 +306,15 @@ impl Needed {
 }
 
 /// Returns the disk usage of a directory, including files that have hard links elsewhere.
-fn bytes_below(folder: &Path) -> u64 {
-    let mut folders: Vec<PathBuf> = vec![folder.to_owned()];
+fn bytes_below(dir: &Path) -> u64 {
+    let mut dirs: Vec<PathBuf> = vec![dir.to_owned()];
     let mut bytes = 0;
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(found) = entry.metadata() else { continue };
             bytes += found.blocks() * 512;
             if found.is_dir() {
-                folders.push(entry.path());
+                dirs.push(entry.path());
             }
         }
     }
@@ -338,7 +338,7 @@ mod tests {
             images.relieve(0).unwrap();
             images.partial_file(&digest).exists()
         };
-        let download = images.on_its_way(&digest);
+        let download = images.download_state(&digest);
         assert!(stays());
         drop(download);
         assert!(!stays(), "no download uses it any more");

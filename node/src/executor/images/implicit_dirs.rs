@@ -23,10 +23,10 @@ pub fn inherit(layer: &Path, implied: &[PathBuf], below: &[PathBuf]) -> io::Resu
     let own = File::open(layer)?;
     let below = below.iter().rev().map(File::open).collect::<io::Result<Vec<_>>>()?;
     for path in implied {
-        let Some(folder) = open(&own, path)? else { continue };
+        let Some(dir) = open(&own, path)? else { continue };
         for lower in &below {
             if let Some(like) = open(lower, path)? {
-                dress(&folder, &like)?;
+                set_metadata(&dir, &like)?;
                 break;
             }
         }
@@ -34,12 +34,12 @@ pub fn inherit(layer: &Path, implied: &[PathBuf], below: &[PathBuf]) -> io::Resu
     Ok(())
 }
 
-fn dress(folder: &File, like: &File) -> io::Result<()> {
+fn set_metadata(dir: &File, like: &File) -> io::Result<()> {
     let found = like.metadata()?;
-    fchown(folder, Some(Uid::from_raw(found.uid())), Some(Gid::from_raw(found.gid())))?;
-    fchmod(folder, Mode::from_bits_truncate(found.mode() & 0o7777))?;
+    fchown(dir, Some(Uid::from_raw(found.uid())), Some(Gid::from_raw(found.gid())))?;
+    fchmod(dir, Mode::from_bits_truncate(found.mode() & 0o7777))?;
     let date = TimeSpec::new(found.mtime(), found.mtime_nsec());
-    Ok(futimens(folder, &date, &date)?)
+    Ok(futimens(dir, &date, &date)?)
 }
 
 /// Opens a directory below `root` without following symlinks. Returns `None` if there is no such directory.
@@ -47,7 +47,7 @@ fn open(root: &File, path: &Path) -> io::Result<Option<File>> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC).resolve(resolve);
     match openat2(root, path, how) {
-        Ok(folder) => Ok(Some(folder.into())),
+        Ok(dir) => Ok(Some(dir.into())),
         Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
         Err(errno) => Err(errno.into()),
     }

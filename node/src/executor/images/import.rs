@@ -13,7 +13,7 @@ use nix::libc;
 
 use super::blob::{Digest, Hashing, receive};
 use super::docker_archive::{self, Saved};
-use super::manifest::{Choice, Manifest, Named, choices, is_index};
+use super::manifest::{BlobRef, Choice, Manifest, choices, is_index};
 use super::name::{Reference, check_name, familiar};
 use super::tar_entries;
 use super::unpack::decompressed;
@@ -52,7 +52,7 @@ impl<'a> Naming<'a> {
 
 /// Imports a tar stream.
 pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
-    let mut intake = Intake::new(images)?;
+    let mut importer = Importer::new(images)?;
     let mut archive = decompressed(archive)?.take(IMAGE_BYTES_MAX);
     let mut count = 0;
     tar_entries::read(&mut archive, |member, content| {
@@ -62,38 +62,38 @@ pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<
         }
         let parts = parts(&member.path)?;
         match &member.link {
-            Some(target) if member.kind.is_symlink() => intake.link(&parts, target),
+            Some(target) if member.kind.is_symlink() => importer.link(&parts, target),
             Some(_) => Err(a_link(&parts)),
             None if member.kind.is_dir() => Ok(()),
-            None if member.kind.is_file() => intake.put(&parts, content).map_err(torn),
+            None if member.kind.is_file() => importer.put(&parts, content).map_err(torn),
             None => Err(ImageError::Invalid(format!("archive entry {} is not a regular file", parts.join("/")))),
         }
     })?;
-    intake.finish(images, name)
+    importer.finish(images, name)
 }
 
 /// Imports a directory that holds an OCI image layout.
-pub fn folder(images: &Images, name: Naming<'_>, folder: &Path) -> Result<ImageInfo, ImageError> {
-    let mut intake = Intake::new(images)?;
+pub fn dir(images: &Images, name: Naming<'_>, dir: &Path) -> Result<ImageInfo, ImageError> {
+    let mut importer = Importer::new(images)?;
     for document in ["oci-layout", "index.json"] {
-        intake.put(&[document.to_owned()], &mut open(&folder.join(document))?)?;
+        importer.put(&[document.to_owned()], &mut open(&dir.join(document))?)?;
     }
-    for (count, entry) in fs::read_dir(folder.join("blobs/sha256"))?.enumerate() {
+    for (count, entry) in fs::read_dir(dir.join("blobs/sha256"))?.enumerate() {
         let entry = entry?;
         if count == ENTRIES_MAX {
             return Err(ImageError::Invalid(format!("the layout has more than {ENTRIES_MAX} blobs")));
         }
         let name = entry.file_name().to_string_lossy().into_owned();
-        intake.put(&["blobs".to_owned(), "sha256".to_owned(), name], &mut open(&entry.path())?)?;
+        importer.put(&["blobs".to_owned(), "sha256".to_owned(), name], &mut open(&entry.path())?)?;
     }
-    intake.finish(images, name)
+    importer.finish(images, name)
 }
 
 fn open(path: &Path) -> io::Result<File> {
     fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
 }
 
-struct Intake {
+struct Importer {
     incoming: Incoming,
     bytes_left: u64,
     has_layout: bool,
@@ -102,11 +102,11 @@ struct Intake {
     blobs: BTreeSet<Digest>,
     /// The `manifest.json` of a Docker archive. It refers to `files` and `links` by path.
     saved: Option<Vec<u8>>,
-    files: BTreeMap<String, Named>,
+    files: BTreeMap<String, BlobRef>,
     links: BTreeMap<String, String>,
 }
 
-impl Intake {
+impl Importer {
     fn new(images: &Images) -> io::Result<Self> {
         Ok(Self {
             incoming: images.incoming()?,
@@ -148,7 +148,7 @@ impl Intake {
                 let bytes = receive(from, &self.place(&digest), &digest, self.bytes_left)?;
                 self.bytes_left -= bytes;
                 self.blobs.insert(digest.clone());
-                self.files.insert(path.join("/"), Named { digest, bytes });
+                self.files.insert(path.join("/"), BlobRef { digest, bytes });
             }
             _ if docker_archive::is_part(&path) => self.put_part(&path.join("/"), from)?,
             // Ignore extra files that other tools add.
@@ -166,7 +166,7 @@ impl Intake {
             return Err(ImageError::Invalid(format!("the image is larger than {IMAGE_BYTES_MAX} bytes")));
         }
         self.bytes_left -= file.bytes;
-        let named = Named { digest: file.digest(), bytes: file.bytes };
+        let named = BlobRef { digest: file.digest(), bytes: file.bytes };
         fs::rename(temporary, self.place(&named.digest))?;
         self.blobs.insert(named.digest.clone());
         self.files.insert(path.to_owned(), named);

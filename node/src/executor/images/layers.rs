@@ -18,7 +18,7 @@ use super::{ImageError, Images, implicit_dirs};
 impl Images {
     /// Returns whether all the layers are unpacked and finalized.
     pub(super) fn has_layers(&self, ids: &[Digest]) -> bool {
-        let is_there = |folder: &str, id: &Digest| self.path(folder).join(self.layer_name(id)).exists();
+        let is_there = |dir: &str, id: &Digest| self.path(dir).join(self.layer_name(id)).exists();
         ids.iter().all(|id| is_there("layers", id) && !is_there("unsettled", id))
     }
 
@@ -33,9 +33,9 @@ impl Images {
             }
             Ok(())
         };
-        let hands = std::thread::available_parallelism().map_or(1, usize::from).min(LAYERS_AT_ONCE_MAX);
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(LAYERS_AT_ONCE_MAX);
         std::thread::scope(|scope| {
-            let others: Vec<_> = (1..hands.min(layers.len())).map(|_| scope.spawn(work)).collect();
+            let others: Vec<_> = (1..threads.min(layers.len())).map(|_| scope.spawn(work)).collect();
             let own = work();
             let panicked = |_| Err(ImageError::Io(io::Error::other("the thread that unpacks a layer panicked")));
             others.into_iter().fold(own, |all, other| all.and(other.join().unwrap_or_else(panicked)))
@@ -50,12 +50,12 @@ impl Images {
     /// Unpacks a layer unless it is unpacked already.
     pub(super) fn unpack(&self, blob: &Digest, id: &Digest, budget: &Budget) -> Result<(), ImageError> {
         let name = self.layer_name(id);
-        let turn = {
+        let mutex = {
             let mut unpacking = self.0.unpacking.lock().unwrap_or_else(PoisonError::into_inner);
-            unpacking.retain(|_, turn| Arc::strong_count(turn) > 1);
+            unpacking.retain(|_, mutex| Arc::strong_count(mutex) > 1);
             unpacking.entry(name.clone()).or_default().clone()
         };
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
         let place = self.path("layers").join(&name);
         if place.is_dir() {
             return Ok(());
@@ -90,7 +90,7 @@ impl Images {
         if marks.is_empty() {
             return Ok(());
         }
-        sync_filesystem(&self.0.folder)?;
+        sync_filesystem(&self.0.dir)?;
         for mark in marks {
             match fs::remove_file(mark) {
                 // Another image with the same layer removed the marker first.
@@ -108,8 +108,8 @@ impl Images {
 }
 
 fn sync_filesystem(path: &Path) -> io::Result<()> {
-    let folder = File::open(path)?;
+    let dir = File::open(path)?;
     // SAFETY: the descriptor is open.
-    nix::errno::Errno::result(unsafe { nix::libc::syncfs(folder.as_raw_fd()) })?;
+    nix::errno::Errno::result(unsafe { nix::libc::syncfs(dir.as_raw_fd()) })?;
     Ok(())
 }

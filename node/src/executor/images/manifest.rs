@@ -12,7 +12,7 @@ use super::{IMAGE_BYTES_MAX, ImageError, LAYERS_MAX};
 
 /// A reference to a blob: its digest and size.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct BlobRef {
     pub digest: Digest,
     pub bytes: u64,
 }
@@ -20,9 +20,9 @@ pub struct Named {
 /// The blobs of an image.
 #[derive(Clone, Debug)]
 pub struct Manifest {
-    pub config: Named,
+    pub config: BlobRef,
     /// The layers, lowest first.
-    pub layers: Vec<Named>,
+    pub layers: Vec<BlobRef>,
 }
 
 /// The parts of an image's configuration that Rialto uses.
@@ -80,7 +80,7 @@ impl Manifest {
     }
 
     /// The configuration and the layers.
-    pub fn blobs(&self) -> impl Iterator<Item = &Named> {
+    pub fn blobs(&self) -> impl Iterator<Item = &BlobRef> {
         std::iter::once(&self.config).chain(&self.layers)
     }
 
@@ -131,7 +131,7 @@ fn healthcheck(bytes: &[u8]) -> Option<Healthcheck> {
 /// An entry of an image index.
 #[derive(Clone, Debug)]
 pub struct Choice {
-    pub named: Named,
+    pub named: BlobRef,
     /// The entry's name annotation.
     pub name: Option<String>,
 }
@@ -161,11 +161,11 @@ pub fn is_index(bytes: &[u8]) -> bool {
     serde_json::from_slice::<Shape>(bytes).is_ok_and(|shape| shape.manifests.is_some())
 }
 
-fn named(descriptor: &Descriptor) -> Result<Named, ImageError> {
+fn named(descriptor: &Descriptor) -> Result<BlobRef, ImageError> {
     let digest = descriptor.digest().to_string();
     let digest =
         Digest::parse(&digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest")))?;
-    Ok(Named { digest, bytes: descriptor.size() })
+    Ok(BlobRef { digest, bytes: descriptor.size() })
 }
 
 fn document<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ImageError> {

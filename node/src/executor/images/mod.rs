@@ -69,7 +69,7 @@ pub use name::{DOCKER_HUB, Reference};
 use name::{check_name, with_digest};
 pub use progress::{LayerAt, LayerState, Progress, Pulling};
 use pull::Pull;
-pub use pull_election::Turns;
+pub use pull_election::PullElection;
 use registry::Connections;
 pub use registry_config::{Host, Registries};
 
@@ -150,7 +150,7 @@ pub struct Settings {
 pub struct Images(Arc<Store>);
 
 struct Store {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The directory of tasks, whose plans list the layers in use.
     tasks: PathBuf,
     free_bytes_min: Option<u64>,
@@ -179,21 +179,21 @@ impl Images {
 
     /// Opens the store in a data directory.
     pub fn with(data: &Path, settings: Settings) -> io::Result<Self> {
-        let folder = std::path::absolute(data)?.join("executor/images");
-        let _ = remove_tree(&folder.join("incoming"));
+        let dir = std::path::absolute(data)?.join("executor/images");
+        let _ = remove_tree(&dir.join("incoming"));
         for name in ["names", "blobs/sha256", "layers", "unsettled", "partial", "incoming"] {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(folder.join(name))?;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(name))?;
         }
         // A crash may have left these layers incomplete. They are unpacked again when needed.
-        for marker in fs::read_dir(folder.join("unsettled"))?.flatten() {
-            let _ = remove_tree(&folder.join("layers").join(marker.file_name()));
+        for marker in fs::read_dir(dir.join("unsettled"))?.flatten() {
+            let _ = remove_tree(&dir.join("layers").join(marker.file_name()));
             fs::remove_file(marker.path())?;
         }
         let Settings { registries, logins, bytes_max, entries_max, free_bytes_min } = settings;
         Ok(Self(Arc::new(Store {
-            tasks: folder.with_file_name("tasks"),
+            tasks: dir.with_file_name("tasks"),
             free_bytes_min,
-            folder,
+            dir,
             registries,
             logins: logins.unwrap_or_else(|| Arc::new(NoLogins)),
             connections: Connections::default(),
@@ -214,9 +214,9 @@ impl Images {
     }
 
     /// Imports a directory that holds an OCI image layout. Blocks.
-    pub fn import_folder(&self, name: Naming<'_>, folder: &Path) -> Result<ImageInfo, ImageError> {
+    pub fn import_folder(&self, name: Naming<'_>, dir: &Path) -> Result<ImageInfo, ImageError> {
         name.check()?;
-        import::folder(self, name, folder)
+        import::dir(self, name, dir)
     }
 
     /// Subscribes to a counter that increases whenever a name is added, removed or reassigned.
@@ -224,7 +224,7 @@ impl Images {
         self.0.changes.subscribe()
     }
 
-    fn tell_of_change(&self) {
+    fn notify_change(&self) {
         self.0.changes.send_modify(|count| *count += 1);
     }
 
@@ -268,23 +268,23 @@ impl Images {
     /// Prepares a fully downloaded image for a container. The lease protects it until the task's plan is written.
     fn ready(&self, name: &str, digest: Option<&Digest>) -> Result<(Image, Lease), ImageError> {
         let missing = || ImageError::Missing("the image is not on this machine".into());
-        let meaning = self.held(name, digest).ok_or_else(missing)?;
+        let resolved = self.held(name, digest).ok_or_else(missing)?;
         // Protect the blobs from eviction. The image may already have lost its name.
-        let _blobs = self.lease(&meaning.digests, &meaning.manifest, None);
-        if !self.has_blob(meaning.digest()) {
+        let _blobs = self.lease(&resolved.digests, &resolved.manifest, None);
+        if !self.has_blob(resolved.digest()) {
             return Err(ImageError::Missing("the image was evicted while it was being prepared".into()));
         }
-        let config = self.config_of(&meaning.manifest)?;
-        let lease = self.lease(&meaning.digests, &meaning.manifest, Some(&config));
+        let config = self.config_of(&resolved.manifest)?;
+        let lease = self.lease(&resolved.digests, &resolved.manifest, Some(&config));
         if !self.has_layers(&config.layers) {
             // After a crash, a layer may have to be unpacked again.
-            self.unpack_all(&meaning.manifest, &config)?;
+            self.unpack_all(&resolved.manifest, &config)?;
         }
-        for name in [name, &with_digest(name, meaning.digest())] {
+        for name in [name, &with_digest(name, resolved.digest())] {
             self.date(name, SystemTime::now());
         }
         let image = Image::Layers(Box::new(Layers {
-            digest: meaning.digest().to_string(),
+            digest: resolved.digest().to_string(),
             store: self.path("layers"),
             layers: self.stack(&config.layers),
             entrypoint: config.entrypoint,
@@ -343,7 +343,7 @@ impl Images {
         // With the digest, the name may be too long for a file. Then only running tasks keep the image.
         if check_name(&entry.info.name).is_ok() {
             self.keep(&self.name_file(&entry.info.name), &serde_json::to_vec(&entry).map_err(io::Error::from)?)?;
-            self.tell_of_change();
+            self.notify_change();
         }
         Ok(entry.info)
     }
@@ -370,7 +370,7 @@ impl Images {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.folder.join(name)
+        self.0.dir.join(name)
     }
 
     fn blob_file(&self, digest: &Digest) -> PathBuf {
@@ -415,6 +415,10 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use PullElection as Turns;
+
 #[cfg(test)]
 mod tests {
     use std::os::fd::AsRawFd;
@@ -422,8 +426,8 @@ mod tests {
     use super::*;
 
     /// Nests directories deeper than recursion or one descriptor per level could handle.
-    fn deepen(folder: &Path) {
-        let mut at = File::open(folder).unwrap();
+    fn deepen(dir: &Path) {
+        let mut at = File::open(dir).unwrap();
         for _ in 0..20_000 {
             let below = PathBuf::from(format!("/proc/self/fd/{}/d", at.as_raw_fd()));
             fs::create_dir(&below).unwrap();

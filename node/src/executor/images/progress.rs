@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::manifest::Named;
+use super::manifest::BlobRef;
 
 /// Progress is reported in steps of at least this many bytes.
-const BYTES_TOLD: u64 = 256 << 10;
+const REPORT_STEP_BYTES: u64 = 256 << 10;
 
 /// The progress of one image pull.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,8 +68,8 @@ impl Progress {
         Arc::strong_count(&self.0) > 1 || self.0.receiver_count() > 0
     }
 
-    pub(super) fn begin(&self, layers: &[Named]) {
-        let of = |layer: &Named| LayerAt {
+    pub(super) fn begin(&self, layers: &[BlobRef]) {
+        let of = |layer: &BlobRef| LayerAt {
             digest: layer.digest.to_string(),
             bytes: 0,
             bytes_total: layer.bytes,
@@ -79,17 +79,17 @@ impl Progress {
     }
 
     /// Records that `bytes` of a blob have arrived. Blobs that are not layers are ignored.
-    pub(super) fn fetched(&self, blob: &Named, bytes: u64) {
+    pub(super) fn fetched(&self, blob: &BlobRef, bytes: u64) {
         self.change(blob, |layer| {
-            let tell = bytes < layer.bytes || bytes - layer.bytes >= BYTES_TOLD || bytes == layer.bytes_total;
-            if tell {
+            let changed = bytes < layer.bytes || bytes - layer.bytes >= REPORT_STEP_BYTES || bytes == layer.bytes_total;
+            if changed {
                 (layer.bytes, layer.state) = (bytes, LayerState::Fetching);
             }
-            tell
+            changed
         });
     }
 
-    pub(super) fn is(&self, blob: &Named, state: LayerState) {
+    pub(super) fn is(&self, blob: &BlobRef, state: LayerState) {
         self.change(blob, |layer| {
             layer.state = state;
             if state >= LayerState::Unpacking {
@@ -99,12 +99,12 @@ impl Progress {
         });
     }
 
-    fn change(&self, blob: &Named, change: impl Fn(&mut LayerAt) -> bool) {
+    fn change(&self, blob: &BlobRef, change: impl Fn(&mut LayerAt) -> bool) {
         let digest = blob.digest.to_string();
         self.0.send_if_modified(|pulling| {
             // An image may contain the same layer twice.
             let same = pulling.layers.iter_mut().filter(|layer| layer.digest == digest);
-            same.map(&change).filter(|told| *told).count() > 0
+            same.map(&change).filter(|changed| *changed).count() > 0
         });
     }
 }

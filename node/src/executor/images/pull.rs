@@ -11,7 +11,7 @@ use rialto_protocol::model::{PullPolicy, TaskSpec};
 use super::blob::Digest;
 use super::fetch::{Bytes, Fetch, Source, Sources};
 use super::logins::Login;
-use super::manifest::{Config, Manifest, Named, choices, is_index};
+use super::manifest::{BlobRef, Config, Manifest, choices, is_index};
 use super::name::Reference;
 use super::progress::{LayerState, Progress, Pulling};
 use super::registry::Registry;
@@ -27,7 +27,7 @@ pub(super) const LAYERS_AT_ONCE_MAX: usize = 4;
 #[derive(Default)]
 pub(super) struct Pull {
     /// Held while pulling. Other callers wait for it and then find the image in the store.
-    turn: tokio::sync::Mutex<()>,
+    mutex: tokio::sync::Mutex<()>,
     progress: Progress,
 }
 
@@ -48,18 +48,20 @@ impl Images {
         for last in [false, true] {
             if self.held(name, digest.as_ref()).is_none() {
                 let pull = self.pulling(name);
-                let _turn = pull.turn.lock().await;
+                let _guard = pull.mutex.lock().await;
                 if self.held(name, digest.as_ref()).is_none() {
                     let mut sources = Sources::new(self, name, &task.image_at, fetch).await?;
                     if task.pull == PullPolicy::Never {
                         sources.registries.clear();
                     }
-                    self.bring(digest.as_ref(), &sources, &pull.progress).await.map_err(|error| match error {
-                        ImageError::Missing(reason) if task.pull == PullPolicy::Never => ImageError::Missing(format!(
-                            "registries are not used because pull_policy is never: {reason}"
-                        )),
-                        error => error,
-                    })?;
+                    self.pull_from_any(digest.as_ref(), &sources, &pull.progress).await.map_err(
+                        |error| match error {
+                            ImageError::Missing(reason) if task.pull == PullPolicy::Never => ImageError::Missing(
+                                format!("registries are not used because pull_policy is never: {reason}"),
+                            ),
+                            error => error,
+                        },
+                    )?;
                 }
             }
             let (images, own, digest) = (self.clone(), name.to_owned(), digest.clone());
@@ -77,12 +79,12 @@ impl Images {
     /// Pulls the current image from its registry. If no registry provides it, pulls it from the peers `from`.
     pub async fn pull(&self, name: &str, from: &[PeerId], fetch: &dyn Fetch) -> Result<ImageInfo, ImageError> {
         let pull = self.pulling(name);
-        let _turn = pull.turn.lock().await;
+        let _guard = pull.mutex.lock().await;
         let sources = Sources::new(self, name, from, fetch).await?;
         let registries = sources.registries.iter().map(Source::Registry);
         let mut reasons = Vec::new();
         for source in registries.chain(sources.holders.iter().map(|peer| Source::Holder(*peer))) {
-            match self.bring_by(None, &source, &sources, &pull.progress).await {
+            match self.pull_from(None, &source, &sources, &pull.progress).await {
                 Ok(info) => return Ok(info),
                 Err(error) => reasons.push(format!("{}: {error}", source.name())),
             }
@@ -130,7 +132,7 @@ impl Images {
     pub fn blob_of(&self, name: &str, digest: &str, bytes: u64) -> Result<Bytes, ImageError> {
         let digest =
             Digest::parse(digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest")))?;
-        let blob = Named { digest, bytes };
+        let blob = BlobRef { digest, bytes };
         if bytes > IMAGE_BYTES_MAX {
             return Err(ImageError::Invalid("the requested blob size exceeds the image size limit".into()));
         }
@@ -141,7 +143,7 @@ impl Images {
                 ));
             }
             // Machines that disagree about the election could otherwise wait for each other.
-            if self.on_its_way(&blob.digest).comes_by_another.load(Ordering::SeqCst) {
+            if self.download_state(&blob.digest).waits_for_peer.load(Ordering::SeqCst) {
                 return Err(ImageError::Missing(
                     "this machine is itself waiting for the blob from another machine".into(),
                 ));
@@ -163,7 +165,7 @@ impl Images {
         pulling.entry(name.to_owned()).or_default().clone()
     }
 
-    async fn bring(
+    async fn pull_from_any(
         &self,
         digest: Option<&Digest>,
         sources: &Sources<'_>,
@@ -171,7 +173,7 @@ impl Images {
     ) -> Result<ImageInfo, ImageError> {
         let mut reasons = Vec::new();
         for source in sources.of_manifest() {
-            match self.bring_by(digest, &source, sources, progress).await {
+            match self.pull_from(digest, &source, sources, progress).await {
                 Ok(info) => return Ok(info),
                 Err(error) => reasons.push(format!("{}: {error}", source.name())),
             }
@@ -180,7 +182,7 @@ impl Images {
     }
 
     /// Pulls the image whose manifest `source` provides.
-    async fn bring_by(
+    async fn pull_from(
         &self,
         digest: Option<&Digest>,
         source: &Source<'_>,
@@ -200,12 +202,12 @@ impl Images {
         let documents: Vec<Digest> = indexes.iter().chain([&bytes]).map(|document| Digest::of(document)).collect();
         let _blobs = self.lease(&documents, &manifest, None);
         let (images, wanted) = (self.clone(), manifest.clone());
-        blocking(move || images.make_room_for(&wanted)).await?;
+        blocking(move || images.free_space_for(&wanted)).await?;
         self.obtain(&manifest.config, sources, progress).await?;
         let config = self.config_of(&manifest)?;
         let _layers = self.lease(&documents, &manifest, Some(&config));
         progress.begin(&manifest.layers);
-        self.bring_layers(&manifest, &config, sources, progress).await?;
+        self.pull_layers(&manifest, &config, sources, progress).await?;
         let origin = match source {
             Source::Registry(registry) => Origin::Registry(registry.host().to_owned()),
             Source::Holder(_) | Source::Fetcher(_) => Origin::Peer,
@@ -215,7 +217,7 @@ impl Images {
     }
 
     /// Downloads the layers and unpacks each as soon as it is complete.
-    async fn bring_layers(
+    async fn pull_layers(
         &self,
         manifest: &Manifest,
         config: &Config,
@@ -224,9 +226,9 @@ impl Images {
     ) -> Result<(), ImageError> {
         let budget = self.budget();
         let layers = manifest.layers.iter().zip(&config.layers);
-        let bring = layers.map(|(layer, id)| {
+        let pulls = layers.map(|(layer, id)| {
             let budget = budget.clone();
-            let bring = async move {
+            let pull = async move {
                 self.obtain(layer, sources, progress).await?;
                 progress.is(layer, LayerState::Unpacking);
                 let (images, packed, id) = (self.clone(), layer.digest.clone(), id.clone());
@@ -234,9 +236,9 @@ impl Images {
                 progress.is(layer, LayerState::Ready);
                 Ok::<(), ImageError>(())
             };
-            bring.boxed()
+            pull.boxed()
         });
-        stream::iter(bring.collect::<Vec<_>>()).buffer_unordered(LAYERS_AT_ONCE_MAX).try_collect().await
+        stream::iter(pulls.collect::<Vec<_>>()).buffer_unordered(LAYERS_AT_ONCE_MAX).try_collect().await
     }
 }
 

@@ -15,25 +15,25 @@ use super::blob::Digest;
 /// An election expires after this long without a request for the blob.
 const KEPT: Duration = Duration::from_secs(600);
 /// The most blobs to track. Beyond that, the least recently requested one is dropped.
-const TURNS_MAX: usize = 10_000;
+const ELECTIONS_MAX: usize = 10_000;
 
 /// The elections that this machine runs: for each blob, the elected peer and the time of the last request.
 #[derive(Default)]
-pub struct Turns(Mutex<BTreeMap<Digest, (PeerId, Instant)>>);
+pub struct PullElection(Mutex<BTreeMap<Digest, (PeerId, Instant)>>);
 
-impl Turns {
+impl PullElection {
     /// Returns the peer that pulls a blob for `asker`. It elects `asker` if no peer is elected or if the elected peer
     /// is `failed`.
     pub fn take(&self, digest: &Digest, asker: PeerId, failed: Option<PeerId>) -> PeerId {
-        let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut elections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let held = turns.get(digest).filter(|(_, at)| now.duration_since(*at) < KEPT);
+        let held = elections.get(digest).filter(|(_, at)| now.duration_since(*at) < KEPT);
         let fetcher = held.map(|(peer, _)| *peer).filter(|peer| Some(*peer) != failed).unwrap_or(asker);
-        turns.insert(digest.clone(), (fetcher, now));
-        if turns.len() > TURNS_MAX {
-            turns.retain(|_, (_, at)| now.duration_since(*at) < KEPT);
-            let oldest = turns.iter().min_by_key(|(_, (_, at))| *at).map(|(digest, _)| digest.clone());
-            oldest.filter(|_| turns.len() > TURNS_MAX).and_then(|digest| turns.remove(&digest));
+        elections.insert(digest.clone(), (fetcher, now));
+        if elections.len() > ELECTIONS_MAX {
+            elections.retain(|_, (_, at)| now.duration_since(*at) < KEPT);
+            let oldest = elections.iter().min_by_key(|(_, (_, at))| *at).map(|(digest, _)| digest.clone());
+            oldest.filter(|_| elections.len() > ELECTIONS_MAX).and_then(|digest| elections.remove(&digest));
         }
         fetcher
     }
@@ -45,24 +45,24 @@ mod tests {
 
     #[test]
     fn the_first_requester_is_elected_until_it_fails() {
-        let (turns, blob, other) = (Turns::default(), Digest::of(b"1"), Digest::of(b"2"));
+        let (elections, blob, other) = (PullElection::default(), Digest::of(b"1"), Digest::of(b"2"));
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
-        assert_eq!(turns.take(&blob, a, None), a);
-        assert_eq!(turns.take(&blob, b, None), a);
-        assert_eq!(turns.take(&other, b, None), b, "each blob has its own election");
-        assert_eq!(turns.take(&blob, c, Some(a)), c);
-        assert_eq!(turns.take(&blob, b, Some(a)), c, "a late failure report returns the new winner");
-        assert_eq!(turns.take(&blob, a, None), c);
+        assert_eq!(elections.take(&blob, a, None), a);
+        assert_eq!(elections.take(&blob, b, None), a);
+        assert_eq!(elections.take(&other, b, None), b, "each blob has its own election");
+        assert_eq!(elections.take(&blob, c, Some(a)), c);
+        assert_eq!(elections.take(&blob, b, Some(a)), c, "a late failure report returns the new winner");
+        assert_eq!(elections.take(&blob, a, None), c);
     }
 
     #[test]
     fn the_number_of_elections_is_bounded() {
-        let turns = Turns::default();
-        for n in 0..=TURNS_MAX {
-            turns.take(&Digest::of(&n.to_le_bytes()), PeerId([1; 32]), None);
+        let elections = PullElection::default();
+        for n in 0..=ELECTIONS_MAX {
+            elections.take(&Digest::of(&n.to_le_bytes()), PeerId([1; 32]), None);
         }
-        assert_eq!(turns.0.lock().unwrap().len(), TURNS_MAX);
+        assert_eq!(elections.0.lock().unwrap().len(), ELECTIONS_MAX);
         let first = Digest::of(&0_usize.to_le_bytes());
-        assert_eq!(turns.take(&first, PeerId([2; 32]), None), PeerId([2; 32]), "the oldest entry was dropped");
+        assert_eq!(elections.take(&first, PeerId([2; 32]), None), PeerId([2; 32]), "the oldest entry was dropped");
     }
 }

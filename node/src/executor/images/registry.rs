@@ -25,12 +25,12 @@ use super::{DOCUMENT_BYTES_MAX, ImageError};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// The idle timeout while reading a response.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const REDIRECTS_MAX: usize = 10;
 /// The size limit of a token response or an error response.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 /// The most characters of a registry's error message to pass on.
-const WORDS_MAX: usize = 300;
+const MESSAGE_CHARS_MAX: usize = 300;
 const MANIFESTS: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
                          application/vnd.docker.distribution.manifest.v2+json, \
                          application/vnd.docker.distribution.manifest.list.v2+json";
@@ -116,7 +116,7 @@ fn client(trust: &Trust) -> Result<Client, String> {
     let builder = Client::builder()
         .user_agent(concat!("rialto/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_WITHIN)
-        .read_timeout(SILENCE_MAX)
+        .read_timeout(IDLE_TIMEOUT)
         .redirect(follow);
     let builder = match trust {
         Trust::Nobody => builder.tls_certs_only([]),
@@ -124,12 +124,12 @@ fn client(trust: &Trust) -> Result<Client, String> {
         Trust::File(file) => builder.tls_certs_only(certificates(file)?),
         Trust::FileAndMachine(file) => builder.tls_certs_merge(certificates(file)?),
     };
-    builder.build().map_err(|error| whole(&error))
+    builder.build().map_err(|error| root_cause(&error))
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
     let text = std::fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    Certificate::from_pem_bundle(&text).map_err(|error| format!("{}: {}", file.display(), whole(&error)))
+    Certificate::from_pem_bundle(&text).map_err(|error| format!("{}: {}", file.display(), root_cause(&error)))
 }
 
 /// One repository of one registry.
@@ -187,23 +187,24 @@ impl Registry {
             }
             _ => 0,
         };
-        let data = response.bytes_stream().map(|chunk| chunk.map_err(|error| std::io::Error::other(whole(&error))));
+        let data =
+            response.bytes_stream().map(|chunk| chunk.map_err(|error| std::io::Error::other(root_cause(&error))));
         Ok((from, data.boxed()))
     }
 
     /// Checks that the registry accepts the credentials.
     pub async fn enter(&self) -> Result<(), RegistryError> {
-        self.ask(&format!("{}/v2/", self.endpoint.base), HeaderMap::new()).await.map(drop)
+        self.request_url(&format!("{}/v2/", self.endpoint.base), HeaderMap::new()).await.map(drop)
     }
 
     async fn get(&self, path: &str, headers: HeaderMap) -> Result<Response, RegistryError> {
         let Endpoint { base, repository, .. } = &self.endpoint;
-        self.ask(&format!("{base}/v2/{repository}/{path}"), headers).await
+        self.request_url(&format!("{base}/v2/{repository}/{path}"), headers).await
     }
 
     /// Sends a GET request, authenticates if necessary and returns the successful response.
-    async fn ask(&self, url: &str, headers: HeaderMap) -> Result<Response, RegistryError> {
-        let ask = |granted: Option<HeaderValue>| {
+    async fn request_url(&self, url: &str, headers: HeaderMap) -> Result<Response, RegistryError> {
+        let request_url = |granted: Option<HeaderValue>| {
             let request = self.http.request(Method::GET, url).headers(headers.clone());
             match granted {
                 Some(granted) => request.header(AUTHORIZATION, granted),
@@ -211,11 +212,11 @@ impl Registry {
             }
         };
         let granted = self.granted.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut response = self.send(ask(granted)).await?;
+        let mut response = self.send(request_url(granted)).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
-            let granted = self.let_in(&response).await?;
+            let granted = self.authenticate(&response).await?;
             *self.granted.lock().unwrap_or_else(PoisonError::into_inner) = Some(granted.clone());
-            response = self.send(ask(Some(granted))).await?;
+            response = self.send(request_url(Some(granted))).await?;
         }
         self.success(self.onward(response, headers).await?).await
     }
@@ -235,7 +236,7 @@ impl Registry {
     }
 
     /// Builds the `Authorization` header for a 401 response, using RFC 9110 challenges and Docker's token server.
-    async fn let_in(&self, response: &Response) -> Result<HeaderValue, RegistryError> {
+    async fn authenticate(&self, response: &Response) -> Result<HeaderValue, RegistryError> {
         let credentials = self.endpoint.credentials.as_ref();
         let given = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
         for challenge in given.flat_map(|text| ChallengeParser::new(text).flatten()) {
@@ -309,33 +310,34 @@ impl Registry {
             StatusCode::NOT_FOUND => Err(RegistryError::Missing),
             StatusCode::UNAUTHORIZED if self.endpoint.credentials.is_none() => Err(self.no_credentials()),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                let said = self.words(response).await;
-                Err(RegistryError::Denied(format!("the registry denied access{said}")))
+                let detail = self.error_detail(response).await;
+                Err(RegistryError::Denied(format!("the registry denied access{detail}")))
             }
             _ => {
-                let said = format!("the registry returned {status}{}", self.words(response).await);
+                let detail = format!("the registry returned {status}{}", self.error_detail(response).await);
                 let passes = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-                Err(if passes { RegistryError::Unreachable(said) } else { RegistryError::Refused(said) })
+                Err(if passes { RegistryError::Unreachable(detail) } else { RegistryError::Refused(detail) })
             }
         }
     }
 
     /// Extracts the messages from an OCI error response, prefixed with a colon. Returns an empty string if there are
     /// none.
-    async fn words(&self, response: Response) -> String {
+    async fn error_detail(&self, response: Response) -> String {
         #[derive(Deserialize)]
         struct Envelope {
-            errors: Vec<Said>,
+            errors: Vec<ErrorEntry>,
         }
         #[derive(Deserialize)]
-        struct Said {
+        struct ErrorEntry {
             #[serde(default)]
             message: String,
         }
         let Ok(bytes) = self.bounded(response, SMALL_BYTES_MAX).await else { return String::new() };
         let Ok(envelope) = serde_json::from_slice::<Envelope>(&bytes) else { return String::new() };
-        let all: Vec<String> = envelope.errors.into_iter().map(|said| said.message).collect();
-        let clean = all.join("; ").chars().map(|c| if c.is_control() { ' ' } else { c }).take(WORDS_MAX).collect();
+        let all: Vec<String> = envelope.errors.into_iter().map(|detail| detail.message).collect();
+        let clean =
+            all.join("; ").chars().map(|c| if c.is_control() { ' ' } else { c }).take(MESSAGE_CHARS_MAX).collect();
         match clean {
             clean if String::is_empty(&clean) => clean,
             clean => format!(": {clean}"),
@@ -371,7 +373,7 @@ impl Registry {
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> RegistryError {
-        RegistryError::Unreachable(whole(error))
+        RegistryError::Unreachable(root_cause(error))
     }
 }
 
@@ -387,7 +389,7 @@ fn first_of(range: &str) -> Option<u64> {
 
 /// Returns the root cause of an error. The top-level message of reqwest omits the cause and includes a URL that may
 /// hold a secret.
-fn whole(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     let mut source = std::error::Error::source(error);
     let mut text = None;
     while let Some(cause) = source {

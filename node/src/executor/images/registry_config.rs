@@ -88,8 +88,8 @@ impl Registries {
     pub fn whole_name(&self, name: &str) -> Option<String> {
         let registry = self.default.as_deref().unwrap_or(DOCKER_HUB);
         let is_bare = Reference::parse(name).is_ok_and(|reference| reference.registry.is_none());
-        let folder = if registry == DOCKER_HUB && !name.contains('/') { "library/" } else { "" };
-        let whole = format!("{registry}/{folder}{name}");
+        let dir = if registry == DOCKER_HUB && !name.contains('/') { "library/" } else { "" };
+        let whole = format!("{registry}/{dir}{name}");
         (is_bare && registry_of(&whole).is_some()).then_some(whole)
     }
 
@@ -248,8 +248,8 @@ mod tests {
 
     #[test]
     fn credentials_are_read_from_dockers_config() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("config.json");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config.json");
         let auth = BASE64_STANDARD.encode("ada:se:cret");
         let text = format!(
             r#"{{"auths": {{"https://index.docker.io/v1/": {{"auth": "{auth}"}}, "r.example:5000": {{"identitytoken": "i"}},
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(of("r.example:5000").unwrap(), Some(Credentials::Identity("i".into())));
         assert_eq!((of("r.example").unwrap(), of("empty.example").unwrap()), (None, None));
         assert!(of("bad.example").is_err());
-        assert_eq!(credentials(&folder.path().join("none"), "r.example").unwrap(), None);
+        assert_eq!(credentials(&dir.path().join("none"), "r.example").unwrap(), None);
         assert!(!format!("{ada:?}").contains("cret"));
     }
 }

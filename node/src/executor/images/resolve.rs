@@ -13,13 +13,13 @@ use super::{ImageError, Images, read_document};
 pub(super) const DEPTH_MAX: usize = 3;
 
 /// The manifest for this machine's platform and the digests that lead to it.
-pub(super) struct Meaning {
+pub(super) struct Resolved {
     /// The digests of the indexes, outermost first, followed by that of the manifest.
     pub digests: Vec<Digest>,
     pub manifest: Manifest,
 }
 
-impl Meaning {
+impl Resolved {
     /// Returns the digest that identifies the image on every machine.
     pub fn digest(&self) -> &Digest {
         &self.digests[0]
@@ -28,12 +28,12 @@ impl Meaning {
 
 impl Images {
     /// Resolves a digest. Returns `None` if an index or the manifest is not in the store.
-    pub(super) fn meaning(&self, digest: &Digest) -> Option<Meaning> {
+    pub(super) fn resolved(&self, digest: &Digest) -> Option<Resolved> {
         let mut digests = vec![digest.clone()];
         while digests.len() <= DEPTH_MAX + 1 {
             let bytes = fs::read(self.blob_file(&digests[digests.len() - 1])).ok()?;
             if !is_index(&bytes) {
-                return Some(Meaning { digests, manifest: Manifest::read(&bytes).ok()? });
+                return Some(Resolved { digests, manifest: Manifest::read(&bytes).ok()? });
             }
             digests.push(choices(&bytes).ok()?.into_iter().next()?.named.digest);
         }
@@ -41,11 +41,11 @@ impl Images {
     }
 
     /// Resolves `digest`, or else `name`. Returns `None` unless all blobs of the image are in the store.
-    pub(super) fn held(&self, name: &str, digest: Option<&Digest>) -> Option<Meaning> {
+    pub(super) fn held(&self, name: &str, digest: Option<&Digest>) -> Option<Resolved> {
         let own = || Digest::parse(&self.get(name)?.digest);
-        let meaning = self.meaning(&digest.cloned().or_else(own)?)?;
-        let is_whole = meaning.manifest.blobs().all(|blob| self.has_blob(&blob.digest));
-        is_whole.then_some(meaning)
+        let resolved = self.resolved(&digest.cloned().or_else(own)?)?;
+        let is_whole = resolved.manifest.blobs().all(|blob| self.has_blob(&blob.digest));
+        is_whole.then_some(resolved)
     }
 
     /// Reads the configuration that a manifest refers to. The blob must be in the store.

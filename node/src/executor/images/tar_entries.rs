@@ -22,7 +22,7 @@ const SPARSE: &str = "it contains a sparse file; create it without --sparse";
 
 /// The metadata of one archive entry.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct TarEntry {
     pub path: PathBuf,
     /// The target, for links only.
     pub link: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub struct Member {
 
 /// The extension headers that precede an entry.
 #[derive(Default)]
-struct Said {
+struct Extensions {
     bytes: u64,
     path: Option<Vec<u8>>,
     link: Option<Vec<u8>>,
@@ -54,14 +54,14 @@ struct Said {
 /// Calls `each` for every entry. The callback need not read all of the content.
 pub fn read<E: From<ImageError>>(
     archive: &mut impl Read,
-    mut each: impl FnMut(Member, &mut dyn Read) -> Result<(), E>,
+    mut each: impl FnMut(TarEntry, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut said = Said::default();
+    let mut extensions = Extensions::default();
     while let Some(header) = next_header(archive).map_err(broken)? {
-        let size = said.size_of(&header)?;
+        let size = extensions.size_of(&header)?;
         let mut blocks = archive.by_ref().take(size.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(u64::MAX));
         let mut content = blocks.by_ref().take(size);
-        if let Some(member) = said.hear(&header, &mut content)? {
+        if let Some(member) = extensions.process(&header, &mut content)? {
             each(member, &mut content)?;
         }
         io::copy(&mut blocks, &mut io::sink()).map_err(broken)?;
@@ -69,7 +69,7 @@ pub fn read<E: From<ImageError>>(
             return Err(invalid("it ends in the middle of an entry").into());
         }
     }
-    said.end().map_err(E::from)
+    extensions.end().map_err(E::from)
 }
 
 /// Reads the next header. Returns `None` at the end of the archive.
@@ -80,7 +80,7 @@ fn next_header(archive: &mut impl Read) -> io::Result<Option<Header>> {
     Ok(entry.map(|entry| entry.header().clone()))
 }
 
-impl Said {
+impl Extensions {
     /// Returns the size of the content after a header.
     ///
     /// For 8 GiB or more, the header has zero and the preceding PAX header has the size. Conflicting sizes are
@@ -104,7 +104,7 @@ impl Said {
     }
 
     /// Processes one header. Stores an extension header, or returns the entry that the header describes.
-    fn hear(&mut self, header: &Header, content: &mut Take<impl Read>) -> Result<Option<Member>, ImageError> {
+    fn process(&mut self, header: &Header, content: &mut Take<impl Read>) -> Result<Option<TarEntry>, ImageError> {
         match header.entry_type() {
             EntryType::GNULongName => self.path = Some(self.name(content)?),
             EntryType::GNULongLink => self.link = Some(self.name(content)?),
@@ -174,13 +174,13 @@ impl Said {
         Ok(())
     }
 
-    fn member(self, header: &Header) -> Result<Member, ImageError> {
+    fn member(self, header: &Header) -> Result<TarEntry, ImageError> {
         let kind = header.entry_type();
         let link = self.link.or_else(|| header.link_name_bytes().map(Into::into));
         let is_link = kind.is_symlink() || kind.is_hard_link();
         let number = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
         let seconds = header.mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()).unwrap_or(0);
-        Ok(Member {
+        Ok(TarEntry {
             path: path(&self.path.unwrap_or_else(|| header.path_bytes().into()))?,
             link: link.filter(|_| is_link).map(|link| path(&link)).transpose()?,
             kind,
@@ -233,8 +233,8 @@ mod tests {
     use super::*;
 
     /// Reads an archive with an entry whose content looks like another header. The entry's header has the size `own`,
-    /// and one PAX header precedes it for each size in `said`.
-    fn seen(said: &str, kind: EntryType, own: u64) -> Result<Vec<String>, ImageError> {
+    /// and one PAX header precedes it for each size in `extensions`.
+    fn seen(extensions: &str, kind: EntryType, own: u64) -> Result<Vec<String>, ImageError> {
         let header = |kind, path, size| {
             let mut header = Header::new_ustar();
             header.set_entry_type(kind);
@@ -247,7 +247,7 @@ mod tests {
             header
         };
         let mut archive = tar::Builder::new(Vec::new());
-        for size in said.split(' ') {
+        for size in extensions.split(' ') {
             archive.append_pax_extensions([("size", size.as_bytes())]).unwrap();
         }
         let inner = header(EntryType::Regular, "inner", 0);
@@ -273,10 +273,10 @@ mod tests {
 
     #[test]
     fn conflicting_sizes_are_rejected() {
-        let (file, folder) = (EntryType::Regular, EntryType::Directory);
+        let (file, dir) = (EntryType::Regular, EntryType::Directory);
         // A PAX header with the size 11 is itself 11 bytes long.
-        for (said, kind, own) in [("512", file, 1), ("0", file, 512), ("512", folder, 0), ("11 11", file, 0)] {
-            assert!(seen(said, kind, own).is_err(), "{said}, {kind:?} of {own}");
+        for (extensions, kind, own) in [("512", file, 1), ("0", file, 512), ("512", dir, 0), ("11 11", file, 0)] {
+            assert!(seen(extensions, kind, own).is_err(), "{extensions}, {kind:?} of {own}");
         }
     }
 

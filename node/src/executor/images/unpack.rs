@@ -22,7 +22,7 @@ use tar::EntryType;
 
 use super::ImageError;
 use super::blob::{Digest, Hashing};
-use super::tar_entries::{self, Member};
+use super::tar_entries::{self, TarEntry};
 use crate::executor::sys::remove_tree::remove_tree;
 
 /// The most bytes of directory paths to keep in memory while unpacking an image.
@@ -56,8 +56,8 @@ impl Budget {
     }
 
     /// Accounts for one more directory path in memory.
-    fn keep(&self, folder: &Path) -> Result<(), ImageError> {
-        match Self::take(&self.path_bytes, folder.as_os_str().len() as u64) {
+    fn keep(&self, dir: &Path) -> Result<(), ImageError> {
+        match Self::take(&self.path_bytes, dir.as_os_str().len() as u64) {
             true => Ok(()),
             false => {
                 Err(ImageError::Invalid("the total length of the image's directory paths exceeds the limit".into()))
@@ -103,7 +103,7 @@ pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked
     // Buffer the stream: the `tar` crate reads headers 512 bytes at a time.
     let mut stream = BufReader::with_capacity(128 << 10, Hashing::new(stream));
     // Set directory times last, because each new entry would change them.
-    let mut folders: Vec<(PathBuf, TimeSpec)> = Vec::new();
+    let mut dirs: Vec<(PathBuf, TimeSpec)> = Vec::new();
     tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
         budget.enter()?;
         let path = within(&member.path)?;
@@ -115,11 +115,11 @@ pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked
         })?;
         if let Some(date) = put {
             budget.keep(&path)?;
-            folders.push((path, date));
+            dirs.push((path, date));
         }
         Ok(())
     })?;
-    for (path, date) in folders.iter().rev() {
+    for (path, date) in dirs.iter().rev() {
         layer.date(path, date)?;
     }
     // Data after the archive's end still counts towards the digest.
@@ -165,10 +165,10 @@ struct Layer<'a> {
 
 impl Layer<'_> {
     /// Extracts one entry. For a directory, returns the modification time to set later.
-    fn put(&self, member: &Member, content: &mut dyn Read, path: &Path) -> Result<Option<TimeSpec>, ImageError> {
+    fn put(&self, member: &TarEntry, content: &mut dyn Read, path: &Path) -> Result<Option<TimeSpec>, ImageError> {
         let kind = member.kind;
         let Some(name) = path.file_name() else {
-            return self.dress_root(member).map(|()| None).map_err(ImageError::from);
+            return self.set_root_metadata(member).map(|()| None).map_err(ImageError::from);
         };
         let parent = self.parent(path)?;
         let bytes = name.as_bytes();
@@ -191,7 +191,7 @@ impl Layer<'_> {
             return Ok(None);
         }
         if !kind.is_hard_link() {
-            dress(member, &parent, name)?;
+            set_metadata(member, &parent, name)?;
         }
         Ok(kind.is_dir().then(|| date_of(member)))
     }
@@ -199,7 +199,7 @@ impl Layer<'_> {
     /// Creates the entry. Returns `false` if it was skipped.
     fn make(
         &self,
-        member: &Member,
+        member: &TarEntry,
         content: &mut dyn Read,
         parent: &OwnedFd,
         name: &OsStr,
@@ -272,7 +272,7 @@ impl Layer<'_> {
         let flags = OFlag::O_DIRECTORY | OFlag::O_RDONLY;
         let mut above = path.parent().unwrap_or(Path::new(""));
         let mut missing = Vec::new();
-        let mut folder = loop {
+        let mut dir = loop {
             if above.as_os_str().is_empty() {
                 break self.root.try_clone()?;
             }
@@ -286,11 +286,11 @@ impl Layer<'_> {
             self.budget.enter()?;
             self.budget.keep(path)?;
             let name = path.file_name().unwrap_or_default();
-            mkdirat(&folder, name, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
+            mkdirat(&dir, name, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
             self.implied.borrow_mut().insert(path.to_owned());
-            folder = open(&folder, Path::new(name), flags)?;
+            dir = open(&dir, Path::new(name), flags)?;
         }
-        Ok(folder)
+        Ok(dir)
     }
 
     fn date(&self, path: &Path, date: &TimeSpec) -> Result<(), ImageError> {
@@ -303,7 +303,7 @@ impl Layer<'_> {
         }
     }
 
-    fn dress_root(&self, member: &Member) -> io::Result<()> {
+    fn set_root_metadata(&self, member: &TarEntry) -> io::Result<()> {
         let (user, group) = owner(member)?;
         fchownat(&self.root, "", Some(user), Some(group), AtFlags::AT_EMPTY_PATH)?;
         Ok(fchmod(&self.root, Mode::from_bits_truncate(member.mode & 0o7777))?)
@@ -311,7 +311,7 @@ impl Layer<'_> {
 }
 
 /// Sets the owner, mode, extended attributes and time, in an order in which no step undoes another.
-fn dress(member: &Member, parent: &OwnedFd, name: &OsStr) -> Result<(), ImageError> {
+fn set_metadata(member: &TarEntry, parent: &OwnedFd, name: &OsStr) -> Result<(), ImageError> {
     let (user, group) = owner(member)?;
     fchownat(parent, name, Some(user), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW).map_err(io::Error::from)?;
     if !member.kind.is_symlink() {
@@ -339,7 +339,7 @@ fn is_regular(kind: EntryType) -> bool {
     !(kind.is_dir() || kind.is_symlink() || kind.is_hard_link() || kind.is_fifo() || is_device)
 }
 
-fn owner(member: &Member) -> io::Result<(Uid, Gid)> {
+fn owner(member: &TarEntry) -> io::Result<(Uid, Gid)> {
     // The kernel reads `u32::MAX` as "leave the owner unchanged".
     let number = |id: u64| u32::try_from(id).ok().filter(|id| *id != u32::MAX);
     let impossible = || io::Error::new(io::ErrorKind::InvalidData, "invalid owner ID");
@@ -347,16 +347,16 @@ fn owner(member: &Member) -> io::Result<(Uid, Gid)> {
     Ok((Uid::from_raw(user), Gid::from_raw(group)))
 }
 
-fn date_of(member: &Member) -> TimeSpec {
+fn date_of(member: &TarEntry) -> TimeSpec {
     TimeSpec::new(member.date.0, member.date.1)
 }
 
-/// Opens a path with `folder` as the root, so that symlinks cannot lead outside it.
-fn open(folder: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+/// Opens a path with `dir` as the root, so that symlinks cannot lead outside it.
+fn open(dir: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let mode = if flags.contains(OFlag::O_CREAT) { Mode::from_bits_truncate(0o600) } else { Mode::empty() };
     let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).mode(mode).resolve(resolve);
-    Ok(openat2(folder, path, how)?)
+    Ok(openat2(dir, path, how)?)
 }
 
 /// Creates a whiteout for `name`. This layer's own entry stays: a whiteout applies only to lower layers, wherever it
@@ -393,8 +393,8 @@ fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     }
 }
 
-fn set_xattr(folder: &OwnedFd, name: Option<&OsStr>, attribute: &str, value: &[u8]) -> io::Result<()> {
-    let mut path = format!("/proc/self/fd/{}", folder.as_fd().as_raw_fd()).into_bytes();
+fn set_xattr(dir: &OwnedFd, name: Option<&OsStr>, attribute: &str, value: &[u8]) -> io::Result<()> {
+    let mut path = format!("/proc/self/fd/{}", dir.as_fd().as_raw_fd()).into_bytes();
     if let Some(name) = name {
         path.push(b'/');
         path.extend(name.as_bytes());

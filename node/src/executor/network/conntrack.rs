@@ -56,23 +56,23 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
     let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)?;
     setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::seconds(WAIT_SECONDS))?;
     let unanswered = [attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANSWERED.to_be_bytes())].concat();
-    let look = |protocol, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
+    let dump = |protocol, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
         let protocol = attribute(PROTOCOL | NESTED, &attribute(NUMBER, &[protocol]));
         let filter = attribute(FILTER | NESTED, &attribute(FILTER_REPLY, &BY_PROTOCOL.to_ne_bytes()));
         let wanted = [&attribute(REPLY | NESTED, &protocol)[..], &filter, status].concat();
         let mut found = Vec::new();
-        ask(&socket, GET, NLM_F_DUMP, &wanted, |flow| {
+        request(&socket, GET, NLM_F_DUMP, &wanted, |flow| {
             found.extend(flow_to_another(flow, range, there).map(<[u8]>::to_vec));
         })?;
         Ok(found)
     };
-    let datagrams = look(UDP, &[])?;
+    let datagrams = dump(UDP, &[])?;
     forget(&socket, &datagrams)?;
-    let mut begun = look(TCP, &unanswered)?;
+    let mut begun = dump(TCP, &unanswered)?;
     if !begun.is_empty() {
         // A stopping task may be about to answer. Wait, so that its connection is not broken.
         std::thread::sleep(ANSWERED_WITHIN);
-        let still = look(TCP, &unanswered)?;
+        let still = dump(TCP, &unanswered)?;
         begun.retain(|flow| still.contains(flow));
         forget(&socket, &begun)?;
     }
@@ -82,7 +82,7 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
 /// Deletes the flows with these original tuples.
 fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
     for flow in flows {
-        match ask(socket, DELETE, NLM_F_ACK, &attribute(ORIGINAL | NESTED, flow), |_| {}) {
+        match request(socket, DELETE, NLM_F_ACK, &attribute(ORIGINAL | NESTED, flow), |_| {}) {
             // The flow has already expired.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
             done => done?,
@@ -111,7 +111,13 @@ fn flow_to_another<'a>(flow: &'a [u8], range: Range, there: &BTreeSet<Ipv4Addr>)
 }
 
 /// Sends one request and passes each response message to the callback.
-fn ask(socket: &OwnedFd, what: u16, flags: i32, attributes: &[u8], mut hear: impl FnMut(&[u8])) -> io::Result<()> {
+fn request(
+    socket: &OwnedFd,
+    what: u16,
+    flags: i32,
+    attributes: &[u8],
+    mut on_message: impl FnMut(&[u8]),
+) -> io::Result<()> {
     let kind = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | what;
     let length = (HEAD + FAMILY + attributes.len()) as u32;
     let mut message = Vec::with_capacity(length as usize);
@@ -135,7 +141,7 @@ fn ask(socket: &OwnedFd, what: u16, flags: i32, attributes: &[u8], mut hear: imp
                     let code = body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
                     return if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) };
                 }
-                _ => hear(body.get(FAMILY..).unwrap_or_default()),
+                _ => on_message(body.get(FAMILY..).unwrap_or_default()),
             }
             rest = rest.get(aligned(length)..).unwrap_or_default();
         }
@@ -182,7 +188,7 @@ mod tests {
 
     #[test]
     fn only_udp_and_unanswered_tcp_flows_to_removed_tasks_are_deleted() {
-        let (asker, service, task, other) = ([10, 208, 4, 9], [10, 216, 0, 9], [10, 208, 8, 2], [10, 208, 8, 3]);
+        let (client, service, task, other) = ([10, 208, 4, 9], [10, 216, 0, 9], [10, 208, 8, 2], [10, 208, 8, 3]);
         let there = BTreeSet::from([Ipv4Addr::from(other)]);
         for (asked, answers, protocol, status, is_gone) in [
             (service, task, UDP, ANSWERED, true),
@@ -193,8 +199,8 @@ mod tests {
             (task, task, UDP, 0, false),
             (service, [192, 0, 2, 1], UDP, 0, false),
         ] {
-            let original = direction(asker, asked, protocol);
-            let reply = direction(answers, asker, protocol);
+            let original = direction(client, asked, protocol);
+            let reply = direction(answers, client, protocol);
             let (began, answered) = (attribute(ORIGINAL | NESTED, &original), attribute(REPLY | NESTED, &reply));
             let flow = [began, answered, attribute(STATUS, &status.to_be_bytes())].concat();
             let found = flow_to_another(&flow, Range::DEFAULT, &there);

@@ -13,20 +13,20 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::nft;
-use super::rules::BY_PORT;
+use super::rules::PUBLISHED_MARK;
 
 /// How many seconds to wait for the `iptables` lock.
 const LOCKED_S_MAX: &str = "5";
 /// The wildcard that matches the bridge of any peer in a user's rules.
 const ANY_BRIDGE: &str = "rialto-*";
 /// The timeout for an external program.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the host's firewall for task traffic. Returns a warning with instructions for each firewall that still blocks
 /// it.
 pub async fn open(bridge: &str) -> Vec<String> {
     let (iptables, firewalld, nftables) =
-        tokio::join!(open_iptables(bridge), look_at_firewalld(bridge), look_at_nftables(bridge));
+        tokio::join!(open_iptables(bridge), check_firewalld(bridge), check_nftables(bridge));
     iptables.into_iter().chain(firewalld).chain(nftables).collect()
 }
 
@@ -53,7 +53,7 @@ fn rules(bridge: &str) -> [(&'static str, String); 5] {
     [
         ("FORWARD", format!("-i {bridge} -j ACCEPT")),
         ("FORWARD", format!("-o {bridge} -j ACCEPT")),
-        ("FORWARD", format!("-m connmark --mark {BY_PORT}/{BY_PORT} -j ACCEPT")),
+        ("FORWARD", format!("-m connmark --mark {PUBLISHED_MARK}/{PUBLISHED_MARK} -j ACCEPT")),
         ("INPUT", format!("-i {bridge} -p udp -m udp --dport 53 -j ACCEPT")),
         ("INPUT", format!("-i {bridge} -p tcp -m tcp --dport 53 -j ACCEPT")),
     ]
@@ -73,26 +73,26 @@ async fn open_iptables(bridge: &str) -> Option<String> {
             return None;
         }
     };
-    let mut kept_out = Vec::new();
+    let mut firewall_warnings = Vec::new();
     for (chain, rule) in rules(bridge) {
         let own = signed(&rule, bridge);
-        let passes = match fate(&listed, chain, &[&rule, &own]) {
+        let passes = match accepts(&listed, chain, &[&rule, &own]) {
             Some(passes) => passes,
             None if has(&listed, &format!("-P {chain} DROP")) => append(chain, &own).await,
             None => true,
         };
         if !passes {
-            kept_out.push(format!("iptables -I {chain} {rule}"));
+            firewall_warnings.push(format!("iptables -I {chain} {rule}"));
         }
     }
-    let way_out = kept_out.join("; ");
-    (!kept_out.is_empty())
-        .then(|| format!("iptables blocks the traffic of tasks on this machine; to allow it, run: {way_out}"))
+    let hint = firewall_warnings.join("; ");
+    (!firewall_warnings.is_empty())
+        .then(|| format!("iptables blocks the traffic of tasks on this machine; to allow it, run: {hint}"))
 }
 
 /// Returns whether a chain accepts a packet that matches only the rules `wanted` and unconditional rules. Returns
 /// `None` if the chain's policy decides.
-fn fate(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
+fn accepts(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
     // Every packet in INPUT has a local destination, so the second rule always matches too.
     const LEAVES: [&str; 2] = ["-j RETURN", "-m addrtype --dst-type LOCAL -j RETURN"];
     let rules = listed.lines().filter_map(|line| line.strip_prefix("-A ")?.strip_prefix(chain)?.strip_prefix(' '));
@@ -104,7 +104,7 @@ fn fate(listed: &str, chain: &str, wanted: &[&str]) -> Option<bool> {
         match rule.strip_prefix("-j ")?.split(' ').next()? {
             "ACCEPT" => Some(true),
             "DROP" | "REJECT" => Some(false),
-            next => fate(listed, next, wanted),
+            next => accepts(listed, next, wanted),
         }
     })
 }
@@ -140,7 +140,7 @@ async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("{program} timed out"));
-    let output = timeout(ANSWER_WITHIN, command.output()).await.map_err(late)??;
+    let output = timeout(COMMAND_TIMEOUT, command.output()).await.map_err(late)??;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -149,25 +149,25 @@ async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
 
 /// Warns if `firewalld` does not know the bridge. It rejects traffic from unknown interfaces, and only it may change
 /// its rules.
-async fn look_at_firewalld(bridge: &str) -> Option<String> {
+async fn check_firewalld(bridge: &str) -> Option<String> {
     let table = nft::shown("inet", "firewalld").await?;
-    let way_out = format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge} && firewall-cmd --reload");
+    let hint = format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge} && firewall-cmd --reload");
     (!table.contains(bridge))
-        .then(|| format!("firewalld blocks the traffic of tasks on this machine; to allow it, run: {way_out}"))
+        .then(|| format!("firewalld blocks the traffic of tasks on this machine; to allow it, run: {hint}"))
 }
 
 /// Warns about each chain with a drop policy that does not mention the bridge, such as one from `/etc/nftables.conf`.
-async fn look_at_nftables(bridge: &str) -> Vec<String> {
+async fn check_nftables(bridge: &str) -> Vec<String> {
     let chains = run("nft", &["list", "chains"]).await.unwrap_or_default();
-    let mut kept_out = Vec::new();
+    let mut firewall_warnings = Vec::new();
     for chain in closed(&chains) {
         let [family, table, name, _] = chain;
-        let is_told = |rules: String| rules.contains(bridge) || rules.contains(ANY_BRIDGE);
-        if run("nft", &["list", "chain", family, table, name]).await.is_ok_and(|rules| !is_told(rules)) {
-            kept_out.push(way_through(chain, bridge));
+        let mentions_bridge = |rules: String| rules.contains(bridge) || rules.contains(ANY_BRIDGE);
+        if run("nft", &["list", "chain", family, table, name]).await.is_ok_and(|rules| !mentions_bridge(rules)) {
+            firewall_warnings.push(nftables_warning(chain, bridge));
         }
     }
-    kept_out
+    firewall_warnings
 }
 
 /// Returns the family, table, name and hook of each input or forward chain with a drop policy.
@@ -193,19 +193,19 @@ fn closed(listed: &str) -> Vec<[&str; 4]> {
 }
 
 /// Builds the warning for an nftables chain, with the equivalent of [`rules()`] as commands.
-fn way_through([family, table, chain, hook]: [&str; 4], bridge: &str) -> String {
+fn nftables_warning([family, table, chain, hook]: [&str; 4], bridge: &str) -> String {
     let rules = match hook {
         "input" => vec![format!("iifname {bridge} meta l4proto {{ tcp, udp }} th dport 53 accept")],
         _ => vec![
             format!("iifname {bridge} accept"),
             format!("oifname {bridge} accept"),
-            format!("ct mark and {BY_PORT} eq {BY_PORT} accept"),
+            format!("ct mark and {PUBLISHED_MARK} eq {PUBLISHED_MARK} accept"),
         ],
     };
     let added = rules.iter().map(|rule| format!("nft insert rule {family} {table} {chain} {rule}"));
-    let way_out = added.collect::<Vec<_>>().join("; ");
+    let hint = added.collect::<Vec<_>>().join("; ");
     let chain = format!("the nftables chain {family} {table} {chain}");
-    format!("{chain} blocks the traffic of tasks on this machine; to allow it, run: {way_out}")
+    format!("{chain} blocks the traffic of tasks on this machine; to allow it, run: {hint}")
 }
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
             // A different chain with the same name prefix.
             ("-A FORWARD-X -j DROP".to_owned(), None),
         ] {
-            assert_eq!(fate(&listed, "FORWARD", &[wanted]), expected, "{listed}");
+            assert_eq!(accepts(&listed, "FORWARD", &[wanted]), expected, "{listed}");
         }
         let ufw = "\
 -P INPUT DROP
@@ -251,7 +251,7 @@ mod tests {
 -A ufw-before-input -j ufw-not-local
 -A ufw-not-local -m addrtype --dst-type LOCAL -j RETURN
 -A ufw-not-local -j DROP";
-        assert_eq!(fate(ufw, "INPUT", &[&rules("rialto-0a0b0c0d")[3].1]), None);
+        assert_eq!(accepts(ufw, "INPUT", &[&rules("rialto-0a0b0c0d")[3].1]), None);
     }
 
     #[test]
@@ -292,7 +292,10 @@ table inet firewalld_policy_drop {
 }";
         let found = closed(listed);
         assert_eq!(found, [["inet", "filter", "input", "input"], ["inet", "filter", "forward", "forward"]]);
-        let told = way_through(found[1], "rialto-0a0b0c0d");
-        assert!(told.contains(": nft insert rule inet filter forward iifname rialto-0a0b0c0d accept; nft "), "{told}");
+        let warning = nftables_warning(found[1], "rialto-0a0b0c0d");
+        assert!(
+            warning.contains(": nft insert rule inet filter forward iifname rialto-0a0b0c0d accept; nft "),
+            "{warning}"
+        );
     }
 }

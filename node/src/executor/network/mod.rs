@@ -50,7 +50,7 @@ use tokio::time::timeout;
 use namespace::Namespace;
 use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
-pub use reconciler::Keeper;
+pub use reconciler::Reconciler;
 
 /// How long a starting task waits for the machine's subnet and bridge.
 const READY_WITHIN: Duration = Duration::from_secs(10);
@@ -75,17 +75,17 @@ struct Inner {
     settings: Settings,
     names: Names,
     /// A socket bound to the tunnel's name. It shows other peers on this machine that the tunnel's owner is alive.
-    _sign_of_life: Option<UnixDatagram>,
+    _liveness_socket: Option<UnixDatagram>,
     /// The host's network namespace.
     machine: Namespace,
     netlink: Netlink,
-    ground: watch::Sender<Option<Ground>>,
+    local_net: watch::Sender<Option<LocalNetwork>>,
     /// The routes to other machines and the current warnings, for status output.
-    seen: Mutex<Seen>,
+    seen: Mutex<Status>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct Status {
     links: Vec<LinkRow>,
     troubles: Vec<String>,
 }
@@ -100,7 +100,7 @@ struct Names {
 
 /// The machine's subnet and the index of its bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ground {
+struct LocalNetwork {
     subnet: Subnet,
     bridge: u32,
 }
@@ -109,7 +109,7 @@ struct Ground {
 ///
 /// There is no address until the machine has a subnet. The address changes if the machine loses its subnet to another
 /// machine.
-pub struct Gateway(watch::Receiver<Option<Ground>>);
+pub struct Gateway(watch::Receiver<Option<LocalNetwork>>);
 
 impl Gateway {
     /// Runs `serve` at the current address and restarts it whenever the address changes. Returns when `serve`
@@ -127,9 +127,10 @@ impl Gateway {
 
     /// Waits for an address other than `served`. Returns `None` if the network is gone.
     async fn other_than(&mut self, served: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-        let gateway = |ground: &Option<Ground>| ground.map(|ground| ground.subnet.gateway());
-        let is_other = |ground: &Option<Ground>| gateway(ground).is_some_and(|address| Some(address) != served);
-        self.0.wait_for(is_other).await.ok().and_then(|ground| gateway(&ground))
+        let gateway = |local_net: &Option<LocalNetwork>| local_net.map(|local_net| local_net.subnet.gateway());
+        let is_other =
+            |local_net: &Option<LocalNetwork>| gateway(local_net).is_some_and(|address| Some(address) != served);
+        self.0.wait_for(is_other).await.ok().and_then(|local_net| gateway(&local_net))
     }
 }
 
@@ -146,11 +147,11 @@ impl Network {
         let (machine, netlink) = (Namespace::own()?, Netlink::open()?);
         Ok(Self(Arc::new(Inner {
             settings,
-            _sign_of_life: take_name(&names.tunnel).ok(),
+            _liveness_socket: take_name(&names.tunnel).ok(),
             names,
             machine,
             netlink,
-            ground: watch::Sender::new(None),
+            local_net: watch::Sender::new(None),
             seen: Mutex::default(),
         })))
     }
@@ -172,17 +173,17 @@ impl Network {
 
     /// Returns a watcher for the address at which tasks reach this machine.
     pub fn gateway(&self) -> Gateway {
-        Gateway(self.0.ground.subscribe())
+        Gateway(self.0.local_net.subscribe())
     }
 
     /// Creates a network namespace for a task and connects it to the bridge.
     pub async fn attach(&self, claim: ClaimId, address: Ipv4Addr) -> Result<Namespace, String> {
-        let ground = ground_of(address, self.0.ground.subscribe()).await?;
+        let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
         let link = link_of(claim);
         let made = async {
             self.0.netlink.delete(&link).await?;
-            let made = Namespace::with_link(&self.0.machine, &link, address, ground.subnet.gateway()).await?;
-            self.0.netlink.port(&link, ground.bridge, !bridge_is_filtered()).await?;
+            let made = Namespace::with_link(&self.0.machine, &link, address, local_net.subnet.gateway()).await?;
+            self.0.netlink.port(&link, local_net.bridge, !bridge_is_filtered()).await?;
             Ok(made)
         };
         made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
@@ -260,12 +261,16 @@ impl Network {
 }
 
 /// Waits until the machine's subnet contains `address`. The subnet may be about to change.
-async fn ground_of(address: Ipv4Addr, mut ground: watch::Receiver<Option<Ground>>) -> Result<Ground, String> {
-    let has_it = |ground: &Option<Ground>| ground.is_some_and(|ground| ground.subnet.contains(address));
-    let ready = timeout(READY_WITHIN, ground.wait_for(has_it)).await;
-    let found = ready.ok().and_then(Result::ok).and_then(|ground| *ground);
-    found.ok_or_else(|| match *ground.borrow() {
-        Some(Ground { subnet, .. }) => {
+async fn local_net_for(
+    address: Ipv4Addr,
+    mut local_net: watch::Receiver<Option<LocalNetwork>>,
+) -> Result<LocalNetwork, String> {
+    let has_it =
+        |local_net: &Option<LocalNetwork>| local_net.is_some_and(|local_net| local_net.subnet.contains(address));
+    let ready = timeout(READY_WITHIN, local_net.wait_for(has_it)).await;
+    let found = ready.ok().and_then(Result::ok).and_then(|local_net| *local_net);
+    found.ok_or_else(|| match *local_net.borrow() {
+        Some(LocalNetwork { subnet, .. }) => {
             format!("the task's address {address} is outside this machine's subnet {subnet}")
         }
         None => "the task network on this machine is not ready yet".into(),
@@ -291,6 +296,10 @@ fn link_of(claim: ClaimId) -> String {
     format!("rt{}", &claim.hex()[..12])
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Reconciler as Keeper;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -298,12 +307,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_gateway_server_follows_the_subnet() {
-        let ground = watch::Sender::new(None);
-        let (tell, mut told) = mpsc::unbounded_channel();
-        let serving = Gateway(ground.subscribe()).serve(move |address| {
+        let local_net = watch::Sender::new(None);
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let serving = Gateway(local_net.subscribe()).serve(move |address| {
             // Closes when the server at this address is dropped.
             let (here, gone) = oneshot::channel::<()>();
-            tell.send((address, gone)).unwrap();
+            sender.send((address, gone)).unwrap();
             async move {
                 let _here = here;
                 std::future::pending().await
@@ -313,24 +322,24 @@ mod tests {
         let mut before: Option<oneshot::Receiver<()>> = None;
         for (subnet, bridge) in [(1, 7), (2, 8), (1, 9)] {
             let subnet = Range::DEFAULT.subnet(subnet);
-            ground.send_replace(Some(Ground { subnet, bridge }));
-            let (address, gone) = told.recv().await.unwrap();
+            local_net.send_replace(Some(LocalNetwork { subnet, bridge }));
+            let (address, gone) = receiver.recv().await.unwrap();
             assert_eq!(address, subnet.gateway());
             if let Some(before) = before.replace(gone) {
                 assert!(before.await.is_err(), "the server at the old address has stopped");
             }
         }
-        drop(ground);
+        drop(local_net);
         serving.await.unwrap();
     }
 
     #[tokio::test]
     async fn a_task_that_starts_during_a_subnet_change_uses_the_new_subnet() {
-        let [before, after] = [1, 2].map(|subnet| Ground { subnet: Range::DEFAULT.subnet(subnet), bridge: 7 });
-        let ground = watch::Sender::new(Some(before));
+        let [before, after] = [1, 2].map(|subnet| LocalNetwork { subnet: Range::DEFAULT.subnet(subnet), bridge: 7 });
+        let local_net = watch::Sender::new(Some(before));
         let address = after.subnet.tasks_after(None).next().unwrap();
-        let moves = async { ground.send_replace(Some(after)) };
-        let (found, _) = tokio::join!(ground_of(address, ground.subscribe()), moves);
+        let moves = async { local_net.send_replace(Some(after)) };
+        let (found, _) = tokio::join!(local_net_for(address, local_net.subscribe()), moves);
         assert_eq!(found, Ok(after));
     }
 }

@@ -86,7 +86,7 @@ impl Netlink {
     pub async fn links(&self) -> io::Result<Vec<Link>> {
         let mut found = Vec::new();
         let mut links = self.handle.link().get().execute();
-        while let Some(message) = links.try_next().await.map_err(told)? {
+        while let Some(message) = links.try_next().await.map_err(to_io_error)? {
             let (mut name, mut bridge) = (None, None);
             for attribute in message.attributes {
                 match attribute {
@@ -105,7 +105,7 @@ impl Netlink {
     /// Returns the index of the interface with this name.
     pub async fn index(&self, name: &str) -> io::Result<Option<u32>> {
         let mut links = self.handle.link().get().match_name(name.into()).execute();
-        match links.try_next().await.map_err(told) {
+        match links.try_next().await.map_err(to_io_error) {
             Ok(link) => Ok(link.map(|link| link.header.index)),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
             Err(error) => Err(error),
@@ -133,7 +133,7 @@ impl Netlink {
             IpAddr::V4(_) => link,
             IpAddr::V6(ip) => link.local6(ip),
         };
-        self.handle.link().add(link.up().build()).execute().await.map_err(told)?;
+        self.handle.link().add(link.up().build()).execute().await.map_err(to_io_error)?;
         self.made(name).await
     }
 
@@ -152,7 +152,7 @@ impl Netlink {
         let links = self.links().await?;
         let mut found = Vec::new();
         let mut addresses = self.handle.address().get().execute();
-        while let Some(message) = addresses.try_next().await.map_err(told)? {
+        while let Some(message) = addresses.try_next().await.map_err(to_io_error)? {
             let (prefix, link) = (message.header.prefix_len, message.header.index);
             let has_hops = links.iter().any(|one| one.index == link && one.has_hops);
             let mut own = None;
@@ -182,7 +182,7 @@ impl Netlink {
     pub async fn routes(&self) -> io::Result<BTreeSet<Route>> {
         let mut found = BTreeSet::new();
         let mut routes = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
-        while let Some(message) = routes.try_next().await.map_err(told)? {
+        while let Some(message) = routes.try_next().await.map_err(to_io_error)? {
             if message.header.protocol != MADE_HERE {
                 continue;
             }
@@ -204,7 +204,7 @@ impl Netlink {
 
     /// Adds or replaces a route.
     pub async fn route(&self, route: Route) -> io::Result<()> {
-        self.handle.route().add(message(route)).replace().execute().await.map_err(told)
+        self.handle.route().add(message(route)).replace().execute().await.map_err(to_io_error)
     }
 
     /// Deletes a route, whatever its MTU.
@@ -217,9 +217,9 @@ impl Netlink {
     pub async fn neighbour(&self, link: u32, address: Ipv4Addr, mac: Mac, at: IpAddr) -> io::Result<()> {
         let neighbours = self.handle.neighbours();
         let known = neighbours.add(link, address.into()).link_local_address(&mac).state(NeighbourState::Permanent);
-        known.replace().execute().await.map_err(told)?;
+        known.replace().execute().await.map_err(to_io_error)?;
         let known = neighbours.add_bridge(link, &mac).destination(at).state(NeighbourState::Permanent);
-        known.flags(NeighbourFlags::Own).replace().execute().await.map_err(told)
+        known.flags(NeighbourFlags::Own).replace().execute().await.map_err(to_io_error)
     }
 
     /// Creates a task's veth pair from inside its namespace: `eth0` here, and `outer` in the namespace `machine`.
@@ -238,8 +238,13 @@ impl Netlink {
             .address(mac_of(address).to_vec())
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .up();
-        self.handle.link().add(pair.build()).execute().await.map_err(told)?;
-        self.handle.link().set(LinkUnspec::new_with_index(LOOPBACK).up().build()).execute().await.map_err(told)?;
+        self.handle.link().add(pair.build()).execute().await.map_err(to_io_error)?;
+        self.handle
+            .link()
+            .set(LinkUnspec::new_with_index(LOOPBACK).up().build())
+            .execute()
+            .await
+            .map_err(to_io_error)?;
         self.address(TASK_LINK, address, 32).await?;
         // Route all traffic through the host, even to local tasks, because the host enforces network isolation.
         let (to, via, link) = (Ipv4Addr::UNSPECIFIED, Some(gateway), Some(TASK_LINK));
@@ -254,9 +259,9 @@ impl Netlink {
             .await?
             .ok_or_else(|| io::Error::other(format!("network interface {link} does not exist")))?;
         let port = LinkUnspec::new_with_index(index).controller(bridge).up().build();
-        self.handle.link().set(port).execute().await.map_err(told)?;
+        self.handle.link().set(port).execute().await.map_err(to_io_error)?;
         let way = LinkBridgePort::new(index).isolated(isolated).hairpin(!isolated).build();
-        self.handle.link().set_port(way).execute().await.map_err(told)
+        self.handle.link().set_port(way).execute().await.map_err(to_io_error)
     }
 }
 
@@ -287,13 +292,13 @@ fn message(route: Route) -> RouteMessage {
 
 /// Ignores the error `code`, which means that the change is already in place.
 fn allowed(result: Result<(), Error>, code: i32) -> io::Result<()> {
-    match result.map_err(told) {
+    match result.map_err(to_io_error) {
         Err(error) if error.raw_os_error() == Some(code) => Ok(()),
         result => result,
     }
 }
 
-fn told(error: Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     match error {
         Error::NetlinkError(message) => message.to_io(),
         other => io::Error::other(other.to_string()),

@@ -39,8 +39,8 @@ pub async fn run(script: &str) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("nft: {}", said.lines().take(4).collect::<Vec<_>>().join(" "))))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("nft: {}", stderr.lines().take(4).collect::<Vec<_>>().join(" "))))
 }
 
 /// Returns whether the table exists. A firewall reload may have flushed it.

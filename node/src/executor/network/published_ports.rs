@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::{rules, udp_relay};
 
 /// The port at which the machine serves DNS to its tasks, on its gateway address.
-const NAMES: u16 = 53;
+const DNS_PORT: u16 = 53;
 /// The most concurrent proxied connections per port.
 const CONNECTIONS_MAX: usize = 1_024;
 /// The connect timeout, after which the proxy tries the next task.
@@ -37,40 +37,40 @@ pub type Tasks = Vec<(Ipv4Addr, u16)>;
 
 /// The listeners for this machine's published ports.
 #[derive(Default)]
-pub struct Doors {
-    open: BTreeMap<Port, Door>,
+pub struct PublishedPorts {
+    open: BTreeMap<Port, PortListener>,
     troubles: BTreeMap<Port, String>,
 }
 
-struct Door {
+struct PortListener {
     tasks: watch::Sender<Tasks>,
     /// The proxy, which is aborted when the listener is dropped.
     holder: JoinHandle<()>,
 }
 
-impl Drop for Door {
+impl Drop for PortListener {
     fn drop(&mut self) {
         self.holder.abort();
     }
 }
 
-impl Doors {
+impl PublishedPorts {
     /// Opens the ports in `wanted` and closes all others. `own` lists the machine's addresses, except its gateway
     /// address.
-    pub fn open(&mut self, wanted: &rules::Doors, own: &[IpAddr]) {
+    pub fn open(&mut self, wanted: &rules::PortMap, own: &[IpAddr]) {
         self.open.retain(|port, _| wanted.contains_key(port));
         self.troubles.clear();
         for (port, tasks) in wanted {
-            if let Some(door) = self.open.get(port) {
-                door.tasks.send_if_modified(|held| {
+            if let Some(listener) = self.open.get(port) {
+                listener.tasks.send_if_modified(|held| {
                     let differs = held != tasks;
                     held.clone_from(tasks);
                     differs
                 });
                 continue;
             }
-            match Door::at(port, tasks.clone(), own) {
-                Ok(door) => drop(self.open.insert(port.clone(), door)),
+            match PortListener::at(port, tasks.clone(), own) {
+                Ok(listener) => drop(self.open.insert(port.clone(), listener)),
                 Err(error) => {
                     let (number, protocol) = port;
                     let sentence =
@@ -92,21 +92,21 @@ impl Doors {
     }
 }
 
-impl Door {
+impl PortListener {
     fn at((number, protocol): &Port, tasks: Tasks, own: &[IpAddr]) -> io::Result<Self> {
-        let (tell, told) = watch::channel(tasks);
+        let (sender, receiver) = watch::channel(tasks);
         let kind = if protocol == "udp" { SockType::Datagram } else { SockType::Stream };
         let socket = match *number {
-            NAMES => beside_names(kind, NAMES, own),
-            number => everywhere(kind, number, false),
+            DNS_PORT => bind_shared_with_dns(kind, DNS_PORT, own),
+            number => bind_all(kind, number, false),
         }?;
         let holder = if kind == SockType::Datagram {
-            tokio::spawn(udp_relay::pass_on(UdpSocket::from_std(socket.into())?, told))
+            tokio::spawn(udp_relay::proxy(UdpSocket::from_std(socket.into())?, receiver))
         } else {
             socket::listen(&socket, Backlog::MAXCONN)?;
-            tokio::spawn(pass_on(TcpListener::from_std(socket.into())?, told, CONNECTIONS_MAX))
+            tokio::spawn(proxy(TcpListener::from_std(socket.into())?, receiver, CONNECTIONS_MAX))
         };
-        Ok(Self { tasks: tell, holder })
+        Ok(Self { tasks: sender, holder })
     }
 }
 
@@ -114,7 +114,7 @@ impl Door {
 ///
 /// Sharing would also split the traffic with any other program on that port. It therefore fails if the port is taken at
 /// one of the `own` addresses.
-fn beside_names(kind: SockType, number: u16, own: &[IpAddr]) -> io::Result<OwnedFd> {
+fn bind_shared_with_dns(kind: SockType, number: u16, own: &[IpAddr]) -> io::Result<OwnedFd> {
     let is_taken = |ip: &IpAddr| {
         let alone = bind(kind, (*ip, number).into(), false);
         alone.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
@@ -122,10 +122,10 @@ fn beside_names(kind: SockType, number: u16, own: &[IpAddr]) -> io::Result<Owned
     if own.iter().any(is_taken) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
-    everywhere(kind, number, true)
+    bind_all(kind, number, true)
 }
 
-fn everywhere(kind: SockType, number: u16, is_shared: bool) -> io::Result<OwnedFd> {
+fn bind_all(kind: SockType, number: u16, is_shared: bool) -> io::Result<OwnedFd> {
     match bind(kind, (Ipv6Addr::UNSPECIFIED, number).into(), is_shared) {
         Err(error) if no_ipv6(&error) => bind(kind, (Ipv4Addr::UNSPECIFIED, number).into(), is_shared),
         socket => socket,
@@ -149,9 +149,9 @@ fn no_ipv6(error: &io::Error) -> bool {
 }
 
 /// Proxies connections to the tasks in round-robin order, skipping tasks that do not accept them.
-async fn pass_on(listener: TcpListener, tasks: watch::Receiver<Tasks>, connections_max: usize) {
-    let room = Arc::new(Semaphore::new(connections_max));
-    let turn = Arc::new(AtomicUsize::new(0));
+async fn proxy(listener: TcpListener, tasks: watch::Receiver<Tasks>, connections_max: usize) {
+    let slots = Arc::new(Semaphore::new(connections_max));
+    let next_task = Arc::new(AtomicUsize::new(0));
     loop {
         let mut from = match listener.accept().await {
             Ok((from, _)) => from,
@@ -162,12 +162,12 @@ async fn pass_on(listener: TcpListener, tasks: watch::Receiver<Tasks>, connectio
             }
         };
         // Close excess connections, so that the client can try elsewhere instead of hanging in the backlog.
-        let Ok(permit) = room.clone().try_acquire_owned() else { continue };
-        let (tasks, turn) = (tasks.borrow().clone(), turn.clone());
+        let Ok(permit) = slots.clone().try_acquire_owned() else { continue };
+        let (tasks, next_task) = (tasks.borrow().clone(), next_task.clone());
         tokio::spawn(async move {
             let _permit = permit;
             for _ in 0..tasks.len() {
-                let (address, port) = tasks[turn.fetch_add(1, Ordering::Relaxed) % tasks.len()];
+                let (address, port) = tasks[next_task.fetch_add(1, Ordering::Relaxed) % tasks.len()];
                 if let Ok(Ok(mut to)) = timeout(CONNECTING_MAX, TcpStream::connect((address, port))).await {
                     // Without keepalive, an end that vanishes would hold its slot forever.
                     for end in [&from, &to] {
@@ -201,28 +201,28 @@ mod tests {
         let port = |number: u16| (number, "tcp".to_string());
         let tasks = vec![(Ipv4Addr::LOCALHOST, behind)];
         let wanted = BTreeMap::from([(port(free), tasks.clone()), (port(taken_port), tasks)]);
-        let mut doors = Doors::default();
-        doors.open(&wanted, &[]);
-        assert_eq!(doors.held(), BTreeSet::from([port(free)]));
-        assert!(doors.troubles()[0].contains(&taken_port.to_string()), "{:?}", doors.troubles());
+        let mut published_ports = PublishedPorts::default();
+        published_ports.open(&wanted, &[]);
+        assert_eq!(published_ports.held(), BTreeSet::from([port(free)]));
+        assert!(published_ports.troubles()[0].contains(&taken_port.to_string()), "{:?}", published_ports.troubles());
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, free)).await.unwrap();
-        let mut said = String::new();
-        stream.read_to_string(&mut said).await.unwrap();
-        assert_eq!(said, "here");
+        let mut received = String::new();
+        stream.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "here");
         drop(taken);
-        doors.open(&wanted, &[]);
-        assert!(doors.troubles().is_empty());
-        doors.open(&rules::Doors::new(), &[]);
-        assert!(doors.held().is_empty());
+        published_ports.open(&wanted, &[]);
+        assert!(published_ports.troubles().is_empty());
+        published_ports.open(&rules::PortMap::new(), &[]);
+        assert!(published_ports.held().is_empty());
     }
 
     #[tokio::test]
     async fn connections_over_the_limit_are_closed() {
         let task = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = door.local_addr().unwrap();
-        let (_tell, told) = watch::channel(vec![(Ipv4Addr::LOCALHOST, task.local_addr().unwrap().port())]);
-        tokio::spawn(pass_on(door, told, 1));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (_tell, receiver) = watch::channel(vec![(Ipv4Addr::LOCALHOST, task.local_addr().unwrap().port())]);
+        tokio::spawn(proxy(listener, receiver, 1));
         let _first = TcpStream::connect(address).await.unwrap();
         let _served = task.accept().await.unwrap();
         let mut second = TcpStream::connect(address).await.unwrap();
@@ -232,13 +232,13 @@ mod tests {
 
     #[test]
     fn the_dns_port_is_shared_only_with_the_server_for_tasks() {
-        let door = std::net::UdpSocket::from(everywhere(SockType::Datagram, 0, true).unwrap());
-        let port = door.local_addr().unwrap().port();
+        let listener = std::net::UdpSocket::from(bind_all(SockType::Datagram, 0, true).unwrap());
+        let port = listener.local_addr().unwrap().port();
         let at = IpAddr::from([127, 0, 0, 2]);
         let _server = bind(SockType::Datagram, (at, port).into(), true).unwrap();
-        drop(door);
-        beside_names(SockType::Datagram, port, &[Ipv4Addr::LOCALHOST.into()]).unwrap();
-        let refused = beside_names(SockType::Datagram, port, &[at]).unwrap_err();
+        drop(listener);
+        bind_shared_with_dns(SockType::Datagram, port, &[Ipv4Addr::LOCALHOST.into()]).unwrap();
+        let refused = bind_shared_with_dns(SockType::Datagram, port, &[at]).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
     }
 }

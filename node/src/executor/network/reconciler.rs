@@ -14,19 +14,19 @@ use tokio::task::spawn_blocking;
 
 use super::netlink::{Address, Route};
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
-use super::published_ports::Doors;
-use super::rules::{self, Wanted};
+use super::published_ports::PublishedPorts;
+use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Ground, Network, bridge_is_filtered, conntrack, firewall, nft};
+use super::{LocalNetwork, Network, bridge_is_filtered, conntrack, firewall, nft};
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
 const PACKET_MAX: u32 = 1_500;
 
 /// Applies the desired network state and remembers which parts are in place.
-pub struct Keeper {
+pub struct Reconciler {
     network: Network,
-    ground: Option<Ground>,
+    local_net: Option<LocalNetwork>,
     /// The index and source address of this machine's tunnel interface.
     tunnel: Option<(u32, IpAddr)>,
     /// The loaded table that guards the tunnel, or `None` if unknown.
@@ -36,29 +36,29 @@ pub struct Keeper {
     /// Whether the bridge ports are configured for `br_netfilter`.
     filtered: bool,
     /// Warnings about the host's firewall.
-    kept_out: Vec<String>,
+    firewall_warnings: Vec<String>,
     own: Vec<IpAddr>,
     /// The loaded rules, or `None` if unknown.
     rules: Option<Ruleset>,
-    doors: Doors,
+    published_ports: PublishedPorts,
     /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
     behind: Option<BTreeSet<Ipv4Addr>>,
     machines: Option<Machines>,
 }
 
-impl Keeper {
+impl Reconciler {
     pub fn new(network: Network) -> Self {
         Self {
             network,
-            ground: None,
+            local_net: None,
             tunnel: None,
             guard: None,
             routes: None,
             filtered: bridge_is_filtered(),
-            kept_out: Vec::new(),
+            firewall_warnings: Vec::new(),
             own: Vec::new(),
             rules: None,
-            doors: Doors::default(),
+            published_ports: PublishedPorts::default(),
             behind: None,
             machines: None,
         }
@@ -67,8 +67,8 @@ impl Keeper {
     /// Applies the desired state. A step that fails is retried on the next call.
     pub async fn update(&mut self, machines: &Machines, apps: &BTreeMap<String, AppNet>) -> io::Result<()> {
         let Some((range, subnet)) = machines.own else { return Ok(()) };
-        if self.ground.is_none_or(|ground| ground.subnet != subnet) {
-            self.stand_on(range, subnet).await?;
+        if self.local_net.is_none_or(|local_net| local_net.subnet != subnet) {
+            self.set_up_bridge(range, subnet).await?;
         }
         let mut reached = Ok(());
         if self.machines.as_ref() != Some(machines) {
@@ -77,13 +77,13 @@ impl Keeper {
             reached = reached.and(self.guard_tunnel(&machines.others).await);
             self.machines = reached.is_ok().then(|| machines.clone());
         }
-        let wanted_doors = rules::doors(apps);
-        self.doors.open(&wanted_doors, &self.own);
+        let desired_ports = rules::published_ports(apps);
+        self.published_ports.open(&desired_ports, &self.own);
         self.load(range, subnet, &machines.others, apps).await?;
-        self.leave(range, rules::behind(apps, &wanted_doors)).await;
+        self.leave(range, rules::behind(apps, &desired_ports)).await;
         self.show();
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
-        self.network.0.ground.send_if_modified(|ready| std::mem::replace(ready, self.ground) != self.ground);
+        self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
         reached
     }
 
@@ -95,12 +95,12 @@ impl Keeper {
             tracing::warn!("the nftables rules of the task network were removed; reloading them");
             (self.rules, self.guard) = (None, None);
         }
-        if self.ground.is_some() {
-            self.kept_out = firewall::open(&self.network.0.names.bridge).await;
+        if self.local_net.is_some() {
+            self.firewall_warnings = firewall::open(&self.network.0.names.bridge).await;
         }
         let filtered = bridge_is_filtered();
-        if let Some(ground) = self.ground.filter(|_| filtered != self.filtered) {
-            match self.network.isolate(ground.bridge, !filtered).await {
+        if let Some(local_net) = self.local_net.filter(|_| filtered != self.filtered) {
+            match self.network.isolate(local_net.bridge, !filtered).await {
                 Ok(()) => self.filtered = filtered,
                 Err(error) => tracing::warn!(%error, "cannot update the isolation of the bridge ports"),
             }
@@ -108,10 +108,10 @@ impl Keeper {
     }
 
     /// Creates the bridge and gives it the gateway address.
-    async fn stand_on(&mut self, range: Range, subnet: Subnet) -> io::Result<()> {
+    async fn set_up_bridge(&mut self, range: Range, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
         let names = &inner.names;
-        (self.ground, self.tunnel, self.routes, self.rules, self.machines) = (None, None, None, None, None);
+        (self.local_net, self.tunnel, self.routes, self.rules, self.machines) = (None, None, None, None, None);
         let left = inner.netlink.index(&names.bridge).await?;
         let addresses = inner.netlink.addresses().await?;
         let own: Vec<IpAddr> = addresses.iter().filter(|one| Some(one.link) == left).map(|one| one.ip).collect();
@@ -132,8 +132,8 @@ impl Keeper {
         // all.
         inner.netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await?;
         forward()?;
-        self.kept_out = firewall::open(&names.bridge).await;
-        self.ground = Some(Ground { subnet, bridge });
+        self.firewall_warnings = firewall::open(&names.bridge).await;
+        self.local_net = Some(LocalNetwork { subnet, bridge });
         Ok(())
     }
 
@@ -151,11 +151,11 @@ impl Keeper {
         for machine in others {
             let theirs: Vec<IpAddr> = machine.addresses.iter().filter_map(|address| rules::ip_of(address)).collect();
             let Some(path) = Path::choose(&addresses, &theirs, inner.settings.overlay) else { continue };
-            match self.way(subnet, machine, path, &addresses).await {
+            match self.route_to(subnet, machine, path, &addresses).await {
                 Ok(route) => routes.extend(route),
                 // Continue with the other machines.
                 Err(error) => {
-                    reached = Err(told(&machine.name, &error));
+                    reached = Err(route_error(&machine.name, &error));
                     continue;
                 }
             }
@@ -185,7 +185,7 @@ impl Keeper {
         for route in routes {
             match inner.netlink.route(route).await {
                 Ok(()) => drop(made.insert(route)),
-                Err(error) => reached = Err(told(&route.to.to_string(), &error)),
+                Err(error) => reached = Err(route_error(&route.to.to_string(), &error)),
             }
         }
         inner.seen.lock().unwrap_or_else(PoisonError::into_inner).links = rows;
@@ -193,7 +193,7 @@ impl Keeper {
     }
 
     /// Returns the route to one machine's tasks, and sets up the tunnel if it needs one.
-    async fn way(
+    async fn route_to(
         &mut self,
         subnet: Subnet,
         machine: &MachineNet,
@@ -210,7 +210,7 @@ impl Keeper {
                 let tunnel = self.tunnel(subnet, at, own).await?;
                 // Repeat this even for an unchanged route: the neighbour table may have been flushed.
                 self.network.0.netlink.neighbour(tunnel, to, mac(&machine.peer), at).await?;
-                Some(Route { to, prefix, via: Some(to), link: Some(tunnel), on_link: true, mtu: room(at) })
+                Some(Route { to, prefix, via: Some(to), link: Some(tunnel), on_link: true, mtu: tunnel_mtu(at) })
             }
         })
     }
@@ -259,8 +259,8 @@ impl Keeper {
         machines: &[MachineNet],
         apps: &BTreeMap<String, AppNet>,
     ) -> io::Result<()> {
-        let held = self.doors.held();
-        let wanted = rules::rules(&Wanted { range, subnet, machines, apps, held: &held, own: &self.own });
+        let held = self.published_ports.held();
+        let wanted = rules::rules(&Desired { range, subnet, machines, apps, held: &held, own: &self.own });
         let names = &self.network.0.names;
         let table = format!("ip {}", names.table);
         if let Some(before) = &self.rules {
@@ -301,7 +301,7 @@ impl Keeper {
     }
 
     fn show(&self) {
-        let troubles = self.kept_out.iter().cloned().chain(self.doors.troubles()).collect();
+        let troubles = self.firewall_warnings.iter().cloned().chain(self.published_ports.troubles()).collect();
         self.network.0.seen.lock().unwrap_or_else(PoisonError::into_inner).troubles = troubles;
     }
 }
@@ -315,7 +315,7 @@ fn forward() -> io::Result<()> {
     Ok(())
 }
 
-fn told(whose: &str, error: &io::Error) -> io::Error {
+fn route_error(whose: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot route to the tasks of {whose}: {error}"))
 }
 
@@ -338,10 +338,10 @@ fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
 
 /// Returns the MTU of a tunnel to `at`: the path MTU minus the VXLAN overhead. Larger packets would be fragmented, and
 /// many networks drop fragments. Returns `None` while there is no route.
-fn room(at: IpAddr) -> Option<u32> {
-    let way = getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?;
+fn tunnel_mtu(at: IpAddr) -> Option<u32> {
+    let route_to = getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?;
     let heads = if at.is_ipv4() { 50 } else { 70 };
-    Some(u32::try_from(way).ok()?.saturating_sub(heads).clamp(PACKET_MIN, PACKET_MAX))
+    Some(u32::try_from(route_to).ok()?.saturating_sub(heads).clamp(PACKET_MIN, PACKET_MAX))
 }
 
 /// Returns a UDP socket connected to `at`, for route lookups. Nothing is sent.

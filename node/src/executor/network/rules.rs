@@ -13,10 +13,10 @@ use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
 
 /// The conntrack mark for connections to a published port. Any client that reaches the machine may make them.
-pub const BY_PORT: &str = "0x52000000";
+pub const PUBLISHED_MARK: &str = "0x52000000";
 
 /// The desired state from which the rules are generated.
-pub struct Wanted<'a> {
+pub struct Desired<'a> {
     pub range: Range,
     pub subnet: Subnet,
     pub machines: &'a [MachineNet],
@@ -28,32 +28,34 @@ pub struct Wanted<'a> {
 }
 
 /// The published ports of this machine and the backends of each.
-pub type Doors = BTreeMap<(u16, String), Vec<(Ipv4Addr, u16)>>;
+pub type PortMap = BTreeMap<(u16, String), Vec<(Ipv4Addr, u16)>>;
 
 /// Returns the ports published on this machine: ingress ports, and the host ports of local tasks.
 ///
 /// If two apps want the same port, the first by name gets it. A peer that knew of the first app would have rejected the
 /// second.
-pub fn doors(apps: &BTreeMap<String, AppNet>) -> Doors {
-    let mut doors = Doors::new();
+pub fn published_ports(apps: &BTreeMap<String, AppNet>) -> PortMap {
+    let mut published_ports = PortMap::new();
     for service in apps.values().flat_map(|app| &app.services) {
         for (port, protocol, own) in &service.ingress {
             let tasks = service.tasks.iter().map(|task| (*task, *own)).collect();
-            doors.entry((*port, protocol.clone())).or_insert(tasks);
+            published_ports.entry((*port, protocol.clone())).or_insert(tasks);
         }
     }
     for task in apps.values().flat_map(|app| &app.here) {
         for port in &task.lent {
-            doors.entry((port.host, port.protocol.clone())).or_insert_with(|| vec![(task.address, port.container)]);
+            published_ports
+                .entry((port.host, port.protocol.clone()))
+                .or_insert_with(|| vec![(task.address, port.container)]);
         }
     }
-    doors
+    published_ports
 }
 
 /// Returns the tasks that a service address or a published port forwards to.
-pub fn behind(apps: &BTreeMap<String, AppNet>, doors: &Doors) -> BTreeSet<Ipv4Addr> {
+pub fn behind(apps: &BTreeMap<String, AppNet>, published_ports: &PortMap) -> BTreeSet<Ipv4Addr> {
     let services = apps.values().flat_map(|app| &app.services).flat_map(|service| &service.tasks);
-    services.chain(doors.values().flatten().map(|(task, _)| task)).copied().collect()
+    services.chain(published_ports.values().flatten().map(|(task, _)| task)).copied().collect()
 }
 
 /// Returns the script that replaces the table with an empty one.
@@ -90,7 +92,7 @@ table ip {name} {{
   chain postrouting {{
     type nat hook postrouting priority 100; policy accept;
     ip saddr . ip daddr @itself masquerade
-    ct mark and {BY_PORT} == {BY_PORT} ip daddr {tasks} oifname != "{bridge}" masquerade
+    ct mark and {PUBLISHED_MARK} == {PUBLISHED_MARK} ip daddr {tasks} oifname != "{bridge}" masquerade
     ip saddr {subnet} ip daddr != {range} oifname != "{bridge}" masquerade
   }}
   chain fitting {{
@@ -119,7 +121,7 @@ table ip {name} {{
   chain inward {{
     ct state established,related accept
     iifname "{bridge}" ip saddr != {subnet} drop
-    ct mark and {BY_PORT} == {BY_PORT} accept
+    ct mark and {PUBLISHED_MARK} == {PUBLISHED_MARK} accept
     ip saddr @machines accept
     ip saddr {range} ip daddr vmap @guarded
     drop
@@ -134,9 +136,9 @@ table ip {name} {{
 /// The kernel accepts VXLAN packets from any sender, so the table drops those from unknown addresses. It matches the
 /// VNI, because other software may use the same port.
 pub fn tunnel(name: &str, machines: &[MachineNet]) -> String {
-    let said = machines.iter().flat_map(|machine| &machine.addresses).filter_map(|address| ip_of(address));
+    let advertised = machines.iter().flat_map(|machine| &machine.addresses).filter_map(|address| ip_of(address));
     // Add the loopback addresses, which send nothing, because nftables rejects an empty set.
-    let known = said.chain([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
+    let known = advertised.chain([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
     let (v4, v6): (BTreeSet<IpAddr>, BTreeSet<IpAddr>) = known.partition(IpAddr::is_ipv4);
     let list = |known: BTreeSet<IpAddr>| known.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
     let (v4, v6) = (list(v4), list(v6));
@@ -156,15 +158,15 @@ table inet {name} {{
 }
 
 /// Returns the content of the table.
-pub fn rules(wanted: &Wanted<'_>) -> Ruleset {
+pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     let mut rules = Ruleset::default();
     services(wanted, &mut rules);
     published(wanted, &mut rules);
     guards(wanted, &mut rules);
     let others = wanted.machines.iter().flat_map(|machine| {
-        let said = machine.addresses.iter().filter_map(|address| ip_of(address));
+        let advertised = machine.addresses.iter().filter_map(|address| ip_of(address));
         let in_range = [machine.subnet.base(), machine.subnet.gateway()];
-        said.filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None }).chain(in_range)
+        advertised.filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None }).chain(in_range)
     });
     let own = wanted.own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
     let own = own.chain([wanted.subnet.base(), wanted.subnet.gateway()]);
@@ -182,7 +184,7 @@ pub fn ip_of(address: &str) -> Option<IpAddr> {
 }
 
 /// Adds the rules for service addresses. If two services have the same address, the first by name gets it.
-fn services(wanted: &Wanted<'_>, rules: &mut Ruleset) {
+fn services(wanted: &Desired<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
     for service in wanted.apps.values().flat_map(|app| &app.services) {
         let Some(address) = service.address.filter(|address| wanted.range.is_service(*address)) else { continue };
@@ -197,16 +199,16 @@ fn services(wanted: &Wanted<'_>, rules: &mut Ruleset) {
     rules.maps.insert("services", map);
 }
 
-fn published(wanted: &Wanted<'_>, rules: &mut Ruleset) {
+fn published(wanted: &Desired<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
-    for ((port, protocol), tasks) in doors(wanted.apps) {
+    for ((port, protocol), tasks) in published_ports(wanted.apps) {
         // A port that another program has bound stays with that program.
         if tasks.is_empty() || !wanted.held.contains(&(port, protocol.clone())) {
             continue;
         }
         let chain = format!("door_{protocol}_{port}");
         let tasks: Vec<String> = tasks.iter().map(|(task, own)| format!("{task} . {own}")).collect();
-        let mark = format!("ct mark set ct mark or {BY_PORT}");
+        let mark = format!("ct mark set ct mark or {PUBLISHED_MARK}");
         rules.chains.insert(chain.clone(), vec![mark, format!("meta l4proto {protocol} {}", to_one_of(&tasks))]);
         map.insert(format!("{protocol} . {port}"), format!("goto {chain}"));
     }
@@ -227,7 +229,7 @@ fn to_one_of(tasks: &[String]) -> String {
 }
 
 /// Adds the isolation rules: a local task accepts traffic only from tasks that share a network with it.
-fn guards(wanted: &Wanted<'_>, rules: &mut Ruleset) {
+fn guards(wanted: &Desired<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
     let mut members: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for (network, addresses) in wanted.apps.values().flat_map(|app| &app.members) {
@@ -302,7 +304,7 @@ mod tests {
         let range = Range::DEFAULT;
         let held = held.iter().map(|port| (*port, "tcp".to_string())).collect();
         let machines = [other(&["192.0.2.2:7400"])];
-        rules(&Wanted { range, subnet: range.subnet(1), machines: &machines, apps, held: &held, own: &[] })
+        rules(&Desired { range, subnet: range.subnet(1), machines: &machines, apps, held: &held, own: &[] })
     }
 
     #[test]
@@ -313,8 +315,8 @@ mod tests {
             rules.chains["service_0ad80009"],
             ["dnat to numgen random mod 2 map { 0 : 10.208.4.2, 1 : 10.208.8.2 }"]
         );
-        let door = "meta l4proto tcp dnat ip addr . port to numgen random mod 2 map { 0 : 10.208.4.2 . 80, 1 : 10.208.8.2 . 80 }";
-        assert_eq!(rules.chains["door_tcp_8080"][1], door);
+        let listener = "meta l4proto tcp dnat ip addr . port to numgen random mod 2 map { 0 : 10.208.4.2 . 80, 1 : 10.208.8.2 . 80 }";
+        assert_eq!(rules.chains["door_tcp_8080"][1], listener);
         assert_eq!(rules.chains["door_tcp_20000"][1], "meta l4proto tcp dnat to 10.208.4.2:80");
         assert_eq!(rules.maps["services"]["10.216.0.9"], "goto service_0ad80009");
         let guard = rules.maps["guarded"]["10.208.4.2"].strip_prefix("goto ").unwrap();
@@ -328,9 +330,9 @@ mod tests {
     #[test]
     fn a_published_port_does_not_capture_dns_queries_of_tasks() {
         let table = table("t", "b", Range::DEFAULT, Range::DEFAULT.subnet(1));
-        for doors in ["fib daddr type local", "ip daddr != 127.0.0.0/8 fib daddr type local"] {
+        for published_ports in ["fib daddr type local", "ip daddr != 127.0.0.0/8 fib daddr type local"] {
             let names = "ip daddr 10.208.4.1 meta l4proto { tcp, udp } th dport 53 accept";
-            assert!(table.contains(&format!("    {names}\n    {doors} ")), "{table}");
+            assert!(table.contains(&format!("    {names}\n    {published_ports} ")), "{table}");
         }
     }
 

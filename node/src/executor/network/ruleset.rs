@@ -19,35 +19,35 @@ impl Ruleset {
     /// differs.
     pub fn script(&self, table: &str, before: &Ruleset) -> String {
         let mut script = String::new();
-        let mut say = |line: String| {
+        let mut emit = |line: String| {
             // Writing to a `String` cannot fail.
             let _ = writeln!(script, "{line}");
         };
         for (name, (kind, elements)) in &self.sets {
             let held = before.sets.get(name).map(|(_, elements)| elements);
             if held.is_none() {
-                say(format!("add set {table} {name} {{ type {kind}; }}"));
+                emit(format!("add set {table} {name} {{ type {kind}; }}"));
             }
             let none = BTreeSet::new();
             let held = held.unwrap_or(&none);
             elements_of(held.difference(elements)).into_iter().for_each(|list| {
-                say(format!("delete element {table} {name} {list}"));
+                emit(format!("delete element {table} {name} {list}"));
             });
             elements_of(elements.difference(held)).into_iter().for_each(|list| {
-                say(format!("add element {table} {name} {list}"));
+                emit(format!("add element {table} {name} {list}"));
             });
         }
         let changed = |name: &&String| before.chains.get(*name) != self.chains.get(*name);
         // Create all chains before any rule refers to one.
         for name in self.chains.keys().filter(|name| !before.chains.contains_key(*name)) {
-            say(format!("add chain {table} {name}"));
+            emit(format!("add chain {table} {name}"));
         }
         for name in self.chains.keys().filter(changed) {
             if before.chains.contains_key(name) {
-                say(format!("flush chain {table} {name}"));
+                emit(format!("flush chain {table} {name}"));
             }
             for rule in &self.chains[name] {
-                say(format!("add rule {table} {name} {rule}"));
+                emit(format!("add rule {table} {name} {rule}"));
             }
         }
         let names: BTreeSet<&&str> = self.maps.keys().chain(before.maps.keys()).collect();
@@ -55,21 +55,21 @@ impl Ruleset {
             let none = BTreeMap::new();
             let (held, wanted) = (before.maps.get(*name).unwrap_or(&none), self.maps.get(*name).unwrap_or(&none));
             let gone = held.iter().filter(|(key, value)| wanted.get(*key) != Some(value)).map(|(key, _)| key.clone());
-            elements_of(gone).into_iter().for_each(|list| say(format!("delete element {table} {name} {list}")));
+            elements_of(gone).into_iter().for_each(|list| emit(format!("delete element {table} {name} {list}")));
             let new = wanted.iter().filter(|(key, value)| held.get(*key) != Some(value));
             let new = new.map(|(key, value)| format!("{key} : {value}"));
-            elements_of(new).into_iter().for_each(|list| say(format!("add element {table} {name} {list}")));
+            elements_of(new).into_iter().for_each(|list| emit(format!("add element {table} {name} {list}")));
         }
         // Delete chains and sets last, when nothing refers to them.
         let gone: Vec<&String> = before.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for name in &gone {
-            say(format!("flush chain {table} {name}"));
+            emit(format!("flush chain {table} {name}"));
         }
         for name in &gone {
-            say(format!("delete chain {table} {name}"));
+            emit(format!("delete chain {table} {name}"));
         }
         for name in before.sets.keys().filter(|name| !self.sets.contains_key(*name)) {
-            say(format!("delete set {table} {name}"));
+            emit(format!("delete set {table} {name}"));
         }
         script
     }

@@ -22,50 +22,50 @@ use tokio::time::{interval, sleep, timeout};
 use super::published_ports::{PAUSE, Tasks};
 
 /// The most concurrent clients per port. Datagrams from further clients are dropped until a flow expires.
-const ASKERS_MAX: usize = 1_024;
+const CLIENTS_MAX: usize = 1_024;
 /// A flow expires when its task has sent nothing for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DATAGRAM_MAX: usize = 65_535;
 
 /// A client's address and the local address that it sent to. The client accepts replies only from that address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Asker {
+struct Client {
     from: SockaddrStorage,
     /// Unknown on a machine without IPv6.
     at: Option<Ipv6Addr>,
 }
 
 /// The flow between one client and its task.
-struct Way {
+struct Flow {
     task: (Ipv4Addr, u16),
     to: Arc<UdpSocket>,
     /// Relays the replies. It ends with the flow or when the task is idle.
     answers: JoinHandle<()>,
 }
 
-impl Drop for Way {
+impl Drop for Flow {
     fn drop(&mut self) {
         self.answers.abort();
     }
 }
 
-/// Relays the datagrams that arrive on `door`. A client stays with one task as long as that task is in `tasks`.
-pub async fn pass_on(door: UdpSocket, tasks: watch::Receiver<Tasks>) {
+/// Relays the datagrams that arrive on `listener`. A client stays with one task as long as that task is in `tasks`.
+pub async fn proxy(listener: UdpSocket, tasks: watch::Receiver<Tasks>) {
     // Without this option, the kernel chooses the source address of replies.
-    let _ = setsockopt(&door, sockopt::Ipv6RecvPacketInfo, &true);
-    let door = Arc::new(door);
-    let mut ways: HashMap<Asker, Way> = HashMap::new();
-    let (mut buffer, mut turn) = (vec![0; DATAGRAM_MAX], 0);
-    let mut sweep = interval(SILENCE_MAX);
+    let _ = setsockopt(&listener, sockopt::Ipv6RecvPacketInfo, &true);
+    let listener = Arc::new(listener);
+    let mut flows: HashMap<Client, Flow> = HashMap::new();
+    let (mut buffer, mut next_task) = (vec![0; DATAGRAM_MAX], 0);
+    let mut sweep = interval(IDLE_TIMEOUT);
     loop {
         let received = tokio::select! {
-            received = door.async_io(Interest::READABLE, || receive(&door, &mut buffer)) => received,
+            received = listener.async_io(Interest::READABLE, || receive(&listener, &mut buffer)) => received,
             _ = sweep.tick() => {
-                ways.retain(|_, way| !way.answers.is_finished());
+                flows.retain(|_, flow| !flow.answers.is_finished());
                 continue;
             }
         };
-        let (length, asker) = match received {
+        let (length, client) = match received {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(%error, "cannot receive a datagram on a published port");
@@ -74,50 +74,50 @@ pub async fn pass_on(door: UdpSocket, tasks: watch::Receiver<Tasks>) {
             }
         };
         let tasks = tasks.borrow().clone();
-        if !ways.get(&asker).is_some_and(|way| !way.answers.is_finished() && tasks.contains(&way.task)) {
-            ways.remove(&asker);
-            if ways.len() >= ASKERS_MAX {
-                ways.retain(|_, way| !way.answers.is_finished());
+        if !flows.get(&client).is_some_and(|flow| !flow.answers.is_finished() && tasks.contains(&flow.task)) {
+            flows.remove(&client);
+            if flows.len() >= CLIENTS_MAX {
+                flows.retain(|_, flow| !flow.answers.is_finished());
             }
-            if tasks.is_empty() || ways.len() >= ASKERS_MAX {
+            if tasks.is_empty() || flows.len() >= CLIENTS_MAX {
                 continue;
             }
-            turn = (turn + 1) % tasks.len();
-            match Way::to(tasks[turn], &door, asker).await {
-                Ok(way) => drop(ways.insert(asker, way)),
+            next_task = (next_task + 1) % tasks.len();
+            match Flow::to(tasks[next_task], &listener, client).await {
+                Ok(flow) => drop(flows.insert(client, flow)),
                 Err(error) => tracing::debug!(%error, "cannot forward a datagram from a published port"),
             }
         }
-        let sent = ways.get(&asker).map(|way| way.to.try_send(&buffer[..length]));
+        let sent = flows.get(&client).map(|flow| flow.to.try_send(&buffer[..length]));
         // A full send queue drops the datagram, as any network may. Any other error ends the flow.
         if let Some(Err(error)) = sent
             && error.kind() != io::ErrorKind::WouldBlock
         {
-            ways.remove(&asker);
+            flows.remove(&client);
         }
     }
 }
 
-impl Way {
-    async fn to(task: (Ipv4Addr, u16), door: &Arc<UdpSocket>, asker: Asker) -> io::Result<Self> {
+impl Flow {
+    async fn to(task: (Ipv4Addr, u16), listener: &Arc<UdpSocket>, client: Client) -> io::Result<Self> {
         let to = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         to.connect(task).await?;
         // `try_send` fails until the runtime has seen the socket become writable.
         to.writable().await?;
         let to = Arc::new(to);
-        let answers = tokio::spawn(answer(door.clone(), to.clone(), asker));
+        let answers = tokio::spawn(answer(listener.clone(), to.clone(), client));
         Ok(Self { task, to, answers })
     }
 }
 
 /// Relays a task's replies until it is idle or its port is closed.
-async fn answer(door: Arc<UdpSocket>, task: Arc<UdpSocket>, asker: Asker) {
-    while let Ok(Ok(())) = timeout(SILENCE_MAX, task.readable()).await {
+async fn answer(listener: Arc<UdpSocket>, task: Arc<UdpSocket>, client: Client) {
+    while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, task.readable()).await {
         // Allocate only when a reply is ready, because most flows are idle most of the time.
-        let mut said = Vec::with_capacity(DATAGRAM_MAX);
-        match task.try_recv_buf(&mut said) {
+        let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
+        match task.try_recv_buf(&mut datagram) {
             Ok(_) => {
-                let _ = door.async_io(Interest::WRITABLE, || reply(&door, &said, &asker)).await;
+                let _ = listener.async_io(Interest::WRITABLE, || reply(&listener, &datagram, &client)).await;
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => return,
@@ -125,23 +125,24 @@ async fn answer(door: Arc<UdpSocket>, task: Arc<UdpSocket>, asker: Asker) {
     }
 }
 
-fn receive(door: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
+fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
     let mut control = cmsg_space!(in6_pktinfo);
     let mut slices = [IoSliceMut::new(buffer)];
-    let received = recvmsg::<SockaddrStorage>(door.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::empty())?;
+    let received =
+        recvmsg::<SockaddrStorage>(listener.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::empty())?;
     let at = received.cmsgs()?.find_map(|message| match message {
         ControlMessageOwned::Ipv6PacketInfo(info) => Some(Ipv6Addr::from(info.ipi6_addr.s6_addr)),
         _ => None,
     });
     let from = received.address.ok_or(io::ErrorKind::InvalidData)?;
-    Ok((received.bytes, Asker { from, at }))
+    Ok((received.bytes, Client { from, at }))
 }
 
-fn reply(door: &UdpSocket, said: &[u8], asker: &Asker) -> io::Result<usize> {
+fn reply(listener: &UdpSocket, datagram: &[u8], client: &Client) -> io::Result<usize> {
     let info =
-        asker.at.map(|at| in6_pktinfo { ipi6_addr: nix::libc::in6_addr { s6_addr: at.octets() }, ipi6_ifindex: 0 });
+        client.at.map(|at| in6_pktinfo { ipi6_addr: nix::libc::in6_addr { s6_addr: at.octets() }, ipi6_ifindex: 0 });
     let control: Vec<ControlMessage> = info.iter().map(ControlMessage::Ipv6PacketInfo).collect();
-    Ok(sendmsg(door.as_raw_fd(), &[IoSlice::new(said)], &control, MsgFlags::empty(), Some(&asker.from))?)
+    Ok(sendmsg(listener.as_raw_fd(), &[IoSlice::new(datagram)], &control, MsgFlags::empty(), Some(&client.from))?)
 }
 
 #[cfg(test)]
@@ -161,35 +162,35 @@ mod tests {
         (Ipv4Addr::LOCALHOST, port)
     }
 
-    async fn ask(asker: &UdpSocket, port: u16) -> Option<String> {
-        asker.send(b"?").await.ok()?;
-        let mut said = [0; 16];
-        let length = timeout(Duration::from_millis(500), asker.recv(&mut said)).await.ok()?.ok()?;
-        assert_eq!(asker.peer_addr().unwrap().port(), port);
-        Some(String::from_utf8_lossy(&said[..length]).into_owned())
+    async fn ask(client: &UdpSocket, port: u16) -> Option<String> {
+        client.send(b"?").await.ok()?;
+        let mut datagram = [0; 16];
+        let length = timeout(Duration::from_millis(500), client.recv(&mut datagram)).await.ok()?.ok()?;
+        assert_eq!(client.peer_addr().unwrap().port(), port);
+        Some(String::from_utf8_lossy(&datagram[..length]).into_owned())
     }
 
     #[tokio::test]
     async fn a_client_stays_with_its_task_and_gets_replies_from_the_address_it_used() {
         let (one, two) = (task("one").await, task("two").await);
-        let (tell, told) = watch::channel(vec![one, two]);
-        let door = UdpSocket::bind("[::]:0").await.unwrap();
-        let port = door.local_addr().unwrap().port();
-        tokio::spawn(pass_on(door, told));
+        let (sender, receiver) = watch::channel(vec![one, two]);
+        let listener = UdpSocket::bind("[::]:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(proxy(listener, receiver));
         // By default the kernel would not reply from the second address of `lo`.
         for (own, at) in [("[::1]:0", "::1"), ("127.0.0.1:0", "127.0.0.1"), ("127.0.0.1:0", "127.0.0.2")] {
-            let asker = UdpSocket::bind(own).await.unwrap();
-            asker.connect(SocketAddr::new(at.parse().unwrap(), port)).await.unwrap();
-            tell.send_replace(vec![one, two]);
-            let first = ask(&asker, port).await.expect(at);
+            let client = UdpSocket::bind(own).await.unwrap();
+            client.connect(SocketAddr::new(at.parse().unwrap(), port)).await.unwrap();
+            sender.send_replace(vec![one, two]);
+            let first = ask(&client, port).await.expect(at);
             for _ in 0..4 {
-                assert_eq!(ask(&asker, port).await.as_ref(), Some(&first), "{at}");
+                assert_eq!(ask(&client, port).await.as_ref(), Some(&first), "{at}");
             }
             let (left, name) = if first == "one" { (two, "two") } else { (one, "one") };
-            tell.send_replace(vec![left]);
-            assert_eq!(ask(&asker, port).await.as_deref(), Some(name), "{at}");
-            tell.send_replace(vec![]);
-            assert_eq!(ask(&asker, port).await, None, "no task is left");
+            sender.send_replace(vec![left]);
+            assert_eq!(ask(&client, port).await.as_deref(), Some(name), "{at}");
+            sender.send_replace(vec![]);
+            assert_eq!(ask(&client, port).await, None, "no task is left");
         }
     }
 }

@@ -22,8 +22,8 @@ use nix::unistd::execvp;
 use super::{device_bpf, init, prepared_mounts, spec};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::Pidfd;
-use crate::executor::task::dir::{Folder, Plan};
-use crate::executor::task::mounts::{Laid, Mounted};
+use crate::executor::task::dir::{Plan, TaskDir};
+use crate::executor::task::mounts::{Mounted, PreparedMounts};
 use crate::executor::task::passwd::User;
 use crate::executor::task::userns::Users;
 
@@ -64,25 +64,25 @@ impl Created {
 
     /// Starts the first process.
     pub fn start(&mut self) -> Result<(), ContainerError> {
-        self.0.start().map_err(told)
+        self.0.start().map_err(flatten_error)
     }
 }
 
 /// Creates a container whose root file system is `root`.
 pub fn create(
-    folder: &Folder,
+    dir: &TaskDir,
     plan: &Plan,
     root: &Path,
-    laid: &Laid,
+    prepared: &PreparedMounts,
     users: Option<&Users>,
     process: Process,
     streams: Streams,
 ) -> Result<Created, ContainerError> {
     set_network(plan)?;
-    let description = describe(plan, root, laid, users, process)?;
-    description.save(plan.bench.join("config.json"))?;
+    let oci_config = describe(plan, root, prepared, users, process)?;
+    oci_config.save(plan.bench.join("config.json"))?;
     // Exec sessions read this copy to apply the same restrictions.
-    description.save(folder.description())?;
+    oci_config.save(dir.oci_config())?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
         init: plan.has_init(),
@@ -90,7 +90,7 @@ pub fn create(
     };
     let built = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
         .with_root_path(plan.bench.join("state"))
-        .map_err(told)?
+        .map_err(flatten_error)?
         .with_executor(program)
         .with_stdin(streams.stdin)
         .with_stdout(streams.stdout)
@@ -98,13 +98,13 @@ pub fn create(
         .as_init(&plan.bench)
         .with_systemd(false)
         .build();
-    built.map(Created).map_err(told)
+    built.map(Created).map_err(flatten_error)
 }
 
 /// Restricts device access on cgroup v2, where the library does not. Call it before the container starts.
 ///
 /// If the kernel rejects the BPF program, a container without `MKNOD` may still run: it has only its own device files.
-pub fn keep_to_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), ContainerError> {
+pub fn restrict_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), ContainerError> {
     let Some(cgroup) = hierarchies.alone(&plan.cgroup, "devices").filter(|_| !plan.container.privileged) else {
         return Ok(());
     };
@@ -119,7 +119,7 @@ pub fn keep_to_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), Con
 }
 
 /// Flattens the library's error, whose cause appears only in its sources.
-fn told(error: libcontainer::error::LibcontainerError) -> ContainerError {
+fn flatten_error(error: libcontainer::error::LibcontainerError) -> ContainerError {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(&error);
     while let Some(cause) = source {
@@ -135,7 +135,7 @@ fn told(error: libcontainer::error::LibcontainerError) -> ContainerError {
 fn describe(
     plan: &Plan,
     root: &Path,
-    laid: &Laid,
+    prepared: &PreparedMounts,
     users: Option<&Users>,
     process: Process,
 ) -> Result<oci::Spec, ContainerError> {
@@ -149,7 +149,7 @@ fn describe(
     let privileged = plan.container.privileged;
     let mut devices = if users.is_some() { Vec::new() } else { spec::devices(&plan.container)? };
     // Skip devices below a mount. The library would create them inside the mount, or fail if they exist there.
-    devices.retain(|device| !laid.mounts.iter().any(|mounted| device.path().starts_with(&mounted.at)));
+    devices.retain(|device| !prepared.mounts.iter().any(|mounted| device.path().starts_with(&mounted.at)));
     let mut linux = oci::LinuxBuilder::default()
         .namespaces(of_users.into_iter().chain(own).collect::<Result<Vec<_>, _>>()?)
         .cgroups_path(&plan.cgroup)
@@ -187,7 +187,7 @@ fn describe(
         .version("1.0.2")
         .root(oci::RootBuilder::default().path(root).readonly(plan.container.read_only).build()?)
         .hostname(&plan.hostname)
-        .mounts(mounts(plan, laid, users)?)
+        .mounts(mounts(plan, prepared, users)?)
         .process(first_process(plan, process)?)
         .linux(linux)
         .build()?;
@@ -271,7 +271,7 @@ fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
     Ok(resources.build()?)
 }
 
-fn mounts(plan: &Plan, laid: &Laid, users: Option<&Users>) -> Result<Vec<oci::Mount>, ContainerError> {
+fn mounts(plan: &Plan, prepared: &PreparedMounts, users: Option<&Users>) -> Result<Vec<oci::Mount>, ContainerError> {
     let of = |kind: &str, at: &str, options: &str| {
         oci::MountBuilder::default()
             .typ(kind)
@@ -317,11 +317,11 @@ fn mounts(plan: &Plan, laid: &Laid, users: Option<&Users>) -> Result<Vec<oci::Mo
         let cgroups = prepared_mounts::cgroups(plan, &hierarchies)?;
         mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &["rbind", "rprivate", "ro"])?);
     }
-    for name in &laid.names {
+    for name in &prepared.names {
         mounts.push(bound(&name.from, Path::new(&name.at), &["bind", "ro", "nosuid", "nodev"])?);
     }
     let mut own = spec::mounts(&plan.container)?;
-    for Mounted { from, at, read_only, .. } in &laid.mounts {
+    for Mounted { from, at, read_only, .. } in &prepared.mounts {
         // The shim has already applied these options to the mounts below.
         let options = ["rbind", "rprivate", "nodev", if *read_only { "ro" } else { "rw" }];
         own.push(bound(from, Path::new(at), &options)?);
@@ -374,7 +374,7 @@ impl workload::Executor for Program {
             let _ = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
         }
         if self.init {
-            init::go_before();
+            init::fork_init();
         }
         let errno = match as_c {
             Ok(words) if !words.is_empty() => execvp(&words[0], &words).err().unwrap_or(Errno::EINVAL),

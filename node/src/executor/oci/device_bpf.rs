@@ -57,9 +57,9 @@ pub fn attach(cgroup: &Path, rules: &[LinuxDeviceCgroup]) -> io::Result<()> {
     let own = rules.iter().filter(|rule| rule.allow()).map(read);
     let rules: Vec<Rule> = USUAL.into_iter().chain(own).collect();
     let program = load(&assemble(&rules))?;
-    let folder = File::open(cgroup)?;
+    let dir = File::open(cgroup)?;
     let attributes = Attach {
-        target_fd: folder.as_raw_fd() as u32,
+        target_fd: dir.as_raw_fd() as u32,
         program_fd: program.as_raw_fd() as u32,
         kind: CGROUP_DEVICE,
         flags: ALLOW_MULTI,
@@ -306,8 +306,8 @@ mod tests {
         let look = "echo $$ > \"$0/cgroup.procs\"; head -c 1 /dev/zero | wc -c; mknod \"$1/log\" c 1 11; \
                     (: < \"$1/log\") && echo read; (: > \"$1/log\") || echo no; \
                     mknod \"$1/mem\" c 1 1 && echo made; (: < \"$1/mem\") || echo no";
-        let folder = tempfile::Builder::new().tempdir_in("/dev").unwrap();
-        let said = Command::new("sh").args(["-c", look]).arg(hierarchy.cgroup()).arg(folder.path()).output().unwrap();
+        let dir = tempfile::Builder::new().tempdir_in("/dev").unwrap();
+        let said = Command::new("sh").args(["-c", look]).arg(hierarchy.cgroup()).arg(dir.path()).output().unwrap();
         let refused = String::from_utf8_lossy(&said.stderr).matches("Operation not permitted").count();
         assert_eq!(
             (String::from_utf8_lossy(&said.stdout).as_ref(), refused),

@@ -4,25 +4,26 @@
 use libcontainer::oci_spec::runtime::{Arch, Capabilities, LinuxSeccomp};
 use serde_json::{Map, Value};
 
-use super::seccomp::SMALLER;
+use super::seccomp::ARCH_32_BIT;
 
 /// Parses a profile for a task with these capabilities.
 ///
 /// # Errors
 ///
 /// Returns a message that describes the invalid part.
-pub fn read(json: &str, rights: Option<&Capabilities>) -> Result<LinuxSeccomp, String> {
-    let said = |error: serde_json::Error| format!("invalid seccomp profile: {error}");
-    let mut profile: Map<String, Value> = serde_json::from_str(json).map_err(said)?;
+pub fn read(json: &str, caps: Option<&Capabilities>) -> Result<LinuxSeccomp, String> {
+    let invalid = |error: serde_json::Error| format!("invalid seccomp profile: {error}");
+    let mut profile: Map<String, Value> = serde_json::from_str(json).map_err(invalid)?;
     // Docker lists architectures with their 32-bit variants, and OCI uses a flat list. Always include the native one,
     // and its 32-bit variant if either list names it.
     let lists = [profile.remove("archMap"), profile.remove("architectures")];
-    let smaller = SMALLER.filter(|arch| lists.iter().flatten().any(|list| mentions(list, &serde_json::json!(arch))));
+    let smaller =
+        ARCH_32_BIT.filter(|arch| lists.iter().flatten().any(|list| mentions(list, &serde_json::json!(arch))));
     let architectures: Vec<Arch> = [Arch::ScmpArchNative].into_iter().chain(smaller).collect();
     profile.insert("architectures".into(), serde_json::json!(architectures));
-    let word = |right| serde_json::to_value(right).ok().and_then(|word| word.as_str().map(str::to_owned));
-    let rights: Vec<String> = rights.into_iter().flatten().filter_map(word).collect();
-    let holds = |name: &str| rights.iter().any(|right| same_right(right, name));
+    let word = |capability| serde_json::to_value(capability).ok().and_then(|word| word.as_str().map(str::to_owned));
+    let caps: Vec<String> = caps.into_iter().flatten().filter_map(word).collect();
+    let holds = |name: &str| caps.iter().any(|capability| same_capability(capability, name));
     let rules = match profile.remove("syscalls") {
         Some(Value::Array(rules)) => rules,
         None => Vec::new(),
@@ -30,7 +31,7 @@ pub fn read(json: &str, rights: Option<&Capabilities>) -> Result<LinuxSeccomp, S
     };
     let rules: Vec<Value> = rules.into_iter().filter_map(|rule| applies(rule, &holds)).collect();
     profile.insert("syscalls".into(), rules.into());
-    serde_json::from_value(profile.into()).map_err(said)
+    serde_json::from_value(profile.into()).map_err(invalid)
 }
 
 /// Returns whether `within` contains `wanted` at any depth.
@@ -43,7 +44,7 @@ fn mentions(within: &Value, wanted: &Value) -> bool {
 }
 
 /// Compares capability names, with or without `CAP_`.
-fn same_right(one: &str, other: &str) -> bool {
+fn same_capability(one: &str, other: &str) -> bool {
     let bare = |name: &str| name.to_ascii_uppercase().trim_start_matches("CAP_").replace('_', "");
     bare(one) == bare(other)
 }
@@ -107,8 +108,8 @@ mod tests {
 
     #[test]
     fn docker_rules_apply_by_capability_and_architecture() {
-        let names = |rights: &Capabilities| -> Vec<String> {
-            let read = read(DOCKER, Some(rights)).unwrap();
+        let names = |caps: &Capabilities| -> Vec<String> {
+            let read = read(DOCKER, Some(caps)).unwrap();
             read.syscalls().iter().flatten().flat_map(|rule| rule.names().clone()).collect()
         };
         assert_eq!(names(&Capabilities::default()), ["read", "write", "close", "clone"]);
@@ -118,7 +119,7 @@ mod tests {
 
     #[test]
     fn programs_of_32_bits_run_where_the_profile_names_them() {
-        let both: Vec<Arch> = [Arch::ScmpArchNative].into_iter().chain(SMALLER).collect();
+        let both: Vec<Arch> = [Arch::ScmpArchNative].into_iter().chain(ARCH_32_BIT).collect();
         let row = r#"{"defaultAction": "SCMP_ACT_ERRNO", "architectures": ["SCMP_ARCH_X86", "SCMP_ARCH_ARM"]}"#;
         let silent = r#"{"defaultAction": "SCMP_ACT_ERRNO"}"#;
         for (json, wanted) in [(DOCKER, &both[..]), (row, &both[..]), (silent, &both[..1])] {

@@ -12,10 +12,10 @@ use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
 use nix::unistd::{ForkResult, fork};
 
 /// The polling interval for the child's exit if waiting for signals is forbidden.
-const LOOK_EVERY_US: u32 = 50_000;
+const POLL_INTERVAL_US: u32 = 50_000;
 
 /// Forks. The parent becomes the init; the child returns and executes the task's program.
-pub fn go_before() {
+pub fn fork_init() {
     let all = SigSet::all();
     // Block all signals, so that those sent before the child exists stay pending.
     if sigprocmask(SigmaskHow::SIG_SETMASK, Some(&all), None).is_err() {
@@ -47,9 +47,9 @@ fn stay(child: i32, all: &SigSet) -> ! {
         }
     }
     loop {
-        let mut told = MaybeUninit::<libc::siginfo_t>::uninit();
+        let mut info = MaybeUninit::<libc::siginfo_t>::uninit();
         // SAFETY: the arguments are a valid signal set and a buffer for the signal's details.
-        let signal = unsafe { libc::sigwaitinfo(all.as_ref(), told.as_mut_ptr()) };
+        let signal = unsafe { libc::sigwaitinfo(all.as_ref(), info.as_mut_ptr()) };
         // A custom seccomp profile may forbid waiting for signals.
         let is_refused = signal < 0 && Errno::last() != Errno::EINTR;
         if signal == libc::SIGCHLD || is_refused {
@@ -59,13 +59,13 @@ fn stay(child: i32, all: &SigSet) -> ! {
             }
             if is_refused {
                 // SAFETY: the call takes only an integer.
-                unsafe { libc::usleep(LOOK_EVERY_US) };
+                unsafe { libc::usleep(POLL_INTERVAL_US) };
             }
             continue;
         }
         // The kernel sends terminal signals to the child as well, so do not forward those.
         // SAFETY: `sigwaitinfo` filled in the buffer when it returned a signal.
-        if signal > 0 && unsafe { told.assume_init_ref() }.si_code != libc::SI_KERNEL {
+        if signal > 0 && unsafe { info.assume_init_ref() }.si_code != libc::SI_KERNEL {
             // SAFETY: the call takes only integers.
             unsafe { libc::kill(child, signal) };
         }

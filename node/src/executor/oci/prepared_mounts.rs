@@ -63,13 +63,13 @@ pub fn devices(plan: &Plan) -> Result<Vec<(PathBuf, PathBuf)>, ContainerError> {
     if devices.is_empty() {
         return Ok(Vec::new());
     }
-    let folder = plan.bench.join("devices");
-    fs::create_dir(&folder)?;
+    let dir = plan.bench.join("devices");
+    fs::create_dir(&dir)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-    mount(Some("tmpfs"), &folder, Some("tmpfs"), flags, Some("mode=711,size=64k")).map_err(io::Error::from)?;
+    mount(Some("tmpfs"), &dir, Some("tmpfs"), flags, Some("mode=711,size=64k")).map_err(io::Error::from)?;
     let before = umask(Mode::empty());
     let made = devices.iter().enumerate().map(|(number, device)| {
-        let at = folder.join(number.to_string());
+        let at = dir.join(number.to_string());
         let kind = if device.typ() == LinuxDeviceType::B { SFlag::S_IFBLK } else { SFlag::S_IFCHR };
         let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o600));
         let number = makedev(device.major() as u64, device.minor() as u64);

@@ -11,7 +11,7 @@ use nix::libc;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::executor::task::dir::{Folder, Image, Plan};
+use crate::executor::task::dir::{Image, Plan, TaskDir};
 use crate::executor::task::mounts::detached;
 use crate::executor::task::userns::{Remap, Users, to_root};
 
@@ -32,7 +32,7 @@ const EMPTY: [(&str, u32); 9] = [
 
 /// Enters a new mount namespace and mounts the staging directory and the root file system. Returns the root's path,
 /// `rootfs` in the staging directory.
-pub fn assemble(folder: &Folder, plan: &Plan, users: Option<&Users>) -> io::Result<PathBuf> {
+pub fn assemble(dir: &TaskDir, plan: &Plan, users: Option<&Users>) -> io::Result<PathBuf> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     // Keep our mounts from propagating to the host, but receive the host's unmounts.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
@@ -62,7 +62,7 @@ pub fn assemble(folder: &Folder, plan: &Plan, users: Option<&Users>) -> io::Resu
                 }
                 None => &image.store,
             };
-            overlay(folder, &root, store, &image.layers, plan.remap)?;
+            overlay(dir, &root, store, &image.layers, plan.remap)?;
         }
     }
     Ok(root)
@@ -111,11 +111,11 @@ fn hide(root: &Path, hidden: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn overlay(folder: &Folder, root: &Path, store: &Path, layers: &[String], remap: Option<Remap>) -> io::Result<()> {
+fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], remap: Option<Remap>) -> io::Result<()> {
     // Use relative paths and descriptors. The options then fit into a page, and commas or colons in the data
     // directory's name do no harm.
     let back = std::env::current_dir()?;
-    let (upper, work) = (folder.path().join("upper"), folder.path().join("work"));
+    let (upper, work) = (dir.path().join("upper"), dir.path().join("work"));
     for path in [&upper, &work] {
         fs::create_dir_all(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;

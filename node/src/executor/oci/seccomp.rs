@@ -47,7 +47,7 @@ const ALLOWED: &str = "
 ";
 
 /// The equivalent calls of 32-bit programs. The native architecture ignores these names.
-const ALLOWED_SMALLER: &str = "
+const ALLOWED_32_BIT: &str = "
     _llseek _newselect arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush chown32
     clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64 fchown32 fcntl64 fstat64
     fstatat64 fstatfs64 ftruncate64 futex_time64 getegid32 geteuid32 getgid32 getgroups32
@@ -60,7 +60,7 @@ const ALLOWED_SMALLER: &str = "
 ";
 
 /// The additional calls that each capability allows, as in Docker's profile.
-const BY_RIGHT: [(Capability, &str); 12] = [
+const BY_CAPABILITY: [(Capability, &str); 12] = [
     (Capability::Bpf, "bpf"),
     (Capability::DacReadSearch, "open_by_handle_at"),
     (Capability::Perfmon, "perf_event_open"),
@@ -84,7 +84,7 @@ const NEW_NAMESPACES: u64 = 0x7e02_0080;
 
 /// The 32-bit architecture that this machine can also run. A filter that omits it kills such programs at their first
 /// system call.
-pub const SMALLER: Option<Arch> = if cfg!(target_arch = "x86_64") {
+pub const ARCH_32_BIT: Option<Arch> = if cfg!(target_arch = "x86_64") {
     Some(Arch::ScmpArchX86)
 } else if cfg!(target_arch = "aarch64") {
     Some(Arch::ScmpArchArm)
@@ -93,15 +93,16 @@ pub const SMALLER: Option<Arch> = if cfg!(target_arch = "x86_64") {
 };
 
 /// Builds the profile for a task with these capabilities.
-pub fn profile(rights: &Capabilities) -> Result<LinuxSeccomp> {
-    let by_right = BY_RIGHT.iter().filter(|(right, _)| rights.contains(right)).map(|(_, names)| *names);
-    let names = [ALLOWED, ALLOWED_SMALLER].into_iter().chain(by_right).flat_map(str::split_ascii_whitespace);
+pub fn profile(caps: &Capabilities) -> Result<LinuxSeccomp> {
+    let by_capability =
+        BY_CAPABILITY.iter().filter(|(capability, _)| caps.contains(capability)).map(|(_, names)| *names);
+    let names = [ALLOWED, ALLOWED_32_BIT].into_iter().chain(by_capability).flat_map(str::split_ascii_whitespace);
     let names: Vec<String> = names.map(str::to_owned).collect();
     let allowed = LinuxSyscallBuilder::default().names(names).action(Action::ScmpActAllow).build()?;
     // This rule must come first. Otherwise the library allows `socketcall` for every call that it multiplexes,
     // including `socket`.
     let mut rules = vec![unseen("socketcall")?, allowed];
-    if !rights.contains(&Capability::SysAdmin) {
+    if !caps.contains(&Capability::SysAdmin) {
         // Allow threads and processes, but no new namespaces. The library reads the mask from `value_two`.
         rules.push(allow_if("clone", Operator::ScmpCmpMaskedEq, 0, Some(NEW_NAMESPACES))?);
         rules.push(unseen("clone3")?);
@@ -118,7 +119,7 @@ pub fn profile(rights: &Capabilities) -> Result<LinuxSeccomp> {
     LinuxSeccompBuilder::default()
         .default_action(Action::ScmpActErrno)
         .default_errno_ret(libc::EPERM as u32)
-        .architectures([Arch::ScmpArchNative].into_iter().chain(SMALLER).collect::<Vec<_>>())
+        .architectures([Arch::ScmpArchNative].into_iter().chain(ARCH_32_BIT).collect::<Vec<_>>())
         .syscalls(rules)
         .build()
 }
@@ -154,26 +155,26 @@ mod tests {
 
     #[test]
     fn a_capability_allows_its_system_calls() {
-        let allows = |right: Capability, call: &str| {
-            let profile = profile(&Capabilities::from([right])).unwrap();
+        let allows = |capability: Capability, call: &str| {
+            let profile = profile(&Capabilities::from([capability])).unwrap();
             let mut rules = profile.syscalls().iter().flatten().filter(|rule| rule.args().is_none());
             rules.any(|rule| rule.action() == Action::ScmpActAllow && rule.names().iter().any(|name| name == call))
         };
-        for (right, call) in [
+        for (capability, call) in [
             (Capability::SysAdmin, "mount"),
             (Capability::SysAdmin, "clone"),
             (Capability::SysAdmin, "clone3"),
             (Capability::SysPtrace, "ptrace"),
             (Capability::SysTime, "clock_settime"),
         ] {
-            assert!(allows(right, call) && !allows(Capability::Chown, call), "{right:?} {call}");
+            assert!(allows(capability, call) && !allows(Capability::Chown, call), "{capability:?} {call}");
         }
     }
 
     #[test]
     fn programs_of_32_bits_have_their_calls_and_no_others() {
         let profile = profile(&Capabilities::default()).unwrap();
-        assert_eq!(profile.architectures().iter().flatten().copied().nth(1), SMALLER);
+        assert_eq!(profile.architectures().iter().flatten().copied().nth(1), ARCH_32_BIT);
         // Of several unconditional rules for a call, the first applies.
         let action = |call: &str| {
             let mut rules = profile.syscalls().iter().flatten().filter(|rule| rule.args().is_none());

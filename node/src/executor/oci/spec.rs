@@ -141,15 +141,15 @@ pub fn raise(limit: &oci::PosixRlimit) -> io::Result<()> {
 /// Returns the task's seccomp profile, or `None` if it is unconfined. `remapped` means that it runs in a user
 /// namespace.
 pub fn calls(container: &Container, remapped: bool) -> Result<Option<oci::LinuxSeccomp>, ContainerError> {
-    let rights = capabilities(container, true, remapped)?.bounding().clone().unwrap_or_default();
+    let caps = capabilities(container, true, remapped)?.bounding().clone().unwrap_or_default();
     match &container.seccomp {
         _ if container.privileged => Ok(None),
         Seccomp::Unconfined => Ok(None),
-        Seccomp::Default => Ok(Some(seccomp::profile(&rights)?)),
+        Seccomp::Default => Ok(Some(seccomp::profile(&caps)?)),
         Seccomp::File(name) => {
             Err(wrong(format!("the content of the seccomp profile {name} was not sent with the app")))
         }
-        Seccomp::Profile { json, .. } => docker_seccomp::read(json, Some(&rights)).map(Some).map_err(wrong),
+        Seccomp::Profile { json, .. } => docker_seccomp::read(json, Some(&caps)).map(Some).map_err(wrong),
     }
 }
 
@@ -185,14 +185,14 @@ fn machine_devices() -> Vec<String> {
     const OWN: [&str; 11] =
         ["null", "zero", "full", "random", "urandom", "tty", "console", "ptmx", "pts", "shm", "mqueue"];
     let own = OWN.map(|name| Path::new("/dev").join(name));
-    let (mut files, mut folders, mut left) = (Vec::new(), vec![PathBuf::from("/dev")], ENTRIES_MAX);
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten().take(left) {
+    let (mut files, mut dirs, mut left) = (Vec::new(), vec![PathBuf::from("/dev")], ENTRIES_MAX);
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten().take(left) {
             left -= 1;
             let path = entry.path();
             match entry.file_type() {
                 _ if own.contains(&path) => {}
-                Ok(kind) if kind.is_dir() => folders.push(path),
+                Ok(kind) if kind.is_dir() => dirs.push(path),
                 Ok(kind) if kind.is_char_device() || kind.is_block_device() => files.push(path.display().to_string()),
                 _ => {}
             }

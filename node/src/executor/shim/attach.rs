@@ -21,11 +21,11 @@ const OUT_BYTES_MAX: usize = 1 << 20;
 /// The most input to buffer for a task that does not read.
 const INPUT_BYTES_MAX: usize = 256 << 10;
 /// The write timeout for the final frames.
-const FAREWELL: Duration = Duration::from_secs(1);
+const FINAL_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The attached clients and the task's standard input.
-pub struct Guests {
-    present: Vec<Guest>,
+pub struct AttachedClients {
+    clients: Vec<AttachedClient>,
     /// `None` if the task's standard input is not open.
     input: Option<File>,
     pending: Vec<u8>,
@@ -33,38 +33,44 @@ pub struct Guests {
     terminal: Option<OwnedFd>,
 }
 
-struct Guest {
+struct AttachedClient {
     stream: UnixStream,
     decoder: Decoder,
     out: Vec<u8>,
-    speaks: bool,
+    sends_input: bool,
     gone: bool,
 }
 
-impl Guests {
+impl AttachedClients {
     pub fn new(input: Option<OwnedFd>, terminal: Option<OwnedFd>) -> io::Result<Self> {
         if let Some(input) = &input {
             fcntl(input.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
-        Ok(Self { present: Vec::new(), input: input.map(File::from), pending: Vec::new(), terminal })
+        Ok(Self { clients: Vec::new(), input: input.map(File::from), pending: Vec::new(), terminal })
     }
 
     /// Adds a client that arrived through the control socket.
     pub fn admit(&mut self, stream: UnixStream) {
-        self.present.push(Guest { stream, decoder: Decoder::default(), out: Vec::new(), speaks: false, gone: false });
+        self.clients.push(AttachedClient {
+            stream,
+            decoder: Decoder::default(),
+            out: Vec::new(),
+            sends_input: false,
+            gone: false,
+        });
     }
 
     /// Returns the descriptors to poll, each with whether to wait for reading and for writing.
     pub fn fds(&self) -> impl Iterator<Item = (BorrowedFd<'_>, bool, bool)> {
         let listens = self.pending.len() < INPUT_BYTES_MAX;
-        let guests = self.present.iter().map(move |guest| (guest.stream.as_fd(), listens, !guest.out.is_empty()));
+        let attached = self.clients.iter().map(move |client| (client.stream.as_fd(), listens, !client.out.is_empty()));
         let input = self.input.iter().filter(|_| !self.pending.is_empty()).map(|input| (input.as_fd(), false, true));
-        guests.chain(input)
+        attached.chain(input)
     }
 
     /// Sends the task's output to every client.
     pub fn show(&mut self, stream: Stream, bytes: &[u8]) {
-        if self.present.is_empty() {
+        if self.clients.is_empty() {
             return;
         }
         let bytes = bytes.to_vec();
@@ -72,40 +78,40 @@ impl Guests {
             Stream::Stdout => Frame::Output(bytes),
             Stream::Stderr => Frame::ErrorOutput(bytes),
         };
-        let said = frame.encode();
-        self.present.iter_mut().for_each(|guest| guest.say(&said));
+        let encoded = frame.encode();
+        self.clients.iter_mut().for_each(|client| client.send(&encoded));
     }
 
     /// Reads from all clients and forwards their input. Returns the signals that they sent for the task.
     pub fn serve(&mut self) -> Vec<i32> {
         let mut signals = Vec::new();
-        let mut present = std::mem::take(&mut self.present);
-        for guest in &mut present {
-            guest.flush();
+        let mut clients = std::mem::take(&mut self.clients);
+        for client in &mut clients {
+            client.flush();
             if self.pending.len() < INPUT_BYTES_MAX {
-                for frame in guest.hear() {
-                    self.take(guest, frame, &mut signals);
+                for frame in client.receive() {
+                    self.take(client, frame, &mut signals);
                 }
             }
         }
-        present.retain(|guest| !guest.gone);
-        self.present = present;
-        self.give();
+        clients.retain(|client| !client.gone);
+        self.clients = clients;
+        self.write_input();
         signals
     }
 
-    fn take(&mut self, guest: &mut Guest, frame: Frame, signals: &mut Vec<i32>) {
+    fn take(&mut self, client: &mut AttachedClient, frame: Frame, signals: &mut Vec<i32>) {
         match frame {
             Frame::Open(Open::Attach { input, size }) => {
-                guest.speaks = input;
+                client.sends_input = input;
                 size.iter().for_each(|size| self.resize(*size));
             }
             Frame::Resize(size) => self.resize(size),
-            Frame::Input(bytes) if guest.speaks && self.input.is_some() => self.pending.extend(bytes),
+            Frame::Input(bytes) if client.sends_input && self.input.is_some() => self.pending.extend(bytes),
             Frame::Signal(number) => signals.push(i32::from(number.min(64))),
             // The task's input stays open for the next client.
             Frame::Input(_) | Frame::InputEnd => {}
-            _ => guest.gone = true,
+            _ => client.gone = true,
         }
     }
 
@@ -117,7 +123,7 @@ impl Guests {
     }
 
     /// Writes as much buffered input as the task accepts.
-    fn give(&mut self) {
+    fn write_input(&mut self) {
         while let Some(input) = self.input.as_mut().filter(|_| !self.pending.is_empty()) {
             match input.write(&self.pending) {
                 Ok(count) => drop(self.pending.drain(..count)),
@@ -130,20 +136,20 @@ impl Guests {
     }
 
     /// Sends the exit code to every client and disconnects them.
-    pub fn farewell(&mut self, code: i32) {
-        let said = Frame::Ended(code).encode();
-        for guest in &mut self.present {
-            guest.out.extend(&said);
-            let _ = guest.stream.set_nonblocking(false);
-            let _ = guest.stream.set_write_timeout(Some(FAREWELL));
-            let _ = guest.stream.write_all(&guest.out);
+    pub fn send_exit(&mut self, code: i32) {
+        let encoded = Frame::Ended(code).encode();
+        for client in &mut self.clients {
+            client.out.extend(&encoded);
+            let _ = client.stream.set_nonblocking(false);
+            let _ = client.stream.set_write_timeout(Some(FINAL_WRITE_TIMEOUT));
+            let _ = client.stream.write_all(&client.out);
         }
-        self.present.clear();
+        self.clients.clear();
     }
 }
 
-impl Guest {
-    fn hear(&mut self) -> Vec<Frame> {
+impl AttachedClient {
+    fn receive(&mut self) -> Vec<Frame> {
         let mut frames = Vec::new();
         let mut buffer = [0; 16 << 10];
         match self.stream.read(&mut buffer) {
@@ -163,12 +169,12 @@ impl Guest {
         }
     }
 
-    fn say(&mut self, said: &[u8]) {
-        if self.out.len() + said.len() > OUT_BYTES_MAX {
+    fn send(&mut self, encoded: &[u8]) {
+        if self.out.len() + encoded.len() > OUT_BYTES_MAX {
             self.gone = true;
             return;
         }
-        self.out.extend_from_slice(said);
+        self.out.extend_from_slice(encoded);
         self.flush();
     }
 

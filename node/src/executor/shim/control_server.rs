@@ -6,22 +6,22 @@ use std::os::unix::net::{UnixListener, UnixStream};
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-use crate::executor::task::control::{Answer, Ask, LINE_BYTES_MAX, State, line};
+use crate::executor::task::control::{LINE_BYTES_MAX, Request, Response, State, line};
 use crate::executor::task::dir::VERSION;
 
 /// The connection limit. It is well above the number of daemons and log followers in normal use.
-const VISITORS_MAX: usize = 128;
+const CLIENTS_MAX: usize = 128;
 
 /// The control socket and its clients.
-pub struct Visitors {
-    door: UnixListener,
-    present: Vec<Visitor>,
+pub struct ControlServer {
+    listener: UnixListener,
+    clients: Vec<ControlClient>,
     state: State,
     /// The task has exited, and the exit is about to be reported.
     pub over: bool,
 }
 
-struct Visitor {
+struct ControlClient {
     stream: UnixStream,
     read: Vec<u8>,
     watches: bool,
@@ -33,28 +33,28 @@ struct Visitor {
 }
 
 /// An action that a client requests on the container.
-pub enum Order {
+pub enum Action {
     Stop { grace_ms: u64 },
     Kill { signal: i32 },
     Renew { until_ms: u64 },
 }
 
-impl Visitors {
-    pub fn new(door: UnixListener) -> Self {
-        Self { door, present: Vec::new(), state: State::Starting, over: false }
+impl ControlServer {
+    pub fn new(listener: UnixListener) -> Self {
+        Self { listener, clients: Vec::new(), state: State::Starting, over: false }
     }
 
     /// Returns the descriptors to poll, starting with the listener.
     pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        std::iter::once(self.door.as_fd()).chain(self.present.iter().map(|visitor| visitor.stream.as_fd()))
+        std::iter::once(self.listener.as_fd()).chain(self.clients.iter().map(|client| client.stream.as_fd()))
     }
 
     /// Sets the task's state and sends it to the watching clients.
     pub fn set(&mut self, state: State) {
         self.state = state;
-        let said = line(&Answer::State { state: self.state.clone() });
-        for visitor in self.present.iter_mut().filter(|visitor| visitor.watches) {
-            visitor.say(&said);
+        let encoded = line(&Response::State { state: self.state.clone() });
+        for client in self.clients.iter_mut().filter(|client| client.watches) {
+            client.send(&encoded);
         }
         // After the exit, answer pending requests here. Before it, the event loop must read them, because it executes
         // their actions.
@@ -64,13 +64,13 @@ impl Visitors {
     }
 
     /// Accepts new connections and handles all requests. Returns the requested actions.
-    pub fn serve(&mut self, log_end: Option<u64>) -> Vec<Order> {
-        while let Ok((stream, _)) = self.door.accept() {
+    pub fn serve(&mut self, log_end: Option<u64>) -> Vec<Action> {
+        while let Ok((stream, _)) = self.listener.accept() {
             // Only root can reach the socket, but also verify the credentials of the process that connected.
             let is_root =
                 getsockopt(&stream, PeerCredentials).is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw());
-            if is_root && self.present.len() < VISITORS_MAX && stream.set_nonblocking(true).is_ok() {
-                self.present.push(Visitor {
+            if is_root && self.clients.len() < CLIENTS_MAX && stream.set_nonblocking(true).is_ok() {
+                self.clients.push(ControlClient {
                     stream,
                     read: Vec::new(),
                     watches: false,
@@ -80,36 +80,36 @@ impl Visitors {
                 });
             }
         }
-        let mut orders = Vec::new();
-        for visitor in &mut self.present {
-            for ask in visitor.hear() {
-                if self.over && matches!(ask, Ask::Attach) {
-                    visitor.say(&line(&Answer::Refused { reason: "the task is not running".into() }));
+        let mut actions = Vec::new();
+        for client in &mut self.clients {
+            for request in client.receive() {
+                if self.over && matches!(request, Request::Attach) {
+                    client.send(&line(&Response::Refused { reason: "the task is not running".into() }));
                     continue;
                 }
-                orders.extend(visitor.answer(ask, &self.state));
+                actions.extend(client.respond(request, &self.state));
             }
-            visitor.tell_of_output(log_end);
+            client.notify_output(log_end);
         }
-        self.present.retain(|visitor| !visitor.gone);
-        orders
+        self.clients.retain(|client| !client.gone);
+        actions
     }
 
     /// Removes and returns the connections that requested to attach.
     pub fn leaving(&mut self) -> Vec<UnixStream> {
-        let (leaving, staying) = std::mem::take(&mut self.present).into_iter().partition(|visitor| visitor.attaches);
-        self.present = staying;
-        leaving.into_iter().map(|visitor: Visitor| visitor.stream).collect()
+        let (leaving, staying) = std::mem::take(&mut self.clients).into_iter().partition(|client| client.attaches);
+        self.clients = staying;
+        leaving.into_iter().map(|client: ControlClient| client.stream).collect()
     }
 
     /// Notifies the clients that are waiting for new output.
-    pub fn tell_of_output(&mut self, log_end: u64) {
-        self.present.iter_mut().for_each(|visitor| visitor.tell_of_output(Some(log_end)));
+    pub fn notify_output(&mut self, log_end: u64) {
+        self.clients.iter_mut().for_each(|client| client.notify_output(Some(log_end)));
     }
 }
 
-impl Visitor {
-    fn hear(&mut self) -> Vec<Ask> {
+impl ControlClient {
+    fn receive(&mut self) -> Vec<Request> {
         let mut buffer = [0; 4096];
         loop {
             match self.stream.read(&mut buffer) {
@@ -132,49 +132,51 @@ impl Visitor {
         };
         let lines: Vec<u8> = self.read.drain(..=last).collect();
         let lines = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        lines.map(|line| serde_json::from_slice(line).unwrap_or(Ask::Unknown)).collect()
+        lines.map(|line| serde_json::from_slice(line).unwrap_or(Request::Unknown)).collect()
     }
 
-    fn answer(&mut self, ask: Ask, state: &State) -> Option<Order> {
+    fn respond(&mut self, request: Request, state: &State) -> Option<Action> {
         let ended = matches!(state, State::Ended { .. });
-        let (answer, order) = match ask {
-            Ask::Hello { version } => (Answer::Hello { version: version.min(VERSION) }, None),
-            Ask::Watch => {
+        let (response, action) = match request {
+            Request::Hello { version } => (Response::Hello { version: version.min(VERSION) }, None),
+            Request::Watch => {
                 self.watches = true;
-                (Answer::State { state: state.clone() }, None)
+                (Response::State { state: state.clone() }, None)
             }
-            Ask::Output { after } => {
+            Request::Output { after } => {
                 self.awaits = Some(after);
                 return None;
             }
-            Ask::Attach if matches!(state, State::Running { .. }) => {
+            Request::Attach if matches!(state, State::Running { .. }) => {
                 self.attaches = true;
-                (Answer::Done, None)
+                (Response::Done, None)
             }
-            Ask::Attach => (Answer::Refused { reason: "the task is not running".into() }, None),
-            Ask::Stop { .. } | Ask::Kill { .. } | Ask::Renew { .. } if ended => (Answer::Done, None),
-            Ask::Stop { grace_ms } => (Answer::Done, Some(Order::Stop { grace_ms })),
-            Ask::Renew { until_ms } => (Answer::Done, Some(Order::Renew { until_ms })),
-            Ask::Kill { signal } if (1..=64).contains(&signal) => (Answer::Done, Some(Order::Kill { signal })),
-            Ask::Kill { signal } => (Answer::Refused { reason: format!("invalid signal number {signal}") }, None),
-            Ask::Unknown => (Answer::Refused { reason: "the task's shim does not support this request".into() }, None),
+            Request::Attach => (Response::Refused { reason: "the task is not running".into() }, None),
+            Request::Stop { .. } | Request::Kill { .. } | Request::Renew { .. } if ended => (Response::Done, None),
+            Request::Stop { grace_ms } => (Response::Done, Some(Action::Stop { grace_ms })),
+            Request::Renew { until_ms } => (Response::Done, Some(Action::Renew { until_ms })),
+            Request::Kill { signal } if (1..=64).contains(&signal) => (Response::Done, Some(Action::Kill { signal })),
+            Request::Kill { signal } => (Response::Refused { reason: format!("invalid signal number {signal}") }, None),
+            Request::Unknown => {
+                (Response::Refused { reason: "the task's shim does not support this request".into() }, None)
+            }
         };
-        self.say(&line(&answer));
-        order
+        self.send(&line(&response));
+        action
     }
 
-    fn tell_of_output(&mut self, log_end: Option<u64>) {
+    fn notify_output(&mut self, log_end: Option<u64>) {
         if let (Some(after), Some(end)) = (self.awaits, log_end)
             && end > after
         {
             self.awaits = None;
-            self.say(&line(&Answer::Output { end }));
+            self.send(&line(&Response::Output { end }));
         }
     }
 
     /// Sends a response without blocking. A client that does not read is disconnected.
-    fn say(&mut self, said: &[u8]) {
-        self.gone |= !matches!(self.stream.write(said), Ok(count) if count == said.len());
+    fn send(&mut self, encoded: &[u8]) {
+        self.gone |= !matches!(self.stream.write(encoded), Ok(count) if count == encoded.len());
     }
 }
 
@@ -184,19 +186,19 @@ mod tests {
 
     #[test]
     fn requests_sent_before_the_task_runs_are_not_lost() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("control.sock");
-        let door = UnixListener::bind(&path).unwrap();
-        door.set_nonblocking(true).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("control.sock");
+        let listener = UnixListener::bind(&path).unwrap();
+        listener.set_nonblocking(true).unwrap();
         let mut client = UnixStream::connect(&path).unwrap();
-        client.write_all(&[line(&Ask::Watch), line(&Ask::Stop { grace_ms: 7 })].concat()).unwrap();
-        let mut visitors = Visitors::new(door);
+        client.write_all(&[line(&Request::Watch), line(&Request::Stop { grace_ms: 7 })].concat()).unwrap();
+        let mut control = ControlServer::new(listener);
         let state = State::Running { started_at: 1, digest: None };
-        visitors.set(state.clone());
-        assert!(matches!(visitors.serve(None)[..], [Order::Stop { grace_ms: 7 }]));
-        let told = [line(&Answer::State { state }), line(&Answer::Done)].concat();
-        let mut heard = vec![0; told.len()];
-        client.read_exact(&mut heard).unwrap();
-        assert_eq!(heard, told);
+        control.set(state.clone());
+        assert!(matches!(control.serve(None)[..], [Action::Stop { grace_ms: 7 }]));
+        let expected = [line(&Response::State { state }), line(&Response::Done)].concat();
+        let mut received = vec![0; expected.len()];
+        client.read_exact(&mut received).unwrap();
+        assert_eq!(received, expected);
     }
 }

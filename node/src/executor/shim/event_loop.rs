@@ -9,9 +9,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use super::attach::Guests;
-use super::control_server::{Order, Visitors};
-use super::lease::{Due, Ending};
+use super::attach::AttachedClients;
+use super::control_server::{Action, ControlServer};
+use super::lease::{Due, LeaseTimer};
 use super::output::Outputs;
 use crate::executor::sys::process::{Pidfd, mask};
 
@@ -19,7 +19,7 @@ use crate::executor::sys::process::{Pidfd, mask};
 const READS_MAX: usize = 16;
 
 /// The event loop of a running task.
-pub struct Watch<'a> {
+pub struct EventLoop<'a> {
     pub init: Pid,
     pub pidfd: &'a Pidfd,
     /// Whether `init` is the minimal init, with the task's program as its child.
@@ -27,51 +27,51 @@ pub struct Watch<'a> {
     /// The signal that requests a graceful stop.
     pub stop_signal: i32,
     pub outputs: Outputs,
-    pub visitors: &'a mut Visitors,
-    pub guests: Guests,
+    pub control: &'a mut ControlServer,
+    pub attached: AttachedClients,
     /// The timer of a task that runs under a lease.
-    pub lease: Option<Ending>,
+    pub lease: Option<LeaseTimer>,
 }
 
-impl Watch<'_> {
+impl EventLoop<'_> {
     /// Runs until the task exits. Returns the exit code (128 + n for signal n) and whether lease expiry ended the task.
-    pub fn until_end(mut self) -> (i32, bool) {
+    pub fn run(mut self) -> (i32, bool) {
         let (mut expired, mut stopped) = (false, false);
         let mut kill_at: Option<Instant> = None;
         loop {
             let (ended, output) = self.wait(kill_at);
             if output || ended {
                 // All writers die with the first process, so the remaining output is finite.
-                let guests = &mut self.guests;
+                let attached = &mut self.attached;
                 self.outputs
-                    .copy(if ended { usize::MAX } else { READS_MAX }, |stream, bytes| guests.show(stream, bytes));
-                self.visitors.tell_of_output(self.outputs.end());
+                    .copy(if ended { usize::MAX } else { READS_MAX }, |stream, bytes| attached.show(stream, bytes));
+                self.control.notify_output(self.outputs.end());
             }
-            self.visitors.over = ended;
-            for order in self.visitors.serve(Some(self.outputs.end())) {
-                match order {
-                    Order::Kill { signal } => self.signal(signal),
-                    Order::Renew { until_ms } => {
+            self.control.over = ended;
+            for action in self.control.serve(Some(self.outputs.end())) {
+                match action {
+                    Action::Kill { signal } => self.signal(signal),
+                    Action::Renew { until_ms } => {
                         if let Some(lease) = &mut self.lease {
                             lease.renew(until_ms);
                         }
                     }
-                    Order::Stop { grace_ms } => {
+                    Action::Stop { grace_ms } => {
                         stopped = true;
                         let deadline = self.stop(grace_ms);
                         kill_at = Some(kill_at.map_or(deadline, |earlier| earlier.min(deadline)));
                     }
                 }
             }
-            self.visitors.leaving().into_iter().for_each(|stream| self.guests.admit(stream));
-            self.guests.serve().into_iter().for_each(|signal| self.signal(signal));
+            self.control.leaving().into_iter().for_each(|stream| self.attached.admit(stream));
+            self.attached.serve().into_iter().for_each(|signal| self.signal(signal));
             // Check this last, so that every client connected by now learns that the task ran, however briefly.
             if ended {
                 let code = self.exit_code();
-                self.guests.farewell(code);
+                self.attached.send_exit(code);
                 return (code, expired);
             }
-            match self.lease.as_mut().map_or(Due::Nothing, Ending::due) {
+            match self.lease.as_mut().map_or(Due::Nothing, LeaseTimer::due) {
                 Due::Nothing => {}
                 Due::Stop => {
                     // Ignore the returned deadline: the lease timer decides when to kill the task.
@@ -92,10 +92,10 @@ impl Watch<'_> {
 
     /// Waits for any event. Returns whether the task has exited and whether output may be available.
     fn wait(&self, kill_at: Option<Instant>) -> (bool, bool) {
-        let watched = std::iter::once(self.pidfd.0.as_fd()).chain(self.outputs.fds()).chain(self.visitors.fds());
-        let watched: Vec<BorrowedFd> = watched.chain(self.lease.as_ref().map(Ending::fd)).collect();
+        let watched = std::iter::once(self.pidfd.0.as_fd()).chain(self.outputs.fds()).chain(self.control.fds());
+        let watched: Vec<BorrowedFd> = watched.chain(self.lease.as_ref().map(LeaseTimer::fd)).collect();
         let mut fds: Vec<PollFd> = watched.into_iter().map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        fds.extend(self.guests.fds().map(|(fd, reads, writes)| {
+        fds.extend(self.attached.fds().map(|(fd, reads, writes)| {
             let mut flags = PollFlags::empty();
             flags.set(PollFlags::POLLIN, reads);
             flags.set(PollFlags::POLLOUT, writes);
@@ -161,14 +161,14 @@ impl Watch<'_> {
 /// Returns whether the kernel would discard a signal. It does so if the first process of a PID namespace neither
 /// handles nor blocks it. A grace period is then pointless.
 fn drops(init: Pid, signal: i32) -> bool {
-    let is_deaf = || {
+    let is_unhandled = || {
         let Ok(status) = std::fs::read_to_string(format!("/proc/{init}/status")) else { return false };
         let holds = |name: &str| mask(&status, name).unwrap_or(u64::MAX) & (1 << (signal - 1)) != 0;
         !holds("SigCgt") && !holds("SigBlk") && !holds("SigIgn")
     };
     // Check twice: the process may have been in `sigtimedwait` at first and have left it before its threads were
     // inspected.
-    is_deaf() && !waits_for_signals(init) && is_deaf()
+    is_unhandled() && !waits_for_signals(init) && is_unhandled()
 }
 
 /// Returns whether a thread is in `sigtimedwait`. During that call the signals appear unblocked but are still

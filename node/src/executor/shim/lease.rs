@@ -23,19 +23,19 @@ pub enum Due {
 }
 
 /// The timer for a task's lease.
-pub struct Ending {
+pub struct LeaseTimer {
     timer: TimerFd,
     lease: Lease,
     /// The stop signal was sent. A renewal does not undo that.
     stops: bool,
 }
 
-impl Ending {
+impl LeaseTimer {
     pub fn of(lease: Lease) -> io::Result<Self> {
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
-        let ending = Self { timer, lease, stops: false };
-        ending.arm()?;
-        Ok(ending)
+        let lease_timer = Self { timer, lease, stops: false };
+        lease_timer.arm()?;
+        Ok(lease_timer)
     }
 
     /// Returns a descriptor that becomes readable when an action is due.
@@ -85,25 +85,25 @@ mod tests {
     use nix::poll::{PollFd, PollFlags, poll};
     use rialto_protocol::lease::KILL_MS;
 
-    fn waits(ending: &Ending, ms: u16) -> bool {
-        let mut fds = [PollFd::new(ending.fd(), PollFlags::POLLIN)];
+    fn waits(lease_timer: &LeaseTimer, ms: u16) -> bool {
+        let mut fds = [PollFd::new(lease_timer.fd(), PollFlags::POLLIN)];
         poll(&mut fds, ms).unwrap() == 1
     }
 
     #[test]
     fn an_expiring_lease_stops_then_kills_and_a_renewal_delays_it() {
         let lease = |after_ms| Lease { until_ms: boot_ms() + KILL_MS + after_ms, grace_ms: 100 };
-        assert!(!Ending::is_over(&lease(10_000)) && Ending::is_over(&lease(50)));
-        let mut ending = Ending::of(lease(150)).unwrap();
-        assert_eq!(ending.due(), Due::Nothing);
-        ending.renew(boot_ms() + KILL_MS + 400);
-        assert!(!waits(&ending, 200), "it was renewed");
-        assert!(waits(&ending, 1_000));
-        assert_eq!((ending.due(), ending.due()), (Due::Stop, Due::Nothing));
-        assert!(waits(&ending, 1_000));
-        assert_eq!(ending.due(), Due::Kill);
+        assert!(!LeaseTimer::is_over(&lease(10_000)) && LeaseTimer::is_over(&lease(50)));
+        let mut lease_timer = LeaseTimer::of(lease(150)).unwrap();
+        assert_eq!(lease_timer.due(), Due::Nothing);
+        lease_timer.renew(boot_ms() + KILL_MS + 400);
+        assert!(!waits(&lease_timer, 200), "it was renewed");
+        assert!(waits(&lease_timer, 1_000));
+        assert_eq!((lease_timer.due(), lease_timer.due()), (Due::Stop, Due::Nothing));
+        assert!(waits(&lease_timer, 1_000));
+        assert_eq!(lease_timer.due(), Due::Kill);
         // A lease that has already expired.
-        let mut over = Ending::of(Lease { until_ms: 1, grace_ms: 100 }).unwrap();
+        let mut over = LeaseTimer::of(Lease { until_ms: 1, grace_ms: 100 }).unwrap();
         assert!(waits(&over, 1_000) && over.due() == Due::Kill);
     }
 }

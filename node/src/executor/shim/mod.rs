@@ -38,14 +38,14 @@ use crate::executor::oci::rootfs;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::{OOM_SCORE, Pidfd, Process, boot_id, wall_ms};
 use crate::executor::task::control::State;
-use crate::executor::task::dir::{Exit, Folder, Image, Layers, Life, Plan, VERSION};
+use crate::executor::task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
 use crate::executor::task::log_file::Stream;
 use crate::executor::task::userns::{self, Users};
 use crate::executor::task::{mounts, passwd};
-use attach::Guests;
-use control_server::Visitors;
-use event_loop::Watch;
-use lease::Ending;
+use attach::AttachedClients;
+use control_server::ControlServer;
+use event_loop::EventLoop;
+use lease::LeaseTimer;
 use output::Outputs;
 use rialto_protocol::model::Container;
 
@@ -55,11 +55,11 @@ const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/b
 ///
 /// Call it before the process starts a second thread.
 pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
-    let Some(folder) = args.next() else {
+    let Some(dir) = args.next() else {
         eprintln!("rialtod shim is an internal command that the daemon starts with a task directory");
         exit(2);
     };
-    match run(&Folder::at(folder)) {
+    match run(&TaskDir::at(dir)) {
         Ok(()) => exit(0),
         Err(error) => {
             eprintln!("{error}");
@@ -68,42 +68,42 @@ pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
     }
 }
 
-fn run(folder: &Folder) -> io::Result<()> {
+fn run(dir: &TaskDir) -> io::Result<()> {
     let _ = setsid();
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
     // SAFETY: the call takes only an integer.
     unsafe { libc::umask(0o022) };
-    let door = take_door()?;
-    let mut plan = folder.read_plan()?;
+    let listener = take_listener()?;
+    let mut plan = dir.read_plan()?;
     if plan.remap.is_some() {
-        plan.bench = userns::bench(&plan, folder.path())?;
+        plan.bench = userns::staging_dir(&plan, dir.path())?;
     }
-    let gift = mounts::take_gift(&plan)?;
+    let secrets = mounts::take_secrets(&plan)?;
     if plan.version != VERSION {
         return Err(io::Error::other(format!("unsupported version {} of plan.json", plan.version)));
     }
     let me = Process::of(std::process::id() as i32).ok_or_else(|| io::Error::other("/proc is not mounted"))?;
-    let mut life = Life { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
-    folder.write_life(&life)?;
-    folder.reserve_exit()?;
+    let mut shim_info = ShimInfo { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
+    dir.write_shim_info(&shim_info)?;
+    dir.reserve_exit()?;
     let hierarchies = Hierarchies::find()?;
-    let mut visitors = Visitors::new(door);
+    let mut control = ControlServer::new(listener);
 
-    let exit = match start(folder, &plan, gift, &mut life, &hierarchies) {
+    let exit = match start(dir, &plan, secrets, &mut shim_info, &hierarchies) {
         Ok(task) => {
-            visitors.set(State::Running { started_at: life.started_at.unwrap_or_default(), digest: plan.digest() });
-            let watch = Watch {
+            control.set(State::Running { started_at: shim_info.started_at.unwrap_or_default(), digest: plan.digest() });
+            let event_loop = EventLoop {
                 init: task.init,
                 pidfd: &task.pidfd,
                 has_init: plan.has_init(),
                 stop_signal: plan.stop_signal(),
                 outputs: task.outputs,
-                guests: task.guests,
-                visitors: &mut visitors,
+                attached: task.attached,
+                control: &mut control,
                 lease: task.lease,
             };
-            let (code, expired) = watch.until_end();
+            let (code, expired) = event_loop.run();
             // Release the volumes before reporting the exit.
             drop(task.held);
             let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
@@ -114,40 +114,40 @@ fn run(folder: &Folder) -> io::Result<()> {
             Exit::failed(reason)
         }
     };
-    folder.write_exit(&exit)?;
+    dir.write_exit(&exit)?;
     remove_cgroup(&hierarchies, &plan);
-    visitors.set(State::Ended { exit });
+    control.set(State::Ended { exit });
     // The mounts do not get in the way: they are elsewhere and disappear with this process.
-    folder.clear();
+    dir.clear();
     Ok(())
 }
 
 /// Takes the control socket from descriptor 0 and puts `/dev/null` in its place.
-fn take_door() -> io::Result<UnixListener> {
+fn take_listener() -> io::Result<UnixListener> {
     // SAFETY: the daemon passed descriptor 0, and nothing else in this process uses it.
     let given = unsafe { std::os::fd::BorrowedFd::borrow_raw(0) };
-    let door = given.try_clone_to_owned()?;
+    let listener = given.try_clone_to_owned()?;
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-    let door = UnixListener::from(door);
-    door.set_nonblocking(true)?;
-    door.local_addr()?;
-    Ok(door)
+    let listener = UnixListener::from(listener);
+    listener.set_nonblocking(true)?;
+    listener.local_addr()?;
+    Ok(listener)
 }
 
 struct Task {
     init: Pid,
     pidfd: Pidfd,
     outputs: Outputs,
-    guests: Guests,
-    lease: Option<Ending>,
+    attached: AttachedClients,
+    lease: Option<LeaseTimer>,
     held: Vec<mounts::Held>,
 }
 
 fn start(
-    folder: &Folder,
+    dir: &TaskDir,
     plan: &Plan,
-    gift: BTreeMap<usize, Vec<u8>>,
-    life: &mut Life,
+    secrets: BTreeMap<usize, Vec<u8>>,
+    shim_info: &mut ShimInfo,
     hierarchies: &Hierarchies,
 ) -> Result<Task, String> {
     let users = plan
@@ -155,26 +155,27 @@ fn start(
         .map(Users::make)
         .transpose()
         .map_err(|error| format!("cannot create the task's user namespace: {error}"))?;
-    let root = rootfs::assemble(folder, plan, users.as_ref())
+    let root = rootfs::assemble(dir, plan, users.as_ref())
         .map_err(|error| format!("cannot mount the task's root file system: {error}"))?;
     let process = first_process(plan, &root)?;
-    let laid = mounts::lay(plan, &root, users.as_ref(), gift)
+    let prepared = mounts::lay(plan, &root, users.as_ref(), secrets)
         .map_err(|error| format!("cannot prepare the task's mounts: {error}"))?;
-    let said = |error: io::Error| error.to_string();
+    let describe = |error: io::Error| error.to_string();
     let owner =
         userns::owner(plan.remap, &process.user).map_err(|error| format!("cannot map the task's user: {error}"))?;
-    let own =
-        |stream: &OwnedFd| nix::unistd::fchown(stream, Some(owner.into()), None).map_err(|errno| said(errno.into()));
-    let pipe = || pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(|errno| said(errno.into()));
+    let own = |stream: &OwnedFd| {
+        nix::unistd::fchown(stream, Some(owner.into()), None).map_err(|errno| describe(errno.into()))
+    };
+    let pipe = || pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(|errno| describe(errno.into()));
     let mut reads = Vec::new();
     let (mut input, mut terminal) = (None, None);
     let streams = if plan.container.tty {
-        let ends = nix::pty::openpty(None, None).map_err(|errno| said(errno.into()))?;
+        let ends = nix::pty::openpty(None, None).map_err(|errno| describe(errno.into()))?;
         for end in [&ends.master, &ends.slave] {
-            fcntl(end.as_fd(), FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map_err(|errno| said(errno.into()))?;
+            fcntl(end.as_fd(), FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map_err(|errno| describe(errno.into()))?;
         }
         own(&ends.slave)?;
-        let copy = |end: &OwnedFd| end.try_clone().map_err(said);
+        let copy = |end: &OwnedFd| end.try_clone().map_err(describe);
         reads.push((Stream::Stdout, copy(&ends.master)?));
         input = Some(copy(&ends.master)?).filter(|_| plan.container.stdin_open);
         terminal = Some(ends.master);
@@ -189,45 +190,45 @@ fn start(
                 input = Some(ours);
                 stdin
             }
-            false => File::open("/dev/null").map_err(said)?.into(),
+            false => File::open("/dev/null").map_err(describe)?.into(),
         };
         // Programs also open these by path: many use `/dev/stderr` as a log file.
         [&stdout_in, &stderr_in].into_iter().try_for_each(own)?;
         Streams { stdin, stdout: stdout_in, stderr: stderr_in }
     };
-    let guests = Guests::new(input, terminal).map_err(said)?;
+    let attached = AttachedClients::new(input, terminal).map_err(describe)?;
     hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
-    let made = container::create(folder, plan, &root, &laid, users.as_ref(), process, streams);
+    let made = container::create(dir, plan, &root, &prepared, users.as_ref(), process, streams);
     let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
-    container::keep_to_devices(plan, hierarchies).map_err(|error| error.to_string())?;
-    let outputs = Outputs::new(folder, plan.log_bytes_max, reads);
+    container::restrict_devices(plan, hierarchies).map_err(|error| error.to_string())?;
+    let outputs = Outputs::new(dir, plan.log_bytes_max, reads);
     let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
-    let lease = lease_of(folder, plan)?;
-    let (init, pidfd) = begin(folder, life, &mut created)?;
-    Ok(Task { init, pidfd, outputs, guests, lease, held: laid.held })
+    let lease = lease_of(dir, plan)?;
+    let (init, pidfd) = begin(dir, shim_info, &mut created)?;
+    Ok(Task { init, pidfd, outputs, attached, lease, held: prepared.held })
 }
 
 /// Reads the task's current lease, if it has one. Creating the container takes time, so the lease may have changed.
-fn lease_of(folder: &Folder, plan: &Plan) -> Result<Option<Ending>, String> {
+fn lease_of(dir: &TaskDir, plan: &Plan) -> Result<Option<LeaseTimer>, String> {
     if !plan.leased {
         return Ok(None);
     }
-    let lease = folder.read_lease().map_err(|error| format!("cannot read the task's lease: {error}"))?;
-    if Ending::is_over(&lease) {
+    let lease = dir.read_lease().map_err(|error| format!("cannot read the task's lease: {error}"))?;
+    if LeaseTimer::is_over(&lease) {
         return Err("the task's lease expired before the task could start".into());
     }
-    Ending::of(lease).map(Some).map_err(|error| format!("cannot create the timer for the task's lease: {error}"))
+    LeaseTimer::of(lease).map(Some).map_err(|error| format!("cannot create the timer for the task's lease: {error}"))
 }
 
-fn begin(folder: &Folder, life: &mut Life, created: &mut Created) -> Result<(Pid, Pidfd), String> {
-    let said = |error: io::Error| error.to_string();
+fn begin(dir: &TaskDir, shim_info: &mut ShimInfo, created: &mut Created) -> Result<(Pid, Pidfd), String> {
+    let describe = |error: io::Error| error.to_string();
     let pid = created.pid().ok_or("the new container has no process")?;
-    let pidfd = Pidfd::of(pid).map_err(said)?;
+    let pidfd = Pidfd::of(pid).map_err(describe)?;
     // Raising the score needs no privilege.
     let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE);
-    life.init = Process::of(pid);
-    life.started_at = Some(wall_ms());
-    folder.write_life(life).map_err(said)?;
+    shim_info.init = Process::of(pid);
+    shim_info.started_at = Some(wall_ms());
+    dir.write_shim_info(shim_info).map_err(describe)?;
     created.start().map_err(|error| format!("cannot start the container: {error}"))?;
     Ok((Pid::from_raw(pid), pidfd))
 }
@@ -238,7 +239,7 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
     let mut process = match &plan.image {
         Image::Host => FirstProcess {
             arguments: own_entrypoint.iter().flatten().chain(&plan.command).cloned().collect(),
-            environment: sound(own.collect()),
+            environment: sanitize(own.collect()),
             working_dir: own_dir.clone().unwrap_or_else(|| "/".into()),
             user: passwd::user_of(root, own_user.as_deref().unwrap_or_default())?,
         },
@@ -260,7 +261,7 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
                 .map_err(|error| format!("cannot create the working directory {working_dir:?}: {error}"))?;
             FirstProcess {
                 arguments: entrypoint.iter().chain(command).cloned().collect(),
-                environment: sound(kept.chain(own).collect()),
+                environment: sanitize(kept.chain(own).collect()),
                 working_dir: working_dir.to_owned(),
                 user: passwd::user_of(root, own_user.as_ref().unwrap_or(user))?,
             }
@@ -290,7 +291,7 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
 }
 
 /// Removes invalid variables and adds a default `PATH` if there is none.
-fn sound(mut environment: Vec<String>) -> Vec<String> {
+fn sanitize(mut environment: Vec<String>) -> Vec<String> {
     environment.retain(|line| !line.contains('\0') && line.find('=').is_some_and(|length| length > 0));
     if !environment.iter().any(|line| line.starts_with("PATH=")) {
         environment.push(DEFAULT_PATH.into());

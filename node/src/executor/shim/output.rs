@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use crate::executor::sys::process::wall_ms;
-use crate::executor::task::dir::Folder;
+use crate::executor::task::dir::TaskDir;
 use crate::executor::task::log_file::{FRAME_BYTES_MAX, Stream, Writer};
 
 /// The read ends of the output streams, and the log.
@@ -18,13 +18,13 @@ pub struct Outputs {
 
 impl Outputs {
     /// Creates the log. `streams` pairs each descriptor with the stream name to record for it.
-    pub fn new(folder: &Folder, bytes_max: u64, streams: Vec<(Stream, OwnedFd)>) -> io::Result<Self> {
+    pub fn new(dir: &TaskDir, bytes_max: u64, streams: Vec<(Stream, OwnedFd)>) -> io::Result<Self> {
         for (_, end) in &streams {
             fcntl(end.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
         Ok(Self {
             open: streams.into_iter().map(|(stream, end)| (stream, end.into())).collect(),
-            log: Writer::create(folder.path(), bytes_max)?,
+            log: Writer::create(dir.path(), bytes_max)?,
             buffer: vec![0; FRAME_BYTES_MAX],
         })
     }

@@ -163,8 +163,8 @@ impl Hierarchies {
     /// Returns the names of the direct children of `cgroup`, in all hierarchies.
     pub fn below(&self, cgroup: &str) -> BTreeSet<String> {
         let entries = self.paths(cgroup).filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
-        let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        folders.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+        let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
     /// Removes `cgroup` and its descendants. Returns `false` if any of them is still in use.

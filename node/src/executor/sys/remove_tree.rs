@@ -29,11 +29,11 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
                 unless_gone(fs::remove_file(entry.path()))?;
                 continue;
             }
-            let folder = match open(&entry.path()) {
+            let dir = match open(&entry.path()) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            for below in fs::read_dir(within(&folder))? {
+            for below in fs::read_dir(within(&dir))? {
                 let below = below?;
                 if below.file_type()?.is_dir() {
                     match fs::rename(below.path(), free_name(&top, &mut number)) {
@@ -76,8 +76,8 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Returns a path to an open directory that stays valid if it is moved.
-fn within(folder: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()))
+fn within(dir: &File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()))
 }
 
 fn free_name(top: &File, number: &mut u64) -> PathBuf {

@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 512 << 10;
 pub const CAPABILITY: &str = "security.capability";
 
 /// Returns whether an attribute is copied.
-pub fn travels(name: &str) -> bool {
+pub fn is_copied(name: &str) -> bool {
     name.starts_with("user.") || name == CAPABILITY
 }
 
@@ -25,7 +25,7 @@ pub fn read(file: &impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut read = Vec::new();
     let mut bytes = 0;
     for name in
-        names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok()).filter(|name| travels(name))
+        names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok()).filter(|name| is_copied(name))
     {
         let as_c = CString::new(name)?;
         // SAFETY: the name is a C string, and the buffer as above.
@@ -42,7 +42,7 @@ pub fn read(file: &impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
 
 /// Sets attributes on an open file or directory. Call it after changing the owner, which clears file capabilities.
 pub fn write(file: &impl AsFd, attributes: &[(String, Vec<u8>)]) -> io::Result<()> {
-    for (name, value) in attributes.iter().filter(|(name, _)| travels(name)) {
+    for (name, value) in attributes.iter().filter(|(name, _)| is_copied(name)) {
         match set(file.as_fd().as_raw_fd(), &CString::new(name.as_str())?, value) {
             // If the file system does not support attributes, keep the file without them.
             Ok(()) | Err(Errno::EOPNOTSUPP) => {}
@@ -85,13 +85,13 @@ fn whole(read: impl Fn(&mut [u8]) -> isize) -> io::Result<Vec<u8>> {
 
 /// Removes the root UID from file capabilities. An idmapped mount adds it, which ties the capabilities to one user
 /// namespace.
-pub fn for_any_root(mut rights: Vec<u8>) -> Vec<u8> {
+pub fn for_any_root(mut caps: Vec<u8>) -> Vec<u8> {
     // See `struct vfs_ns_cap_data` in `linux/capability.h`. The version is the highest byte of the first word. Version
     // 3 appends the root UID.
     const VERSION_2_BYTES: usize = 20;
-    if rights.len() > VERSION_2_BYTES && rights[3] == 3 {
-        rights.truncate(VERSION_2_BYTES);
-        rights[3] = 2;
+    if caps.len() > VERSION_2_BYTES && caps[3] == 3 {
+        caps.truncate(VERSION_2_BYTES);
+        caps[3] = 2;
     }
-    rights
+    caps
 }

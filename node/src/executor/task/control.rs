@@ -16,7 +16,7 @@ pub const LINE_BYTES_MAX: usize = 64 << 10;
 /// A request to a shim.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]
-pub enum Ask {
+pub enum Request {
     Hello {
         version: u32,
     },
@@ -48,7 +48,7 @@ pub enum Ask {
 /// A response from a shim.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
-pub enum Answer {
+pub enum Response {
     Hello {
         version: u32,
     },
@@ -96,19 +96,19 @@ mod tests {
 
     #[test]
     fn unknown_requests_and_fields_are_not_errors() {
-        let ask: Ask = serde_json::from_str(r#"{"verb":"exec","command":["sh"]}"#).unwrap();
-        assert_eq!(ask, Ask::Unknown);
-        let ask: Ask = serde_json::from_str(r#"{"verb":"stop","grace_ms":5,"why":"drain"}"#).unwrap();
-        assert_eq!(ask, Ask::Stop { grace_ms: 5 });
-        let answer: Answer = serde_json::from_str(r#"{"answer":"resized","cpu":1}"#).unwrap();
-        assert_eq!(answer, Answer::Unknown);
+        let ask: Request = serde_json::from_str(r#"{"verb":"exec","command":["sh"]}"#).unwrap();
+        assert_eq!(ask, Request::Unknown);
+        let ask: Request = serde_json::from_str(r#"{"verb":"stop","grace_ms":5,"why":"drain"}"#).unwrap();
+        assert_eq!(ask, Request::Stop { grace_ms: 5 });
+        let answer: Response = serde_json::from_str(r#"{"answer":"resized","cpu":1}"#).unwrap();
+        assert_eq!(answer, Response::Unknown);
     }
 
     #[test]
     fn messages_round_trip() {
         let state = State::Ended { exit: Exit { exit_code: Some(3), oom_killed: true, ..Exit::failed("") } };
-        let text = line(&Answer::State { state: state.clone() });
+        let text = line(&Response::State { state: state.clone() });
         assert_eq!(text.last(), Some(&b'\n'));
-        assert_eq!(serde_json::from_slice::<Answer>(&text).unwrap(), Answer::State { state });
+        assert_eq!(serde_json::from_slice::<Response>(&text).unwrap(), Response::State { state });
     }
 }

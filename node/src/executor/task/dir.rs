@@ -31,7 +31,7 @@ const EXIT_BYTES: usize = 4_096;
 
 /// The directory `DATA/executor/tasks/CLAIM`.
 #[derive(Clone, Debug)]
-pub struct Folder(PathBuf);
+pub struct TaskDir(PathBuf);
 
 /// The task that a shim runs (`plan.json`). The daemon writes it before starting the shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -129,7 +129,7 @@ pub struct Limits {
 
 /// The processes of a task and its start time (`life.json`). The shim writes it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Life {
+pub struct ShimInfo {
     pub version: u32,
     pub boot_id: String,
     pub shim: Process,
@@ -234,7 +234,7 @@ fn signal(text: &str) -> Option<i32> {
     (1..=libc::SIGRTMAX()).contains(&number).then_some(number)
 }
 
-impl Folder {
+impl TaskDir {
     /// Refers to the directory at `path`, which need not exist.
     pub fn at(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
@@ -251,7 +251,7 @@ impl Folder {
     }
 
     /// Returns the path of the container's OCI configuration.
-    pub fn description(&self) -> PathBuf {
+    pub fn oci_config(&self) -> PathBuf {
         self.0.join("config.json")
     }
 
@@ -261,7 +261,7 @@ impl Folder {
     }
 
     /// Returns the path of the shim's standard error.
-    pub fn complaints(&self) -> PathBuf {
+    pub fn stderr_path(&self) -> PathBuf {
         self.0.join("shim.err")
     }
 
@@ -269,20 +269,20 @@ impl Folder {
     /// shim is alive.
     pub fn listen(&self) -> io::Result<UnixListener> {
         let _ = fs::remove_file(self.0.join("control.sock"));
-        self.in_reach("control.sock", UnixListener::bind)
+        self.with_short_path("control.sock", UnixListener::bind)
     }
 
     /// Connects to the control socket. Fails if no shim is running.
     pub fn connect(&self) -> io::Result<UnixStream> {
-        self.in_reach("control.sock", UnixStream::connect)
+        self.with_short_path("control.sock", UnixStream::connect)
     }
 
     /// Runs `act` with a short path through a descriptor. A socket path is limited to 107 bytes, and the data
     /// directory's path may be longer.
-    fn in_reach<T>(&self, name: &str, act: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    fn with_short_path<T>(&self, name: &str, act: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
         use std::os::fd::AsRawFd;
-        let folder = File::open(&self.0)?;
-        act(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()).into())
+        let dir = File::open(&self.0)?;
+        act(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()).into())
     }
 
     pub fn read_plan(&self) -> io::Result<Plan> {
@@ -293,13 +293,13 @@ impl Folder {
         self.write("plan.json", plan)
     }
 
-    pub fn read_life(&self) -> io::Result<Life> {
+    pub fn read_shim_info(&self) -> io::Result<ShimInfo> {
         self.read("life.json")
     }
 
     /// Does not sync: the processes are gone after a reboot anyway.
-    pub fn write_life(&self, life: &Life) -> io::Result<()> {
-        self.write("life.json", life)
+    pub fn write_shim_info(&self, shim_info: &ShimInfo) -> io::Result<()> {
+        self.write("life.json", shim_info)
     }
 
     pub fn read_lease(&self) -> io::Result<Lease> {
@@ -345,8 +345,8 @@ impl Folder {
 
     /// Removes the files that only a running task needs. The log and the exit record stay.
     pub fn clear(&self) {
-        for folder in ["upper", "work", "volumes"] {
-            let _ = remove_tree(&self.0.join(folder));
+        for dir in ["upper", "work", "volumes"] {
+            let _ = remove_tree(&self.0.join(dir));
         }
         let _ = fs::remove_file(self.0.join("control.sock"));
     }

@@ -33,7 +33,7 @@ pub struct Output {
 
 /// The log's only writer.
 pub struct Writer {
-    folder: PathBuf,
+    dir: PathBuf,
     file: File,
     base: u64,
     length: u64,
@@ -41,11 +41,11 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Creates a log of at most `bytes_max` bytes in `folder`.
-    pub fn create(folder: &Path, bytes_max: u64) -> io::Result<Self> {
+    /// Creates a log of at most `bytes_max` bytes in `dir`.
+    pub fn create(dir: &Path, bytes_max: u64) -> io::Result<Self> {
         let half = (bytes_max / 2).max((FRAME_HEAD + FRAME_BYTES_MAX) as u64);
-        let file = begin(folder, 0)?;
-        Ok(Self { folder: folder.to_owned(), file, base: 0, length: 0, half })
+        let file = begin(dir, 0)?;
+        Ok(Self { dir: dir.to_owned(), file, base: 0, length: 0, half })
     }
 
     /// Adds a frame of at most [`FRAME_BYTES_MAX`] bytes.
@@ -53,9 +53,9 @@ impl Writer {
         if self.length > 0 && self.length + (FRAME_HEAD + bytes.len()) as u64 > self.half {
             let next = self.base + self.length;
             // Create the new file before rotating, so that a full disk changes nothing.
-            let file = prepare(&self.folder, next)?;
-            fs::rename(self.folder.join("log"), self.folder.join("log.1"))?;
-            fs::rename(self.folder.join("log.new"), self.folder.join("log"))?;
+            let file = prepare(&self.dir, next)?;
+            fs::rename(self.dir.join("log"), self.dir.join("log.1"))?;
+            fs::rename(self.dir.join("log.new"), self.dir.join("log"))?;
             (self.file, self.base, self.length) = (file, next, 0);
         }
         let mut frame = Vec::with_capacity(FRAME_HEAD + bytes.len());
@@ -79,15 +79,15 @@ impl Writer {
     }
 }
 
-fn begin(folder: &Path, base: u64) -> io::Result<File> {
-    let file = prepare(folder, base)?;
-    fs::rename(folder.join("log.new"), folder.join("log"))?;
+fn begin(dir: &Path, base: u64) -> io::Result<File> {
+    let file = prepare(dir, base)?;
+    fs::rename(dir.join("log.new"), dir.join("log"))?;
     Ok(file)
 }
 
 /// Writes the header under a temporary name, so that readers never see a `log` without one.
-fn prepare(folder: &Path, base: u64) -> io::Result<File> {
-    let mut file = File::create(folder.join("log.new"))?;
+fn prepare(dir: &Path, base: u64) -> io::Result<File> {
+    let mut file = File::create(dir.join("log.new"))?;
     file.write_all(MAGIC)?;
     file.write_all(&base.to_le_bytes())?;
     Ok(file)
@@ -96,11 +96,11 @@ fn prepare(folder: &Path, base: u64) -> io::Result<File> {
 /// Reads about `bytes_max` bytes from `position` on. Returns the output and the next position.
 ///
 /// A missing log is empty. Output that was already dropped is skipped.
-pub fn read(folder: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Output>, u64)> {
+pub fn read(dir: &Path, position: u64, bytes_max: u64) -> io::Result<(Vec<Output>, u64)> {
     // Open the newer file first. If the log rotates in between, a file is opened twice instead of being missed.
     let mut halves: Vec<(u64, File)> = Vec::new();
     for name in ["log", "log.1"] {
-        let mut file = match File::open(folder.join(name)) {
+        let mut file = match File::open(dir.join(name)) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
@@ -191,38 +191,38 @@ mod tests {
 
     #[test]
     fn output_can_be_read_from_any_position() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(folder.path(), 0, 1000).unwrap(), (vec![], 0));
-        let mut log = Writer::create(folder.path(), 1 << 20).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(read(dir.path(), 0, 1000).unwrap(), (vec![], 0));
+        let mut log = Writer::create(dir.path(), 1 << 20).unwrap();
         log.write(Stream::Stdout, b"one\n", 1).unwrap();
-        let (first, next) = read(folder.path(), 0, 1000).unwrap();
+        let (first, next) = read(dir.path(), 0, 1000).unwrap();
         assert_eq!((text(&first).as_str(), next), ("one\n", log.end()));
         log.write(Stream::Stderr, b"two\n", 2).unwrap();
-        let (second, next) = read(folder.path(), next, 1000).unwrap();
+        let (second, next) = read(dir.path(), next, 1000).unwrap();
         assert_eq!(second, [Output { stream: Stream::Stderr, bytes: b"two\n".to_vec(), at: 2 }]);
-        assert_eq!(read(folder.path(), next, 1000).unwrap(), (vec![], log.end()));
+        assert_eq!(read(dir.path(), next, 1000).unwrap(), (vec![], log.end()));
     }
 
     #[test]
     fn the_size_limit_holds_and_a_follower_keeps_its_place() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let bytes_max = 300_000;
-        let mut log = Writer::create(folder.path(), bytes_max).unwrap();
+        let mut log = Writer::create(dir.path(), bytes_max).unwrap();
         let mut seen = String::new();
         let mut next = 0;
         for count in 0..1000 {
             log.write(Stream::Stdout, format!("{count:0>1000}\n").as_bytes(), 0).unwrap();
             if count % 50 == 0 {
-                let (outputs, to) = read(folder.path(), next, u64::MAX).unwrap();
+                let (outputs, to) = read(dir.path(), next, u64::MAX).unwrap();
                 seen += &text(&outputs);
                 next = to;
             }
         }
-        seen += &text(&read(folder.path(), next, u64::MAX).unwrap().0);
+        seen += &text(&read(dir.path(), next, u64::MAX).unwrap().0);
         assert_eq!(seen.lines().count(), 1000);
-        let size = |name: &str| fs::metadata(folder.path().join(name)).unwrap().len();
+        let size = |name: &str| fs::metadata(dir.path().join(name)).unwrap().len();
         assert!(size("log") + size("log.1") <= bytes_max + 2 * HEAD);
-        let (all, end) = read(folder.path(), 0, u64::MAX).unwrap();
+        let (all, end) = read(dir.path(), 0, u64::MAX).unwrap();
         assert_eq!(end, log.end());
         assert!(text(&all).ends_with("999\n") && text(&all).lines().count() < 300);
     }
@@ -240,14 +240,14 @@ mod tests {
 
     #[test]
     fn a_damaged_log_is_an_error_and_no_panic() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("log"), b"short").unwrap();
-        assert!(read(folder.path(), 0, 1000).is_err());
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("log"), b"short").unwrap();
+        assert!(read(dir.path(), 0, 1000).is_err());
         let mut bytes = [&MAGIC[..], &[0; 8], &[0xff; 40]].concat();
-        fs::write(folder.path().join("log"), &bytes).unwrap();
-        assert!(read(folder.path(), 0, 1000).is_err());
+        fs::write(dir.path().join("log"), &bytes).unwrap();
+        assert!(read(dir.path(), 0, 1000).is_err());
         bytes.truncate(20);
-        fs::write(folder.path().join("log"), &bytes).unwrap();
-        assert_eq!(read(folder.path(), 0, 1000).unwrap(), (vec![], 0));
+        fs::write(dir.path().join("log"), &bytes).unwrap();
+        assert_eq!(read(dir.path(), 0, 1000).unwrap(), (vec![], 0));
     }
 }

@@ -34,7 +34,7 @@ const FIRST_MIN: u32 = 65_536;
 /// Images use IDs up to 65535; `nobody` is 65534.
 const COUNT_MIN: u32 = 65_536;
 /// Capabilities that have no effect in a user namespace. A task that requests one fails with an explanation.
-const BEYOND: [&str; 20] = [
+const HOST_CAPABILITIES: [&str; 20] = [
     "AUDIT_CONTROL",
     "AUDIT_READ",
     "AUDIT_WRITE",
@@ -57,7 +57,7 @@ const BEYOND: [&str; 20] = [
     "WAKE_ALARM",
 ];
 /// Standard directories that can serve as the staging mount point. See [`staging_dir`].
-const PLACES: [&str; 4] = ["/mnt", "/media", "/srv", "/home"];
+const STAGING_DIRS: [&str; 4] = ["/mnt", "/media", "/srv", "/home"];
 
 /// The range of host UIDs and GIDs that the IDs of tasks map to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,27 +190,27 @@ impl Users {
 }
 
 /// Returns an error message if a service requests something that a remapped container cannot have.
-pub fn refusal(container: &Container) -> Option<String> {
+pub fn unsupported_option(container: &Container) -> Option<String> {
     let why = "this machine runs tasks in user namespaces (userns-remap in its rialtod.toml)";
     if container.privileged {
         return Some(format!("cannot run a privileged task: {why}"));
     }
-    let added = container.cap_add.iter().find(|name| BEYOND.contains(&name.as_str()));
+    let added = container.cap_add.iter().find(|name| HOST_CAPABILITIES.contains(&name.as_str()));
     added.map(|name| format!("cannot grant the capability {name}, which applies to the whole host: {why}"))
 }
 
 /// Returns whether a capability has no effect in a user namespace.
 pub fn is_beyond(capability: &str) -> bool {
-    BEYOND.contains(&capability)
+    HOST_CAPABILITIES.contains(&capability)
 }
 
 /// Chooses the staging directory of a remapped container.
 ///
 /// The container's root user cannot traverse the peer's private data directory. In the shim's mount namespace, any
 /// world-searchable directory will do if it contains nothing that the shim needs.
-pub fn bench(plan: &Plan, folder: &Path) -> io::Result<PathBuf> {
+pub fn staging_dir(plan: &Plan, dir: &Path) -> io::Result<PathBuf> {
     let needed: Vec<PathBuf> = (plan.mounts.iter().map(|mounted| mounted.from.as_path()))
-        .chain([folder, plan.bench.as_path(), plan.etc.as_path()])
+        .chain([dir, plan.bench.as_path(), plan.etc.as_path()])
         .map(|path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()))
         .collect();
     let serves = |place: &&&str| {
@@ -218,9 +218,12 @@ pub fn bench(plan: &Plan, folder: &Path) -> io::Result<PathBuf> {
         fs::symlink_metadata(place).is_ok_and(|found| found.is_dir() && found.mode() & 0o001 != 0)
             && !needed.iter().any(|path| path.starts_with(place))
     };
-    let found = PLACES.iter().find(serves).map(PathBuf::from);
+    let found = STAGING_DIRS.iter().find(serves).map(PathBuf::from);
     found.ok_or_else(|| {
-        io::Error::other(format!("none of {} is usable as the container's staging mount point", PLACES.join(", ")))
+        io::Error::other(format!(
+            "none of {} is usable as the container's staging mount point",
+            STAGING_DIRS.join(", ")
+        ))
     })
 }
 
@@ -245,8 +248,8 @@ pub fn probe(remap: Remap, data: &Path) -> io::Result<()> {
 }
 
 fn try_out(remap: Remap, data: &Path) -> io::Result<()> {
-    let said = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what}: {error}"));
-    let users = Users::make(remap).map_err(|error| said("cannot create a user namespace", error))?;
+    let context = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what}: {error}"));
+    let users = Users::make(remap).map_err(|error| context("cannot create a user namespace", error))?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
     let bench = data.join("executor/bench");
@@ -257,13 +260,13 @@ fn try_out(remap: Remap, data: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
     }
-    let way_out = "this needs Linux 5.12 or later and ext4, xfs or btrfs";
+    let hint = "this needs Linux 5.12 or later and ext4, xfs or btrfs";
     detached::show(&lower, &shown, 0, libc::MS_PRIVATE, Some(&users))
-        .map_err(|error| said(&format!("cannot create an idmapped mount of {} ({way_out})", data.display()), error))?;
+        .map_err(|error| context(&format!("cannot create an idmapped mount of {} ({hint})", data.display()), error))?;
     // After `unshare`, the working directory is private to this thread.
     std::env::set_current_dir(&bench)?;
     mount(Some("overlay"), &whole, Some("overlay"), MsFlags::MS_RDONLY, Some("lowerdir=lower:empty")).map_err(
-        |errno| said("overlayfs does not support idmapped layers (this needs Linux 5.19 or later)", errno.into()),
+        |errno| context("overlayfs does not support idmapped layers (this needs Linux 5.19 or later)", errno.into()),
     )?;
     match fs::metadata(&whole)?.uid() {
         uid if uid == remap.first => Ok(()),
@@ -272,6 +275,10 @@ fn try_out(remap: Remap, data: &Path) -> io::Result<()> {
         ))),
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{staging_dir as bench, unsupported_option as refusal};
 
 #[cfg(test)]
 mod tests {

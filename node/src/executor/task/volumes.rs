@@ -24,7 +24,7 @@ use super::mounts::clear;
 use crate::executor::sys::remove_tree::remove_tree;
 
 /// The `rialtod enter` flag that replaces the task directory. The volume's directory and the task that uses it follow.
-pub const VOLUME: &str = "--volume";
+pub const VOLUME_FLAG: &str = "--volume";
 /// A directory gets this prefix before it is deleted, so that a crash cannot leave a partial volume.
 const GOING: &str = "going-";
 /// The deletion mark. It is written first; then the ledger record is removed, and then the directory.
@@ -41,9 +41,9 @@ pub struct VolumeStore(PathBuf);
 impl VolumeStore {
     /// Opens the store, creating its directory if necessary.
     pub fn open(data: &Path) -> io::Result<Self> {
-        let folder = data.join("volumes");
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(&folder)?;
-        Ok(Self(folder))
+        let dir = data.join("volumes");
+        fs::DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
+        Ok(Self(dir))
     }
 
     /// Completes the work of an interrupted run: deletes marked volumes that the ledger no longer has, and the remains
@@ -67,27 +67,27 @@ impl VolumeStore {
                 Some(_) => settle(&path),
                 None => Ok(()),
             };
-            let said = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-            last = last.and(done.map_err(said));
+            let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+            last = last.and(done.map_err(with_path));
         }
         last
     }
 
-    fn folder(&self, id: VolumeId) -> PathBuf {
+    fn dir(&self, id: VolumeId) -> PathBuf {
         self.0.join(id.hex())
     }
 
     /// Creates the volume if necessary and returns the directory that contains its `data`.
     pub fn around(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
-        self.make(id, name).map(|_| self.folder(id))
+        self.make(id, name).map(|_| self.dir(id))
     }
 
     /// Sets or clears the deletion mark.
     pub fn mark(&self, id: VolumeId, leaving: bool) -> io::Result<()> {
-        let mark = self.folder(id).join(LEAVING);
+        let mark = self.dir(id).join(LEAVING);
         match leaving {
             // The volume was never used, so there is nothing to delete.
-            true if !self.folder(id).is_dir() => Ok(()),
+            true if !self.dir(id).is_dir() => Ok(()),
             true => fs::File::create(mark)?.sync_all(),
             false => clear(&mark),
         }
@@ -95,15 +95,15 @@ impl VolumeStore {
 
     /// Returns the directory that tasks see.
     pub fn data(&self, id: VolumeId) -> PathBuf {
-        self.folder(id).join(DATA)
+        self.dir(id).join(DATA)
     }
 
     /// Creates the volume if necessary and returns its `data` directory.
     pub fn make(&self, id: VolumeId, name: &str) -> io::Result<PathBuf> {
         let data = self.data(id);
         if !data.is_dir() {
-            fs::DirBuilder::new().recursive(true).mode(0o711).create(self.folder(id))?;
-            fs::write(self.folder(id).join("name"), format!("{name}\n"))?;
+            fs::DirBuilder::new().recursive(true).mode(0o711).create(self.dir(id))?;
+            fs::write(self.dir(id).join("name"), format!("{name}\n"))?;
             fs::DirBuilder::new().recursive(true).mode(0o755).create(&data)?;
         }
         Ok(data)
@@ -112,7 +112,7 @@ impl VolumeStore {
     /// Deletes the volume and its content.
     pub fn remove(&self, id: VolumeId) -> io::Result<()> {
         let going = self.0.join(format!("{GOING}{}", id.hex()));
-        match fs::rename(self.folder(id), &going) {
+        match fs::rename(self.dir(id), &going) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
             Ok(()) => remove_tree(&going),
@@ -122,9 +122,9 @@ impl VolumeStore {
     /// Returns the volume's disk usage in bytes and its number of files.
     pub fn measure(&self, id: VolumeId) -> io::Result<(u64, u64)> {
         let (mut bytes, mut files) = (0, 0);
-        let mut folders = vec![self.data(id)];
-        while let Some(folder) = folders.pop() {
-            let entries = match fs::read_dir(&folder) {
+        let mut dirs = vec![self.data(id)];
+        while let Some(dir) = dirs.pop() {
+            let entries = match fs::read_dir(&dir) {
                 Ok(entries) => entries,
                 // A running task may delete files during the scan.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -134,7 +134,7 @@ impl VolumeStore {
                 let Ok(found) = entry.metadata() else { continue };
                 bytes += found.blocks() * 512;
                 match found.is_dir() {
-                    true => folders.push(entry.path()),
+                    true => dirs.push(entry.path()),
                     false => files += 1,
                 }
             }
@@ -145,21 +145,21 @@ impl VolumeStore {
 
 /// Deletes the remains of a restore, unless it is still running.
 fn settle(volume: &Path) -> io::Result<()> {
-    let beside = volume.join(RESTORING);
-    if !beside.exists() {
+    let staging = volume.join(RESTORING);
+    if !staging.exists() {
         return Ok(());
     }
-    match turn(volume)? {
-        Some(_turn) => clear(&beside),
+    match lock_restore(volume)? {
+        Some(_lock) => clear(&staging),
         None => Ok(()),
     }
 }
 
 /// Tries to take the restore lock. Returns `None` if another process holds it.
-pub fn turn(volume: &Path) -> io::Result<Option<Flock<fs::File>>> {
+pub fn lock_restore(volume: &Path) -> io::Result<Option<Flock<fs::File>>> {
     let lock = fs::File::options().create(true).append(true).open(volume.join("restore.lock"))?;
     match Flock::lock(lock, FlockArg::LockExclusiveNonblock) {
-        Ok(turn) => Ok(Some(turn)),
+        Ok(lock) => Ok(Some(lock)),
         Err((_, Errno::EWOULDBLOCK)) => Ok(None),
         Err((_, errno)) => Err(errno.into()),
     }
@@ -196,19 +196,19 @@ mod tests {
         // The daemon died before or after the ledger record was removed.
         store.mark(lost, true).unwrap();
         store.mark(taken_back, true).unwrap();
-        fs::create_dir_all(store.folder(halfway).join(RESTORING).join("half")).unwrap();
+        fs::create_dir_all(store.dir(halfway).join(RESTORING).join("half")).unwrap();
         store.mark(VolumeId([9; 16]), true).unwrap();
         let known = || Some(BTreeSet::from([taken_back, halfway]));
-        let going_on = turn(&store.folder(halfway)).unwrap();
+        let going_on = lock_restore(&store.dir(halfway)).unwrap();
         store.sweep(known).unwrap();
-        assert!(store.folder(halfway).join(RESTORING).exists(), "a restore is running");
+        assert!(store.dir(halfway).join(RESTORING).exists(), "a restore is running");
         drop(going_on);
         store.sweep(known).unwrap();
         // An unmarked volume without a record keeps its data, because the ledger may have been lost.
         for (id, stays) in [(kept, true), (lost, false), (taken_back, true), (halfway, true)] {
             assert_eq!(store.data(id).join("a").exists(), stays, "{id:?}");
         }
-        assert!(!store.folder(taken_back).join(LEAVING).exists() && !store.folder(halfway).join(RESTORING).exists());
+        assert!(!store.dir(taken_back).join(LEAVING).exists() && !store.dir(halfway).join(RESTORING).exists());
         assert_eq!(fs::read_dir(data.path().join("volumes")).unwrap().count(), 3);
         store.mark(lost, true).unwrap();
         store.sweep(|| None).unwrap();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::support::session::{Session, with};
 use super::support::*;
 use rialto_node::executor::logs::Stream;
-use rialto_node::executor::{Order, Told};
+use rialto_node::executor::{Command, ExecutorEvent};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ids::ClaimId;
 use rialto_protocol::session::{Frame, Open};
@@ -32,10 +32,10 @@ on_containers! {
     async fn exit_codes_are_those_of_a_shell(peer) {
         assert_eq!(peer.run(host(&["true"])).await.0, 0);
         assert_eq!(peer.run(script("exit 7")).await.0, 7);
-        let (code, said) = peer.run(host(&["no-such-program", "x"])).await;
-        assert_eq!((code, said.as_str()), (127, "rialto: no-such-program: not found\n"));
-        let (code, said) = peer.run(host(&["/usr/bin"])).await;
-        assert_eq!((code, said.as_str()), (126, "rialto: /usr/bin: permission denied\n"));
+        let (code, printed) = peer.run(host(&["no-such-program", "x"])).await;
+        assert_eq!((code, printed.as_str()), (127, "rialto: no-such-program: not found\n"));
+        let (code, printed) = peer.run(host(&["/usr/bin"])).await;
+        assert_eq!((code, printed.as_str()), (126, "rialto: /usr/bin: permission denied\n"));
         let (code, _) = peer.run(script("sh -c 'kill -TERM $$'; exit $?")).await;
         assert_eq!(code, 143);
     }
@@ -59,11 +59,11 @@ for line in sys.stdin: print('heard', flush=True)
         let claim = peer.start(small(reader));
         peer.line(claim, "up").await;
         let mut session = Session::open(&peer, claim, Open::Attach { input: true, size: None }).await;
-        session.say(&Frame::Input(vec![3])).await;
+        session.send(&Frame::Input(vec![3])).await;
         session.until("interrupted").await;
-        session.say(&Frame::Input(b"word\n".to_vec())).await;
+        session.send(&Frame::Input(b"word\n".to_vec())).await;
         session.until("heard").await;
-        assert_eq!(session.told.output.matches("interrupted").count(), 1, "{:?}", session.told);
+        assert_eq!(session.outcome.output.matches("interrupted").count(), 1, "{:?}", session.outcome);
     }
 }
 
@@ -143,11 +143,11 @@ on_containers! {
         peer.running(claim).await;
         peer.line(claim, "started").await;
         let again = std::sync::Arc::new(script("echo again"));
-        peer.executor().order(Order::Start { claim, spec: again.clone() });
+        peer.executor().order(Command::Start { claim, spec: again.clone() });
         peer.running(claim).await;
         peer.stop(claim, 0);
         peer.until(claim, exited(137)).await;
-        peer.executor().order(Order::Start { claim, spec: again });
+        peer.executor().order(Command::Start { claim, spec: again });
         peer.until(claim, exited(137)).await;
         assert_eq!(peer.output(claim).await, "started\n");
     }
@@ -157,11 +157,11 @@ on_containers! {
     async fn a_task_that_is_forgotten_leaves_nothing(peer) {
         let claim = peer.start(script("echo x; exec sleep 60"));
         peer.running(claim).await;
-        peer.executor().order(Order::Forget { claim });
+        peer.executor().order(Command::Forget { claim });
         peer.ended(claim).await;
         let ended = peer.start(host(&["true"]));
         peer.ended(ended).await;
-        peer.executor().order(Order::Forget { claim: ended });
+        peer.executor().order(Command::Forget { claim: ended });
         let logs = peer.executor().logs().unwrap();
         while logs.has(claim) || logs.has(ended) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -175,13 +175,13 @@ on_containers! {
         let mut spec = script("env | sort; hostname; pwd; id -u; cat /proc/1/comm; readlink /proc/self/fd/0");
         spec.environment.insert("PORT".into(), "20001".into());
         spec.environment.insert("WORDS".into(), "two words=3".into());
-        let (code, said) = peer.run(spec).await;
-        assert_eq!(code, 0, "{said}");
+        let (code, printed) = peer.run(spec).await;
+        assert_eq!(code, 0, "{printed}");
         for line in ["PORT=20001", "WORDS=two words=3", "HOSTNAME=main-1", "main-1", "/", "0", "sh", "/dev/null"] {
-            assert!(said.lines().any(|found| found == line), "{line:?} in {said}");
+            assert!(printed.lines().any(|found| found == line), "{line:?} in {printed}");
         }
-        assert!(said.contains("PATH=/usr/local/sbin:"), "{said}");
-        assert!(!said.contains("CARGO"), "the peer's environment is not inherited: {said}");
+        assert!(printed.contains("PATH=/usr/local/sbin:"), "{printed}");
+        assert!(!printed.contains("CARGO"), "the peer's environment is not inherited: {printed}");
     }
 }
 
@@ -217,10 +217,10 @@ on_containers! {
     async fn a_log_is_bounded(peer) {
         let claim = peer.start(script("yes 0123456789012345678901234567890123456789 | head -c 20000000; echo; echo last"));
         peer.until(claim, exited(0)).await;
-        let size: u64 = ["log", "log.1"].iter().map(|name| peer.folder(claim).join(name).metadata().unwrap().len()).sum();
+        let size: u64 = ["log", "log.1"].iter().map(|name| peer.dir(claim).join(name).metadata().unwrap().len()).sum();
         assert!(size <= 8 << 20, "{size}");
-        let said = peer.output(claim).await;
-        assert!(said.len() > 4_000_000 && said.ends_with("\nlast\n"));
+        let printed = peer.output(claim).await;
+        assert!(printed.len() > 4_000_000 && printed.ends_with("\nlast\n"));
     }
 }
 
@@ -257,8 +257,8 @@ on_containers! {
     async fn a_pids_limit_bites(peer) {
         let mut spec = script("for i in 1 2 3 4 5 6 7 8 9; do sleep 1 & done; echo all");
         spec.limits.set("pids", 5);
-        let (code, said) = peer.run(spec).await;
-        assert!(code != 0 && !said.contains("all"), "{code} {said}");
+        let (code, printed) = peer.run(spec).await;
+        assert!(code != 0 && !printed.contains("all"), "{code} {printed}");
     }
 }
 
@@ -278,15 +278,15 @@ on_containers! {
 
 on_containers! {
     async fn a_task_is_alone(peer) {
-        let (code, said) = peer.run(script("ls /proc | grep -c '^[0-9]*$'; readlink /proc/self/ns/*; cat /proc/self/cgroup")).await;
+        let (code, printed) = peer.run(script("ls /proc | grep -c '^[0-9]*$'; readlink /proc/self/ns/*; cat /proc/self/cgroup")).await;
         assert_eq!(code, 0);
-        let processes: u32 = said.lines().next().unwrap().parse().unwrap();
-        assert!(processes <= 4, "{said}");
+        let processes: u32 = printed.lines().next().unwrap().parse().unwrap();
+        assert!(processes <= 4, "{printed}");
         for kind in ["pid", "mnt", "ipc", "uts", "cgroup"] {
             let own = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
-            assert!(!said.contains(own.to_str().unwrap()), "{kind}: {said}");
+            assert!(!printed.contains(own.to_str().unwrap()), "{kind}: {printed}");
         }
-        assert!(!said.contains(&peer.prefix), "the task cannot see its cgroup's path: {said}");
+        assert!(!printed.contains(&peer.prefix), "the task cannot see its cgroup's path: {printed}");
     }
 }
 
@@ -298,12 +298,12 @@ on_containers! {
             "cat {} ; cat /etc/shadow; cat /proc/1/root{} ; ls -A /root /home /run /var /var/tmp; ls -d {}; ls /etc/ssh",
             key.display(), key.display(), peer.data.path().display(),
         );
-        let (code, said) = peer.run(script(&script_text)).await;
+        let (code, printed) = peer.run(script(&script_text)).await;
         assert_ne!(code, 0);
-        assert!(!said.contains("the secret") && !said.contains("root:*"), "{said}");
-        assert_eq!(said.matches("No such file or directory").count(), 5, "{said}");
-        let (code, said) = peer.run(script("touch /usr/x || touch /etc/x || touch /bin/x || echo y > /proc/sys/kernel/hostname")).await;
-        assert!(code != 0 && said.matches("Read-only file system").count() == 4, "{said}");
+        assert!(!printed.contains("the secret") && !printed.contains("root:*"), "{printed}");
+        assert_eq!(printed.matches("No such file or directory").count(), 5, "{printed}");
+        let (code, printed) = peer.run(script("touch /usr/x || touch /etc/x || touch /bin/x || echo y > /proc/sys/kernel/hostname")).await;
+        assert!(code != 0 && printed.matches("Read-only file system").count() == 4, "{printed}");
         assert_eq!(peer.run(script("echo x > /tmp/x && touch /run/x /var/tmp/x && cat /tmp/x && getent passwd root")).await.0, 0);
     }
 }
@@ -316,22 +316,22 @@ on_containers! {
         assert_eq!(before, (0, "the secret".into()));
         let hiding = Peer::hiding(place.path()).await;
         let mut hiding = hiding;
-        let (code, said) = hiding.run(host(&["cat", place.path().join("key").to_str().unwrap()])).await;
-        assert!(code != 0 && !said.contains("the secret"), "{said}");
+        let (code, printed) = hiding.run(host(&["cat", place.path().join("key").to_str().unwrap()])).await;
+        assert!(code != 0 && !printed.contains("the secret"), "{printed}");
         hiding.close().await;
     }
 }
 
 on_containers! {
     async fn a_task_has_few_rights(peer) {
-        let (_, said) = peer.run(script(
+        let (_, printed) = peer.run(script(
             "grep -E 'NoNewPrivs|Seccomp:|CapEff|CapBnd' /proc/self/status; unshare -m true; mount -t tmpfs x /tmp; mknod /tmp/d c 1 3;\
              dmesg; cat /proc/kcore; ls -A /sys/firmware | wc -l",
         )).await;
-        assert!(said.contains("NoNewPrivs:\t1") && said.contains("Seccomp:\t2"), "{said}");
-        assert!(said.contains("CapEff:\t00000000000404fb") && said.contains("CapBnd:\t00000000000404fb"), "{said}");
-        assert_eq!(said.matches("Operation not permitted").count(), 3, "{said}");
-        assert!(said.contains("dmesg: ") && said.ends_with("\n0\n"), "{said}");
+        assert!(printed.contains("NoNewPrivs:\t1") && printed.contains("Seccomp:\t2"), "{printed}");
+        assert!(printed.contains("CapEff:\t00000000000404fb") && printed.contains("CapBnd:\t00000000000404fb"), "{printed}");
+        assert_eq!(printed.matches("Operation not permitted").count(), 3, "{printed}");
+        assert!(printed.contains("dmesg: ") && printed.ends_with("\n0\n"), "{printed}");
         // Threads, processes and networking are allowed. Namespaces and kernel cryptography are not.
         let program = "\
 import ctypes, errno, socket, subprocess, threading
@@ -349,9 +349,9 @@ libc = ctypes.CDLL(None, use_errno=True)
 for call in ((56, 0x10000000 | 17, 0, 0, 0, 0), (41, 1 << 32 | socket.AF_ALG, 5, 0)):
     print(libc.syscall(*map(ctypes.c_long, call)), errno.errorcode[ctypes.get_errno()])
 ";
-        let (code, said) = peer.run(host(&["python3", "-c", program])).await;
+        let (code, printed) = peer.run(host(&["python3", "-c", program])).await;
         let wanted = "thread\nprocess\nsocket AF_INET\nsocket AF_UNIX\nsocket AF_NETLINK\nno AF_ALG EPERM\nno AF_VSOCK EPERM\n-1 EPERM\n-1 EPERM\n";
-        assert_eq!((code, said.as_str()), (0, wanted));
+        assert_eq!((code, printed.as_str()), (0, wanted));
     }
 }
 
@@ -374,14 +374,14 @@ print('exit', small(1, 42), 'geteuid32', small(201))
 print('socket', small(359, 1, 1), 'of AF_ALG', small(359, 38, 5), 'by socketcall', small(102, 1))
 print('clone with a namespace', small(120, 0x10000000 | 17))
 ";
-        let (code, said) = peer.run(host(&["python3", "-c", program])).await;
-        if said.contains("Exec format error") {
+        let (code, printed) = peer.run(host(&["python3", "-c", program])).await;
+        if printed.contains("Exec format error") {
             rialto_test_support::skip("this kernel cannot run 32-bit programs");
             return;
         }
         // The socket is descriptor 3, an error of -3 to the program; 1 is EPERM, 38 ENOSYS.
         let wanted = "exit 42 geteuid32 0\nsocket 253 of AF_ALG 1 by socketcall 38\nclone with a namespace 1\n";
-        assert_eq!((code, said.as_str()), (0, wanted));
+        assert_eq!((code, printed.as_str()), (0, wanted));
     }
 }
 
@@ -393,10 +393,10 @@ on_containers! {
         peer.running(ends).await;
         peer.die();
         // The exit is recorded while no daemon is running.
-        while !peer.folder(ends).join("exit.json").exists() {
+        while !peer.dir(ends).join("exit.json").exists() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let found = peer.come_back().await;
+        let found = peer.restart().await;
         let of = |claim: ClaimId| found.iter().find(|(found, _)| *found == claim).unwrap().1.clone();
         assert_eq!(of(stays), before, "the same container");
         assert!(exited(5)(&of(ends)));
@@ -406,12 +406,12 @@ on_containers! {
         let etc = peer.data.path().join("executor/etc");
         std::fs::rename(&etc, etc.with_extension("before")).unwrap();
         std::fs::write(&etc, "").unwrap();
-        peer.come_back().await;
-        peer.executor().order(Order::Start { claim: stays, spec: std::sync::Arc::new(script("echo again")) });
+        peer.restart().await;
+        peer.executor().order(Command::Start { claim: stays, spec: std::sync::Arc::new(script("echo again")) });
         peer.running(stays).await;
         peer.stop(stays, 0);
         peer.until(stays, exited(137)).await;
-        let found = peer.come_back().await;
+        let found = peer.restart().await;
         assert_eq!(found.len(), 2, "ended tasks are reported until they are forgotten");
         assert!(!peer.output(stays).await.contains("again"));
     }
@@ -425,7 +425,7 @@ on_containers! {
         std::fs::create_dir(&elsewhere).unwrap();
         for next in ["another", "same"] {
             peer.prefix = format!("{peers}/same");
-            peer.come_back().await;
+            peer.restart().await;
             let claim = peer.start(script("trap 'exit 0' TERM; echo ready; sleep 60 & wait"));
             peer.line(claim, "ready").await;
             let runs = peer.cgroup_file(claim, "pids", "cgroup.procs");
@@ -433,10 +433,10 @@ on_containers! {
             let moved = elsewhere.join("executor");
             std::fs::rename(&tasks, &moved).unwrap();
             peer.prefix = format!("{peers}/{next}");
-            peer.come_back().await;
+            peer.restart().await;
             assert!(runs.exists(), "a task whose directory was only moved keeps running, {next}");
             std::fs::remove_dir_all(&moved).unwrap();
-            peer.come_back().await;
+            peer.restart().await;
             assert!(!runs.exists(), "{next}");
         }
         peer.prefix = peers;
@@ -454,7 +454,7 @@ on_containers! {
         peer.running(claim).await;
         peer.die();
         peer.kill_shim(claim);
-        let found = peer.come_back().await;
+        let found = peer.restart().await;
         let report = &found.iter().find(|(found, _)| *found == claim).unwrap().1;
         if !exited(137)(report) {
             peer.until(claim, exited(137)).await;
@@ -469,19 +469,19 @@ on_containers! {
         peer.die();
         peer.shim_gone(claim).await;
         // Recreate the state after a power loss.
-        std::fs::remove_file(peer.folder(claim).join("exit.json")).unwrap();
-        let life = peer.folder(claim).join("life.json");
+        std::fs::remove_file(peer.dir(claim).join("exit.json")).unwrap();
+        let life = peer.dir(claim).join("life.json");
         let text = std::fs::read_to_string(&life).unwrap();
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
         std::fs::write(&life, text.replace(boot.trim(), "00000000-0000-0000-0000-000000000000")).unwrap();
-        let written = peer.folder(claim).join("upper");
+        let written = peer.dir(claim).join("upper");
         std::fs::create_dir(&written).unwrap();
-        let found = peer.come_back().await;
+        let found = peer.restart().await;
         while written.exists() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert!(matches!(&found[..], [(found, TaskReport::Failed { reason })] if *found == claim && reason.contains("restarted")), "{found:?}");
-        assert_eq!(peer.come_back().await, found, "a second restart reports the same");
+        assert_eq!(peer.restart().await, found, "a second restart reports the same");
     }
 }
 
@@ -490,16 +490,16 @@ on_containers! {
         use std::io::{BufRead, BufReader, Write};
         let claim = peer.start(host(&["sleep", "60"]));
         peer.running(claim).await;
-        let folder = peer.folder(claim);
-        let said = tokio::task::spawn_blocking(move || {
-            let mut stream = std::os::unix::net::UnixStream::connect(folder.join("control.sock")).unwrap();
+        let dir = peer.dir(claim);
+        let printed = tokio::task::spawn_blocking(move || {
+            let mut stream = std::os::unix::net::UnixStream::connect(dir.join("control.sock")).unwrap();
             stream.write_all(b"{\"verb\":\"hello\",\"version\":9,\"new\":true}\n{\"verb\":\"exec\",\"command\":[\"sh\"]}\nrubbish\n").unwrap();
             stream.write_all(b"{\"verb\":\"kill\",\"signal\":9000}\n{\"verb\":\"watch\"}\n").unwrap();
             BufReader::new(stream).lines().take(5).map(Result::unwrap).collect::<Vec<_>>()
         }).await.unwrap();
-        assert_eq!(said[0], r#"{"answer":"hello","version":1}"#);
-        assert!(said[1..4].iter().all(|line| line.contains("refused")), "{said:?}");
-        assert!(said[4].contains("running"), "{said:?}");
+        assert_eq!(printed[0], r#"{"answer":"hello","version":1}"#);
+        assert!(printed[1..4].iter().all(|line| line.contains("refused")), "{printed:?}");
+        assert!(printed[4].contains("running"), "{printed:?}");
     }
 }
 
@@ -508,7 +508,7 @@ on_containers! {
         let claims: Vec<_> = (0..24).map(|number| peer.start(script(&format!("echo {number}; exit {number}")))).collect();
         let mut codes = std::collections::BTreeMap::new();
         while codes.len() < claims.len() {
-            if let Told::Task { claim, report } = peer.told().await
+            if let ExecutorEvent::Task { claim, report } = peer.next_event().await
                 && has_ended(&report)
             {
                 codes.insert(claim, report);

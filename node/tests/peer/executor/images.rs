@@ -80,9 +80,9 @@ async fn an_image_runs_with_its_configuration() {
     );
     let info = peer.images().import_folder(Naming::As("busy/box:1"), layout.path()).unwrap();
     assert_eq!(peer.images().list(), std::slice::from_ref(&info));
-    let (code, said) = peer.run(of_image("busy/box:1", &[])).await;
+    let (code, printed) = peer.run(of_image("busy/box:1", &[])).await;
     assert_eq!(
-        (code, said.as_str()),
+        (code, printed.as_str()),
         (0, "default image\n/srv/data/new\nuid=1000(web) gid=1001(web) groups=1002(logs)\n")
     );
 
@@ -93,14 +93,17 @@ async fn an_image_runs_with_its_configuration() {
         ],
     );
     spec.environment.insert("WHO".into(), "task".into());
-    let (_, said) = peer.run(spec.clone()).await;
+    let (_, printed) = peer.run(spec.clone()).await;
     // The order between standard output and standard error is undefined.
-    let said = said.replacen("touch: /opt/x: Permission denied\n", "", 1);
-    assert_eq!(said, "task\ngone\nreplaced\nnewnewother\n/srv/owned 640 1000 2 1000000000\nowned1000\n");
+    let printed = printed.replacen("touch: /opt/x: Permission denied\n", "", 1);
+    assert_eq!(printed, "task\ngone\nreplaced\nnewnewother\n/srv/owned 640 1000 2 1000000000\nowned1000\n");
 
     // A device file in the image gives no access to the host's devices.
-    let (code, said) = peer.run(of_image("busy/box:1", &["stat -c '%F %t:%T' /srv/disk; cat /srv/disk"])).await;
-    assert!(said.starts_with("block special file 8:0") && said.contains("/srv/disk': Permission denied"), "{said}");
+    let (code, printed) = peer.run(of_image("busy/box:1", &["stat -c '%F %t:%T' /srv/disk; cat /srv/disk"])).await;
+    assert!(
+        printed.starts_with("block special file 8:0") && printed.contains("/srv/disk': Permission denied"),
+        "{printed}"
+    );
     assert_eq!(code, 1);
 
     // A task's writes are private.
@@ -109,8 +112,8 @@ async fn an_image_runs_with_its_configuration() {
     assert!(matches!(report, TaskReport::Running { image_digest: Some(digest), .. } if digest == info.digest));
     peer.ended(claim).await;
     assert_eq!(peer.run(of_image("busy/box:1", &["ls /srv/data"])).await.1, "new\n");
-    let (code, said) = peer.run(of_image("busy/box:1", &["exec /no/program"])).await;
-    assert_eq!(code, 127, "{said}");
+    let (code, printed) = peer.run(of_image("busy/box:1", &["exec /no/program"])).await;
+    assert_eq!(code, 127, "{printed}");
 
     let claim = peer.start(of_image("unknown", &["true"]));
     let report = peer.ended(claim).await;
@@ -138,8 +141,8 @@ async fn a_task_gets_its_images_stop_signal() {
         peer.stop(claim, GRACE_MS);
         let report = peer.ended(claim).await;
         assert!(exited(code)(&report), "{signal}: {report:?}");
-        let said = peer.output(claim).await;
-        assert!(said.contains("uid=1234 gid=5678") && said.contains(word), "{signal}: {said}");
+        let printed = peer.output(claim).await;
+        assert!(printed.contains("uid=1234 gid=5678") && printed.contains(word), "{signal}: {printed}");
     }
     peer.close().await;
 }
@@ -200,9 +203,9 @@ fn a_repeated_import_does_not_unpack_again() {
     let layout = Layout::new().image(&layers(), json!({}));
     let archive = layout.archive();
     let first = images.import(Naming::As("one"), &archive[..]).unwrap();
-    let layers_folder = data.path().join("executor/images/layers");
+    let layers_dir = data.path().join("executor/images/layers");
     let made = |_: ()| -> Vec<_> {
-        let mut all: Vec<_> = fs::read_dir(&layers_folder)
+        let mut all: Vec<_> = fs::read_dir(&layers_dir)
             .unwrap()
             .flatten()
             .map(|entry| (entry.path(), entry.metadata().unwrap().modified().unwrap()))
@@ -290,7 +293,7 @@ async fn a_missing_image_is_fetched_once() {
     let claims = [peer.start(spec()), peer.start(spec()), peer.start(spec())];
     for _ in claims {
         loop {
-            if let rialto_node::executor::Told::Task { report, .. } = peer.told().await
+            if let rialto_node::executor::ExecutorEvent::Task { report, .. } = peer.next_event().await
                 && has_ended(&report)
             {
                 assert!(exited(0)(&report), "{report:?}");
@@ -354,10 +357,10 @@ fn an_import_streams() {
     if !rialto_test_support::require_root() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new().image(&[Layer::new().file("zeros", &vec![0; 1 << 20]).done()], json!({}));
-    let path = folder.path().join("image.tar");
+    let path = dir.path().join("image.tar");
     fs::write(&path, layout.archive()).unwrap();
-    let images = Images::open(folder.path()).unwrap();
+    let images = Images::open(dir.path()).unwrap();
     assert!(images.import(Naming::As("zeros"), File::open(&path).unwrap()).unwrap().bytes > 0);
 }

@@ -78,7 +78,7 @@ async fn a_leased_task_dies_with_its_shim_after_changing_its_user() {
     });
     let gone = gone.await;
     // Clean up any survivor.
-    peer.come_back().await;
+    peer.restart().await;
     assert!(gone.is_ok(), "the task outlived its shim");
     peer.close().await;
 }
@@ -97,7 +97,7 @@ async fn the_shim_enforces_the_lease_without_a_daemon() {
     peer.die();
     peer.shim_gone(claim).await;
     assert!(clock::now().ms < until + 200, "{} ms late", clock::now().ms - until);
-    let found = peer.come_back().await;
+    let found = peer.restart().await;
     assert!(matches!(&found[..], [(of, report)] if *of == claim && expired(137)(report)), "{found:?}");
 
     // A daemon that restarts in time renews the lease.
@@ -106,7 +106,7 @@ async fn the_shim_enforces_the_lease_without_a_daemon() {
     peer.start_as(claim, leased(100));
     peer.line(claim, "ready").await;
     peer.die();
-    peer.come_back().await;
+    peer.restart().await;
     let until = clock::now().ms + 6_000;
     peer.deadlines.set(claim, until);
     peer.until(claim, expired(137)).await;

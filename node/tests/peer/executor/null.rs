@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rialto_node::executor::{Executor, Order, Told};
+use rialto_node::executor::{Command, Executor, ExecutorEvent};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ids::{AppId, ClaimId, TaskId};
 use rialto_protocol::model::TaskSpec;
@@ -27,47 +27,47 @@ fn claim(number: u32) -> ClaimId {
     ClaimId(id)
 }
 
-async fn next(told: &mut mpsc::Receiver<Told>) -> TaskReport {
-    match told.recv().await.unwrap() {
-        Told::Task { report, .. } => report,
-        Told::Found => panic!("Found must be sent only once"),
+async fn next(events: &mut mpsc::Receiver<ExecutorEvent>) -> TaskReport {
+    match events.recv().await.unwrap() {
+        ExecutorEvent::Task { report, .. } => report,
+        ExecutorEvent::Found => panic!("Found must be sent only once"),
     }
 }
 
 #[tokio::test]
 async fn the_command_sets_the_duration_of_a_task() {
-    let (reports, mut told) = mpsc::channel(64);
+    let (reports, mut events) = mpsc::channel(64);
     let executor = Executor::null(reports);
-    assert_eq!(told.recv().await, Some(Told::Found));
+    assert_eq!(events.recv().await, Some(ExecutorEvent::Found));
     let begun = Instant::now();
-    executor.order(Order::Start { claim: claim(1), spec: spec(&["150ms"]) });
-    assert!(matches!(next(&mut told).await, TaskReport::Running { .. }));
-    executor.order(Order::Start { claim: claim(1), spec: spec(&["forever"]) });
-    assert!(matches!(next(&mut told).await, TaskReport::Running { .. }));
-    assert!(matches!(next(&mut told).await, TaskReport::Exited { exit_code: 0, .. }));
+    executor.order(Command::Start { claim: claim(1), spec: spec(&["150ms"]) });
+    assert!(matches!(next(&mut events).await, TaskReport::Running { .. }));
+    executor.order(Command::Start { claim: claim(1), spec: spec(&["forever"]) });
+    assert!(matches!(next(&mut events).await, TaskReport::Running { .. }));
+    assert!(matches!(next(&mut events).await, TaskReport::Exited { exit_code: 0, .. }));
     assert!(begun.elapsed() >= Duration::from_millis(150));
-    executor.order(Order::Start { claim: claim(2), spec: spec(&["forever"]) });
-    assert!(matches!(next(&mut told).await, TaskReport::Running { .. }));
+    executor.order(Command::Start { claim: claim(2), spec: spec(&["forever"]) });
+    assert!(matches!(next(&mut events).await, TaskReport::Running { .. }));
     for _ in 0..2 {
-        executor.order(Order::Stop { claim: claim(2), grace_ms: 0 });
-        assert!(matches!(next(&mut told).await, TaskReport::Exited { exit_code: 143, .. }));
+        executor.order(Command::Stop { claim: claim(2), grace_ms: 0 });
+        assert!(matches!(next(&mut events).await, TaskReport::Exited { exit_code: 143, .. }));
     }
-    executor.order(Order::Stop { claim: claim(3), grace_ms: 0 });
-    assert!(matches!(next(&mut told).await, TaskReport::Failed { .. }));
+    executor.order(Command::Stop { claim: claim(3), grace_ms: 0 });
+    assert!(matches!(next(&mut events).await, TaskReport::Failed { .. }));
 }
 
 #[tokio::test]
 async fn thousands_of_tasks_finish_per_second() {
     const TASKS: u32 = 20_000;
-    let (reports, mut told) = mpsc::channel(64);
+    let (reports, mut events) = mpsc::channel(64);
     let executor = Executor::null(reports);
     let begun = Instant::now();
     for number in 0..TASKS {
-        executor.order(Order::Start { claim: claim(number), spec: spec(&["true"]) });
+        executor.order(Command::Start { claim: claim(number), spec: spec(&["true"]) });
     }
     let mut ended = 0;
     while ended < TASKS {
-        if let Some(Told::Task { report: TaskReport::Exited { .. }, .. }) = told.recv().await {
+        if let Some(ExecutorEvent::Task { report: TaskReport::Exited { .. }, .. }) = events.recv().await {
             ended += 1;
         }
     }

@@ -47,7 +47,7 @@ async fn exec_runs_with_the_tasks_environment_and_restrictions() {
     let mut long = Session::open(&peer, claim, Open::Exec(command(&["sh", "-c", "echo here; sleep 60"]))).await;
     long.until("here").await;
     assert!(std::fs::read_to_string(cgroups).unwrap().lines().count() >= 2, "it runs in the task's cgroup");
-    long.say(&Frame::Signal(15)).await;
+    long.send(&Frame::Signal(15)).await;
     assert_eq!(long.end().await.code, Some(128 + 15));
 
     for (words, code) in [(&["no-such-program"][..], 127), (&["/etc/passwd"], 126)] {
@@ -63,8 +63,8 @@ async fn exec_runs_with_the_tasks_environment_and_restrictions() {
         ..command(&["sh", "-c", "id -u; pwd; echo $COLOUR; cat"])
     };
     let mut session = Session::open(&peer, claim, Open::Exec(other)).await;
-    session.say(&Frame::Input(b"from here\n".to_vec())).await;
-    session.say(&Frame::InputEnd).await;
+    session.send(&Frame::Input(b"from here\n".to_vec())).await;
+    session.send(&Frame::InputEnd).await;
     let outcome = session.end().await;
     assert_eq!((outcome.code, outcome.output.as_str()), (Some(0), "65534\n/usr\nblue\nfrom here\n"), "{outcome:?}");
     // Like the task's first process, it can start in a directory that its user cannot access.
@@ -103,19 +103,19 @@ async fn exec_with_a_terminal_supports_resize_and_interrupt() {
     let size = Size { columns: 101, rows: 37 };
     let shell = Exec { terminal: Some(size), input: true, ..command(&["sh"]) };
     let mut session = Session::open(&peer, claim, Open::Exec(shell)).await;
-    session.say(&Frame::Input(b"tty; stty size\n".to_vec())).await;
+    session.send(&Frame::Input(b"tty; stty size\n".to_vec())).await;
     session.until("37 101").await;
-    assert!(session.told.output.contains("/dev/pts/0"), "{:?}", session.told);
-    session.say(&Frame::Resize(Size { columns: 50, rows: 20 })).await;
-    session.say(&Frame::Input(b"stty size\n".to_vec())).await;
+    assert!(session.outcome.output.contains("/dev/pts/0"), "{:?}", session.outcome);
+    session.send(&Frame::Resize(Size { columns: 50, rows: 20 })).await;
+    session.send(&Frame::Input(b"stty size\n".to_vec())).await;
     session.until("20 50").await;
     // Ctrl-C reaches the foreground process, not the shell. That must be a single process: a shell that is about to
     // start another one swallows the interrupt.
-    session.say(&Frame::Input(b"sh -c 'echo beg''un; read line'\n".to_vec())).await;
+    session.send(&Frame::Input(b"sh -c 'echo beg''un; read line'\n".to_vec())).await;
     session.until("begun").await;
-    session.say(&Frame::Input(vec![3])).await;
+    session.send(&Frame::Input(vec![3])).await;
     session.until("^C\r\n# ").await;
-    session.say(&Frame::Input(b"exit 7\n".to_vec())).await;
+    session.send(&Frame::Input(b"exit 7\n".to_vec())).await;
     assert_eq!(session.end().await.code, Some(7));
     peer.close().await;
 }
@@ -180,8 +180,8 @@ async fn files_are_copied_both_ways_and_symlinks_cannot_escape() {
     };
     let write = async |path: &str, archive: Vec<u8>| {
         let mut session = Session::open(&peer, claim, Open::Write { path: path.into(), kept: false }).await;
-        session.say(&Frame::Input(archive)).await;
-        session.say(&Frame::InputEnd).await;
+        session.send(&Frame::Input(archive)).await;
+        session.send(&Frame::InputEnd).await;
         session.end().await
     };
     assert_eq!(write("/tmp", packed(&[("new", "one")])).await.code, Some(0));
@@ -196,8 +196,8 @@ async fn files_are_copied_both_ways_and_symlinks_cannot_escape() {
     let linked = Session::open(&peer, claim, read("/tmp/l")).await.end().await.archive;
     for (path, kept, owner) in [("/tmp/plain", false, "0:0"), ("/tmp/kept", true, "5:6")] {
         let mut session = Session::open(&peer, claim, Open::Write { path: path.into(), kept }).await;
-        session.say(&Frame::Input(linked.clone())).await;
-        session.say(&Frame::InputEnd).await;
+        session.send(&Frame::Input(linked.clone())).await;
+        session.send(&Frame::InputEnd).await;
         assert_eq!(session.end().await.failed, None);
         let look = format!("cd {path}; stat -c '%h %u:%g' one; [ one -ef two ] && [ one -ef sub/three ] && cat two");
         assert_eq!(exec(&peer, claim, &["sh", "-c", &look]).await.output, format!("3 {owner}\nx\n"), "{path}");
@@ -222,14 +222,14 @@ async fn clients_attach_to_the_tasks_streams() {
     peer.running(claim).await;
     let attach = |input| Open::Attach { input, size: None };
     let mut looker = Session::open(&peer, claim, attach(false)).await;
-    looker.say(&Frame::Input(b"unheard\n".to_vec())).await;
+    looker.send(&Frame::Input(b"unheard\n".to_vec())).await;
     let mut speaker = Session::open(&peer, claim, attach(true)).await;
-    speaker.say(&Frame::Input(b"hello\n".to_vec())).await;
+    speaker.send(&Frame::Input(b"hello\n".to_vec())).await;
     speaker.until("got hello").await;
     looker.until("got hello").await;
     drop(speaker);
     let mut speaker = Session::open(&peer, claim, attach(true)).await;
-    speaker.say(&Frame::Input(b"end\n".to_vec())).await;
+    speaker.send(&Frame::Input(b"end\n".to_vec())).await;
     assert_eq!(speaker.end().await.code, Some(5));
     let looked = looker.end().await;
     assert_eq!((looked.code, looked.output.contains("unheard")), (Some(5), false));
@@ -240,10 +240,10 @@ async fn clients_attach_to_the_tasks_streams() {
     peer.running(claim).await;
     let size = Some(Size { columns: 77, rows: 11 });
     let mut terminal = Session::open(&peer, claim, Open::Attach { input: true, size }).await;
-    terminal.say(&Frame::Input(b"stty size; echo $TERM\n".to_vec())).await;
+    terminal.send(&Frame::Input(b"stty size; echo $TERM\n".to_vec())).await;
     terminal.until("11 77").await;
     terminal.until("xterm").await;
-    terminal.say(&Frame::Input(b"exit 9\n".to_vec())).await;
+    terminal.send(&Frame::Input(b"exit 9\n".to_vec())).await;
     assert_eq!(terminal.end().await.code, Some(9));
     peer.ended(claim).await;
     peer.close().await;
@@ -281,7 +281,7 @@ async fn health_is_reported_and_survives_a_daemon_restart() {
     ailment(&mut peer, claim, "the command exited with code 1").await;
     exec(&peer, claim, &["touch", "/tmp/well"]).await;
     health(&mut peer, claim, Health::Healthy).await;
-    let found = peer.come_back().await;
+    let found = peer.restart().await;
     let is_healthy = |report: &TaskReport| matches!(report, TaskReport::Running { health: Health::Healthy, .. });
     assert!(found.iter().any(|(of, report)| *of == claim && is_healthy(report)), "{found:?}");
     exec(&peer, claim, &["rm", "/tmp/well"]).await;
@@ -512,7 +512,7 @@ async fn stop_signal_pre_stop_and_grace_period_are_applied() {
     peer.line(claim, "up").await;
     peer.stop(claim, 600);
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let found = peer.come_back().await;
+    let found = peer.restart().await;
     if !found.iter().any(|(of, report)| *of == claim && has_ended(report)) {
         assert!(exited(128 + 9)(&peer.ended(claim).await));
     }
@@ -553,7 +553,7 @@ async fn resource_usage_is_measured_and_limited() {
     let claim = peer.start(host(&["timeout", "2", "yes", "a line of some length that is written again and again"]));
     peer.ended(claim).await;
     let kept: u64 =
-        ["log", "log.1"].iter().map(|name| std::fs::metadata(peer.folder(claim).join(name)).unwrap().len()).sum();
+        ["log", "log.1"].iter().map(|name| std::fs::metadata(peer.dir(claim).join(name)).unwrap().len()).sum();
     assert!(kept <= rialto_node::executor::logs::LOG_BYTES_MAX + 1024, "{kept}");
     peer.close().await;
 }
@@ -579,7 +579,7 @@ async fn five_hundred_starts_and_stops_leave_nothing() {
         }
         peer.ended(claim).await;
         peer.shim_gone(claim).await;
-        peer.executor().order(rialto_node::executor::Order::Forget { claim });
+        peer.executor().order(rialto_node::executor::Command::Forget { claim });
         if at == 10 {
             after_first = descriptors();
         }

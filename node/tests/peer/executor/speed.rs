@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::support::*;
-use rialto_node::executor::Told;
+use rialto_node::executor::ExecutorEvent;
 use rialto_protocol::event::TaskReport;
 
 const RUNS: usize = 100;
@@ -64,7 +64,7 @@ async fn a_hundred_tasks_at_once() {
         let claims: Vec<_> = (0..TASKS).map(|_| peer.start(host(&["sleep", "600"]))).collect();
         let mut waiting = claims.clone();
         while !waiting.is_empty() {
-            if let Told::Task { claim, report: TaskReport::Running { .. } } = peer.told().await {
+            if let ExecutorEvent::Task { claim, report: TaskReport::Running { .. } } = peer.next_event().await {
                 waiting.retain(|one| *one != claim);
             }
         }
@@ -77,7 +77,7 @@ async fn a_hundred_tasks_at_once() {
         claims.iter().for_each(|claim| peer.stop(*claim, 0));
         let mut waiting = claims.clone();
         while !waiting.is_empty() {
-            if let Told::Task { claim, report } = peer.told().await
+            if let ExecutorEvent::Task { claim, report } = peer.next_event().await
                 && has_ended(&report)
             {
                 waiting.retain(|one| *one != claim);

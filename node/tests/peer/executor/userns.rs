@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use rialto_node::executor::images::Naming;
 use rialto_node::executor::userns::Remap;
-use rialto_node::executor::{Provisions, Unseal};
+use rialto_node::executor::{HostResources, Unseal};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::container::{DeviceFile, Tmpfs, Ulimit};
@@ -26,21 +26,21 @@ use crate::images::support::*;
 const FIRST: u32 = 300_000;
 const REMAP: Remap = Remap { first: FIRST, count: 65_536 };
 
-struct Keeper;
+struct FakeSecrets;
 
-impl Unseal for Keeper {
+impl Unseal for FakeSecrets {
     fn unseal(&self, _: &str) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async { Ok(b"sealed".to_vec()) })
     }
 }
 
-fn allowing(allows: &[String]) -> Provisions {
-    Provisions { allows: allows.to_vec(), secrets: Some(Arc::new(Keeper)), ..Provisions::default() }
+fn allowing(allows: &[String]) -> HostResources {
+    HostResources { allows: allows.to_vec(), secrets: Some(Arc::new(FakeSecrets)), ..HostResources::default() }
 }
 
 /// Returns a field of the host's `/proc/PID/status` for a task's first process.
 fn status(peer: &Peer, claim: ClaimId, field: &str) -> String {
-    let life = fs::read(peer.folder(claim).join("life.json")).unwrap();
+    let life = fs::read(peer.dir(claim).join("life.json")).unwrap();
     let life: serde_json::Value = serde_json::from_slice(&life).unwrap();
     let status = fs::read_to_string(format!("/proc/{}/status", life["init"]["pid"])).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
@@ -87,24 +87,24 @@ async fn a_tasks_root_is_unprivileged_on_the_host() {
     if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
-    let mut peer = Peer::remapping(REMAP, Provisions::default()).await;
+    let mut peer = Peer::remapping(REMAP, HostResources::default()).await;
     image(&peer);
     let text = "id -u; stat -c %u:%g / /bin/sh /var/db /var/db/seed /proc/1 /dev /dev/null /sys
                 touch /new /var/db/new && chown 1000 /var/db/new && stat -c %u /new /var/db/new
                 echo heard > /dev/stdout; echo ready; exec sleep 600";
     let claim = peer.start(sh(text));
     peer.line(claim, "ready").await;
-    let said = peer.output(claim).await;
+    let printed = peer.output(claim).await;
     let nobody = "65534:65534";
     let wanted = format!("0\n0:0\n0:0\n1000:1000\n1000:1000\n0:0\n0:0\n{nobody}\n{nobody}\n0\n1000\nheard\nready\n");
-    assert_eq!(said, wanted);
+    assert_eq!(printed, wanted);
     assert_eq!(status(&peer, claim, "Uid:"), [(); 4].map(|()| FIRST.to_string()).join(" "));
-    assert_eq!(fs::metadata(peer.folder(claim).join("upper/new")).unwrap().uid(), FIRST);
+    assert_eq!(fs::metadata(peer.dir(claim).join("upper/new")).unwrap().uid(), FIRST);
     // Exec sessions run in the same user namespace.
     let outcome =
         exec(&peer, claim, &["sh", "-c", "id -u; cat /var/db/seed; echo x > /by-exec; echo > /dev/stdout"]).await;
     assert_eq!((outcome.code, outcome.output.as_str(), outcome.errors.as_str()), (Some(0), "0\nseed\n", ""));
-    assert_eq!(fs::metadata(peer.folder(claim).join("upper/by-exec")).unwrap().uid(), FIRST);
+    assert_eq!(fs::metadata(peer.dir(claim).join("upper/by-exec")).unwrap().uid(), FIRST);
     let as_web = Exec { user: Some("web".into()), ..command(&["sh", "-c", "id -u; cat /var/db/seed; touch /no"]) };
     let outcome = Session::open(&peer, claim, Open::Exec(as_web)).await.end().await;
     assert_eq!((outcome.code, outcome.output.as_str()), (Some(1), "1000\nseed"));
@@ -122,8 +122,8 @@ async fn a_tasks_root_is_unprivileged_on_the_host() {
     header.set_size(1);
     builder.append_data(&mut header, "copied", &b"x"[..]).unwrap();
     let mut session = Session::open(&peer, claim, Open::Write { path: "/var/db".into(), kept: false }).await;
-    session.say(&Frame::Input(builder.into_inner().unwrap())).await;
-    session.say(&Frame::InputEnd).await;
+    session.send(&Frame::Input(builder.into_inner().unwrap())).await;
+    session.send(&Frame::InputEnd).await;
     let outcome = session.end().await;
     assert_eq!((outcome.code, outcome.failed), (Some(0), None));
     let outcome = Session::open(&peer, claim, Open::Read { path: "/var/db".into() }).await.end().await;
@@ -139,7 +139,7 @@ async fn a_tasks_root_is_unprivileged_on_the_host() {
     assert_eq!(peer.run(limited).await, (0, "33554432\nno\n".into()));
     // A running task keeps its mapping when the setting changes.
     peer.remap(None);
-    peer.come_back().await;
+    peer.restart().await;
     assert_eq!(exec(&peer, claim, &["id", "-u"]).await.output, "0\n");
     assert_eq!(peer.run(sh("cat /proc/self/uid_map")).await.1.split_whitespace().next_back(), Some("4294967295"));
     peer.stop(claim, 0);
@@ -152,7 +152,7 @@ async fn volumes_store_the_ids_that_tasks_see() {
     if !containers_run() || !rialto_test_support::require_program("busybox") {
         return;
     }
-    let mut peer = Peer::remapping(REMAP, Provisions::default()).await;
+    let mut peer = Peer::remapping(REMAP, HostResources::default()).await;
     image(&peer);
     let look = "cd /var/db && stat -c %n:%u * && cat seed && touch by-root && chown 1000 by-root && stat -c %u .";
     let wanted = "seed:1000\nseed1000\n";
@@ -170,9 +170,9 @@ async fn volumes_store_the_ids_that_tasks_see() {
     // Disable the setting, then enable it with another range. The data appears unchanged.
     for remap in [None, Some(Remap { first: 500_000, ..REMAP })] {
         peer.remap(remap);
-        peer.come_back().await;
-        let said = peer.run(web("cd /var/db && stat -c %n:%u * && echo again > by-web")).await;
-        assert_eq!(said, (0, "by-root:1000\nby-web:1000\nseed:1000\n".into()), "{remap:?}");
+        peer.restart().await;
+        let printed = peer.run(web("cd /var/db && stat -c %n:%u * && echo again > by-web")).await;
+        assert_eq!(printed, (0, "by-root:1000\nby-web:1000\nseed:1000\n".into()), "{remap:?}");
     }
     peer.close().await;
 }
@@ -182,30 +182,30 @@ async fn files_of_the_hosts_root_are_inaccessible() {
     if !containers_run() {
         return;
     }
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    let at = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir_in("/var/tmp").unwrap();
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let at = |name: &str| dir.path().join(name);
     for (name, mode) in [("closed", 0o600), ("open", 0o644), ("given", 0o600)] {
         fs::write(at(name), name).unwrap();
         fs::set_permissions(at(name), fs::Permissions::from_mode(mode)).unwrap();
     }
     chown(at("given"), Some(FIRST), Some(FIRST)).unwrap();
-    let mut peer = Peer::remapping(REMAP, allowing(&[format!("bind={}*", folder.path().display())])).await;
+    let mut peer = Peer::remapping(REMAP, allowing(&[format!("bind={}*", dir.path().display())])).await;
     let bind = |host: &Path, path: &str| Bind {
         host: host.display().to_string(),
         path: path.into(),
         read_only: false,
         create: true,
     };
-    let binds = vec![bind(folder.path(), "/m"), bind(&at("made/new"), "/new")];
+    let binds = vec![bind(dir.path(), "/m"), bind(&at("made/new"), "/new")];
     let text = "cd /m; cat open given; echo; cat closed; echo x > open; chown 0 open; touch more; echo x > given; \
                 touch /new/file && echo made; cat /etc/passwd > /dev/null && stat -c %u /usr/bin /etc/passwd";
-    let (code, said) = peer.run(mounting(script(text), Mounts { binds, ..Mounts::default() })).await;
+    let (code, printed) = peer.run(mounting(script(text), Mounts { binds, ..Mounts::default() })).await;
     let own: Vec<&str> =
-        said.lines().filter(|line| !line.contains("denied") && !line.contains("not permitted")).collect();
-    assert_eq!((code, own), (0, vec!["opengiven", "made", "65534", "0"]), "{said}");
-    let refused = said.lines().filter(|line| line.contains("denied") || line.contains("not permitted")).count();
-    assert_eq!(refused, 4, "{said}");
+        printed.lines().filter(|line| !line.contains("denied") && !line.contains("not permitted")).collect();
+    assert_eq!((code, own), (0, vec!["opengiven", "made", "65534", "0"]), "{printed}");
+    let refused = printed.lines().filter(|line| line.contains("denied") || line.contains("not permitted")).count();
+    assert_eq!(refused, 4, "{printed}");
     assert_eq!(fs::read_to_string(at("open")).unwrap() + &fs::read_to_string(at("given")).unwrap(), "openx\n");
     assert_eq!(fs::metadata(at("made/new/file")).unwrap().uid(), FIRST);
     assert!(!at("more").exists());
@@ -269,8 +269,8 @@ async fn container_options_work_or_are_rejected() {
         ("grep CapEff /proc/self/status", Box::new(|c| c.cap_drop = words(&["ALL"])), "CapEff:\t0000000000000000\n"),
     ];
     for (text, change, wanted) in &works {
-        let (_, said) = peer.run(with(script(text), |container| change(container))).await;
-        assert_eq!(said.replace('\r', ""), wanted.replace("HARD", &limit.to_string()), "{text}");
+        let (_, printed) = peer.run(with(script(text), |container| change(container))).await;
+        assert_eq!(printed.replace('\r', ""), wanted.replace("HARD", &limit.to_string()), "{text}");
     }
     let refused: Vec<(Change<'_>, &str)> = vec![
         (Box::new(|c| c.privileged = true), "privileged"),

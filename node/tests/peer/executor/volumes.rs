@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rialto_node::executor::images::Naming;
-use rialto_node::executor::{Provisions, Unseal};
+use rialto_node::executor::{HostResources, Unseal};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ids::VolumeId;
 use rialto_protocol::model::container::Tmpfs;
@@ -25,9 +25,9 @@ use crate::images::support::*;
 
 const SECRET: &str = "no-task-but-one-may-see-this";
 
-struct Keeper;
+struct FakeSecrets;
 
-impl Unseal for Keeper {
+impl Unseal for FakeSecrets {
     fn unseal(&self, name: &str) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         let known = (name == "test/key").then(|| SECRET.as_bytes().to_vec());
         Box::pin(async move { known.ok_or_else(|| "it is not set".into()) })
@@ -55,15 +55,15 @@ async fn a_volume_outlives_its_tasks_and_is_shared_by_them() {
         let volumes = vec![VolumeMount { read_only, ..volume("data", "/srv/data") }];
         mounting(script(text), Mounts { volumes, ..Mounts::default() })
     };
-    let (code, said) = peer.run(with("echo one > /srv/data/file; stat -c %a /srv/data", false)).await;
-    assert_eq!((code, said.as_str()), (0, "755\n"));
+    let (code, printed) = peer.run(with("echo one > /srv/data/file; stat -c %a /srv/data", false)).await;
+    assert_eq!((code, printed.as_str()), (0, "755\n"));
     let waits = peer.start(with("until test -e /srv/data/go; do sleep 0.05; done; cat /srv/data/file", false));
     peer.running(waits).await;
-    let (code, said) = peer.run(with("cat /srv/data/file; touch /srv/data/go", false)).await;
-    assert_eq!((code, said.as_str()), (0, "one\n"));
+    let (code, printed) = peer.run(with("cat /srv/data/file; touch /srv/data/go", false)).await;
+    assert_eq!((code, printed.as_str()), (0, "one\n"));
     assert!(matches!(peer.ended(waits).await, TaskReport::Exited { exit_code: 0, .. }));
-    let (code, said) = peer.run(with("cat /srv/data/file; touch /srv/data/x 2>&1", true)).await;
-    assert!(code != 0 && said.contains("one") && said.contains("Read-only"), "{code} {said}");
+    let (code, printed) = peer.run(with("cat /srv/data/file; touch /srv/data/x 2>&1", true)).await;
+    assert!(code != 0 && printed.contains("one") && printed.contains("Read-only"), "{code} {printed}");
     let lies = peer.data.path().join("volumes").join(VolumeId([1; 16]).hex());
     assert_eq!(fs::read_to_string(lies.join("data/file")).unwrap(), "one\n");
     assert_eq!(fs::read_to_string(lies.join("name")).unwrap(), "test/data\n");
@@ -78,7 +78,7 @@ async fn a_volume_outlives_its_tasks_and_is_shared_by_them() {
     let claim = peer.start(spec);
     assert!(matches!(peer.ended(claim).await, TaskReport::Exited { exit_code: 0, .. }), "{}", peer.output(claim).await);
     peer.shim_gone(claim).await;
-    assert!(!peer.folder(claim).join("volumes").exists());
+    assert!(!peer.dir(claim).join("volumes").exists());
     peer.close().await;
 }
 
@@ -126,7 +126,7 @@ async fn bind_mounts_work_only_where_the_machine_allows_them() {
     fs::write(root.join("file"), "of the machine\n").unwrap();
     symlink("/etc", root.join("link")).unwrap();
     let allows = vec![format!("bind={}*", root.display())];
-    let mut peer = Peer::providing(Provisions { allows, ..Provisions::default() }).await;
+    let mut peer = Peer::providing(HostResources { allows, ..HostResources::default() }).await;
     let with = |host: &Path, read_only: bool| {
         let bind = Bind { host: host.display().to_string(), path: "/srv/here".into(), read_only, create: true };
         let text = "cat /srv/here/file; echo new > /srv/here/made";
@@ -173,14 +173,14 @@ async fn submounts_of_a_read_only_bind_mount_are_read_only() {
     let below = Mount::tmpfs(root.join("disk"), "64k");
     fs::write(root.join("disk/file"), "below\n").unwrap();
     let allows = vec![format!("bind={}:ro", root.display()), format!("bind={}/disk", root.display())];
-    let mut peer = Peer::providing(Provisions { allows, ..Provisions::default() }).await;
+    let mut peer = Peer::providing(HostResources { allows, ..HostResources::default() }).await;
     let with = |host: &Path, read_only: bool, text: &str| {
         let bind = Bind { host: host.display().to_string(), path: "/srv/here".into(), read_only, create: false };
         mounting(script(text), Mounts { binds: vec![bind], ..Mounts::default() })
     };
     let text = "cat /srv/here/disk/file; echo x 2>&1 > /srv/here/disk/new || echo no";
-    let (code, said) = peer.run(with(&root, true, text)).await;
-    assert!(code == 0 && said.starts_with("below\n") && said.ends_with("no\n"), "{code} {said}");
+    let (code, printed) = peer.run(with(&root, true, text)).await;
+    assert!(code == 0 && printed.starts_with("below\n") && printed.ends_with("no\n"), "{code} {printed}");
     assert!(!root.join("disk/new").exists());
     // A writable bind mount can be written to.
     let claim = peer.start(with(&root.join("disk"), false, "echo x > /srv/here/new; echo up; sleep 60"));
@@ -191,7 +191,7 @@ async fn submounts_of_a_read_only_bind_mount_are_read_only() {
     // The data directory holds the peer's key. It can never be mounted, whatever is allowed and by whatever path.
     drop(below);
     peer.close().await;
-    let mut peer = Peer::providing(Provisions { allows: vec!["bind=/*".into()], ..Provisions::default() }).await;
+    let mut peer = Peer::providing(HostResources { allows: vec!["bind=/*".into()], ..HostResources::default() }).await;
     let data = peer.data.path().canonicalize().unwrap();
     let round = root.join("round");
     fs::create_dir(&round).unwrap();
@@ -219,11 +219,11 @@ impl Copy {
         let sessions = peer.executor().sessions().unwrap();
         let stream = sessions.copy_volume(VolumeId([1; 16]), "test/data", None).unwrap();
         let mut copy = Self { stream, decoder: Decoder::default() };
-        copy.say(&Frame::Open(open)).await;
+        copy.send(&Frame::Open(open)).await;
         copy
     }
 
-    async fn say(&mut self, frame: &Frame) {
+    async fn send(&mut self, frame: &Frame) {
         self.stream.write_all(&frame.encode()).await.unwrap();
     }
 
@@ -248,9 +248,9 @@ impl Copy {
     async fn restored(peer: &Peer, archive: &[u8]) -> Option<String> {
         let mut copy = Self::open(peer, Open::Write { path: "/".into(), kept: true }).await;
         for piece in archive.chunks(1 << 15) {
-            copy.say(&Frame::Input(piece.to_vec())).await;
+            copy.send(&Frame::Input(piece.to_vec())).await;
         }
-        copy.say(&Frame::InputEnd).await;
+        copy.send(&Frame::InputEnd).await;
         copy.end().await.1
     }
 }
@@ -281,7 +281,7 @@ async fn a_restore_is_atomic() {
     assert!(Copy::restored(&peer, b"no archive at all").await.is_some());
     assert!(Copy::restored(&peer, &[]).await.is_some());
     let mut gone = Copy::open(&peer, Open::Write { path: "/".into(), kept: true }).await;
-    gone.say(&Frame::Input(archive[..2048].to_vec())).await;
+    gone.send(&Frame::Input(archive[..2048].to_vec())).await;
     let beside = peer.data.path().join("volumes").join(VolumeId([1; 16]).hex()).join("restoring");
     let comes = async {
         while !beside.join("sub").exists() {
@@ -297,8 +297,8 @@ async fn a_restore_is_atomic() {
     // A task that started meanwhile keeps its data.
     let waits = peer.start(with("echo up; until test -e /srv/go; do sleep 0.05; done; cat /srv/link"));
     peer.line(waits, "up").await;
-    gone.say(&Frame::Input(archive[2048..].to_vec())).await;
-    gone.say(&Frame::InputEnd).await;
+    gone.send(&Frame::Input(archive[2048..].to_vec())).await;
+    gone.send(&Frame::InputEnd).await;
     let late = gone.end().await.1;
     assert!(late.as_ref().is_some_and(|why| why.contains("in use by a task")), "{late:?}");
     let early = Copy::restored(&peer, &archive).await;
@@ -342,7 +342,7 @@ async fn a_backup_preserves_links_holes_and_attributes() {
         return;
     }
     // The value that setcap writes for cap_net_bind_service=ep, with a newline among its bytes.
-    const RIGHTS: &[u8] = &[1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, b'\n', 0, 0, 0, 0, 0, 0, 0];
+    const CAPABILITIES: &[u8] = &[1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, b'\n', 0, 0, 0, 0, 0, 0, 0];
     let mut peer = Peer::new().await;
     let with =
         |text: &str| mounting(script(text), Mounts { volumes: vec![volume("data", "/srv")], ..Mounts::default() });
@@ -355,7 +355,7 @@ async fn a_backup_preserves_links_holes_and_attributes() {
     let lies = peer.data.path().join("volumes").join(VolumeId([1; 16]).hex()).join("data");
     attribute(&lies.join("a"), "user.line", b"one\ntwo");
     attribute(&lies.join(&long), "user.folder", b"yes");
-    attribute(&lies.join("tool"), "security.capability", RIGHTS);
+    attribute(&lies.join("tool"), "security.capability", CAPABILITIES);
     let (archive, failed) = Copy::open(&peer, Open::Read { path: "/".into() }).await.end().await;
     assert_eq!(failed, None);
     assert_eq!(peer.run(with("rm -r /srv/*")).await.0, 0);
@@ -371,7 +371,7 @@ async fn a_backup_preserves_links_holes_and_attributes() {
     assert_eq!(of("tool").mode() & 0o7777, 0o4755);
     assert_eq!(attribute_of(&lies.join("b"), "user.line"), b"one\ntwo");
     assert_eq!(attribute_of(&lies.join(&long), "user.folder"), b"yes");
-    assert_eq!(attribute_of(&lies.join("tool"), "security.capability"), RIGHTS);
+    assert_eq!(attribute_of(&lies.join("tool"), "security.capability"), CAPABILITIES);
     peer.close().await;
 }
 
@@ -393,13 +393,13 @@ async fn a_full_disk_ends_neither_peer_nor_task() {
         "n=0; while :; do n=$((n + 1)); echo $n {line}; [ $((n % 5)) = 0 ] && sleep 0.01; done"
     )));
     peer.line(chatter, "100 xxx").await;
-    let (code, said) = peer.run(with("dd if=/dev/zero of=/srv/full bs=64k 2>/dev/null; exit $(($? + 2))")).await;
-    assert_eq!((code, said.as_str()), (3, ""), "it ends like any program");
+    let (code, printed) = peer.run(with("dd if=/dev/zero of=/srv/full bs=64k 2>/dev/null; exit $(($? + 2))")).await;
+    assert_eq!((code, printed.as_str()), (3, ""), "it ends like any program");
     // New tasks fail with a reason. Running tasks continue, even across a daemon restart.
     let refused = peer.start(script("true"));
     let report = peer.ended(refused).await;
     assert!(matches!(&report, TaskReport::Failed { reason } if reason.contains("No space left")), "{report:?}");
-    peer.come_back().await;
+    peer.restart().await;
     let sessions = peer.executor().sessions().unwrap();
     let (bytes, files, _) = sessions.measure_volume(VolumeId([1; 16])).await.unwrap();
     assert!(bytes > 8 << 20 && files == 2, "{bytes} {files}");
@@ -436,7 +436,8 @@ async fn configs_and_secrets_are_mounted_and_secrets_stay_off_the_disk() {
     if !containers_run() {
         return;
     }
-    let mut peer = Peer::providing(Provisions { secrets: Some(Arc::new(Keeper)), ..Provisions::default() }).await;
+    let mut peer =
+        Peer::providing(HostResources { secrets: Some(Arc::new(FakeSecrets)), ..HostResources::default() }).await;
     let file = |path: &str, content, uid, mode| FileMount { path: path.into(), content, uid, gid: 7, mode };
     let files = |secret: &str| {
         let sealed = Content::Sealed(Named::Own(secret.into()));
@@ -449,8 +450,8 @@ async fn configs_and_secrets_are_mounted_and_secrets_stay_off_the_disk() {
                 cat /run/secrets/key >&2; echo; sleep 60";
     let claim = peer.start(mounting(script(text), Mounts { files: files("key"), ..Mounts::default() }));
     peer.line(claim, "tmpfs").await;
-    let said = peer.executor().logs().unwrap().read(claim, None, ANY_TIME).await.unwrap();
-    let stdout = text_of(&said, rialto_node::executor::logs::Stream::Stdout);
+    let printed = peer.executor().logs().unwrap().read(claim, None, ANY_TIME).await.unwrap();
+    let stdout = text_of(&printed, rialto_node::executor::logs::Stream::Stdout);
     assert!(stdout.starts_with("port=1\n33 7 400\ntmpfs\n"), "{stdout}");
     // The task printed the secret, so only its log contains it.
     let found = holding(peer.data.path(), SECRET);
@@ -475,9 +476,9 @@ async fn configs_and_secrets_are_mounted_and_secrets_stay_off_the_disk() {
 }
 
 /// Returns the files below a directory that contain `text`.
-fn holding(folder: &Path, text: &str) -> Vec<std::path::PathBuf> {
+fn holding(dir: &Path, text: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let kind = entry.file_type().unwrap();
         if kind.is_dir() {
             found.extend(holding(&entry.path(), text));
@@ -522,7 +523,7 @@ async fn a_claimed_device_is_exclusive() {
         "[wire]\nunits = [['{first_unit}'], ['{second_unit}']]\nshared = ['{shared}']\n[gpu]\nunits = [['{gpu}']]\n"
     );
     let devices = toml::from_str(&text).unwrap();
-    let mut peer = Peer::providing(Provisions { devices, ..Provisions::default() }).await;
+    let mut peer = Peer::providing(HostResources { devices, ..HostResources::default() }).await;
     let claiming = |text: &str, takes: &[(&str, u64)]| {
         let takes = takes.iter().map(|(name, amount)| (name.to_string(), *amount)).collect::<BTreeMap<_, _>>();
         TaskSpec { takes, ..script(text) }
@@ -536,7 +537,7 @@ async fn a_claimed_device_is_exclusive() {
     let too_many = peer.start(claiming("true", &[("wire", 2)]));
     assert!(matches!(peer.ended(too_many).await, TaskReport::Failed { .. }));
     // A restarted daemon knows the existing assignments.
-    peer.come_back().await;
+    peer.restart().await;
     let second = peer.start(claiming("echo has $RIALTO_WIRE; sleep 60", &[("wire", 1)]));
     peer.line(second, "has 1").await;
     for claim in [first, second] {
@@ -580,7 +581,7 @@ async fn ten_thousand_lines_a_second_are_kept_up_with() {
     // Other tasks are not delayed meanwhile.
     assert_eq!(peer.run(script("echo well")).await, (0, "well\n".into()));
     assert!(matches!(peer.ended(claim).await, TaskReport::Exited { exit_code: 0, .. }));
-    let said = peer.output(claim).await;
-    assert_eq!((said.lines().count(), said.lines().last()), (LINES + 1, Some("last")));
+    let printed = peer.output(claim).await;
+    assert_eq!((printed.lines().count(), printed.lines().last()), (LINES + 1, Some("last")));
     peer.close().await;
 }

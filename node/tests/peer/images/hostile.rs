@@ -80,7 +80,7 @@ fn header(kind: EntryType, name: &str, size: u64) -> Vec<u8> {
 }
 
 /// Returns a PAX record.
-fn says(key: &str, value: &str) -> Vec<u8> {
+fn pax_record(key: &str, value: &str) -> Vec<u8> {
     let rest = format!(" {key}={value}\n");
     let mut length = rest.len() + 1;
     while length.to_string().len() + rest.len() != length {
@@ -167,7 +167,8 @@ fn layers_cannot_write_outside_their_directory() {
     fs::write(outside.path().join("kept"), b"kept").unwrap();
     let target = outside.path().to_str().unwrap();
     let up = "../../../../../../../..";
-    let pax = |key: &str, value: &str| Layer::new().entry(EntryType::XHeader, "pax", 0o644, 0, &says(key, value), None);
+    let pax =
+        |key: &str, value: &str| Layer::new().entry(EntryType::XHeader, "pax", 0o644, 0, &pax_record(key, value), None);
     let cases: Vec<(&str, Layer, &str)> = vec![
         ("upwards", Layer::new().file("../../escaped", b"x"), "points outside"),
         ("down and up", Layer::new().file("a/../../escaped", b"x"), "points outside"),

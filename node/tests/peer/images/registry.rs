@@ -12,7 +12,7 @@ use rialto_node::executor::images::{Host, ImageError, Images, LayerState, Login,
 use rialto_test_support::{require_program, require_root};
 use serde_json::json;
 
-use super::support::registry::{Door, PASSWORD, Registry, USER, Wire, certificate, registry_runs};
+use super::support::registry::{Access, PASSWORD, Proxy, Registry, USER, certificate, registry_runs};
 use super::support::*;
 
 const FOREVER: u64 = u64::MAX;
@@ -49,7 +49,7 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     registry.push(image().path(), "shop/web:1", false);
     let data = tempfile::tempdir().unwrap();
     let images = store(data.path(), Registries::default());
@@ -66,10 +66,10 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
     );
     assert_eq!(partials(data.path()), 0);
 
-    let wire = Wire::to(registry.address, FOREVER).await;
-    let by_digest = format!("{}/shop/web@{}", wire.address, info.digest);
+    let proxy = Proxy::to(registry.address, FOREVER).await;
+    let by_digest = format!("{}/shop/web@{}", proxy.address, info.digest);
     assert_eq!(images.pull(&by_digest, &[], &()).await.unwrap().digest, info.digest);
-    assert!(wire.answered() < 20_000, "only the manifest should be downloaded: {} bytes", wire.answered());
+    assert!(proxy.answered() < 20_000, "only the manifest should be downloaded: {} bytes", proxy.answered());
 
     for (missing, reason) in [("shop/web:2", "not found in the registry"), ("shop/none:1", "not found in the registry")]
     {
@@ -85,7 +85,7 @@ async fn a_bare_name_is_pulled_from_the_default_registrys_mirrors() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     registry.push(image().path(), "web:latest", false);
     let data = tempfile::tempdir().unwrap();
     // The first mirror is unreachable and the second has the image, so the registry itself is never contacted.
@@ -101,7 +101,7 @@ async fn this_platforms_manifest_is_chosen_from_an_index() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let layer = |text: &[u8]| Layer::new().file("which", text).done();
     let index = Layout::new().index(&[("s390x", layer(b"other")), (own, layer(b"own")), ("riscv64", layer(b"third"))]);
@@ -124,7 +124,7 @@ async fn basic_authentication_needs_the_right_password() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Password);
+    let registry = Registry::start(Access::Password);
     registry.push(image().path(), "web:1", true);
     let name = format!("{}/web:1", registry.address);
     for (user, password, reason) in
@@ -165,7 +165,7 @@ async fn a_cluster_login_is_used_if_the_machine_has_no_credentials() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Password);
+    let registry = Registry::start(Access::Password);
     registry.push(image().path(), "web:1", true);
     let (name, host) = (format!("{}/web:1", registry.address), registry.address.to_string());
     for (own, login, opens) in [
@@ -192,10 +192,10 @@ async fn a_cluster_login_is_used_if_the_machine_has_no_credentials() {
 }
 
 /// Writes a `config.json` as Docker and skopeo do. `skopeo login` would contact the registry first.
-fn logins(folder: &Path, registry: &Registry, user: &str, password: &str) -> Option<std::path::PathBuf> {
+fn logins(dir: &Path, registry: &Registry, user: &str, password: &str) -> Option<std::path::PathBuf> {
     use base64::Engine;
     let auth = base64::prelude::BASE64_STANDARD.encode(format!("{user}:{password}"));
-    let file = folder.join("config.json");
+    let file = dir.join("config.json");
     let auths = if user.is_empty() { json!({}) } else { json!({registry.address.to_string(): {"auth": auth}}) };
     fs::write(&file, json!({"auths": auths}).to_string()).unwrap();
     Some(file)
@@ -210,7 +210,7 @@ async fn a_token_is_requested_from_the_server_that_the_registry_names() {
     let certificate = certificate(keys.path());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let realm = format!("http://{}/token", listener.local_addr().unwrap());
-    let (asked, folder) = (Arc::new(AtomicUsize::new(0)), keys.path().to_owned());
+    let (asked, dir) = (Arc::new(AtomicUsize::new(0)), keys.path().to_owned());
     let counted = asked.clone();
     let serve = axum::Router::new().route(
         "/token",
@@ -220,11 +220,11 @@ async fn a_token_is_requested_from_the_server_that_the_registry_names() {
             let is_known = headers.get("authorization").is_some_and(|value| value.as_bytes() == expected.as_bytes());
             let query = query.0.unwrap_or_default();
             assert!(query.contains("service=registry") && query.contains("scope=repository%3Aweb%3A"), "{query}");
-            if is_known { Ok(token(&folder)) } else { Err(axum::http::StatusCode::UNAUTHORIZED) }
+            if is_known { Ok(token(&dir)) } else { Err(axum::http::StatusCode::UNAUTHORIZED) }
         }),
     );
     let server = tokio::spawn(async move { axum::serve(listener, serve).await });
-    let registry = Registry::start(Door::Token { realm, certificate });
+    let registry = Registry::start(Access::Token { realm, certificate });
     let pushing = image();
     tokio::task::block_in_place(|| registry.push(pushing.path(), "web:1", true));
     let pushed = asked.swap(0, Ordering::SeqCst);
@@ -247,7 +247,7 @@ async fn a_custom_ca_is_trusted_only_if_configured() {
     }
     let keys = tempfile::tempdir().unwrap();
     let certificate = certificate(keys.path());
-    let registry = Registry::start(Door::Tls { certificate: certificate.clone(), key: keys.path().join("key.pem") });
+    let registry = Registry::start(Access::Tls { certificate: certificate.clone(), key: keys.path().join("key.pem") });
     registry.push(image().path(), "web:1", false);
     let name = format!("{}/web:1", registry.address);
     for (ca, believes) in [(Some(certificate), true), (None, false)] {
@@ -289,14 +289,14 @@ async fn a_pull_resumes_after_a_broken_connection() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     registry.push(image().path(), "web:1", false);
     let data = tempfile::tempdir().unwrap();
     let images = store(data.path(), Registries::default());
-    let wire = Wire::to(registry.address, 200 << 10).await;
-    let name = format!("{}/web:1", wire.address);
+    let proxy = Proxy::to(registry.address, 200 << 10).await;
+    let name = format!("{}/web:1", proxy.address);
     let info = images.pull(&name, &[], &()).await.unwrap();
-    let (all, answered) = (info.bytes, wire.answered());
+    let (all, answered) = (info.bytes, proxy.answered());
     assert!(answered < all + all / 5, "downloaded {answered} bytes for an image of {all}");
     assert_eq!(partials(data.path()), 0);
 }
@@ -306,11 +306,11 @@ async fn a_pull_resumes_after_a_restart() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     registry.push(image().path(), "web:1", false);
     let data = tempfile::tempdir().unwrap();
-    let wire = Wire::to(registry.address, 300 << 10).await;
-    let name = format!("{}/web:1", wire.address);
+    let proxy = Proxy::to(registry.address, 300 << 10).await;
+    let name = format!("{}/web:1", proxy.address);
     {
         let images = store(data.path(), Registries::default());
         let mut watch = images.progress(&name).watch();
@@ -323,15 +323,15 @@ async fn a_pull_resumes_after_a_restart() {
         }
     }
     // The registry is gone for a while.
-    wire.breaks_after(0);
+    proxy.breaks_after(0);
     let images = store(data.path(), Registries::default());
     let error = images.pull(&name, &[], &()).await.unwrap_err();
     assert!(matches!(error, ImageError::Missing(_)), "{error:?}");
     assert!(images.list().is_empty());
-    wire.breaks_after(FOREVER);
-    let before = wire.answered();
+    proxy.breaks_after(FOREVER);
+    let before = proxy.answered();
     let info = images.pull(&name, &[], &()).await.unwrap();
-    assert!(wire.answered() - before < info.bytes, "nothing was kept");
+    assert!(proxy.answered() - before < info.bytes, "nothing was kept");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -339,7 +339,7 @@ async fn a_corrupt_blob_is_rejected_and_leaves_nothing() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     let layout = image();
     registry.push(layout.path(), "web:1", false);
     let manifest = layout.manifest();

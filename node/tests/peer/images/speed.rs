@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::support::registry::{Door, Registry, registry_runs};
+use super::support::registry::{Access, Registry, registry_runs};
 use super::support::*;
 use rialto_node::executor::images::Images;
 use rialto_test_support::{require_program, require_root};
@@ -55,7 +55,7 @@ async fn a_pull_compared_with_skopeo_and_umoci() {
     }
     let layers: Vec<_> = (1..=4).map(layer).collect();
     let unpacked: usize = layers.iter().map(Vec::len).sum();
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     registry.push(Layout::new().plain().image(&layers, json!({})).path(), "web:1", false);
     let (mut ours, mut theirs, mut packed) = (Vec::new(), Vec::new(), 0);
     for _ in 0..ROUNDS {
@@ -65,8 +65,8 @@ async fn a_pull_compared_with_skopeo_and_umoci() {
         packed = images.pull(&format!("{}/web:1", registry.address), &[], &()).await.unwrap().bytes;
         ours.push(began.elapsed());
 
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name).display().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).display().to_string();
         let from = format!("docker://{}/web:1", registry.address);
         let began = Instant::now();
         run(

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rialto_node::executor::images::{Bytes, Digest, Fetch, Images, Naming, Settings, Turns};
+use rialto_node::executor::images::{Bytes, Digest, Fetch, Images, Naming, PullElection, Settings};
 use rialto_protocol::ids::PeerId;
 use rialto_test_support::require_root;
 use serde_json::json;
 
-use super::support::registry::{Door, Registry, Wire, registry_runs};
+use super::support::registry::{Access, Proxy, Registry, registry_runs};
 use super::support::*;
 use crate::executor::support::*;
 
@@ -25,8 +25,8 @@ fn image(seed: u8) -> Layout {
     Layout::new().image(&[shared(), Layer::new().file("own", &[seed; 100_000]).done()], json!({}))
 }
 
-fn count(data: &Path, folder: &str) -> usize {
-    fs::read_dir(data.join("executor/images").join(folder)).unwrap().count()
+fn count(data: &Path, dir: &str) -> usize {
+    fs::read_dir(data.join("executor/images").join(dir)).unwrap().count()
 }
 
 #[test]
@@ -93,7 +93,7 @@ async fn low_disk_space_evicts_only_images_that_can_be_pulled_again() {
     if !registry_runs() || !require_root() {
         return;
     }
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     registry.push(image(1).path(), "one:1", false);
     registry.push(image(2).path(), "two:1", false);
     let data = tempfile::tempdir().unwrap();
@@ -120,18 +120,18 @@ async fn low_disk_space_evicts_only_images_that_can_be_pulled_again() {
 
 /// The image stores of several peers that can reach each other.
 #[derive(Default)]
-struct Village {
+struct Cluster {
     stores: Mutex<BTreeMap<PeerId, Images>>,
-    turns: Turns,
+    election: PullElection,
 }
 
 /// One peer's client for the other stores.
-struct Resident {
+struct ClusterFetch {
     me: PeerId,
-    village: Arc<Village>,
+    cluster: Arc<Cluster>,
 }
 
-impl Fetch for Resident {
+impl Fetch for ClusterFetch {
     fn manifest<'a>(&'a self, _: PeerId, _: &'a str) -> BoxFuture<'a, std::io::Result<Bytes>> {
         Box::pin(async { Err(std::io::ErrorKind::NotFound.into()) })
     }
@@ -149,13 +149,13 @@ impl Fetch for Resident {
     ) -> BoxFuture<'a, std::io::Result<Bytes>> {
         Box::pin(async move {
             let store =
-                self.village.stores.lock().unwrap().get(&from).cloned().ok_or(std::io::ErrorKind::NotConnected)?;
+                self.cluster.stores.lock().unwrap().get(&from).cloned().ok_or(std::io::ErrorKind::NotConnected)?;
             store.blob_of(image, digest, bytes).map_err(std::io::Error::other)
         })
     }
 
     fn turn<'a>(&'a self, digest: &'a Digest, failed: Option<PeerId>) -> BoxFuture<'a, Option<PeerId>> {
-        let fetcher = self.village.turns.take(digest, self.me, failed);
+        let fetcher = self.cluster.election.take(digest, self.me, failed);
         Box::pin(async move { Some(fetcher).filter(|fetcher| *fetcher != self.me) })
     }
 }
@@ -178,30 +178,30 @@ async fn ten_peers_cost_the_registry_one_pull() {
         Layer::new().file(&format!("noise{seed}"), &bytes).done()
     };
     let layers: Vec<_> = (1..=8).map(noise).collect();
-    let registry = Registry::start(Door::Open);
+    let registry = Registry::start(Access::Open);
     // Compress all layers with gzip. Otherwise the push would recompress them and change their digests.
     let layout = Layout::new().plain().image(&layers, json!({"Cmd": ["/nothing"]}));
     registry.push(layout.path(), "web:1", false);
-    let wire = Wire::to(registry.address, u64::MAX).await;
-    let name = format!("{}/web:1", wire.address);
+    let proxy = Proxy::to(registry.address, u64::MAX).await;
+    let name = format!("{}/web:1", proxy.address);
     let manifest = layout.manifest();
     for has_died in [false, true] {
-        let village = Arc::new(Village::default());
+        let cluster = Arc::new(Cluster::default());
         if has_died {
             // A dead peer was elected for every blob.
             let layers = manifest["layers"].as_array().unwrap().iter().chain([&manifest["config"]]);
             for digest in layers.filter_map(|blob| Digest::parse(blob["digest"].as_str()?)) {
-                village.turns.take(&digest, PeerId([99; 32]), None);
+                cluster.election.take(&digest, PeerId([99; 32]), None);
             }
         }
         let mut peers = Vec::new();
         for n in 0..10 {
             let me = PeerId([n; 32]);
-            let peer = Peer::fetching(Arc::new(Resident { me, village: village.clone() })).await;
-            village.stores.lock().unwrap().insert(me, peer.images());
+            let peer = Peer::fetching(Arc::new(ClusterFetch { me, cluster: cluster.clone() })).await;
+            cluster.stores.lock().unwrap().insert(me, peer.images());
             peers.push(peer);
         }
-        let before = wire.answered();
+        let before = proxy.answered();
         let claims: Vec<_> = peers.iter().map(|peer| peer.start(of_image(&name, &[]))).collect();
         let mut size = 0;
         for (peer, claim) in peers.iter_mut().zip(claims) {
@@ -210,7 +210,7 @@ async fn ten_peers_cost_the_registry_one_pull() {
             size = peer.images().get(&name).unwrap().bytes;
             assert_eq!(count(peer.data.path(), "layers"), 8);
         }
-        let asked = wire.answered() - before;
+        let asked = proxy.answered() - before;
         // Manifests and response headers add little.
         assert!(asked * 10 < size * 11, "{has_died}: downloaded {asked} bytes for an image of {size}");
         for peer in peers {

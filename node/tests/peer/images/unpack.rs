@@ -31,9 +31,9 @@ struct Seen {
 
 fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
     let mut seen = BTreeMap::new();
-    let mut folders = vec![root.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap().flatten() {
+    let mut dirs = vec![root.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).unwrap().flatten() {
             let (path, found) = (entry.path(), entry.metadata().unwrap());
             assert!(!found.file_type().is_char_device(), "{}: a whiteout shows", path.display());
             let content = match found.file_type() {
@@ -42,7 +42,7 @@ fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
                 _ => Vec::new(),
             };
             if found.is_dir() {
-                folders.push(path.clone());
+                dirs.push(path.clone());
             }
             let node = Seen {
                 mode: found.mode(),
@@ -126,10 +126,10 @@ fn everything() -> Vec<Vec<u8>> {
         first = first.dir(&"deep/".repeat(count));
     }
     first = first.file(&deep, b"deep");
-    for (folder, files) in [("gone", 3), ("opaque", 3), ("mixed", 3), ("replaced", 1), ("again", 2)] {
-        first = first.dir(folder);
+    for (dir, files) in [("gone", 3), ("opaque", 3), ("mixed", 3), ("replaced", 1), ("again", 2)] {
+        first = first.dir(dir);
         for n in 0..files {
-            first = first.file(&format!("{folder}/{n}"), folder.as_bytes());
+            first = first.file(&format!("{dir}/{n}"), dir.as_bytes());
         }
     }
     first = first.file("file-to-folder", b"file").dir("folder-to-file").file("folder-to-file/x", b"x");
@@ -202,9 +202,9 @@ fn archives_of_other_tools_are_imported_as_streams() {
     let layer = |seed: u8| Layer::new().file(&format!("f{seed}"), &[seed; 10_000]).done();
     let layers = vec![layer(1), layer(2), layer(1)];
     let layout = Layout::new().plain().image(&layers, json!({"Cmd": ["x"]}));
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let copy = |to: &str| {
-        let file = folder.path().join(to.split([':', '.']).next().unwrap());
+        let file = dir.path().join(to.split([':', '.']).next().unwrap());
         let kind = to.split(':').next().unwrap();
         let target = match to.split_once("::") {
             Some((_, name)) => format!("{kind}:{}:{name}", file.display()),

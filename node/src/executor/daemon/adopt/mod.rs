@@ -16,22 +16,22 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::health::Check;
-use super::messages::Told;
+use super::messages::ExecutorEvent;
 use super::port_readiness;
-use super::shim_client::Client;
-use super::supervisor::Containers;
-use super::task_table::{Phase, Wish};
+use super::shim_client::ShimClient;
+use super::supervisor::Supervisor;
+use super::task_table::{Phase, StopRequest};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::{Pidfd, boot_id, wall_ms};
 use crate::executor::sys::remove_tree::remove_tree;
-use crate::executor::task::dir::{Exit, Folder, VERSION};
+use crate::executor::task::dir::{Exit, TaskDir, VERSION};
 
 /// The exit code for SIGKILL. A container that dies with its shim ends with this code.
 const KILLED: i32 = 128 + 9;
 
-struct Left {
+struct Adopted {
     claim: ClaimId,
-    wished: watch::Receiver<Wish>,
+    stop_requests: watch::Receiver<StopRequest>,
     report: TaskReport,
     /// A connection to the shim, if the shim is still running.
     shim: Option<std::os::unix::net::UnixStream>,
@@ -39,18 +39,18 @@ struct Left {
 }
 
 /// Adds every task found on disk to the task table before returning, and reports the tasks in the background.
-pub(super) fn adopt(containers: &Arc<Containers>) -> io::Result<()> {
+pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(containers.tasks())?.flatten() {
+    for entry in fs::read_dir(supervisor.tasks())?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         match ClaimId::from_hex(&name) {
-            Some(claim) => found.extend(look(containers, claim)),
+            Some(claim) => found.extend(inspect(supervisor, claim)),
             // The previous run ended while it was removing this entry.
             None => drop(remove_tree(&entry.path())),
         }
     }
-    let background = containers.clone();
-    containers.job(async move {
+    let background = supervisor.clone();
+    supervisor.job(async move {
         if let Some(network) = &background.config.network {
             let live = found.iter().filter(|left| left.shim.is_some()).map(|left| left.claim).collect();
             if let Err(error) = network.sweep(&live).await {
@@ -60,13 +60,13 @@ pub(super) fn adopt(containers: &Arc<Containers>) -> io::Result<()> {
         let count = found.len();
         let ended: Vec<_> = found.iter().filter(|left| left.shim.is_none()).map(|left| left.claim).collect();
         for left in found {
-            take_over(&background, left).await;
+            resume(&background, left).await;
         }
         if count > 0 {
             info!(alive = count - ended.len(), ended = ended.len(), "adopted tasks from the previous run");
         }
         orphans::end(&background).await;
-        background.say(Told::Found).await;
+        background.emit(ExecutorEvent::Found).await;
         // Clean up last: it is slow for tasks that wrote a lot, and the cluster is waiting for the exit reports.
         for claim in ended {
             clear(&background, claim).await;
@@ -75,20 +75,20 @@ pub(super) fn adopt(containers: &Arc<Containers>) -> io::Result<()> {
     Ok(())
 }
 
-fn look(containers: &Arc<Containers>, claim: ClaimId) -> Option<Left> {
-    let folder = containers.folder(claim);
-    let exit = folder.read_exit().ok();
-    let life = folder.read_life().ok();
+fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
+    let dir = supervisor.dir(claim);
+    let exit = dir.read_exit().ok();
+    let shim_info = dir.read_shim_info().ok();
     // A successful connection shows that the shim is alive, without waiting for a response.
-    let shim = folder.connect().ok();
-    let (phase, report) = match (&exit, &shim, &life) {
+    let shim = dir.connect().ok();
+    let (phase, report) = match (&exit, &shim, &shim_info) {
         // The shim may still be cleaning up. The daemon completes the cleanup for it.
         (Some(exit), ..) => (Phase::Ended, exit.report()),
-        (_, Some(_), Some(life)) if life.started_at.is_some() => {
-            let plan = folder.read_plan().ok();
-            let started_at = life.started_at.unwrap_or_default();
+        (_, Some(_), Some(shim_info)) if shim_info.started_at.is_some() => {
+            let plan = dir.read_plan().ok();
+            let started_at = shim_info.started_at.unwrap_or_default();
             let health = match plan.as_ref().map(|plan| (plan, Check::of(plan))) {
-                Some((_, Some(_))) => folder.read_health().unwrap_or(Health::Starting),
+                Some((_, Some(_))) => dir.read_health().unwrap_or(Health::Starting),
                 Some((plan, None)) => port_readiness::first(plan, started_at),
                 None => Health::None,
             };
@@ -99,81 +99,81 @@ fn look(containers: &Arc<Containers>, claim: ClaimId) -> Option<Left> {
         (None, None, Some(_)) => (Phase::Live, TaskReport::Starting),
         // The shim never started, so the task can be started again from scratch.
         (None, None, None) => {
-            let _ = folder.remove();
+            let _ = dir.remove();
             return None;
         }
     };
     let ended = phase == Phase::Ended;
     let shim = shim.filter(|_| !ended);
-    let wished = containers.roll.enter(claim, phase, report.clone()).ok()?;
-    Some(Left { claim, wished, report, shim, ended })
+    let stop_requests = supervisor.table.enter(claim, phase, report.clone()).ok()?;
+    Some(Adopted { claim, stop_requests, report, shim, ended })
 }
 
-async fn take_over(containers: &Arc<Containers>, left: Left) {
-    let Left { claim, wished, report, shim, ended } = left;
-    match shim.map(Client::over) {
+async fn resume(supervisor: &Arc<Supervisor>, left: Adopted) {
+    let Adopted { claim, stop_requests, report, shim, ended } = left;
+    match shim.map(ShimClient::over) {
         Some(Ok(shim)) => {
-            containers.say(Told::Task { claim, report }).await;
-            let containers_ = containers.clone();
-            containers.job(async move { containers_.see_through(claim, shim, wished, None).await });
+            supervisor.emit(ExecutorEvent::Task { claim, report }).await;
+            let job_supervisor = supervisor.clone();
+            supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests, None).await });
         }
         Some(Err(error)) => warn!(%claim, %error, "cannot connect to the task's shim"),
         None if ended => {
             // The shim may have died between recording the exit and cleaning up.
-            let exit = containers.conclude(claim).await;
-            containers.say(Told::Task { claim, report: exit.report() }).await;
+            let exit = supervisor.conclude(claim).await;
+            supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
         }
         None => {
-            let exit = containers.conclude(claim).await;
-            containers.roll.note(claim, Phase::Ended, &exit.report());
-            containers.say(Told::Task { claim, report: exit.report() }).await;
+            let exit = supervisor.conclude(claim).await;
+            supervisor.table.record(claim, Phase::Ended, &exit.report());
+            supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
         }
     }
 }
 
 /// Deletes the files that only a running task needs. A task that was forgotten meanwhile no longer owns its directory.
-async fn clear(containers: &Containers, claim: ClaimId) {
-    if containers.roll.phase(claim) == Some(Phase::Ended) {
-        let folder = containers.folder(claim);
-        let _ = containers.runtime.spawn_blocking(move || folder.clear()).await;
+async fn clear(supervisor: &Supervisor, claim: ClaimId) {
+    if supervisor.table.phase(claim) == Some(Phase::Ended) {
+        let dir = supervisor.dir(claim);
+        let _ = supervisor.runtime.spawn_blocking(move || dir.clear()).await;
     }
 }
 
 /// Kills any remaining process of a task and returns how the task ended. The shim is already gone or is killed here.
 ///
 /// Files left from an earlier boot are not deleted.
-pub(super) fn conclude(folder: &Folder, hierarchies: &Hierarchies) -> Exit {
-    let written = folder.read_exit().ok();
-    let life = folder.read_life().ok();
-    let same_boot = life.as_ref().is_some_and(|life| boot_id().is_ok_and(|boot| boot == life.boot_id));
-    if !same_boot && (life.is_some() || written.is_some()) {
+pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
+    let written = dir.read_exit().ok();
+    let shim_info = dir.read_shim_info().ok();
+    let same_boot = shim_info.as_ref().is_some_and(|shim_info| boot_id().is_ok_and(|boot| boot == shim_info.boot_id));
+    if !same_boot && (shim_info.is_some() || written.is_some()) {
         return written.unwrap_or_else(|| {
             let exit = Exit::failed("the machine restarted while the task was running");
-            write_down(folder, &exit);
+            record_exit(dir, &exit);
             exit
         });
     }
-    if let Some(life) = &life {
+    if let Some(shim_info) = &shim_info {
         // Killing the shim kills the container's first process, which in turn kills all others.
-        let processes = [Some(life.shim), life.init];
+        let processes = [Some(shim_info.shim), shim_info.init];
         for pidfd in processes.into_iter().flatten().filter_map(|process| process.open()) {
             pidfd.kill();
         }
     }
-    let oom_killed = match folder.read_plan() {
+    let oom_killed = match dir.read_plan() {
         Ok(plan) => {
             let oom_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
-            vacate(hierarchies, &plan.cgroup);
+            clear_cgroup(hierarchies, &plan.cgroup);
             oom_killed
         }
         Err(_) => false,
     };
     // The shim may have recorded the exit just before it died.
-    if let Some(exit) = folder.read_exit().ok().or(written) {
-        folder.clear();
+    if let Some(exit) = dir.read_exit().ok().or(written) {
+        dir.clear();
         return exit;
     }
-    let exit = match life.and_then(|life| life.started_at) {
+    let exit = match shim_info.and_then(|shim_info| shim_info.started_at) {
         Some(_) => Exit {
             version: VERSION,
             exit_code: Some(KILLED),
@@ -182,15 +182,15 @@ pub(super) fn conclude(folder: &Folder, hierarchies: &Hierarchies) -> Exit {
             ended_at: wall_ms(),
             reason: Some("the task's shim process was killed".into()),
         },
-        None => Exit::failed(complaint(folder)),
+        None => Exit::failed(shim_failure(dir)),
     };
-    write_down(folder, &exit);
-    folder.clear();
+    record_exit(dir, &exit);
+    dir.clear();
     exit
 }
 
 /// Kills every process left in a task's cgroup and removes the cgroup.
-fn vacate(hierarchies: &Hierarchies, cgroup: &str) {
+fn clear_cgroup(hierarchies: &Hierarchies, cgroup: &str) {
     for pid in hierarchies.processes(cgroup) {
         Pidfd::of(pid).iter().for_each(Pidfd::kill);
     }
@@ -201,18 +201,18 @@ fn vacate(hierarchies: &Hierarchies, cgroup: &str) {
     }
 }
 
-fn write_down(folder: &Folder, exit: &Exit) {
-    if let Err(error) = folder.write_exit(exit) {
+fn record_exit(dir: &TaskDir, exit: &Exit) {
+    if let Err(error) = dir.write_exit(exit) {
         warn!(%error, "cannot record the task's exit");
     }
 }
 
 /// Builds a failure reason from the shim's standard error.
-fn complaint(folder: &Folder) -> String {
+fn shim_failure(dir: &TaskDir) -> String {
     const CHARS_MAX: usize = 500;
-    let said = fs::read(folder.complaints()).unwrap_or_default();
-    let said = String::from_utf8_lossy(&said);
-    match said.trim() {
+    let stderr = fs::read(dir.stderr_path()).unwrap_or_default();
+    let stderr = String::from_utf8_lossy(&stderr);
+    match stderr.trim() {
         "" => "the task's shim process exited before it created the container".into(),
         text => format!("the task's shim process failed: {}", text.chars().take(CHARS_MAX).collect::<String>()),
     }
@@ -222,17 +222,17 @@ fn complaint(folder: &Folder) -> String {
 mod tests {
     use super::*;
     use crate::executor::sys::process::Process;
-    use crate::executor::task::dir::Life;
+    use crate::executor::task::dir::ShimInfo;
 
     #[test]
     fn after_a_reboot_the_exit_is_known_before_files_are_deleted() {
         let data = tempfile::tempdir().unwrap();
-        let folder = Folder::at(data.path());
+        let dir = TaskDir::at(data.path());
         let shim = Process { pid: 1, start_time: 0 };
-        let life = Life { version: VERSION, boot_id: "another".into(), shim, init: None, started_at: None };
-        folder.write_life(&life).unwrap();
-        fs::create_dir(folder.path().join("upper")).unwrap();
-        let exit = conclude(&folder, &Hierarchies::find().unwrap());
-        assert!(exit.exit_code.is_none() && folder.path().join("upper").exists());
+        let shim_info = ShimInfo { version: VERSION, boot_id: "another".into(), shim, init: None, started_at: None };
+        dir.write_shim_info(&shim_info).unwrap();
+        fs::create_dir(dir.path().join("upper")).unwrap();
+        let exit = conclude(&dir, &Hierarchies::find().unwrap());
+        assert!(exit.exit_code.is_none() && dir.path().join("upper").exists());
     }
 }

@@ -17,8 +17,8 @@ use nix::libc;
 use rialto_protocol::ids::PeerId;
 use tracing::warn;
 
-use super::vacate;
-use crate::executor::daemon::supervisor::Containers;
+use super::clear_cgroup;
+use crate::executor::daemon::supervisor::Supervisor;
 use crate::executor::network::{Network, Overlay, Settings};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::{Pidfd, Process};
@@ -34,7 +34,7 @@ struct Task {
 }
 
 /// The reason why a task's directory is missing.
-enum Fate {
+enum DirState {
     Deleted,
     /// It was moved to this data directory.
     Moved(String),
@@ -42,12 +42,12 @@ enum Fate {
 
 /// Stops orphaned tasks and removes the networks of the earlier identities that owned them. Their stale rules would
 /// shadow new ones.
-pub(super) async fn end(containers: &Containers) {
-    let Some((peers, own)) = containers.config.prefix.rsplit_once('/') else { return };
-    let (hierarchies, peers, tasks) = (containers.hierarchies.clone(), peers.to_owned(), containers.tasks());
-    let ended = containers.runtime.spawn_blocking(move || end_tasks(&hierarchies, &peers, &tasks)).await;
+pub(super) async fn end(supervisor: &Supervisor) {
+    let Some((peers, own)) = supervisor.config.prefix.rsplit_once('/') else { return };
+    let (hierarchies, peers, tasks) = (supervisor.hierarchies.clone(), peers.to_owned(), supervisor.tasks());
+    let ended = supervisor.runtime.spawn_blocking(move || end_tasks(&hierarchies, &peers, &tasks)).await;
     for peer in ended.unwrap_or_default() {
-        if let Some(network) = &containers.config.network
+        if let Some(network) = &supervisor.config.network
             && peer != own
         {
             remove_network(network, &peer).await;
@@ -60,22 +60,22 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
     let (mut lost, mut whose, mut moved) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
     for peer in hierarchies.below(peers) {
         for claim in hierarchies.below(&format!("{peers}/{peer}")) {
-            match look(hierarchies, format!("{peers}/{peer}/{claim}"), &tasks.join(&claim)) {
-                Some((task, Fate::Deleted)) => {
+            match inspect(hierarchies, format!("{peers}/{peer}/{claim}"), &tasks.join(&claim)) {
+                Some((task, DirState::Deleted)) => {
                     lost.push(task);
                     whose.insert(peer.clone());
                 }
-                Some((_, Fate::Moved(data))) => *moved.entry(data).or_insert(0) += 1,
+                Some((_, DirState::Moved(data))) => *moved.entry(data).or_insert(0) += 1,
                 None => {}
             }
         }
     }
     for (data, count) in moved {
-        let way_out = format!("to stop them, run 'rialtod --stop-tasks --data {data}'");
+        let hint = format!("to stop them, run 'rialtod --stop-tasks --data {data}'");
         warn!(
             count,
             "tasks of an earlier identity are still running and their data directory was moved; start a peer there \
-             to adopt them; {way_out}"
+             to adopt them; {hint}"
         );
     }
     for task in &lost {
@@ -87,7 +87,7 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
         // A signal to this process interrupts the wait.
         while left_ms() > 0 && !init.wait(left_ms()) {}
         shim.kill();
-        vacate(hierarchies, cgroup);
+        clear_cgroup(hierarchies, cgroup);
     }
     if !lost.is_empty() {
         warn!(count = lost.len(), "stopped tasks that were still running after their directory was deleted");
@@ -96,10 +96,10 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
     whose
 }
 
-/// Returns the task that was started from `folder`, if that directory no longer exists.
-fn look(hierarchies: &Hierarchies, cgroup: String, folder: &Path) -> Option<(Task, Fate)> {
+/// Returns the task that was started from `dir`, if that directory no longer exists.
+fn inspect(hierarchies: &Hierarchies, cgroup: String, dir: &Path) -> Option<(Task, DirState)> {
     // A starting task always has its directory before it has a process.
-    if !is_gone(folder) {
+    if !is_gone(dir) {
         return None;
     }
     let processes = hierarchies.processes(&cgroup);
@@ -108,10 +108,10 @@ fn look(hierarchies: &Hierarchies, cgroup: String, folder: &Path) -> Option<(Tas
     let (init, shim) = processes.iter().find_map(|pid| {
         let init = Process::of(*pid)?;
         let shim = Process::of(parent(*pid)?).filter(|shim| !processes.contains(&shim.pid))?;
-        is_shim_of(shim.pid, folder).then_some((init, shim))
+        is_shim_of(shim.pid, dir).then_some((init, shim))
     })?;
-    let fate = fate_of(shim.pid, folder)?;
-    Some((Task { cgroup, shim: shim.open()?, init: init.open()? }, fate))
+    let state = dir_state(shim.pid, dir)?;
+    Some((Task { cgroup, shim: shim.open()?, init: init.open()? }, state))
 }
 
 fn is_gone(path: &Path) -> bool {
@@ -123,25 +123,25 @@ fn parent(pid: i32) -> Option<i32> {
     status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }
 
-fn is_shim_of(pid: i32, folder: &Path) -> bool {
-    let arguments = format!("\0shim\0{}\0", folder.display());
+fn is_shim_of(pid: i32, dir: &Path) -> bool {
+    let arguments = format!("\0shim\0{}\0", dir.display());
     fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(arguments.as_bytes()))
 }
 
 /// Locates a task's directory through the log file that its shim has open. Returns `None` if the result is unclear.
-fn fate_of(shim: i32, folder: &Path) -> Option<Fate> {
-    let place = format!("/executor/tasks/{}", folder.file_name()?.to_str()?);
+fn dir_state(shim: i32, dir: &Path) -> Option<DirState> {
+    let place = format!("/executor/tasks/{}", dir.file_name()?.to_str()?);
     fs::read_dir(format!("/proc/{shim}/fd")).ok()?.flatten().find_map(|file| {
         let log = fs::read_link(file.path()).ok()?;
         let (data, name) = log.to_str()?.split_once(&place)?;
         match name {
-            "/log" => log.exists().then(|| Fate::Moved(data.to_owned())),
+            "/log" => log.exists().then(|| DirState::Moved(data.to_owned())),
             "/log (deleted)" => {
                 // Use the shim's view: a shim of a peer that runs in a container sees different directories at the same
                 // paths.
-                let folder = format!("/proc/{shim}/root{data}{place}");
+                let dir = format!("/proc/{shim}/root{data}{place}");
                 let links = fs::metadata(file.path()).ok()?.nlink();
-                (links == 0 && is_gone(Path::new(&folder))).then_some(Fate::Deleted)
+                (links == 0 && is_gone(Path::new(&dir))).then_some(DirState::Deleted)
             }
             _ => None,
         }

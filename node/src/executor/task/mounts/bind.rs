@@ -25,16 +25,15 @@ use crate::executor::task::userns::{Remap, Users, to_root};
 /// of a directory that has to be created.
 pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Remap>) -> io::Result<Mounted> {
     let host = Path::new(&bind.host);
-    let said = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", bind.host));
+    let context = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", bind.host));
     let check = |real: &Path| {
         let ask = format!("bind={}{}", real.display(), if bind.read_only { ":ro" } else { "" });
         if unallowed(&[ask], allows).is_some() {
             let (host, real) = (&bind.host, real.display());
-            let message = format!(
-                "cannot bind-mount {host}: it resolves to {real}, which this machine does not allow; to 'allow' in \
-                 its rialtod.toml, add"
-            );
-            return Err(io::Error::other(format!("{message} bind={real}")));
+            return Err(io::Error::other(format!(
+                "cannot bind-mount {host}: it resolves to {real}, which this machine does not allow; \
+                 add bind={real} to 'allow' in its rialtod.toml"
+            )));
         }
         match hidden.iter().find_map(|hidden| overlap(real, hidden)) {
             None => Ok(()),
@@ -48,12 +47,12 @@ pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Re
             let (above, real) = above.ok_or(error)?;
             let rest = host.strip_prefix(above).map_err(io::Error::other)?;
             check(&real.join(rest))?;
-            make(&real, rest).map_err(said)?;
+            make(&real, rest).map_err(context)?;
             // The task's root user must be able to write to the new directory.
-            to_root(remap, &real.join(rest)).map_err(said)?;
+            to_root(remap, &real.join(rest)).map_err(context)?;
             real.join(rest)
         }
-        Err(error) => return Err(said(error)),
+        Err(error) => return Err(context(error)),
     };
     check(&real)?;
     let (at, read_only) = (bind.path.clone(), bind.read_only);
@@ -76,24 +75,24 @@ fn overlap(real: &Path, hidden: &Path) -> Option<String> {
 
 /// Creates nested directories without following symlinks.
 fn make(above: &Path, rest: &Path) -> io::Result<()> {
-    let mut folder = open(AT_FDCWD, above, OFlag::O_DIRECTORY)?;
+    let mut dir = open(AT_FDCWD, above, OFlag::O_DIRECTORY)?;
     for part in rest.components().filter(|part| matches!(part, Component::Normal(_))) {
         let part: &Path = part.as_ref();
-        match mkdirat(&folder, part, Mode::from_bits_truncate(0o755)) {
+        match mkdirat(&dir, part, Mode::from_bits_truncate(0o755)) {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(errno) => return Err(errno.into()),
         }
-        folder = open(&folder, part, OFlag::O_DIRECTORY)?;
+        dir = open(&dir, part, OFlag::O_DIRECTORY)?;
     }
     Ok(())
 }
 
 /// Opens a checked path. Fails if the path now contains a symlink.
-fn open(folder: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+fn open(dir: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC | flags)
         .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    openat2(folder, path, how).map_err(|errno| match errno {
+    openat2(dir, path, how).map_err(|errno| match errno {
         Errno::ELOOP => {
             io::Error::other(format!("a symlink appeared in {} after the path was checked", path.display()))
         }
@@ -156,8 +155,8 @@ mod tests {
     fn the_data_directory_cannot_be_bind_mounted() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().canonicalize().unwrap().join(name);
-        for folder in ["lib/rialto/volumes", "lib/other", "elsewhere"] {
-            fs::create_dir_all(at(folder)).unwrap();
+        for dir in ["lib/rialto/volumes", "lib/other", "elsewhere"] {
+            fs::create_dir_all(at(dir)).unwrap();
         }
         symlink(at("lib/rialto"), at("elsewhere/link")).unwrap();
         let hidden = [at("elsewhere/link")];

@@ -22,7 +22,7 @@ const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 4;
 /// propagating, or 0 to leave it unchanged. With `users`, the mount is idmapped: the task sees the owner IDs that are
 /// stored on disk.
 pub fn show(found: &impl AsFd, to: &Path, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<()> {
-    let tree = out_of_sight(found, attributes, propagation, users)?;
+    let tree = detached_mount(found, attributes, propagation, users)?;
     let to = CString::new(to.as_os_str().as_bytes())?;
     // SAFETY: the paths are C strings.
     let moved = unsafe {
@@ -36,11 +36,11 @@ pub fn show(found: &impl AsFd, to: &Path, attributes: u64, propagation: u64, use
 /// Returns a descriptor for executing `program` from a read-only mount, so that the file cannot be modified through
 /// `/proc/PID/exe`.
 pub fn read_only(program: &Path) -> io::Result<OwnedFd> {
-    out_of_sight(&File::open(program)?, libc::MOUNT_ATTR_RDONLY, libc::MS_PRIVATE, None)
+    detached_mount(&File::open(program)?, libc::MOUNT_ATTR_RDONLY, libc::MS_PRIVATE, None)
 }
 
 /// Creates a detached mount. It exists while it is open or attached.
-fn out_of_sight(found: &impl AsFd, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<OwnedFd> {
+fn detached_mount(found: &impl AsFd, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<OwnedFd> {
     let below = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE) as libc::c_uint;
     let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | below;
     let none = c"".as_ptr();

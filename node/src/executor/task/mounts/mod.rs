@@ -28,14 +28,14 @@ use rialto_protocol::model::Mounts;
 use rialto_protocol::model::volume::{Content, FileMount, VolumeMount};
 use serde::{Deserialize, Serialize};
 
-use super::dir::{Folder, Image, Plan};
+use super::dir::{Image, Plan, TaskDir};
 use super::userns::{Remap, Users, outside};
 use super::volumes::VolumeStore;
-pub use populate::{clear, dress};
+pub use populate::{clear, set_metadata};
 pub use volume_lock::{Held, alone};
 
 /// The size limit of the secrets that a shim reads.
-const GIFT_BYTES_MAX: u64 = 16 << 20;
+const SECRETS_BYTES_MAX: u64 = 16 << 20;
 
 /// A host file or directory to mount in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ pub enum Source {
 }
 
 /// The prepared mounts of a container and the locks on its volumes.
-pub struct Laid {
+pub struct PreparedMounts {
     /// `hosts` and `resolv.conf`. They are mounted first, so that a task's own mount at `/etc` covers them.
     pub names: Vec<Mounted>,
     pub mounts: Vec<Mounted>,
@@ -81,7 +81,7 @@ pub fn find(
     app: &str,
     volumes: &BTreeMap<String, VolumeId>,
     image: &Image,
-    folder: &Folder,
+    dir: &TaskDir,
     store: &VolumeStore,
     allows: &[String],
     hidden: &[PathBuf],
@@ -98,7 +98,7 @@ pub fn find(
                 let missing = || io::Error::other(format!("volume {name} is not on this machine"));
                 store.make(*volumes.get(&name).ok_or_else(missing)?, &name)?
             }
-            None => anonymous(folder, found.len())?,
+            None => anonymous(dir, found.len())?,
         };
         let (at, read_only) = (path.clone(), *read_only);
         found.push(Mounted { from, at, read_only, fill: !no_copy, source: Source::Volume });
@@ -107,7 +107,7 @@ pub fn find(
         for path in &image.volumes {
             let same = |mounted: &Mounted| clean(&mounted.at) == clean(path);
             if !found.iter().any(same) && rialto_protocol::model::container::path_fault(path).is_none() {
-                let from = anonymous(folder, found.len())?;
+                let from = anonymous(dir, found.len())?;
                 let at = path.clone();
                 found.push(Mounted { from, at, read_only: false, fill: true, source: Source::Volume });
             }
@@ -121,14 +121,14 @@ fn clean(path: &str) -> PathBuf {
 }
 
 /// Creates an anonymous volume, which is deleted with the task's directory.
-fn anonymous(folder: &Folder, number: usize) -> io::Result<PathBuf> {
-    let path = folder.volumes().join(number.to_string()).join("data");
+fn anonymous(dir: &TaskDir, number: usize) -> io::Result<PathBuf> {
+    let path = dir.volumes().join(number.to_string()).join("data");
     fs::create_dir_all(&path)?;
     Ok(path)
 }
 
 /// Writes secrets to a memfd for the shim, so that they never reach the disk. They are keyed by file index.
-pub fn gift(secrets: &BTreeMap<usize, Vec<u8>>) -> io::Result<OwnedFd> {
+pub fn secrets_memfd(secrets: &BTreeMap<usize, Vec<u8>>) -> io::Result<OwnedFd> {
     let mut file = fs::File::from(memfd_create(c"secrets", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(&serde_json::to_vec(secrets)?)?;
     file.seek(SeekFrom::Start(0))?;
@@ -136,25 +136,30 @@ pub fn gift(secrets: &BTreeMap<usize, Vec<u8>>) -> io::Result<OwnedFd> {
 }
 
 /// Returns whether a plan has secret files.
-pub fn has_gift(plan: &Plan) -> bool {
+pub fn has_secrets(plan: &Plan) -> bool {
     plan.container.mounts.files.iter().any(|file| matches!(file.content, Content::Sealed(_)))
 }
 
 /// In the shim, reads the secrets from descriptor 1 and puts `/dev/null` in its place.
-pub fn take_gift(plan: &Plan) -> io::Result<BTreeMap<usize, Vec<u8>>> {
-    if !has_gift(plan) {
+pub fn take_secrets(plan: &Plan) -> io::Result<BTreeMap<usize, Vec<u8>>> {
+    if !has_secrets(plan) {
         return Ok(BTreeMap::new());
     }
     let given = fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
     nix::unistd::dup2_stdout(fs::File::options().write(true).open("/dev/null")?)?;
     let mut bytes = Vec::new();
-    given.take(GIFT_BYTES_MAX).read_to_end(&mut bytes)?;
+    given.take(SECRETS_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(serde_json::from_slice(&bytes)?)
 }
 
 /// In the shim's mount namespace, locks and populates the volumes and writes the config and secret files to the staging
 /// tmpfs. Returns the mounts for the container.
-pub fn lay(plan: &Plan, root: &Path, users: Option<&Users>, mut gift: BTreeMap<usize, Vec<u8>>) -> io::Result<Laid> {
+pub fn lay(
+    plan: &Plan,
+    root: &Path,
+    users: Option<&Users>,
+    mut secrets: BTreeMap<usize, Vec<u8>>,
+) -> io::Result<PreparedMounts> {
     let (mut all, mut held) = (Vec::new(), Vec::new());
     let places = plan.bench.join("mounts");
     fs::create_dir_all(&places)?;
@@ -166,38 +171,40 @@ pub fn lay(plan: &Plan, root: &Path, users: Option<&Users>, mut gift: BTreeMap<u
     }
     for (number, mounted) in plan.mounts.iter().enumerate() {
         let Mounted { from, at, read_only, fill, source } = mounted;
-        let said = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what} {at}: {error}"));
+        let context = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what} {at}: {error}"));
         if *source == Source::Volume {
             let volume = from.parent().ok_or(io::ErrorKind::InvalidInput)?;
             let ready = || if *fill { populate::fill(root, at, from, plan.remap) } else { Ok(()) };
-            held.push(volume_lock::shared(volume, ready).map_err(|error| said("cannot prepare the volume at", error))?);
+            held.push(
+                volume_lock::shared(volume, ready).map_err(|error| context("cannot prepare the volume at", error))?,
+            );
         }
         let place = places.join(number.to_string());
-        bind::place(from, *source, *read_only, users, &place).map_err(|error| said("cannot mount", error))?;
+        bind::place(from, *source, *read_only, users, &place).map_err(|error| context("cannot mount", error))?;
         all.push(Mounted { from: place, ..mounted.clone() });
     }
-    let folder = plan.bench.join("files");
-    fs::create_dir_all(&folder)?;
+    let dir = plan.bench.join("files");
+    fs::create_dir_all(&dir)?;
     for (number, FileMount { path, content, uid, gid, mode }) in plan.container.mounts.files.iter().enumerate() {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
-            Content::Sealed(_) => gift
+            Content::Sealed(_) => secrets
                 .remove(&number)
                 .ok_or_else(|| io::Error::other(format!("the secret for {path} was not passed to the shim")))?,
             Content::File(name) | Content::Variable(name) => {
                 return Err(io::Error::other(format!("the content of {name} was not sent with the app")));
             }
         };
-        let from = folder.join(number.to_string());
+        let from = dir.join(number.to_string());
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&from)?;
         file.write_all(&bytes)?;
-        let said = |error: io::Error| io::Error::other(format!("cannot map the owner of {path}: {error}"));
-        let (uid, gid) = (outside(plan.remap, *uid).map_err(said)?, outside(plan.remap, *gid).map_err(said)?);
+        let context = |error: io::Error| io::Error::other(format!("cannot map the owner of {path}: {error}"));
+        let (uid, gid) = (outside(plan.remap, *uid).map_err(context)?, outside(plan.remap, *gid).map_err(context)?);
         chown(&from, Some(uid), Some(gid))?;
         fs::set_permissions(&from, std::os::unix::fs::PermissionsExt::from_mode(*mode))?;
         all.push(Mounted { from, at: path.clone(), read_only: true, fill: false, source: Source::Own });
     }
-    Ok(Laid { names, mounts: all, held })
+    Ok(PreparedMounts { names, mounts: all, held })
 }
 
 /// Returns the mounts for `hosts` and `resolv.conf`: the task's own files, or the host's on the host network.
@@ -223,7 +230,7 @@ mod tests {
     fn secrets_round_trip_through_a_memfd() {
         let secrets = BTreeMap::from([(0, vec![0, 255]), (3, b"x".to_vec())]);
         let mut text = Vec::new();
-        fs::File::from(gift(&secrets).unwrap()).read_to_end(&mut text).unwrap();
+        fs::File::from(secrets_memfd(&secrets).unwrap()).read_to_end(&mut text).unwrap();
         assert_eq!(serde_json::from_slice::<BTreeMap<usize, Vec<u8>>>(&text).unwrap(), secrets);
     }
 }

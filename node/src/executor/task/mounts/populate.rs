@@ -32,11 +32,11 @@ pub fn fill(root: &Path, at: &str, to: &Path, remap: Option<Remap>) -> io::Resul
     if fs::read_dir(to)?.next().is_some() {
         return Ok(());
     }
-    let Some(from) = folder_in(root, at)? else { return Ok(()) };
+    let Some(from) = dir_in(root, at)? else { return Ok(()) };
     fs::create_dir(&filling)?;
     let from = PathBuf::from(format!("/proc/self/fd/{}", from.as_raw_fd()));
-    let copied = copy_folder(&from, &filling, remap, &mut BTreeMap::new(), 0)
-        .and_then(|()| dress(&File::open(from.join("."))?, remap, &File::open(&filling)?))
+    let copied = copy_dir(&from, &filling, remap, &mut BTreeMap::new(), 0)
+        .and_then(|()| set_metadata(&File::open(from.join("."))?, remap, &File::open(&filling)?))
         .and_then(|()| fs::rename(&filling, to));
     if copied.is_err() {
         // Free the space on a full disk. If this fails, the next attempt deletes the rest.
@@ -56,7 +56,7 @@ pub fn clear(path: &Path) -> io::Result<()> {
 }
 
 /// Opens the image's directory `at`, if it exists.
-fn folder_in(root: &Path, at: &str) -> io::Result<Option<OwnedFd>> {
+fn dir_in(root: &Path, at: &str) -> io::Result<Option<OwnedFd>> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -68,7 +68,7 @@ fn folder_in(root: &Path, at: &str) -> io::Result<Option<OwnedFd>> {
 }
 
 /// Copies a directory's contents. `links` holds the first copy of each hard-linked file, by device and inode.
-fn copy_folder(
+fn copy_dir(
     from: &Path,
     to: &Path,
     remap: Option<Remap>,
@@ -94,12 +94,12 @@ fn copy_folder(
         }
         if kind.is_dir() {
             fs::create_dir(&to)?;
-            copy_folder(&from, &to, remap, links, depth + 1)?;
-            dress(&File::open(&from)?, remap, &File::open(&to)?)?;
+            copy_dir(&from, &to, remap, links, depth + 1)?;
+            set_metadata(&File::open(&from)?, remap, &File::open(&to)?)?;
         } else if kind.is_file() {
             let (from, mut to) = (File::open(&from)?, File::create_new(&to)?);
             sparse::copy(&from, &mut to)?;
-            dress(&from, remap, &to)?;
+            set_metadata(&from, remap, &to)?;
         } else if kind.is_symlink() {
             symlink(fs::read_link(&from)?, &to)?;
             own(&found, remap, &to)?;
@@ -120,13 +120,13 @@ fn own(found: &fs::Metadata, remap: Option<Remap>, to: &Path) -> io::Result<()> 
 
 /// Copies the owner, extended attributes, mode and time, in an order in which no step undoes another. `remap` is the
 /// mapping through which `from` is seen.
-pub fn dress(from: &File, remap: Option<Remap>, to: &File) -> io::Result<()> {
+pub fn set_metadata(from: &File, remap: Option<Remap>, to: &File) -> io::Result<()> {
     let found = from.metadata()?;
     fchown(to, Some(inside(remap, found.uid())), Some(inside(remap, found.gid())))?;
     let mut given = xattr::read(from)?;
     if remap.is_some() {
-        let rights = given.iter_mut().filter(|(name, _)| name == xattr::CAPABILITY);
-        rights.for_each(|(_, value)| *value = xattr::for_any_root(std::mem::take(value)));
+        let caps = given.iter_mut().filter(|(name, _)| name == xattr::CAPABILITY);
+        caps.for_each(|(_, value)| *value = xattr::for_any_root(std::mem::take(value)));
     }
     xattr::write(to, &given)?;
     to.set_permissions(fs::Permissions::from_mode(found.mode() & 0o7777))?;

@@ -13,7 +13,7 @@ use nix::fcntl::{Flock, FlockArg};
 /// The lock file that the users of a volume hold. It is next to the volume's data.
 const LOCK: &str = "lock";
 /// The lock file that serializes the preparation of a volume.
-const TURN: &str = "starting";
+const PREPARE_LOCK: &str = "starting";
 
 /// A lock on a volume. Dropping it releases the lock.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub fn alone(volume: &Path) -> io::Result<Option<Held>> {
 /// empty.
 pub fn shared(volume: &Path, ready: impl FnOnce() -> io::Result<()>) -> io::Result<Held> {
     // Serialize this step. Any other holder is then either a user of a prepared volume or a restore.
-    let _turn = lock(volume, TURN, FlockArg::LockExclusive)?;
+    let _preparing = lock(volume, PREPARE_LOCK, FlockArg::LockExclusive)?;
     let held = match alone(volume)? {
         Some(first) => {
             ready()?;
@@ -101,16 +101,16 @@ mod tests {
     fn a_shared_lock_waits_for_an_exclusive_one() {
         let volume = tempfile::tempdir().unwrap();
         let first = alone(volume.path()).unwrap().unwrap();
-        let (said, hear) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let path = volume.path().to_path_buf();
         let second = std::thread::spawn(move || {
             let held = shared(&path, || Ok(()));
-            said.send(()).unwrap();
+            sender.send(()).unwrap();
             held
         });
-        assert!(hear.recv_timeout(std::time::Duration::from_millis(50)).is_err());
+        assert!(receiver.recv_timeout(std::time::Duration::from_millis(50)).is_err());
         drop(first);
-        hear.recv_timeout(std::time::Duration::from_secs(10)).unwrap();
+        receiver.recv_timeout(std::time::Duration::from_secs(10)).unwrap();
         second.join().unwrap().unwrap();
     }
 

@@ -12,7 +12,7 @@ use rialto_node::executor::images::{Fetch, Images};
 pub use rialto_node::executor::logs::ANY_TIME;
 use rialto_node::executor::logs::{Output, Stream};
 use rialto_node::executor::userns::Remap;
-use rialto_node::executor::{Config, Executor, Order, Provisions, Told, probe};
+use rialto_node::executor::{Command, Config, Executor, ExecutorEvent, HostResources, probe};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::ids::{AppId, ClaimId, TaskId};
 use rialto_protocol::model::TaskSpec;
@@ -36,12 +36,12 @@ pub struct Peer {
     pub data: tempfile::TempDir,
     pub prefix: String,
     executor: Option<Executor>,
-    told: mpsc::Receiver<Told>,
+    events: mpsc::Receiver<ExecutorEvent>,
     /// Exit reports that arrived while waiting for another task.
     ended: HashMap<ClaimId, TaskReport>,
     fetch: Arc<dyn Fetch>,
     hide: Vec<PathBuf>,
-    provisions: Provisions,
+    provisions: HostResources,
     remap: Option<Remap>,
     /// The lease deadlines of the tasks.
     pub deadlines: Deadlines,
@@ -53,28 +53,28 @@ impl Peer {
     }
 
     pub async fn fetching(fetch: Arc<dyn Fetch>) -> Self {
-        Self::with(fetch, Vec::new(), Provisions::default(), None).await
+        Self::with(fetch, Vec::new(), HostResources::default(), None).await
     }
 
     pub async fn hiding(path: &Path) -> Self {
-        Self::with(Arc::new(()), vec![path.to_owned()], Provisions::default(), None).await
+        Self::with(Arc::new(()), vec![path.to_owned()], HostResources::default(), None).await
     }
 
-    pub async fn providing(provisions: Provisions) -> Self {
+    pub async fn providing(provisions: HostResources) -> Self {
         Self::with(Arc::new(()), Vec::new(), provisions, None).await
     }
 
     /// Creates a peer that runs tasks in user namespaces.
-    pub async fn remapping(remap: Remap, provisions: Provisions) -> Self {
+    pub async fn remapping(remap: Remap, provisions: HostResources) -> Self {
         Self::with(Arc::new(()), Vec::new(), provisions, Some(remap)).await
     }
 
-    /// Creates a peer whose data directory is inside `folder`.
-    pub async fn within(folder: &Path) -> Self {
-        Self::at(tempfile::tempdir_in(folder).unwrap(), Arc::new(()), Vec::new(), Provisions::default(), None).await
+    /// Creates a peer whose data directory is inside `dir`.
+    pub async fn within(dir: &Path) -> Self {
+        Self::at(tempfile::tempdir_in(dir).unwrap(), Arc::new(()), Vec::new(), HostResources::default(), None).await
     }
 
-    async fn with(fetch: Arc<dyn Fetch>, hide: Vec<PathBuf>, provisions: Provisions, remap: Option<Remap>) -> Self {
+    async fn with(fetch: Arc<dyn Fetch>, hide: Vec<PathBuf>, provisions: HostResources, remap: Option<Remap>) -> Self {
         Self::at(tempfile::tempdir().unwrap(), fetch, hide, provisions, remap).await
     }
 
@@ -82,16 +82,16 @@ impl Peer {
         data: tempfile::TempDir,
         fetch: Arc<dyn Fetch>,
         hide: Vec<PathBuf>,
-        provisions: Provisions,
+        provisions: HostResources,
         remap: Option<Remap>,
     ) -> Self {
         let prefix = format!("rialto-test-{}", &uuid::Uuid::now_v7().simple().to_string()[16..]);
         let deadlines = Deadlines::default();
-        let (executor, told) = executor(data.path(), &prefix, &hide, &provisions, remap, fetch.clone(), &deadlines);
+        let (executor, events) = executor(data.path(), &prefix, &hide, &provisions, remap, fetch.clone(), &deadlines);
         let ended = HashMap::new();
         let executor = Some(executor);
-        let mut peer = Self { data, prefix, executor, told, ended, fetch, hide, provisions, remap, deadlines };
-        assert_eq!(peer.told().await, Told::Found);
+        let mut peer = Self { data, prefix, executor, events, ended, fetch, hide, provisions, remap, deadlines };
+        assert_eq!(peer.next_event().await, ExecutorEvent::Found);
         peer
     }
 
@@ -114,19 +114,19 @@ impl Peer {
     }
 
     /// Restarts the daemon and returns its reports about adopted tasks.
-    pub async fn come_back(&mut self) -> Vec<(ClaimId, TaskReport)> {
+    pub async fn restart(&mut self) -> Vec<(ClaimId, TaskReport)> {
         self.executor = None;
         self.deadlines = Deadlines::default();
         let (data, fetch) = (self.data.path(), self.fetch.clone());
-        let (executor, told) =
+        let (executor, events) =
             executor(data, &self.prefix, &self.hide, &self.provisions, self.remap, fetch, &self.deadlines);
         self.executor = Some(executor);
-        self.told = told;
+        self.events = events;
         let mut found = Vec::new();
         loop {
-            match self.told().await {
-                Told::Found => return found,
-                Told::Task { claim, report } => found.push((claim, report)),
+            match self.next_event().await {
+                ExecutorEvent::Found => return found,
+                ExecutorEvent::Task { claim, report } => found.push((claim, report)),
             }
         }
     }
@@ -136,16 +136,16 @@ impl Peer {
     }
 
     pub fn start_as(&self, claim: ClaimId, spec: TaskSpec) -> ClaimId {
-        self.executor().order(Order::Start { claim, spec: Arc::new(spec) });
+        self.executor().order(Command::Start { claim, spec: Arc::new(spec) });
         claim
     }
 
     pub fn stop(&self, claim: ClaimId, grace_ms: u64) {
-        self.executor().order(Order::Stop { claim, grace_ms });
+        self.executor().order(Command::Stop { claim, grace_ms });
     }
 
-    pub async fn told(&mut self) -> Told {
-        tokio::time::timeout(Duration::from_secs(20), self.told.recv()).await.expect("in time").expect("an executor")
+    pub async fn next_event(&mut self) -> ExecutorEvent {
+        tokio::time::timeout(Duration::from_secs(20), self.events.recv()).await.expect("in time").expect("an executor")
     }
 
     /// Waits for a matching report of `claim`. Other reports are skipped, but exits of other tasks are kept for later.
@@ -153,9 +153,9 @@ impl Peer {
         loop {
             let report = match self.ended.remove(&claim) {
                 Some(report) => report,
-                None => match self.told().await {
-                    Told::Task { claim: of, report } if of == claim => report,
-                    Told::Task { claim: other, report } if has_ended(&report) => {
+                None => match self.next_event().await {
+                    ExecutorEvent::Task { claim: of, report } if of == claim => report,
+                    ExecutorEvent::Task { claim: other, report } if has_ended(&report) => {
                         self.ended.insert(other, report);
                         continue;
                     }
@@ -206,7 +206,7 @@ impl Peer {
         }
     }
 
-    pub fn folder(&self, claim: ClaimId) -> PathBuf {
+    pub fn dir(&self, claim: ClaimId) -> PathBuf {
         self.data.path().join("executor/tasks").join(claim.hex())
     }
 
@@ -219,7 +219,7 @@ impl Peer {
     /// Waits for the last step of a shim whose task has ended.
     pub async fn shim_gone(&self, claim: ClaimId) {
         let gone = async {
-            while self.folder(claim).join("control.sock").exists() {
+            while self.dir(claim).join("control.sock").exists() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -228,7 +228,7 @@ impl Peer {
 
     /// The process id of the shim of a running task.
     pub fn shim(&self, claim: ClaimId) -> i32 {
-        let life = std::fs::read(self.folder(claim).join("life.json")).unwrap();
+        let life = std::fs::read(self.dir(claim).join("life.json")).unwrap();
         let life: serde_json::Value = serde_json::from_slice(&life).unwrap();
         life["shim"]["pid"].as_i64().unwrap() as i32
     }
@@ -281,7 +281,7 @@ impl Drop for Peer {
         for claim in std::fs::read_dir(tasks).into_iter().flatten().flatten() {
             let name = claim.file_name().to_string_lossy().into_owned();
             if let Some(claim) = ClaimId::from_hex(&name)
-                && self.folder(claim).join("control.sock").exists()
+                && self.dir(claim).join("control.sock").exists()
             {
                 self.kill_shim(claim);
             }
@@ -305,12 +305,12 @@ fn executor(
     data: &Path,
     prefix: &str,
     hide: &[PathBuf],
-    provisions: &Provisions,
+    provisions: &HostResources,
     remap: Option<Remap>,
     fetch: Arc<dyn Fetch>,
     deadlines: &Deadlines,
-) -> (Executor, mpsc::Receiver<Told>) {
-    let (reports, told) = mpsc::channel(64);
+) -> (Executor, mpsc::Receiver<ExecutorEvent>) {
+    let (reports, events) = mpsc::channel(64);
     let config = Config {
         deadlines: deadlines.clone(),
         etcd: None,
@@ -323,7 +323,7 @@ fn executor(
         shim: env!("CARGO_BIN_EXE_rialtod").into(),
     };
     let images = Images::open(data).unwrap();
-    (Executor::container(config, images, fetch, reports).unwrap(), told)
+    (Executor::container(config, images, fetch, reports).unwrap(), events)
 }
 
 pub fn has_ended(report: &TaskReport) -> bool {
@@ -374,6 +374,6 @@ fn hierarchies() -> Vec<PathBuf> {
     if is_unified() { vec![CGROUPS.into()] } else { list(CGROUPS) }
 }
 
-fn list(folder: impl AsRef<Path>) -> Vec<PathBuf> {
-    std::fs::read_dir(folder).unwrap().flatten().map(|entry| entry.path()).collect()
+fn list(dir: impl AsRef<Path>) -> Vec<PathBuf> {
+    std::fs::read_dir(dir).unwrap().flatten().map(|entry| entry.path()).collect()
 }

@@ -25,7 +25,7 @@ pub struct Outcome {
 pub struct Session {
     pub stream: UnixStream,
     pub decoder: Decoder,
-    pub told: Outcome,
+    pub outcome: Outcome,
 }
 
 impl Session {
@@ -35,34 +35,34 @@ impl Session {
             Open::Attach { .. } => sessions.attach(claim).await.unwrap(),
             _ => sessions.enter(claim).await.unwrap(),
         };
-        let mut session = Self { stream, decoder: Decoder::default(), told: Outcome::default() };
-        session.say(&Frame::Open(open)).await;
+        let mut session = Self { stream, decoder: Decoder::default(), outcome: Outcome::default() };
+        session.send(&Frame::Open(open)).await;
         session
     }
 
-    pub async fn say(&mut self, frame: &Frame) {
+    pub async fn send(&mut self, frame: &Frame) {
         self.stream.write_all(&frame.encode()).await.unwrap();
     }
 
     /// Receives one frame. Returns `false` at the end of the session.
-    pub async fn hear(&mut self) -> bool {
+    pub async fn receive(&mut self) -> bool {
         loop {
             if let Some(frame) = self.decoder.pull().unwrap() {
                 match frame {
                     Frame::Output(bytes) => {
-                        self.told.output += &String::from_utf8_lossy(&bytes);
-                        self.told.archive.extend(bytes);
+                        self.outcome.output += &String::from_utf8_lossy(&bytes);
+                        self.outcome.archive.extend(bytes);
                     }
-                    Frame::ErrorOutput(bytes) => self.told.errors += &String::from_utf8_lossy(&bytes),
-                    Frame::Ended(code) => self.told.code = Some(code),
-                    Frame::Failed(failed) => self.told.failed = Some(failed.message),
+                    Frame::ErrorOutput(bytes) => self.outcome.errors += &String::from_utf8_lossy(&bytes),
+                    Frame::Ended(code) => self.outcome.code = Some(code),
+                    Frame::Failed(failed) => self.outcome.failed = Some(failed.message),
                     other => panic!("{other:?}"),
                 }
                 return true;
             }
             let mut buffer = vec![0; 64 << 10];
             let read = timeout(Duration::from_secs(10), self.stream.read(&mut buffer)).await;
-            match read.unwrap_or_else(|_| panic!("nothing more came after {:?}", self.told)).unwrap() {
+            match read.unwrap_or_else(|_| panic!("nothing more came after {:?}", self.outcome)).unwrap() {
                 0 => return false,
                 count => self.decoder.push(&buffer[..count]),
             }
@@ -70,14 +70,14 @@ impl Session {
     }
 
     pub async fn until(&mut self, text: &str) {
-        while !self.told.output.contains(text) {
-            assert!(self.hear().await, "it ended with {:?}", self.told);
+        while !self.outcome.output.contains(text) {
+            assert!(self.receive().await, "it ended with {:?}", self.outcome);
         }
     }
 
     pub async fn end(mut self) -> Outcome {
-        while self.hear().await {}
-        self.told
+        while self.receive().await {}
+        self.outcome
     }
 }
 

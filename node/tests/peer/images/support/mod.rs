@@ -14,17 +14,17 @@ const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "
 
 /// A builder for an OCI image layout.
 pub struct Layout {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     /// The compression of successive layers, repeating: gzip (0), zstd (1) or none (2).
     packing: Vec<usize>,
 }
 
 impl Layout {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join("blobs/sha256")).unwrap();
-        fs::write(folder.path().join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
-        Self { folder, packing: vec![0, 1, 2] }
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("blobs/sha256")).unwrap();
+        fs::write(dir.path().join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
+        Self { dir, packing: vec![0, 1, 2] }
     }
 
     /// Compresses all layers with gzip, as older tools expect.
@@ -37,7 +37,7 @@ impl Layout {
     }
 
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     pub fn blob(&self, bytes: &[u8]) -> String {

@@ -23,7 +23,7 @@ pub fn registry_runs() -> bool {
 }
 
 /// The registry's authentication and transport.
-pub enum Door {
+pub enum Access {
     Open,
     /// [`USER`] with [`PASSWORD`].
     Password,
@@ -40,12 +40,12 @@ pub enum Door {
 }
 
 /// Creates a key and a self-signed certificate for the loopback address: `key.pem` and `cert.pem`.
-pub fn certificate(folder: &Path) -> PathBuf {
-    let certificate = folder.join("cert.pem");
+pub fn certificate(dir: &Path) -> PathBuf {
+    let certificate = dir.join("cert.pem");
     let made = Command::new("openssl")
         .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1", "-subj", "/CN=tests"])
         .args(["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE", "-keyout"])
-        .arg(folder.join("key.pem"))
+        .arg(dir.join("key.pem"))
         .arg("-out")
         .arg(&certificate)
         .output()
@@ -56,27 +56,27 @@ pub fn certificate(folder: &Path) -> PathBuf {
 
 /// A registry process with its own directory.
 pub struct Registry {
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     pub address: SocketAddr,
     process: Child,
 }
 
 impl Registry {
-    pub fn start(door: Door) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().display();
+    pub fn start(access: Access) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().display();
         let mut tls = String::new();
-        let auth = match door {
-            Door::Open => String::new(),
-            Door::Tls { certificate, key } => {
+        let auth = match access {
+            Access::Open => String::new(),
+            Access::Tls { certificate, key } => {
                 tls = format!("  tls:\n    certificate: {}\n    key: {}\n", certificate.display(), key.display());
                 String::new()
             }
-            Door::Password => {
-                fs::write(folder.path().join("htpasswd"), format!("{USER}:{HASH}\n")).unwrap();
+            Access::Password => {
+                fs::write(dir.path().join("htpasswd"), format!("{USER}:{HASH}\n")).unwrap();
                 format!("auth:\n  htpasswd:\n    realm: test\n    path: {path}/htpasswd\n")
             }
-            Door::Token { realm, certificate } => format!(
+            Access::Token { realm, certificate } => format!(
                 "auth:\n  token:\n    realm: {realm}\n    service: registry\n    issuer: tests\n    rootcertbundle: {}\n",
                 certificate.display()
             ),
@@ -84,10 +84,10 @@ impl Registry {
         let config = format!(
             "version: 0.1\nlog:\n  level: info\nstorage:\n  filesystem:\n    rootdirectory: {path}/data\n{auth}http:\n  addr: 127.0.0.1:0\n{tls}"
         );
-        fs::write(folder.path().join("config.yml"), config).unwrap();
+        fs::write(dir.path().join("config.yml"), config).unwrap();
         let mut process = Command::new("docker-registry")
             .arg("serve")
-            .arg(folder.path().join("config.yml"))
+            .arg(dir.path().join("config.yml"))
             .env("OTEL_TRACES_EXPORTER", "none")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -102,7 +102,7 @@ impl Registry {
         });
         // Drain its further output, or it would block.
         std::thread::spawn(move || lines.for_each(drop));
-        Self { folder, address: address.expect("it listens"), process }
+        Self { dir, address: address.expect("it listens"), process }
     }
 
     /// Pushes a layout as `repository:tag`, with every platform of its index.
@@ -120,7 +120,7 @@ impl Registry {
     /// The file of a blob.
     pub fn blob(&self, digest: &str) -> PathBuf {
         let hex = digest.strip_prefix("sha256:").unwrap();
-        self.folder.path().join("data/docker/registry/v2/blobs/sha256").join(&hex[..2]).join(hex).join("data")
+        self.dir.path().join("data/docker/registry/v2/blobs/sha256").join(&hex[..2]).join(hex).join("data")
     }
 }
 
@@ -132,7 +132,7 @@ impl Drop for Registry {
 }
 
 /// A TCP proxy to a registry. It counts response bytes and can break connections.
-pub struct Wire {
+pub struct Proxy {
     pub address: SocketAddr,
     /// The response bytes so far.
     pub answered: Arc<AtomicU64>,
@@ -141,7 +141,7 @@ pub struct Wire {
     accepting: tokio::task::JoinHandle<()>,
 }
 
-impl Wire {
+impl Proxy {
     /// Starts a proxy whose connections break after `breaks_after` response bytes.
     pub async fn to(registry: SocketAddr, breaks_after: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -182,7 +182,7 @@ impl Wire {
     }
 }
 
-impl Drop for Wire {
+impl Drop for Proxy {
     fn drop(&mut self) {
         self.accepting.abort();
     }
