@@ -13,7 +13,7 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | [`namespace`] | The network namespace of a task |
-//! | [`path`] | Chooses between a direct route and VXLAN |
+//! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `reconciler` | Applies the desired state |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
 //! | `netlink`, `conntrack` | Links, addresses and routes; stale flows |

@@ -307,12 +307,12 @@ mod tests {
                     (: < \"$1/log\") && echo read; (: > \"$1/log\") || echo no; \
                     mknod \"$1/mem\" c 1 1 && echo made; (: < \"$1/mem\") || echo no";
         let dir = tempfile::Builder::new().tempdir_in("/dev").unwrap();
-        let said = Command::new("sh").args(["-c", look]).arg(hierarchy.cgroup()).arg(dir.path()).output().unwrap();
-        let refused = String::from_utf8_lossy(&said.stderr).matches("Operation not permitted").count();
+        let output = Command::new("sh").args(["-c", look]).arg(hierarchy.cgroup()).arg(dir.path()).output().unwrap();
+        let refused = String::from_utf8_lossy(&output.stderr).matches("Operation not permitted").count();
         assert_eq!(
-            (String::from_utf8_lossy(&said.stdout).as_ref(), refused),
+            (String::from_utf8_lossy(&output.stdout).as_ref(), refused),
             ("1\nread\nno\nmade\nno\n", 2),
-            "{said:?}"
+            "{output:?}"
         );
     }
 }

@@ -102,7 +102,7 @@ mod tests {
             fs::create_dir_all(&inner).unwrap();
             std::thread::scope(|scope| {
                 let removal = scope.spawn(|| remove_tree(&top));
-                // Until the folder is gone.
+                // Add entries until the directory is gone.
                 let _ = (0..2_000).try_for_each(|number| fs::create_dir(inner.join(number.to_string())));
                 removal.join().unwrap().unwrap();
             });
