@@ -1,7 +1,8 @@
-//! What a person sets: flag, else `RIALTO_*`, else the TOML file, else the default.
+//! The daemon's configuration. In order of precedence it comes from flags, `RIALTO_*` variables, the TOML file and
+//! defaults.
 //!
-//! The three sources share one shape, [`Layer`], so that a setting is named once. A variable is
-//! read by the same parser as its flag.
+//! All three sources parse into a [`Layer`], so each setting is declared once. A variable uses the same parser as its
+//! flag. The submodules `values`, `size` and `attributes` parse individual settings.
 
 mod attributes;
 mod layer;
@@ -24,19 +25,19 @@ use crate::machine;
 pub use attributes::Gpus;
 pub use layer::Layer;
 pub use size::Size;
-pub use values::{Address, Advertise, Cpus, ExecutorKind, Hold, TaskRange, UsernsRemap};
+pub use values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};
 
-/// The port of the mesh.
+/// The default port of the mesh.
 pub const LISTEN_PORT: u16 = 7400;
-/// The port of the DNS server.
+/// The default port of the DNS server.
 pub const DNS_PORT: u16 = 7453;
-/// More than any month: what runs once in each finds its image here.
+/// The default for `keep-images`. It exceeds any month, so a monthly job still finds its image.
 const KEEP_IMAGES_MS: u64 = 32 * 86_400_000;
 
-/// Why the settings cannot be used: a sentence that names the setting and a way out.
+/// A configuration error. The message names the setting and how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// A flag, with clap's own words. `--help` and `--version` come this way too.
+    /// An invalid flag, as reported by clap. `--help` and `--version` also return this variant.
     #[error("{0}")]
     Flag(#[from] clap::Error),
     #[error("{variable}: {reason}")]
@@ -47,82 +48,82 @@ pub enum ConfigError {
     Invalid(String),
 }
 
-/// Everything that a peer needs to know before it starts.
+/// The complete, validated configuration of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     pub data: PathBuf,
-    /// A DNS label.
+    /// The machine's name, a DNS label.
     pub name: String,
     pub listen: SocketAddr,
     pub advertise: Vec<Advertise>,
-    /// A token; checked where it is used.
+    /// The join token. It is validated where it is used.
     pub join: Option<String>,
     pub api: Option<SocketAddr>,
     pub socket: PathBuf,
     pub dns: Option<SocketAddr>,
-    /// Where the lock group is served to etcd's clients.
+    /// The listen address of the etcd API.
     pub etcd: Option<SocketAddr>,
-    /// Addresses of tasks and services; `None`: tasks use the machine's network.
+    /// The address range for tasks and services. With `None`, tasks use the host network.
     pub task_range: Option<Range>,
     pub overlay: Overlay,
     pub labels: BTreeMap<String, String>,
-    /// What is offered beside cores, memory and disk: each GPU, and what is counted.
+    /// The GPUs and countable resources on offer, in addition to CPU, memory and disk.
     pub resources: Resources,
-    /// Instead of what the machine has.
+    /// Overrides the detected capacity.
     pub cpu_millis: Option<u64>,
-    /// Instead of what the machine has.
+    /// Overrides the detected capacity.
     pub memory_bytes: Option<u64>,
-    /// Instead of what the machine has.
+    /// Overrides the detected capacity.
     pub disk_bytes: Option<u64>,
     pub executor: ExecutorKind,
-    /// What tasks may have here beyond the usual: [`rialto_protocol::model::Machine::allows`].
+    /// Extra privileges that tasks may request. See [`rialto_protocol::model::Machine::allows`].
     pub allow: Vec<String>,
-    /// Devices that are handed to the tasks which claim them, by class.
+    /// Devices that tasks can reserve, by class.
     pub devices: BTreeMap<String, DeviceClass>,
-    /// Whom images are pulled from, and how.
+    /// The registry settings for image pulls.
     pub registries: Registries,
-    /// Which users of the machine those of tasks are; `None`: the same.
+    /// The host ids that task users map to. With `None`, tasks get no user namespace.
     pub userns_remap: Option<Remap>,
-    /// How long images stay that no task uses and that can be had again, ms; `None`: for ever.
+    /// How long to keep unused images that can be pulled again. `None` keeps them forever.
     pub keep_images_ms: Option<u64>,
-    /// How long a minority holds replacements back, ms; `None`: for ever.
+    /// How long a minority partition delays replacing tasks. `None` delays forever.
     pub minority_hold_ms: Option<u64>,
-    /// End the tasks with the peer.
+    /// Whether to stop the tasks when the peer stops.
     pub stop_tasks: bool,
-    /// `--stop-tasks` stood on the command line: no peer is started; the one that has the data folder is to
-    /// end, and its tasks with it.
+    /// Whether `--stop-tasks` was on the command line. The process then stops the peer that uses the data directory,
+    /// and its tasks, instead of starting a peer.
     pub stop_other: bool,
 }
 
-/// What the process finds around it: passed in, so that tests need not change it.
-pub struct Surroundings<'a> {
-    /// An environment variable.
+/// The process environment, passed in so that tests can substitute it.
+pub struct Environment<'a> {
+    /// Looks up an environment variable.
     pub variable: &'a dyn Fn(&str) -> Option<String>,
     pub is_root: bool,
     pub host_name: String,
 }
 
 impl Config {
-    /// Reads flags, variables and file. `args` begins with the program's name.
-    pub fn read(args: &[String], around: &Surroundings<'_>) -> Result<Config, ConfigError> {
+    /// Reads the flags, the variables and the file. `args` starts with the program name.
+    pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Config, ConfigError> {
         let flags = Flags::try_parse_from(args)?.layer;
         let stop_other = flags.stop_tasks.is_some();
-        let variables = Layer::of_variables(around.variable)?;
+        let variables = Layer::of_variables(environment.variable)?;
         let early = flags.or(variables);
         let file = match &early.config {
             Some(path) => Layer::of_file(path, true)?,
-            None => Layer::of_file(&default_config(around), false)?,
+            None => Layer::of_file(&default_config(environment), false)?,
         };
-        Ok(Config { stop_other, ..early.or(file).resolve(around)? })
+        Ok(Config { stop_other, ..early.or(file).resolve(environment)? })
     }
 }
 
-/// The parser of the command line.
+/// The command-line parser.
 #[derive(Debug, Parser)]
 #[command(
     name = "rialtod",
     version,
-    about = "The peer of Rialto, a data-centre operating system without a master: one on each machine.",
+    about = "The daemon of Rialto, a masterless container scheduler. Run one on each machine.",
     after_help = EXAMPLES
 )]
 struct Flags {
@@ -131,55 +132,57 @@ struct Flags {
 }
 
 const EXAMPLES: &str = "\
-Every setting is taken from its flag, else from RIALTO_<NAME> (RIALTO_DATA, RIALTO_LISTEN, …; lists \
-separated by commas), else from the file, else from its default.
+A flag overrides the variable RIALTO_<NAME> (RIALTO_DATA, RIALTO_LISTEN, …; separate list items with commas), \
+which overrides the configuration file, which overrides the default.
 
 Examples:
-  rialtod                                    found a cluster, or go on in the one of the data folder
-  rialtod --join rialto1.…                   join with a token that `rialto invite` printed
+  rialtod                                    Create a cluster, or resume the one in the data directory
+  rialtod --join rialto1.…                   Join a cluster with a token from `rialto invite`
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1
-                                             be reached through another address
-  rialtod --api 10.0.0.1:7401                serve the API by TCP too, with DATA/api-token
+                                             Advertise a different address to other peers
+  rialtod --api 10.0.0.1:7401                Also serve the API on TCP, with the token in DATA/api-token
   rialtod --cpus 2 --memory 4g --label zone=a --label disk=ssd --dns none
-  rialtod --gpu 4:a100 --resource licence=3  offer GPUs, and what else is to be counted
-  rialtod --stop-tasks                       end the peer that has the data folder, and its tasks
-  RIALTO_STOP_TASKS=true rialtod             a peer that ends its tasks whenever it is stopped";
+                                             Set capacity and labels, and disable DNS
+  rialtod --gpu 4:a100 --resource licence=3  Offer GPUs and a countable resource
+  rialtod --stop-tasks                       Stop the running peer and its tasks
+  RIALTO_STOP_TASKS=true rialtod             Run a peer that stops its tasks whenever it stops";
 
-/// A command line without the token to join by, and the token. `None` where there is none, or one that only the parser
-/// can complain of.
+/// Splits the join token off a command line. Returns `None` if there is no token, or if it is malformed in a way that
+/// the parser should report.
 pub fn without_token(args: &[String]) -> Option<(Vec<String>, String)> {
     let at = args.iter().position(|arg| arg == "--join" || arg.starts_with("--join="))?;
     let (token, after) = match args[at].strip_prefix("--join=") {
         Some(token) => (token, at + 1),
         None => (args.get(at + 1)?.as_str(), at + 2),
     };
-    // An empty variable counts as unset, where an empty flag is a mistake.
+    // Leave an empty token in place: an empty flag is an error, but an empty variable counts as unset.
     let is_token = !token.is_empty() && !token.starts_with('-');
     is_token.then(|| ([&args[..at], &args[after..]].concat(), token.to_owned()))
 }
 
-/// The command, for manual pages and completions.
+/// Returns the clap command, for generating reference pages and completions.
 pub fn command() -> clap::Command {
     Flags::command()
 }
 
 impl Layer {
-    fn resolve(self, around: &Surroundings<'_>) -> Result<Config, ConfigError> {
-        let data = absolute(self.data.unwrap_or_else(|| default_data(around)));
+    fn resolve(self, environment: &Environment<'_>) -> Result<Config, ConfigError> {
+        let data = absolute(self.data.unwrap_or_else(|| default_data(environment)));
         let name = match self.name {
             Some(name) if is_dns_label(&name) => name,
             Some(name) => {
                 return Err(ConfigError::Invalid(format!(
-                    "name: {name:?} is no machine's name: lower-case letters, digits and '-', at most 63"
+                    "name: {name:?} is not a valid machine name; use at most 63 lower-case letters, digits and \
+                         hyphens"
                 )));
             }
-            None => label_of(&around.host_name),
+            None => label_of(&environment.host_name),
         };
-        let socket = self.socket.unwrap_or_else(|| default_socket(around, &data));
+        let socket = self.socket.unwrap_or_else(|| default_socket(environment, &data));
         let userns_remap = self.userns_remap.and_then(|remap| remap.0);
         if userns_remap.is_some() && self.allow.iter().any(|one| one == "privileged") {
-            let message = "allow: a privileged task has the rights of the machine's root, and with userns-remap none \
-                           has: name what tasks need one by one, or leave one of the two out";
+            let message = "allow: privileged cannot be combined with userns-remap, because a privileged task needs the host's \
+                 root user; allow individual privileges, or remove one of the two settings";
             return Err(ConfigError::Invalid(message.into()));
         }
         Ok(Config {
@@ -203,7 +206,7 @@ impl Layer {
             disk_bytes: self.disk.map(|size| size.0),
             executor: self.executor.unwrap_or(ExecutorKind::Container),
             allow: self.allow,
-            registries: registries(self.registries.unwrap_or_default(), around),
+            registries: registries(self.registries.unwrap_or_default(), environment),
             userns_remap,
             keep_images_ms: self.keep_images.map_or(Some(KEEP_IMAGES_MS), |keep| keep.0),
             minority_hold_ms: self.minority_hold.map_or(Some(60_000), |hold| hold.0),
@@ -214,7 +217,7 @@ impl Layer {
     }
 }
 
-/// A host name's first part, made a DNS label.
+/// Converts the first component of a host name into a DNS label.
 fn label_of(host_name: &str) -> String {
     let first = host_name.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let label: String = first.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
@@ -222,42 +225,42 @@ fn label_of(host_name: &str) -> String {
     if label.is_empty() { "machine".into() } else { label.into() }
 }
 
-fn default_data(around: &Surroundings<'_>) -> PathBuf {
-    if around.is_root {
+fn default_data(environment: &Environment<'_>) -> PathBuf {
+    if environment.is_root {
         return "/var/lib/rialto".into();
     }
-    xdg(around, "XDG_DATA_HOME", ".local/share").join("rialto")
+    xdg(environment, "XDG_DATA_HOME", ".local/share").join("rialto")
 }
 
-fn default_config(around: &Surroundings<'_>) -> PathBuf {
-    if around.is_root {
+fn default_config(environment: &Environment<'_>) -> PathBuf {
+    if environment.is_root {
         return "/etc/rialto/rialtod.toml".into();
     }
-    xdg(around, "XDG_CONFIG_HOME", ".config").join("rialto/rialtod.toml")
+    xdg(environment, "XDG_CONFIG_HOME", ".config").join("rialto/rialtod.toml")
 }
 
-/// Where `rialto` looks without a flag; without a runtime folder the data folder serves.
-fn default_socket(around: &Surroundings<'_>, data: &Path) -> PathBuf {
-    if around.is_root {
+/// Returns the socket path that `rialto` uses by default. Without a runtime directory it is in the data directory.
+fn default_socket(environment: &Environment<'_>, data: &Path) -> PathBuf {
+    if environment.is_root {
         return "/run/rialto/rialto.sock".into();
     }
-    match (around.variable)("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
+    match (environment.variable)("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
         Some(dir) => PathBuf::from(dir).join("rialto/rialto.sock"),
         None => data.join("rialto.sock"),
     }
 }
 
-/// Without a file of credentials of its own a peer uses its user's, as Docker does.
-fn registries(mut registries: Registries, around: &Surroundings<'_>) -> Registries {
-    let set = |name: &str| (around.variable)(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let home = || set("HOME").or_else(|| around.is_root.then(|| "/root".into()));
-    let folder = || set("DOCKER_CONFIG").or_else(|| home().map(|home| home.join(".docker")));
-    registries.credentials = registries.credentials.or_else(|| folder().map(|folder| folder.join("config.json")));
+/// Defaults the credentials file to the user's Docker configuration.
+fn registries(mut registries: Registries, environment: &Environment<'_>) -> Registries {
+    let set = |name: &str| (environment.variable)(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let home = || set("HOME").or_else(|| environment.is_root.then(|| "/root".into()));
+    let dir = || set("DOCKER_CONFIG").or_else(|| home().map(|home| home.join(".docker")));
+    registries.credentials = registries.credentials.or_else(|| dir().map(|dir| dir.join("config.json")));
     registries
 }
 
-fn xdg(around: &Surroundings<'_>, variable: &str, below_home: &str) -> PathBuf {
-    let set = |name: &str| (around.variable)(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+fn xdg(environment: &Environment<'_>, variable: &str, below_home: &str) -> PathBuf {
+    let set = |name: &str| (environment.variable)(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     set(variable).or_else(|| set("HOME").map(|home| home.join(below_home))).unwrap_or_else(|| PathBuf::from("."))
 }
 
@@ -265,12 +268,16 @@ fn absolute(path: PathBuf) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
 }
 
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{Environment as Surroundings, TimeLimit as Hold};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_taken_off_the_command_line() {
+    fn join_token_is_removed_from_the_command_line() {
         for (line, rest) in [
             ("rialtod --join rialto1.a --name m", Some("rialtod --name m")),
             ("rialtod --name m --join=rialto1.a", Some("rialtod --name m")),

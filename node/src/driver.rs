@@ -1,13 +1,14 @@
-//! Feeds the brain and performs what it wants: the one thread on which a [`Brain`] lives.
+//! Runs the [`Brain`] on its own thread: feeds it events and performs its effects.
 //!
-//! Everything that happens comes in by four doors: the store's word on what is durable, what the
-//! mesh and the executor tell ([`Event`]s), what people ask ([`Ask`]s), and the brain's own
-//! deadline. The driver drains what waits, lets the brain take it, performs the effects in order,
-//! and only then waits again. A deadline is looked at after what waits has been read, so that a
-//! peer that was paused hears its neighbours before it judges them.
+//! There are four inputs: durability reports from the store, [`Event`]s from the mesh and the executor, [`Call`]s from
+//! the API, and the brain's own deadline. The driver drains the queued input, performs the effects in order, and only
+//! then waits again. It checks the deadline after draining, so a peer that was paused reads its neighbours' heartbeats
+//! before it suspects them.
 //!
-//! Signatures are checked here, after the brain has said that a message is news: a copy of what is
-//! known costs no cryptography.
+//! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
+//!
+//! [`ports`] defines the outputs and `perform` dispatches effects to them. `pending` tracks requests, `changes`
+//! notifies watchers, [`counters`] counts rejected input, and [`clock`] reads the time.
 
 mod changes;
 pub mod clock;
@@ -22,61 +23,60 @@ use rialto_protocol::{Brain, Config, Effect, Event, Restored};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::handle::{Ask, Handle};
+use crate::handle::{Call, Handle};
 use crate::store::{Done, Store, StoreError};
-use crate::updates::News;
+use crate::updates::Updates;
 
 use changes::Changes;
 use pending::Pending;
 use ports::Ports;
 
-/// Events of the mesh and the executor that may wait for the brain; beyond it they wait there.
+/// Maximum number of mesh and executor events queued for the brain. Senders wait when the queue is full.
 pub const EVENTS_QUEUED_MAX: usize = 1_024;
-/// Requests and reads that may wait for the brain; beyond it the askers wait.
-const ASKS_QUEUED_MAX: usize = 1_024;
-/// How much is taken before deadlines are looked at.
+/// Maximum number of requests and reads queued for the brain. Callers wait when the queue is full.
+const CALLS_QUEUED_MAX: usize = 1_024;
+/// Maximum number of inputs taken from each queue before the deadline is checked.
 const BATCH_MAX: usize = 512;
 
-/// Why a brain's thread ended.
+/// The reason why the brain's thread ended.
 #[derive(Debug)]
 pub enum Ended {
-    /// It was asked to.
+    /// The peer requested the stop.
     Stopped,
-    /// This identity must write no more.
+    /// The identity was retired and must not write again.
     Retired(String),
     /// The disk is full or broken.
     StoreFailed(StoreError),
 }
 
-/// The doors of a driver: made first, since the mesh and the executor need them before there is a
-/// brain.
-pub struct Doors {
-    /// For requests and reads.
+/// The driver's input channels. They are created first, because the mesh and the executor need them before the brain
+/// exists.
+pub struct Channels {
+    /// Sends requests and reads.
     pub handle: Handle,
-    /// For what happens. [`Event::Received`] is sent with `verified: false`: the driver checks.
+    /// Sends events. Send [`Event::Received`] with `verified: false`; the driver verifies it.
     pub events: mpsc::Sender<Event>,
-    inside: Inside,
+    receivers: Receivers,
 }
 
-/// The inner side of the doors.
-struct Inside {
+/// The driver's ends of the channels.
+struct Receivers {
     events: mpsc::Receiver<Event>,
-    asks: mpsc::Receiver<Ask>,
-    changes: watch::Sender<News>,
+    calls: mpsc::Receiver<Call>,
+    changes: watch::Sender<Updates>,
 }
 
-impl Doors {
+impl Channels {
     pub fn new() -> Self {
         let (events, events_in) = mpsc::channel(EVENTS_QUEUED_MAX);
-        let (asks, asks_in) = mpsc::channel(ASKS_QUEUED_MAX);
-        let (changes, changes_seen) = watch::channel(News::default());
-        let inside = Inside { events: events_in, asks: asks_in, changes };
-        Self { handle: Handle::new(asks, changes_seen), events, inside }
+        let (calls, calls_in) = mpsc::channel(CALLS_QUEUED_MAX);
+        let (changes, changes_seen) = watch::channel(Updates::default());
+        let receivers = Receivers { events: events_in, calls: calls_in, changes };
+        Self { handle: Handle::new(calls, changes_seen), events, receivers }
     }
 
-    /// Starts the brain on its thread. What ended it comes out of the returned channel. That the
-    /// channel closes without a word means that the brain has panicked: the process has to end, for
-    /// what the brain believes can no longer be trusted.
+    /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
+    /// without a value, the brain has panicked and the process must exit, because its state can no longer be trusted.
     pub fn start(
         self,
         config: Config,
@@ -88,33 +88,38 @@ impl Doors {
         let (ended, has_ended) = tokio::sync::oneshot::channel();
         let (done, done_in) = mpsc::unbounded_channel();
         let writer = store.start(ports.sign.clone(), done);
-        let inside = self.inside;
+        let receivers = self.receivers;
         std::thread::Builder::new()
             .name("brain".into())
             .stack_size(4 << 20)
             .spawn(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-                let runtime = runtime.expect("a timer needs no more than memory");
+                let runtime = runtime.expect("a timer-only runtime needs only memory");
                 let (brain, first) = Brain::new(config, restored, clock::now());
-                let mut driver =
-                    Driver { brain, ports, writer, pending: Pending::default(), changes: Changes::new(inside.changes) };
-                let why = runtime.block_on(driver.run(first, inside.events, inside.asks, done_in, stop));
-                // What was ordered is on disk before anybody is told that this is the end.
+                let mut driver = Driver {
+                    brain,
+                    ports,
+                    writer,
+                    pending: Pending::default(),
+                    changes: Changes::new(receivers.changes),
+                };
+                let why = runtime.block_on(driver.run(first, receivers.events, receivers.calls, done_in, stop));
+                // Flush the store before reporting the end.
                 drop(driver);
                 let _ = ended.send(why);
             })
-            .expect("a thread can be started");
+            .expect("the thread can be spawned");
         has_ended
     }
 }
 
-impl Default for Doors {
+impl Default for Channels {
     fn default() -> Self {
         Self::new()
     }
 }
 
-/// A brain with everything that it acts through.
+/// The brain with its outputs.
 struct Driver {
     brain: Brain,
     ports: Ports,
@@ -128,7 +133,7 @@ impl Driver {
         &mut self,
         first: Vec<Effect>,
         mut events: mpsc::Receiver<Event>,
-        mut asks: mpsc::Receiver<Ask>,
+        mut calls: mpsc::Receiver<Call>,
         mut done: mpsc::UnboundedReceiver<Done>,
         stop: CancellationToken,
     ) -> Ended {
@@ -139,13 +144,13 @@ impl Driver {
             let taken = tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ended::Stopped,
-                word = done.recv() => self.durable(word.unwrap_or_else(writer_is_gone)),
-                Some(event) = events.recv() => self.happened(event),
-                Some(ask) = asks.recv() => self.asked(ask),
+                report = done.recv() => self.on_durable(report.unwrap_or_else(writer_is_gone)),
+                Some(event) = events.recv() => self.on_event(event),
+                Some(call) = calls.recv() => self.on_call(call),
                 () = clock::sleep_until(self.brain.next_deadline()) => Ok(()),
                 () = clock::sleep_until_instant(self.changes.due()) => Ok(()),
             };
-            if let Err(end) = taken.and_then(|()| self.drain(&mut events, &mut asks, &mut done)) {
+            if let Err(end) = taken.and_then(|()| self.drain(&mut events, &mut calls, &mut done)) {
                 return end;
             }
             if self.brain.next_deadline().is_some_and(|at| at <= clock::now().ms)
@@ -153,30 +158,30 @@ impl Driver {
             {
                 return end;
             }
-            self.changes.tell();
+            self.changes.publish();
         }
     }
 
-    /// Takes what waits, turn by turn, so that no door starves another.
+    /// Drains the queues round-robin, so that none starves another.
     fn drain(
         &mut self,
         events: &mut mpsc::Receiver<Event>,
-        asks: &mut mpsc::Receiver<Ask>,
+        calls: &mut mpsc::Receiver<Call>,
         done: &mut mpsc::UnboundedReceiver<Done>,
     ) -> Result<(), Ended> {
         for _ in 0..BATCH_MAX {
             let mut idle = true;
-            if let Ok(word) = done.try_recv() {
+            if let Ok(report) = done.try_recv() {
                 idle = false;
-                self.durable(word)?;
+                self.on_durable(report)?;
             }
             if let Ok(event) = events.try_recv() {
                 idle = false;
-                self.happened(event)?;
+                self.on_event(event)?;
             }
-            if let Ok(ask) = asks.try_recv() {
+            if let Ok(call) = calls.try_recv() {
                 idle = false;
-                self.asked(ask)?;
+                self.on_call(call)?;
             }
             if idle {
                 break;
@@ -185,16 +190,17 @@ impl Driver {
         Ok(())
     }
 
-    fn durable(&mut self, word: Done) -> Result<(), Ended> {
-        match word {
+    fn on_durable(&mut self, report: Done) -> Result<(), Ended> {
+        match report {
             Done::Committed { commit, signatures } => self.take(Event::Committed { commit, signatures }),
             Done::Stored { token } => self.take(Event::Stored { token }),
             Done::Failed(error) => Err(Ended::StoreFailed(error)),
         }
     }
 
-    /// What is known already tells which links are of use, and its signatures cost nothing.
-    fn happened(&mut self, event: Event) -> Result<(), Ended> {
+    /// Handles an event. A duplicate message is not verified but is still delivered, because it shows which links are
+    /// redundant.
+    fn on_event(&mut self, event: Event) -> Result<(), Ended> {
         let event = match event {
             Event::Received { from, message, .. } => {
                 let verified = self.brain.is_news(&message) && (self.ports.verify)(&message);
@@ -205,19 +211,19 @@ impl Driver {
         self.take(event)
     }
 
-    fn asked(&mut self, ask: Ask) -> Result<(), Ended> {
-        match ask {
-            Ask::Read(look) => {
-                look(&self.brain, clock::now());
+    fn on_call(&mut self, call: Call) -> Result<(), Ended> {
+        match call {
+            Call::Read(reader) => {
+                reader(&self.brain, clock::now());
                 Ok(())
             }
-            Ask::Watch(look) => {
+            Call::Watch(reader) => {
                 let begun = Instant::now();
-                look(&self.brain, clock::now());
-                self.changes.looked(begun.elapsed());
+                reader(&self.brain, clock::now());
+                self.changes.record_read(begun.elapsed());
                 Ok(())
             }
-            Ask::Request(request, answer) => match self.pending.add(answer) {
+            Call::Request(request, answer) => match self.pending.add(answer) {
                 Some(id) => self.take(Event::Request { id, request }),
                 None => Ok(()),
             },
@@ -230,7 +236,11 @@ impl Driver {
     }
 }
 
-/// The writer ends after the driver, unless it has panicked.
+/// The writer outlives the driver, unless it has panicked.
 fn writer_is_gone() -> Done {
-    Done::Failed(StoreError::Write("its thread has panicked".into()))
+    Done::Failed(StoreError::Write("the writer thread panicked".into()))
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Channels as Doors;

@@ -1,4 +1,4 @@
-//! What happened, as this peer saw it: a bounded memory for people.
+//! A bounded in-memory log of the events that this peer has observed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,24 +6,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rialto_protocol::effect::Note;
 use tokio::sync::watch;
 
-/// Events that are remembered; the oldest goes first.
+/// Maximum number of retained events. The oldest is dropped first.
 pub const EVENTS_MAX: usize = 10_000;
 
-/// One thing that happened.
+/// One entry of the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedEvent {
-    /// Counts from 1 since the peer started.
+    /// The sequence number, starting at 1 when the peer starts.
     pub id: u64,
-    /// Wall clock, ms since 1970.
+    /// Wall-clock time, in Unix milliseconds.
     pub at: u64,
-    /// A word: `deployed`, `placed`, `exited`, `lost`, `overlap`, `down`, …
+    /// The event kind: `deployed`, `placed`, `exited`, `lost`, `overlap`, `down` and so on.
     pub what: String,
-    /// An app, a task or a machine by name.
+    /// The name of the app, task or machine.
     pub subject: String,
     pub text: String,
 }
 
-/// The memory; cloning gives another door to it.
+/// The event log. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct EventLog {
     ring: Arc<Mutex<Ring>>,
@@ -43,7 +43,7 @@ impl Default for EventLog {
 }
 
 impl EventLog {
-    /// Remembers a note that was made at `at` (wall clock, ms).
+    /// Appends a note with the timestamp `at`, in Unix milliseconds.
     pub fn push(&self, note: Note, at: u64) {
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         ring.last += 1;
@@ -53,11 +53,11 @@ impl EventLog {
             ring.events.pop_front();
         }
         ring.events.push_back(event);
-        // Told under the lock, so that the number never falls.
+        // Publish under the lock, so that the id never decreases.
         self.last.send_replace(ring.last);
     }
 
-    /// The remembered events with a number above `after`, oldest first; of more than `most` the newest.
+    /// Returns the retained events with an id above `after`, oldest first, limited to the newest `most`.
     pub fn after(&self, after: u64, most: usize) -> Vec<Arc<LoggedEvent>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let first = ring.events.partition_point(|event| event.id <= after);
@@ -65,8 +65,8 @@ impl EventLog {
         ring.events.range(first..).cloned().collect()
     }
 
-    /// The number of the newest event: a follower waits for it to rise, and asks
-    /// [`EventLog::after`] for what it has not seen.
+    /// Returns a channel with the id of the newest event. A follower waits for it to change and then calls
+    /// [`EventLog::after`].
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_goes_first_and_numbers_rise() {
+    fn oldest_event_is_dropped_and_ids_increase() {
         let log = EventLog::default();
         let follower = log.changes();
         (1..=EVENTS_MAX + 5).for_each(|n| log.push(note(n), n as u64));

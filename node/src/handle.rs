@@ -1,4 +1,4 @@
-//! The way from everything that serves people (API, DNS, mesh admission) to the brain.
+//! The handle through which the API, DNS and mesh admission reach the brain's thread.
 
 use rialto_protocol::effect::{Refusal, Reply};
 use rialto_protocol::event::Request;
@@ -6,89 +6,96 @@ use rialto_protocol::ids::PeerId;
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::updates::{News, Scope};
+use crate::updates::{Scope, Updates};
 
-/// A look at the brain as it stands.
-pub type Look = Box<dyn FnOnce(&Brain, Now) + Send>;
+/// A closure that reads the brain's current state.
+pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
 
-/// What comes in by the door that is not the mesh's or the executor's.
-pub enum Ask {
-    /// To be answered by the brain, perhaps much later.
+/// A request or read that a [`Handle`] sends to the driver.
+pub enum Call {
+    /// A request. The brain may reply much later.
     Request(Request, oneshot::Sender<Result<Reply, Refusal>>),
-    /// To be read from the brain as it stands.
-    Read(Look),
-    /// The same, for watchers: what their looks cost delays the next word that something has changed.
-    Watch(Look),
+    /// A read of the current state.
+    Read(ReadFn),
+    /// A watcher's read. Its cost delays the next change notification.
+    Watch(ReadFn),
 }
 
-/// A cheap, cloneable door to the brain's thread.
+/// A cheaply cloneable handle to the brain's thread.
 #[derive(Clone)]
 pub struct Handle {
-    asks: mpsc::Sender<Ask>,
-    changes: watch::Receiver<News>,
+    calls: mpsc::Sender<Call>,
+    changes: watch::Receiver<Updates>,
 }
 
 impl Handle {
-    /// Made by the driver alone.
-    pub fn new(asks: mpsc::Sender<Ask>, changes: watch::Receiver<News>) -> Self {
-        Self { asks, changes }
+    /// Creates a handle from the driver's channels.
+    pub fn new(calls: mpsc::Sender<Call>, changes: watch::Receiver<Updates>) -> Self {
+        Self { calls, changes }
     }
 
-    /// Asks the brain for something.
+    /// Sends a request and waits for the reply.
     pub async fn request(&self, request: Request) -> Result<Reply, Refusal> {
         let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask::Request(request, answer)).await.map_err(|_| Refusal::Busy)?;
+        self.calls.send(Call::Request(request, answer)).await.map_err(|_| Refusal::Busy)?;
         answered.await.unwrap_or(Err(Refusal::Busy))
     }
 
-    /// Tells the brain something, and returns as soon as it knows; nobody waits until that is durable.
+    /// Sends a request and returns once the brain has received it, without waiting for durability.
     pub async fn tell(&self, request: Request) {
         let (answer, _) = oneshot::channel();
-        if self.asks.send(Ask::Request(request, answer)).await.is_ok() {
-            // Asks are taken in their order.
+        if self.calls.send(Call::Request(request, answer)).await.is_ok() {
+            // Calls are processed in order.
             self.read(|_, _| ()).await;
         }
     }
 
-    /// Reads from the brain; `None` where the peer is going down.
-    pub async fn read<T: Send + 'static>(&self, look: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
-        self.look(look, Ask::Read).await
+    /// Runs a closure on the brain's thread. Returns `None` if the peer is shutting down.
+    pub async fn read<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
+        self.reader(reader, Call::Read).await
     }
 
-    /// The same, by whoever looks again after each change.
-    pub async fn watch<T: Send + 'static>(&self, look: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
-        self.look(look, Ask::Watch).await
+    /// Like [`Handle::read`], for callers that read again after every change.
+    pub async fn watch<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
+        self.reader(reader, Call::Watch).await
     }
 
-    async fn look<T: Send + 'static>(
+    async fn reader<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Brain, Now) -> T + Send + 'static,
-        kind: impl FnOnce(Look) -> Ask,
+        reader: impl FnOnce(&Brain, Now) -> T + Send + 'static,
+        kind: impl FnOnce(ReadFn) -> Call,
     ) -> Option<T> {
         let (answer, answered) = oneshot::channel();
-        let look = Box::new(move |brain: &Brain, now: Now| drop(answer.send(look(brain, now))));
-        self.asks.send(kind(look)).await.ok()?;
+        let reader = Box::new(move |brain: &Brain, now: Now| drop(answer.send(reader(brain, now))));
+        self.calls.send(kind(reader)).await.ok()?;
         answered.await.ok()
     }
 
-    /// Comes when a machine is a member no more; `false`: this peer is going down.
+    /// Waits until a machine is removed from the cluster. Returns `false` if this peer shuts down first.
     pub async fn departure(&self, peer: PeerId) -> bool {
         let mut changes = self.changes();
-        let mut heard = changes.borrow().count();
+        let mut last_count = changes.borrow().count();
         loop {
             match self.watch(move |brain, now| brain.view(now).has_departed(&peer)).await {
                 Some(false) => {}
                 has_gone => return has_gone.is_some(),
             }
-            // Where nothing but apps has changed nobody has gone.
-            let news = changes.wait_for(|news| news.since(heard) == Scope::Everything).await.map(|news| news.count());
-            let Ok(count) = news else { return false };
-            heard = count;
+            // A change that affects only apps cannot remove a machine.
+            let updates = changes
+                .wait_for(|updates| updates.since(last_count) == Scope::Everything)
+                .await
+                .map(|updates| updates.count());
+            let Ok(count) = updates else { return false };
+            last_count = count;
         }
     }
 
-    /// Tells whenever what people see may have changed.
-    pub fn changes(&self) -> watch::Receiver<News> {
+    /// Returns a channel that signals changes to user-visible state.
+    pub fn changes(&self) -> watch::Receiver<Updates> {
         self.changes.clone()
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{Call as Ask, ReadFn as Look};

@@ -1,5 +1,4 @@
-//! Who this peer is: its key, and the cluster that it belongs to. Both live in the data folder and
-//! are lost with it.
+//! This peer's key pair and cluster membership. Both are stored only in the data directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -16,14 +15,14 @@ use serde::{Deserialize, Serialize};
 const KEY_FILE: &str = "identity.key";
 const CLUSTER_FILE: &str = "cluster.cbor";
 
-/// Why an identity could not be read or made.
+/// The reason why an identity could not be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("{0}: {1}")]
     Io(PathBuf, #[source] io::Error),
-    #[error("{0} is no identity key: it has {1} bytes and not 32")]
+    #[error("{0} is not a valid identity key: it has {1} bytes instead of 32")]
     Length(PathBuf, usize),
-    #[error("{0} does not read: {1}")]
+    #[error("cannot parse {0}: {1}")]
     Unreadable(PathBuf, String),
 }
 
@@ -35,14 +34,14 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity that belongs to 32 secret bytes.
+    /// Derives the identity from a 32-byte secret key.
     pub fn from_secret(secret: [u8; 32]) -> Self {
         let key = SigningKey::from_bytes(&secret);
         let peer = PeerId(key.verifying_key().to_bytes());
         Self { key, peer }
     }
 
-    /// Reads `identity.key` in the data folder; makes one where there is none.
+    /// Loads `identity.key` from the data directory, creating it if it is missing.
     pub fn load_or_create(data: &Path) -> Result<Self, IdentityError> {
         let path = data.join(KEY_FILE);
         let failed = |error| IdentityError::Io(path.clone(), error);
@@ -57,7 +56,7 @@ impl Identity {
         };
         let mode = file.metadata().map_err(failed)?.permissions().mode();
         if mode & 0o077 != 0 {
-            tracing::warn!(path = %path.display(), "others could read the identity key: its mode is 0600 from now on");
+            tracing::warn!(path = %path.display(), "the identity key was accessible to other users; setting its mode to 0600");
             file.set_permissions(fs::Permissions::from_mode(0o600)).map_err(failed)?;
         }
         let mut bytes = Vec::new();
@@ -66,7 +65,7 @@ impl Identity {
         Ok(Self::from_secret(secret))
     }
 
-    /// The public half, which is the peer's name.
+    /// Returns the public key, which is the peer's id.
     pub fn peer(&self) -> PeerId {
         self.peer
     }
@@ -76,25 +75,25 @@ impl Identity {
         Signature(self.key.sign(hash).to_bytes())
     }
 
-    /// Whether `peer` signed `hash`. Weak keys and malleable signatures are refused, so that every
-    /// peer comes to the same verdict (RFC 8032 leaves that open).
+    /// Whether `peer` signed `hash`. Weak keys and malleable signatures are rejected, so that all peers agree on the
+    /// result (RFC 8032 leaves this open).
     pub fn verify(peer: &PeerId, hash: &[u8; 32], signature: &Signature) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
         VerifyingKey::from_bytes(&peer.0).is_ok_and(|key| key.verify_strict(hash, &signature).is_ok())
     }
 
-    /// The same key in the form that others seal to.
+    /// Returns this key in X25519 form, for opening sealed boxes.
     pub(crate) fn agreement_key(&self) -> crypto_box::SecretKey {
         crypto_box::SecretKey::from(self.key.to_scalar_bytes())
     }
 
-    /// What is sealed to a peer with; `None`: its name is no key.
+    /// Returns a peer's public key in X25519 form, or `None` if its id is not a valid key.
     pub(crate) fn agreement_key_of(peer: &PeerId) -> Option<crypto_box::PublicKey> {
         let key = VerifyingKey::from_bytes(&peer.0).ok()?;
         Some(crypto_box::PublicKey::from(key.to_montgomery().to_bytes()))
     }
 
-    /// The secret half, for the handshake of the mesh.
+    /// Returns the secret key, for the mesh handshake.
     pub(crate) fn secret(&self) -> [u8; 32] {
         self.key.to_bytes()
     }
@@ -106,31 +105,31 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// `cluster.cbor`: the cluster that this data folder belongs to, and how that is proved.
+/// The contents of `cluster.cbor`: the cluster that the data directory belongs to, and the proof of membership.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Belonging {
+pub struct ClusterMembership {
     pub cluster: ClusterId,
-    /// Of the founder alone: with its key it makes the cluster's id.
+    /// Set on the founder only: the nonce that, with its key, derives the cluster id.
     #[serde(default)]
     pub founding: Option<[u8; 16]>,
-    /// Of a newcomer: the admissions from the founder's to its own.
+    /// Set on a machine that joined: the chain of admissions from the founder's to its own.
     #[serde(default)]
     pub chain: Vec<Arc<Stored>>,
 }
 
-impl Belonging {
-    /// Founds a cluster in the name of `founder`.
+impl ClusterMembership {
+    /// Creates a new cluster with `founder` as its first member.
     pub fn found(founder: &PeerId) -> io::Result<Self> {
         let nonce = random()?;
         Ok(Self { cluster: ClusterId::of_founder(founder, &nonce), founding: Some(nonce), chain: Vec::new() })
     }
 
-    /// Reads the file in the data folder; `None` where there is none.
+    /// Loads the file from the data directory. Returns `None` if it does not exist.
     pub fn load(data: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data.join(CLUSTER_FILE);
         match fs::read(&path) {
             Ok(bytes) => match wire::decode(&bytes) {
-                Ok(belonging) => Ok(Some(belonging)),
+                Ok(membership) => Ok(Some(membership)),
                 Err(error) => Err(IdentityError::Unreadable(path, error.to_string())),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -138,40 +137,44 @@ impl Belonging {
         }
     }
 
-    /// Writes the file: after this it is on disk, whole, or as it was before.
+    /// Writes the file atomically and durably.
     pub fn save(&self, data: &Path) -> Result<(), IdentityError> {
         let path = data.join(CLUSTER_FILE);
         write_durably(&path, &wire::encode(self), 0o600).map_err(|error| IdentityError::Io(path, error))
     }
 }
 
-/// Bytes that nobody can foretell, from the kernel.
+/// Returns cryptographically secure random bytes from the kernel.
 pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Replaces a file so that a crash at any point leaves the old one or the new one, whole.
+/// Replaces a file atomically and durably: a crash leaves either the old or the new contents.
 pub(crate) fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut draft = path.as_os_str().to_owned();
     draft.push(".new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&draft)?;
-    // A draft that an earlier crash left behind keeps its old mode unless it is set.
+    // A temporary file left by a crash would otherwise keep its old mode.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&draft, path)?;
-    File::open(folder)?.sync_all()
+    File::open(dir)?.sync_all()
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use ClusterMembership as Belonging;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_key_is_made_once_and_for_its_owner_alone() {
+    fn key_is_created_once_with_mode_0600() {
         let data = tempfile::tempdir().unwrap();
         let made = Identity::load_or_create(data.path()).unwrap();
         let read = Identity::load_or_create(data.path()).unwrap();
@@ -181,13 +184,13 @@ mod tests {
         assert_eq!(mode(), 0o600);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         Identity::load_or_create(data.path()).unwrap();
-        assert_eq!(mode(), 0o600, "a key that others could read is closed");
+        assert_eq!(mode(), 0o600, "the mode of a readable key is tightened");
         fs::write(&path, b"short").unwrap();
         assert!(matches!(Identity::load_or_create(data.path()), Err(IdentityError::Length(_, 5))));
     }
 
     #[test]
-    fn a_signature_is_its_owners_and_its_hashs() {
+    fn signature_is_bound_to_key_and_hash() {
         let one = Identity::from_secret([1; 32]);
         let other = Identity::from_secret([2; 32]);
         let signature = one.sign(&[7; 32]);
@@ -199,15 +202,15 @@ mod tests {
     }
 
     #[test]
-    fn a_belonging_reads_back_and_a_torn_one_is_told() {
+    fn membership_round_trips_and_corruption_is_reported() {
         let data = tempfile::tempdir().unwrap();
-        assert_eq!(Belonging::load(data.path()).unwrap(), None);
+        assert_eq!(ClusterMembership::load(data.path()).unwrap(), None);
         let founder = Identity::from_secret([1; 32]).peer();
-        let belonging = Belonging::found(&founder).unwrap();
-        assert_eq!(belonging.cluster, ClusterId::of_founder(&founder, &belonging.founding.unwrap()));
-        belonging.save(data.path()).unwrap();
-        assert_eq!(Belonging::load(data.path()).unwrap(), Some(belonging));
+        let membership = ClusterMembership::found(&founder).unwrap();
+        assert_eq!(membership.cluster, ClusterId::of_founder(&founder, &membership.founding.unwrap()));
+        membership.save(data.path()).unwrap();
+        assert_eq!(ClusterMembership::load(data.path()).unwrap(), Some(membership));
         fs::write(data.path().join(CLUSTER_FILE), [0xff]).unwrap();
-        assert!(matches!(Belonging::load(data.path()), Err(IdentityError::Unreadable(..))));
+        assert!(matches!(ClusterMembership::load(data.path()), Err(IdentityError::Unreadable(..))));
     }
 }

@@ -1,4 +1,4 @@
-//! Invitations: the token that a person carries from a member to a newcomer.
+//! Encodes and parses invitations: the join tokens that a user copies from a member to a new machine.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,21 +9,21 @@ use rialto_protocol::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};
 
-/// What every token of this version begins with.
+/// The prefix of every token of this version.
 pub const PREFIX: &str = "rialto1.";
-/// The most characters of a token.
+/// Maximum length of a token.
 pub const TOKEN_CHARS_MAX: usize = 4096;
-/// Bytes of the checksum at a token's end.
+/// The length of the checksum at the end of a token.
 const CHECKSUM_BYTES: usize = 4;
-/// The most addresses in one.
+/// Maximum number of addresses in a token.
 pub const ADDRESSES_MAX: usize = 16;
 
-/// What only the inviter and whoever holds the token know.
+/// The secret of an invitation, known only to the inviter and the token's holder.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl Secret {
-    /// What the inviter keeps in the secret's place: it proves the secret and does not give it away.
+    /// Returns the hash that the inviter stores instead of the secret.
     pub fn hash(&self) -> [u8; 32] {
         blake3::derive_key("rialto invitation secret 1", &self.0)
     }
@@ -35,40 +35,41 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// An invitation to join a cluster, as its token carries it.
+/// The contents of a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     pub cluster: ClusterId,
-    /// The member that knows of the invitation and answers to it.
+    /// The member that issued the invitation and can accept it.
     pub inviter: PeerId,
     pub invitation: InvitationId,
     pub secret: Secret,
-    /// Where the inviter listens, `IP:PORT`, the likeliest first.
+    /// The inviter's addresses as `IP:PORT`, the most likely first.
     pub addresses: Vec<String>,
 }
 
-/// Why a text is no invitation.
+/// The reason why a token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("this is no invitation: a token begins with `{PREFIX}`; `rialto invite` on a member prints one")]
+    #[error("not a join token: tokens start with `{PREFIX}`; create one with `rialto invite` on a member")]
     NotAToken,
     #[error(
-        "the token begins with `{0}.`, and this version reads only `{PREFIX}`: use the same version on both machines"
+        "the token starts with `{0}.`, but this version supports only `{PREFIX}`; use the same version on both \
+             machines"
     )]
     Version(String),
-    #[error("the token has more than {TOKEN_CHARS_MAX} characters")]
+    #[error("the token is longer than {TOKEN_CHARS_MAX} characters")]
     TooLong,
-    #[error("the token has the character {0:?}, which no token has: was it copied whole, and nothing else with it?")]
+    #[error("the token contains the invalid character {0:?}; copy the whole token and nothing else")]
     Character(char),
-    #[error("the token is cut short or damaged: copy it again, whole")]
+    #[error("the token is truncated or corrupt; copy the whole token again")]
     Damaged,
-    #[error("the token names the address {0:?}, which is not IP:PORT")]
+    #[error("the token contains the address {0:?}, which is not IP:PORT")]
     Address(String),
-    #[error("the token names {0} addresses; 1 to {ADDRESSES_MAX} are allowed")]
+    #[error("the token contains {0} addresses; it must contain 1 to {ADDRESSES_MAX}")]
     Addresses(usize),
 }
 
-/// What a slip of the hand is found by: tokens are copied by people.
+/// Computes the checksum that detects copying errors.
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut first = [0; CHECKSUM_BYTES];
     first.copy_from_slice(&blake3::hash(bytes).as_bytes()[..CHECKSUM_BYTES]);
@@ -76,7 +77,7 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 impl Invitation {
-    /// The token.
+    /// Encodes the invitation as a token.
     pub fn encode(&self) -> String {
         let mut bytes = wire::encode(self);
         let check = checksum(&bytes);
@@ -84,7 +85,7 @@ impl Invitation {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Reads a token; space around it is passed over.
+    /// Parses a token, ignoring surrounding whitespace.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         if text.len() > TOKEN_CHARS_MAX {
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_has_its_name() {
+    fn each_invalid_token_has_its_own_error() {
         let token = invitation().encode();
         assert_eq!(Invitation::parse(&format!("  {token}\n")), Ok(invitation()));
         for cut in PREFIX.len()..token.len() {
@@ -160,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_invitation_reads_back(
+        fn any_invitation_round_trips(
             cluster: [u8; 16], inviter: [u8; 32], id: [u8; 16], secret: [u8; 32],
             addresses in prop::collection::vec(any::<SocketAddr>(), 1..=ADDRESSES_MAX),
         ) {
@@ -175,7 +176,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), text in ".{0,200}") {
+        fn parsing_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..400), text in ".{0,200}") {
             let _ = Invitation::parse(&text);
             let _ = Invitation::parse(&format!("{PREFIX}{text}"));
             let _ = Invitation::parse(&format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)));

@@ -1,4 +1,17 @@
-//! Runs the protocol on a real machine: the driver and its adapters.
+//! The Rialto daemon, `rialtod`: runs the protocol on a real machine.
+//!
+//! Start with [`peer`], which assembles the other modules, and [`driver`], which runs the brain.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`peer`], [`config`], [`signals`] | Startup, configuration and shutdown |
+//! | [`driver`], [`handle`], [`updates`], [`events`] | The brain's thread, access to it, and its notifications |
+//! | [`mesh`] | Connections to other peers, over libp2p |
+//! | [`store`] | The ledger on disk |
+//! | [`executor`] | Containers, images and the task network |
+//! | [`api`], [`dns`] | The HTTP API and the DNS server |
+//! | [`identity`], [`invitation`], [`verify`], `sealing` | Keys, join tokens, signatures and secret encryption |
+//! | [`machine`] | The host's capacity, addresses and load |
 
 pub mod api;
 pub mod config;

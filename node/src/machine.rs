@@ -1,4 +1,4 @@
-//! What this machine is and has, as its kernel tells.
+//! Reads the host's capacity, addresses and CPU load from the kernel.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,16 +12,17 @@ use rialto_protocol::model::resources::DISK_BYTES;
 
 use crate::config::Config;
 
-/// The most that is kept for the machine itself, bytes: a tenth of its memory, up to this.
+/// The host keeps a tenth of its memory for itself, up to this limit.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
-/// The most of the disk that is kept for images and everything else, bytes: a tenth of it, up to this.
+/// A tenth of the disk is reserved for images and other data, up to this limit.
 const DISK_RESERVE_BYTES_MAX: u64 = 10 << 30;
-/// Bridges that container engines make: the same address on every machine, reached by none. And this program's own.
+/// Name prefixes of the bridges of container engines, including Rialto's. Their addresses are not reachable from other
+/// machines.
 const PRIVATE_BRIDGES: [&str; 5] = ["docker", "virbr", "cni", "podman", "rialto"];
-/// Addresses that a machine tells of itself.
+/// Maximum number of detected addresses that a machine advertises.
 const ADDRESSES_MAX: usize = 8;
 
-/// The room that this machine offers: what was configured, else what it has.
+/// Returns the capacity that this machine offers: the configured values, or else the detected ones.
 pub fn capacity(config: &Config) -> Resources {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let memory = || {
@@ -35,16 +36,16 @@ pub fn capacity(config: &Config) -> Resources {
     capacity
 }
 
-/// What tasks can have of the disk with the data folder, bytes. How much is free at the moment has no part in it: that
-/// changes with every image, and the machine says by itself when its disk is full.
+/// Returns the disk capacity for tasks on the data directory's file system. It ignores current free space, which
+/// changes with every image; a full disk is reported separately.
 fn disk_bytes(data: &Path) -> u64 {
-    // Before the first start there is no folder yet.
-    let disk = data.ancestors().find_map(|folder| nix::sys::statvfs::statvfs(folder).ok());
+    // The directory does not exist before the first start.
+    let disk = data.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
     let all = disk.map_or(0, |disk| disk.blocks() * disk.fragment_size());
     all - (all / 10).min(DISK_RESERVE_BYTES_MAX)
 }
 
-/// All memory of the machine, bytes.
+/// Returns the host's total memory.
 fn memory_bytes() -> u64 {
     let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
@@ -52,17 +53,17 @@ fn memory_bytes() -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-/// The machine's name in its kernel.
+/// Returns the host name.
 pub fn host_name() -> String {
     nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default()
 }
 
-/// Whether this process may do everything.
+/// Whether the process runs as root.
 pub fn is_root() -> bool {
     nix::unistd::Uid::effective().is_root()
 }
 
-/// The address that stands for all of this machine's: of IPv6 where it has no other.
+/// Returns the wildcard address to listen on: IPv4, unless the host has only IPv6 addresses.
 pub fn everywhere() -> IpAddr {
     all_of(&interface_addresses(true))
 }
@@ -75,8 +76,8 @@ fn all_of(own: &[IpAddr]) -> IpAddr {
     }
 }
 
-/// Where other peers reach this one: what was configured, else the address that it listens at, else
-/// every address of the machine, the likeliest first. `listen` has the port that was bound.
+/// Returns the addresses to advertise: the configured ones, or else the listen address, or else all of the host's
+/// addresses with the most likely first. `listen` carries the bound port.
 pub fn addresses(config: &Config, listen: SocketAddr) -> Vec<String> {
     let with_port = |ip: IpAddr| SocketAddr::new(ip, listen.port()).to_string();
     if !config.advertise.is_empty() {
@@ -88,7 +89,7 @@ pub fn addresses(config: &Config, listen: SocketAddr) -> Vec<String> {
     }
     let mut own = interface_addresses(listen.is_ipv6());
     if let Some(first) = outgoing_address() {
-        // Sorting is stable: the address of the default route comes first, the others stay.
+        // The sort is stable: the default route's address moves to the front, and the others keep their order.
         own.sort_by_key(|ip| *ip != first);
     }
     if own.is_empty() {
@@ -97,7 +98,7 @@ pub fn addresses(config: &Config, listen: SocketAddr) -> Vec<String> {
     own.into_iter().take(ADDRESSES_MAX).map(with_port).collect()
 }
 
-/// Addresses of interfaces that are up, without loopback, link-local ones and private bridges.
+/// Returns the addresses of interfaces that are up, excluding loopback, link-local and container bridge addresses.
 fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
     let Ok(interfaces) = getifaddrs() else { return Vec::new() };
     let mut seen = HashSet::new();
@@ -119,26 +120,26 @@ fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
 }
 
 fn is_private_bridge(interface: &str) -> bool {
-    // Docker names the bridges of its networks by their ids; `br-lan` and the like are the machine's own.
+    // Docker names its bridges after network ids. Names such as `br-lan` belong to the host.
     let is_id = |rest: &str| rest.len() == 12 && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
     PRIVATE_BRIDGES.iter().any(|name| interface.starts_with(name)) || interface.strip_prefix("br-").is_some_and(is_id)
 }
 
-/// The address from which this machine would speak to the world; nothing is sent to find out.
+/// Returns the source address of the default route. No packet is sent.
 fn outgoing_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?;
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// How busy the machine's processors are, from one look to the next.
+/// Measures the host's CPU usage between samples.
 #[derive(Debug, Default)]
 pub struct Load {
     last: Option<(u64, u64)>,
 }
 
 impl Load {
-    /// Thousandths of a core in use since the last look; 0 at the first.
+    /// Returns the CPU usage since the last call, in thousandths of a core. The first call returns 0.
     pub fn look(&mut self) -> u64 {
         let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
         let cores = stat.lines().filter(|line| line.starts_with("cpu")).count().saturating_sub(1) as u64;
@@ -152,7 +153,7 @@ impl Load {
     }
 }
 
-/// Busy ticks and all ticks of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq, steal.
+/// Returns the busy and total ticks from `/proc/stat` (user, nice, system, idle, iowait, irq, softirq, steal).
 fn ticks(stat: &str) -> Option<(u64, u64)> {
     let line = stat.lines().next()?.strip_prefix("cpu ")?;
     let ticks: Vec<u64> = line.split_whitespace().take(8).map_while(|tick| tick.parse().ok()).collect();

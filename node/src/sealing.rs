@@ -1,6 +1,8 @@
-//! Seals what must not be read by others, with keys of a library. A secret lies under a key that all members can open
-//! (XChaCha20-Poly1305, bound to its name); that key is sealed to each of them (X25519, XSalsa20-Poly1305: libsodium's
-//! sealed boxes). A member's key for that is its identity's, in the other form of the same curve (RFC 7748, RFC 8032).
+//! Encrypts secrets and their keys.
+//!
+//! A secret is encrypted with a cluster key (XChaCha20-Poly1305, with the secret's name as associated data). That key
+//! is sealed to each member (X25519 and XSalsa20-Poly1305, as libsodium's sealed boxes). A member's X25519 key is
+//! derived from its Ed25519 identity (RFC 7748, RFC 8032).
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
@@ -12,18 +14,18 @@ use crate::identity::{Identity, random};
 
 const NONCE_BYTES: usize = 24;
 
-/// The key that secrets lie under.
+/// The cluster key that encrypts secrets.
 #[derive(Clone)]
 pub struct SecretKey([u8; 32]);
 
-/// Why something cannot be sealed or opened.
+/// The reason why encryption or decryption failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    #[error("the kernel gives no random bytes: {0}")]
+    #[error("cannot get random bytes from the kernel: {0}")]
     Random(#[from] std::io::Error),
-    #[error("{0} is no key that can be sealed to")]
+    #[error("{0} is not a valid public key for encryption")]
     NoKey(PeerId),
-    #[error("it does not open: it was sealed to somebody else, or changed")]
+    #[error("decryption failed: the data was encrypted for another key or was modified")]
     Broken,
 }
 
@@ -34,24 +36,24 @@ impl From<Error> for SealError {
 }
 
 impl SecretKey {
-    /// A new one.
+    /// Generates a random key.
     pub fn draw() -> Result<Self, SealError> {
         Ok(Self(random()?))
     }
 
-    /// Opens what [`SecretKey::seal_to`] made for this identity.
+    /// Opens a key that [`SecretKey::seal_to`] sealed to this identity.
     pub fn open(sealed: &Sealed, identity: &Identity) -> Result<Self, SealError> {
         let bytes = identity.agreement_key().unseal(&sealed.0)?;
         bytes.try_into().map(Self).map_err(|_| SealError::Broken)
     }
 
-    /// As only `peer` can open it.
+    /// Seals this key so that only `peer` can open it.
     pub fn seal_to(&self, peer: &PeerId) -> Result<Sealed, SealError> {
         let public = Identity::agreement_key_of(peer).ok_or(SealError::NoKey(*peer))?;
         Ok(Sealed(public.seal(&mut OsRng, &self.0)?))
     }
 
-    /// Seals a secret; only under its name does it open.
+    /// Encrypts a secret. Decryption requires the same name.
     pub fn seal(&self, name: &str, secret: &[u8]) -> Result<Vec<u8>, SealError> {
         let nonce: [u8; NONCE_BYTES] = random()?;
         let payload = Payload { msg: secret, aad: name.as_bytes() };
@@ -59,7 +61,7 @@ impl SecretKey {
         Ok([&nonce[..], &sealed].concat())
     }
 
-    /// Opens what [`SecretKey::seal`] made.
+    /// Decrypts the output of [`SecretKey::seal`].
     pub fn unseal(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
         let (nonce, sealed) = sealed.split_at_checked(NONCE_BYTES).ok_or(SealError::Broken)?;
         let payload = Payload { msg: sealed, aad: name.as_bytes() };
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_it_is_sealed_to_opens_it() {
+    fn only_the_recipient_can_open_a_sealed_key() {
         let (one, other) = (Identity::from_secret([1; 32]), Identity::from_secret([2; 32]));
         let key = SecretKey::draw().unwrap();
         let sealed = key.seal_to(&one.peer()).unwrap();

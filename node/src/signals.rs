@@ -1,4 +1,4 @@
-//! What the operating system tells a peer to do.
+//! The signals that stop a peer.
 
 use std::io;
 
@@ -6,16 +6,16 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{self, SignalKind};
 
-/// How to stop.
+/// The kind of stop that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// SIGTERM or SIGINT: as the settings say.
+    /// SIGTERM or SIGINT: the configuration decides whether tasks stop.
     AsSet,
-    /// SIGUSR1, from `rialtod --stop-tasks`: the tasks end too.
+    /// SIGUSR1, sent by `rialtod --stop-tasks`: the tasks stop too.
     WithTasks,
 }
 
-/// The signals that a peer listens to.
+/// The peer's signal handlers.
 pub struct Signals {
     terminate: unix::Signal,
     interrupt: unix::Signal,
@@ -23,7 +23,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// From now on these signals no longer end the process by themselves.
+    /// Installs the handlers. These signals then no longer terminate the process.
     pub fn listen() -> io::Result<Self> {
         Ok(Self {
             terminate: unix::signal(SignalKind::terminate())?,
@@ -32,7 +32,7 @@ impl Signals {
         })
     }
 
-    /// The next one.
+    /// Waits for the next signal.
     pub async fn next(&mut self) -> Stop {
         tokio::select! {
             _ = self.terminate.recv() => Stop::AsSet,
@@ -42,7 +42,7 @@ impl Signals {
     }
 }
 
-/// Tells the peer that is process `pid` to end its tasks and itself.
+/// Signals the peer with process id `pid` to stop its tasks and exit.
 pub fn stop_with_tasks(pid: i32) -> io::Result<()> {
     kill(Pid::from_raw(pid), Signal::SIGUSR1).map_err(io::Error::from)
 }

@@ -1,15 +1,14 @@
-//! What a peer remembers: one redb file, read whole at start and written by one thread.
+//! The ledger on disk: one redb file, read completely at startup and written by one thread.
 //!
-//! The writer takes the jobs in the order in which the brain gave them and puts as many as are
-//! waiting into one transaction. A job that somebody waits for (own records, a token) is written
-//! at once; others' records wait a little for company, for a lost tail of them is fetched again.
-//! So there is one kind of transaction, always durable, and what is on disk is always a beginning
-//! of what the brain ordered.
+//! The writer takes jobs in the brain's order and batches all queued jobs into one transaction. A job that needs an
+//! acknowledgement (own records, or one with a token) is written immediately. Other peers' records wait briefly for a
+//! batch, because they can be fetched again if lost. Every transaction is durable, so the file always holds a prefix of
+//! the jobs.
 //!
-//! A disk that is full is waited for: what was ordered stays in the queue until there is room, and nothing that depends
-//! on it is said meanwhile. Where the queue is full, too, the peer ends: others have what it had to write of theirs.
+//! If the disk is full, jobs stay queued and unacknowledged until there is space. If the queue fills too, the peer
+//! exits; other peers still have the records that it had received from them.
 //!
-//! No type of redb leaves this module.
+//! `tables` defines the row formats and `writer` is the thread. No redb type leaves this module.
 
 #[cfg(test)]
 mod faults;
@@ -29,42 +28,45 @@ use tokio::sync::mpsc;
 
 pub use writer::Writer;
 
-/// Pages that redb keeps in memory, bytes. Everything is read once and held by the brain.
+/// The size of redb's page cache. It can be small, because the brain keeps everything in memory.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// For its owner alone: what apps have in their environment is in it.
+/// The file's mode. It is private because it contains the environment variables of apps.
 const MODE: u32 = 0o600;
 
-/// Makes this peer's signature over 32 bytes.
+/// Signs a 32-byte hash with this peer's key.
 pub type Sign = Arc<dyn Fn(&[u8; 32]) -> Signature + Send + Sync>;
 
-/// Why a ledger could not be read or written.
+/// The reason why the ledger could not be read or written.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    #[error("the ledger {path} cannot be opened: {reason}")]
+    #[error("cannot open the ledger {path}: {reason}")]
     Open { path: PathBuf, reason: String },
-    #[error("the ledger cannot be read: {0}")]
+    #[error("cannot read the ledger: {0}")]
     Read(String),
-    #[error("the ledger cannot be written: {0}")]
+    #[error("cannot write the ledger: {0}")]
     Write(String),
     #[error(
-        "the ledger is damaged: {table} {key}: {reason}; restore the data folder, or move it away and join again as a new machine"
+        "the ledger is corrupt: {table} {key}: {reason}; restore the data directory, or move it away and join \
+             as a new machine"
     )]
     Corrupt { table: &'static str, key: String, reason: String },
-    #[error("the ledger has schema {found}, this program reads {known}: run the newer program that wrote it")]
+    #[error(
+        "the ledger has schema {found}, but this version supports schema {known}; run the newer version that wrote it"
+    )]
     Schema { found: u64, known: u64 },
 }
 
-/// One thing to write.
+/// A unit of work for the writer.
 #[derive(Debug)]
 pub enum Job {
-    /// Own records, yet to be signed, and what goes with them.
+    /// Own records, still unsigned, and the local state that is written with them.
     Commit { commit: u64, drafts: Vec<Draft>, local: Vec<Local> },
-    /// Others' records; with a token somebody waits.
+    /// Other peers' records. A token requests an acknowledgement.
     Store { ops: Vec<StoreOp>, token: Option<u64> },
 }
 
-/// What has become durable, in the order of the jobs.
+/// The writer's report that a job is durable. Reports arrive in job order.
 #[derive(Debug)]
 pub enum Done {
     Committed {
@@ -74,12 +76,11 @@ pub enum Done {
     Stored {
         token: u64,
     },
-    /// Nothing more will be written: the disk is broken.
+    /// The disk has failed, and nothing more will be written.
     Failed(StoreError),
 }
 
-/// Makes an empty ledger under another name first: whatever happens meanwhile, a file that cannot be opened never has
-/// the ledger's.
+/// Creates an empty ledger under a temporary name and renames it, so that a crash never leaves an unreadable ledger.
 fn make(path: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let making = path.with_extension("making");
     match fs::remove_file(&making) {
@@ -92,8 +93,8 @@ fn make(path: &Path) -> Result<(), Box<dyn std::error::Error>> {
     drop(database);
     File::open(&making)?.sync_all()?;
     fs::rename(&making, path)?;
-    if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-        File::open(folder)?.sync_all()?;
+    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
+        File::open(dir)?.sync_all()?;
     }
     Ok(())
 }
@@ -102,24 +103,24 @@ fn reopen(path: &Path) -> Result<Database, redb::DatabaseError> {
     Builder::new().set_cache_size(CACHE_BYTES).open(path)
 }
 
-/// An open ledger, not yet written to.
+/// An open ledger whose writer has not started.
 #[derive(Debug)]
 pub struct Store {
     database: Database,
-    /// Where it can be opened again.
+    /// The path for reopening the file.
     path: Option<PathBuf>,
 }
 
 impl Store {
-    /// Opens the ledger file, making it where there is none, and reads everything in it.
+    /// Opens the ledger file, creating it if necessary, and reads all its contents.
     pub fn open(path: &Path) -> Result<(Store, Restored), StoreError> {
         let failed = |reason: String| StoreError::Open { path: path.into(), reason };
         if !path.exists() {
             make(path).map_err(|error| failed(error.to_string()))?;
         }
-        // One that was there before may be open to others.
+        // An existing file may be readable by other users.
         if let Err(error) = fs::set_permissions(path, Permissions::from_mode(MODE)) {
-            tracing::warn!(path = %path.display(), %error, "other users of this machine may read the ledger");
+            tracing::warn!(path = %path.display(), %error, "cannot restrict the ledger's permissions; other users of this machine may be able to read it");
         }
         let (store, restored) = Self::of(reopen(path).map_err(|error| failed(error.to_string()))?)?;
         Ok((Store { path: Some(path.to_owned()), ..store }, restored))
@@ -131,8 +132,8 @@ impl Store {
         Ok((Store { database, path: None }, restored))
     }
 
-    /// Starts the writer thread. What became durable comes out of `done`: an unbounded channel,
-    /// since each job yields one word at most and the queue of jobs is bounded.
+    /// Starts the writer thread, which reports durable jobs on `done`. The channel can be unbounded, because each job
+    /// yields at most one report and the job queue is bounded.
     pub fn start(self, sign: Sign, done: mpsc::UnboundedSender<Done>) -> Writer {
         Writer::start(self.database, self.path, sign, done)
     }

@@ -1,21 +1,21 @@
-//! What has changed lately, for those who watch the brain.
+//! Change notifications for the watchers of the brain.
 
 use std::collections::{BTreeSet, VecDeque};
 
-/// The most words that are remembered: who has missed more looks at everything.
+/// Number of retained notifications. A watcher that has missed more must read everything again.
 const RECENT_MAX: usize = 64;
 
-/// What a change may have touched.
+/// The state that a change may have affected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// What these apps show.
+    /// Only these apps.
     Apps(BTreeSet<String>),
-    /// Anything at all: machines have changed, and with them what is shown of the tasks on them.
+    /// Everything: machines have changed, which affects how their tasks are shown.
     Everything,
 }
 
 impl Scope {
-    /// Whether an app of this name may show something else.
+    /// Whether the named app may have changed.
     pub fn holds(&self, app: &str) -> bool {
         match self {
             Scope::Apps(apps) => apps.contains(app),
@@ -23,7 +23,7 @@ impl Scope {
         }
     }
 
-    /// Makes this mean both.
+    /// Extends this scope to include `other`.
     pub fn add(&mut self, other: &Scope) {
         match (self, other) {
             (Scope::Apps(apps), Scope::Apps(more)) => apps.extend(more.iter().cloned()),
@@ -32,15 +32,15 @@ impl Scope {
     }
 }
 
-/// Numbered words of what has changed.
+/// A numbered history of recent change notifications.
 #[derive(Debug, Default)]
-pub struct News {
+pub struct Updates {
     count: u64,
     recent: VecDeque<Scope>,
 }
 
-impl News {
-    /// One more word.
+impl Updates {
+    /// Appends a notification.
     pub fn tell(&mut self, scope: Scope) {
         self.count += 1;
         self.recent.push_back(scope);
@@ -49,22 +49,26 @@ impl News {
         }
     }
 
-    /// The number of the last word.
+    /// Returns the number of the latest notification.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Everything that was told after the word of this number.
+    /// Returns the combined scope of all notifications after number `count`.
     pub fn since(&self, count: u64) -> Scope {
         let missed = self.count.saturating_sub(count) as usize;
         if missed > self.recent.len() {
             return Scope::Everything;
         }
         let mut scope = Scope::Apps(BTreeSet::new());
-        self.recent.iter().rev().take(missed).for_each(|word| scope.add(word));
+        self.recent.iter().rev().take(missed).for_each(|update| scope.add(update));
         scope
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use Updates as News;
 
 #[cfg(test)]
 mod tests {
@@ -75,18 +79,18 @@ mod tests {
     }
 
     #[test]
-    fn who_missed_some_words_hears_them_together() {
-        let mut news = News::default();
+    fn missed_notifications_are_merged() {
+        let mut updates = Updates::default();
         for name in ["a", "b", "c"] {
-            news.tell(apps(&[name]));
+            updates.tell(apps(&[name]));
         }
-        assert_eq!(news.since(3), apps(&[]));
-        assert_eq!(news.since(1), apps(&["b", "c"]));
-        assert!(news.since(1).holds("b") && !news.since(1).holds("a"));
-        news.tell(Scope::Everything);
-        assert_eq!(news.since(2), Scope::Everything);
-        (0..RECENT_MAX).for_each(|_| news.tell(apps(&["d"])));
-        assert_eq!(news.since(news.count() - RECENT_MAX as u64), apps(&["d"]));
-        assert_eq!(news.since(0), Scope::Everything);
+        assert_eq!(updates.since(3), apps(&[]));
+        assert_eq!(updates.since(1), apps(&["b", "c"]));
+        assert!(updates.since(1).holds("b") && !updates.since(1).holds("a"));
+        updates.tell(Scope::Everything);
+        assert_eq!(updates.since(2), Scope::Everything);
+        (0..RECENT_MAX).for_each(|_| updates.tell(apps(&["d"])));
+        assert_eq!(updates.since(updates.count() - RECENT_MAX as u64), apps(&["d"]));
+        assert_eq!(updates.since(0), Scope::Everything);
     }
 }

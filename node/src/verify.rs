@@ -1,5 +1,4 @@
-//! Checks the signatures in a message: pure, and costly (some 40 µs each), so it is called off the
-//! brain's thread and only for what is news.
+//! Verifies the signatures in a message. Each costs about 40 µs, so the driver verifies only new messages.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use rialto_protocol::wire::Message;
 
 use crate::identity::Identity;
 
-/// Whether every signature in the message is its owner's. True where there is none.
+/// Whether every signature in the message is valid for its owner. A message without signatures is valid.
 pub fn verify(message: &Message) -> bool {
     match message {
         Message::Frame(frame) => frame.is_sound() && Identity::verify(&frame.owner, &frame.signed(), &frame.signature),
@@ -40,7 +39,7 @@ pub fn verify(message: &Message) -> bool {
     }
 }
 
-/// Whether every record is proved. Records of one frame share a signature, which is checked once.
+/// Whether every record has a valid proof. Records of one frame share a signature, which is checked once.
 pub fn proved(records: &[Arc<Stored>]) -> bool {
     let mut seen: HashSet<(PeerId, [u8; 32], [u8; 64])> = HashSet::new();
     records.iter().all(|stored| {
@@ -69,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_record_spoils_its_message() {
+    fn forged_record_invalidates_its_message() {
         let owner = Identity::from_secret([1; 32]);
         let (frame, stored) = sealed(&owner, 5);
         let records = |records: Vec<Arc<Stored>>| {
@@ -102,11 +101,11 @@ mod tests {
         assert!(!verify(&Message::Told(forged)));
         let mut resigned = stored;
         Arc::make_mut(&mut resigned[4]).proof.signature = Signature([0; 64]);
-        assert!(!verify(&records(resigned)), "a proof with another signature than its neighbours' is checked too");
+        assert!(!verify(&records(resigned)), "a proof whose signature differs from its neighbours' is checked too");
     }
 
     #[test]
-    fn vitals_are_their_owners() {
+    fn clock_reports_must_be_signed_by_their_owner() {
         let owner = Identity::from_secret([1; 32]);
         let vitals = Vitals { started: 1, counter: 2, at: 3, load_millis: 4, ..Vitals::default() };
         let signature = owner.sign(&vitals_to_sign(&owner.peer(), &vitals));

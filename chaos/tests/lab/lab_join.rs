@@ -111,7 +111,7 @@ fn a_peer_with_a_stale_ledger_stops_its_tasks_and_exits() {
         left => Err(format!("{left} tasks run")),
     };
     until("the end of its tasks", TIMEOUT, gone).unwrap();
-    let retired = || match lab.machine(2).log().contains("this identity must write no more") {
+    let retired = || match lab.machine(2).log().contains("this peer's identity is retired") {
         true => Ok(()),
         false => Err(lab.machine(2).last_words(3)),
     };

@@ -153,7 +153,7 @@ fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
     assert!(etcd.line().starts_with("l/"), "the key that it holds by");
     assert_eq!(lock(&lab, non_voter, &["--no-wait", "l", "--", "true"]).code, 124);
     let refused = lock(&lab, 0, &["--wait", "300ms", "l", "--", "true"]);
-    assert!(refused.code == 124 && refused.stderr.contains("not had in time"), "{refused:?}");
+    assert!(refused.code == 124 && refused.stderr.contains("timed out waiting for l"), "{refused:?}");
     holds(&lab, "l", 0);
     let listed: LockQueues = lab.machine(non_voter).json(&["locks", "ls"]).unwrap();
     let names: Vec<&str> = listed.queues.iter().map(|queue| queue.name.as_str()).collect();

@@ -1,13 +1,24 @@
-//! The HTTP API under `/v1/`, and `/metrics`: what every peer serves to people and, over the mesh, to other peers.
+//! The HTTP API under `/v1/` and `/metrics`. Every peer serves it to users and, over the mesh, to other peers.
 //!
-//! A peer fills one [`State`], makes the [`router`] of it, and serves that at its doors: a Unix socket ([`serve_socket`]), TCP
-//! where it is wanted ([`serve_tcp`]), and each stream that another peer opens ([`serve_stream`]).
+//! A peer fills in a [`State`], builds the [`router`] and serves it on a Unix socket ([`serve_socket`]), optionally on
+//! TCP ([`serve_tcp`]), and on each stream that another peer opens ([`serve_stream`]).
 //!
-//! Every door names who asks ([`Identity`]), every handler asks what that one [may](Identity::may), every answer is an
-//! [`rialto_protocol::api::Answer`], and every refusal an [`rialto_protocol::api::ErrorBody`]. What only another
-//! machine can do or read is asked of it by the same request over the mesh ([`Peers`]).
+//! The transport determines the caller's [`Identity`], and each handler checks a permission with [`Identity::may`]. A
+//! successful response is a [`rialto_protocol::api::Answer`], and an error is a [`rialto_protocol::api::ErrorBody`]. A
+//! request that only another machine can serve is forwarded to it through [`Peers`].
 //!
-//! When `closing` is cancelled, doors close, followers are told so, and open answers get five seconds.
+//! When `closing` is cancelled, the listeners close, streaming clients are notified, and open requests get five seconds
+//! to finish.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `http` | Listeners, authentication, extractors, errors and forwarding |
+//! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
+//! | `tasks` | Task listings, logs, sessions and resource usage |
+//! | `images` | Image import, pull and transfer; registry credentials |
+//! | `locks` | The lock group, its sessions and its queues |
+//! | `cluster` | Machines, status, rebalancing, local events, doctor and metrics |
+//! | `volumes`, `secrets` | Volumes and secrets |
 
 mod apps;
 mod cluster;
@@ -39,31 +50,31 @@ use crate::executor::network::Network;
 use crate::handle::Handle;
 
 pub use apps::validate::check_spec;
-pub use cluster::doctor::Here;
+pub use cluster::doctor::LocalInfo;
 pub use cluster::events::Events;
 pub use cluster::machines::{Invitation, Inviter};
-pub use cluster::metrics::{Figure, Metered, Shape};
-pub use http::auth::Door;
+pub use cluster::metrics::{Metric, MetricKind, MetricSource};
+pub use http::auth::Transport;
 pub use http::error::Problem;
 pub use http::forward::{CallError, Duplex, Forward, Open, Peers};
 pub use http::listeners::{bind_socket, serve_socket, serve_stream, serve_tcp};
-pub use http::principal::{Identity, Verb};
+pub use http::principal::{Identity, Permission};
 pub use http::token::{TOKEN_FILE, Token};
-pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_turn};
-pub use images::{Blob, Given, ImageError, Images, Imported, Manifest, Streamed};
+pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
+pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
 pub use rialto_protocol::rfc3339::rfc3339;
-pub use secrets::SecretKeeper;
-pub use tasks::logs::store::{Chunk, LogStream, Logs, Part};
+pub use secrets::SecretStore;
+pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;
 
-use http::auth::Guard;
+use http::auth::Authenticator;
 use tasks::watch::Watches;
 
-/// The most answers that stay open to follow something, at one peer.
+/// Maximum number of concurrent streaming or waiting requests on one peer.
 const FOLLOWERS_MAX: usize = 256;
 
-/// Everything that the API needs of its peer.
+/// The API's dependencies, provided by the peer.
 pub struct State {
     pub handle: Handle,
     pub me: PeerId,
@@ -72,33 +83,33 @@ pub struct State {
     pub logs: Arc<dyn Logs>,
     pub containers: Arc<dyn Containers>,
     pub images: Arc<dyn Images>,
-    /// Whose turn it is to ask registries for the blobs of which this machine keeps account.
+    /// Elects the peer that pulls a blob, for the blobs that this machine coordinates.
     pub turns: Arc<Turns>,
     pub events: Arc<dyn Events>,
-    pub secrets: Arc<dyn SecretKeeper>,
+    pub secrets: Arc<dyn SecretStore>,
     pub inviter: Arc<dyn Inviter>,
     pub peers: Arc<dyn Peers>,
-    /// Where this peer keeps and serves things: what `doctor` looks at.
-    pub here: Here,
-    /// What does not work, sentence by sentence.
+    /// The paths and addresses that `doctor` checks.
+    pub here: LocalInfo,
+    /// Warnings for `status` and `doctor`, one sentence each.
     pub warnings: Arc<Mutex<Vec<String>>>,
-    /// Of tasks with addresses of their own: what does not work of it, and the ways to other machines.
+    /// The task network, if tasks have their own addresses. It supplies warnings and routes for `status`.
     pub network: Option<Network>,
-    /// Bad input by kind, counted.
+    /// Counts of rejected input, by kind.
     pub refused: Arc<Mutex<BTreeMap<String, u64>>>,
-    /// What the mesh and the process count.
-    pub metered: Arc<dyn Metered>,
-    /// This peer's part in the lock group, unless it has failed.
+    /// The source of mesh and process metrics.
+    pub metered: Arc<dyn MetricSource>,
+    /// This peer's lock group replica, or `None` if it failed to start.
     pub locks: Option<rialto_locks_service::Group>,
-    /// Who keeps the locks that this peer is asked for.
+    /// Finds the voters that lock requests are forwarded to.
     pub voters: Arc<dyn Voters>,
-    /// What opens the TCP door; without one it stays shut.
+    /// The token that TCP clients must present. Without one, TCP requests cannot authenticate.
     pub token: Option<Token>,
-    /// Cancelled when the peer goes down.
+    /// Cancelled when the peer shuts down.
     pub closing: CancellationToken,
 }
 
-/// The state with what the API itself keeps.
+/// The peer's [`State`] plus the API's own state.
 struct Api {
     state: State,
     watches: Watches,
@@ -114,25 +125,30 @@ impl std::ops::Deref for Api {
 }
 
 impl Api {
-    /// An answer from the brain as it stands.
+    /// Builds a response from the brain's current view.
     async fn answer<T: Send + 'static>(
         &self,
-        look: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
+        read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
     ) -> Result<Json<Answer<T>>, Problem> {
         let answer = self.handle.read(move |brain, now| {
             let view = brain.view(now);
-            look(view).map(|data| Answer { as_of: now.wall, members_seen: view.members_seen(), data })
+            read(view).map(|data| Answer { as_of: now.wall, members_seen: view.members_seen(), data })
         });
         answer.await.unwrap_or_else(|| Err(Problem::going_down())).map(Json)
     }
 
-    /// A place among those who follow.
+    /// Reserves a slot for a streaming or waiting request.
     fn follower(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        let full = |_| Problem::new(ErrorCode::Busy, format!("{FOLLOWERS_MAX} requests wait or follow here already"));
+        let full = |_| {
+            Problem::new(
+                ErrorCode::Busy,
+                format!("this peer is at its limit of {FOLLOWERS_MAX} streaming or waiting requests; try again later"),
+            )
+        };
         self.followers.clone().try_acquire_owned().map_err(full)
     }
 
-    /// An answer whose content is known already.
+    /// Wraps data that is already known in a response.
     async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Answer<T>>, Problem> {
         self.answer(move |_| Ok(data)).await
     }
@@ -158,9 +174,9 @@ impl FromRequestParts<Shared> for Shared {
     }
 }
 
-/// The API of one peer. To be called within a tokio runtime.
+/// Builds the router of one peer. Must be called within a tokio runtime.
 pub fn router(state: State) -> Router {
-    let guard = Arc::new(Guard { machine: state.machine.clone(), token: state.token.clone() });
+    let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let watches = Watches::new(state.handle.clone());
     let api = Shared(Arc::new(Api { state, watches, followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)) }));
     let locks = Router::new()
@@ -169,7 +185,7 @@ pub fn router(state: State) -> Router {
         .route("/v1/locks/sessions/{session}/renew", post(locks::sessions::renew))
         .route("/v1/locks/queues", get(locks::queues::list))
         .route("/v1/locks/queues/{name}", get(locks::queues::one).post(locks::queues::wait).delete(locks::queues::end))
-        .layer(axum::middleware::from_fn_with_state(api.clone(), locks::proxy::carry));
+        .layer(axum::middleware::from_fn_with_state(api.clone(), locks::proxy::proxy_to_voter));
     Router::new()
         .merge(locks)
         .route("/metrics", get(cluster::metrics::metrics))
@@ -229,7 +245,7 @@ pub fn router(state: State) -> Router {
         .fallback(unknown_path)
         .layer(axum::middleware::from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
-        .layer(axum::middleware::from_fn_with_state(guard, http::auth::pass))
+        .layer(axum::middleware::from_fn_with_state(authenticator, http::auth::authenticate))
 }
 
 async fn unknown_path(request: Request) -> Problem {
@@ -237,6 +253,14 @@ async fn unknown_path(request: Request) -> Problem {
 }
 
 async fn wrong_method(request: Request) -> Problem {
-    let message = format!("{} takes no {}", request.uri().path(), request.method());
+    let message = format!("{} does not support the method {}", request.uri().path(), request.method());
     Problem::invalid(message).at("method").with_status(StatusCode::METHOD_NOT_ALLOWED)
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    ByteStream as Streamed, LocalInfo as Here, LogRange as Part, Metric as Figure, MetricKind as Shape,
+    MetricSource as Metered, Permission as Verb, Reclaimed as Given, SecretStore as SecretKeeper, Transport as Door,
+    fetch_puller as fetch_turn,
+};

@@ -1,4 +1,4 @@
-//! Secrets: set, listed and removed, and never shown.
+//! Secret endpoints: set, list and remove. The API never returns a secret's value.
 
 use axum::Json;
 use base64::Engine;
@@ -10,33 +10,33 @@ use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
 use super::Shared;
 use super::http::error::Problem;
-use super::http::extract::{self, Nothing, Options, Segment};
-use super::http::principal::{Identity, Verb};
+use super::http::extract::{self, NoOptions, Options, Segment};
+use super::http::principal::{Identity, Permission};
 
-/// Seals what people set.
-pub trait SecretKeeper: Send + Sync + 'static {
-    /// Sets a secret, or removes it; `false` where it said so already.
+/// Encrypts and stores secrets.
+pub trait SecretStore: Send + Sync + 'static {
+    /// Sets a secret, or removes it if `value` is `None`. Returns `false` if nothing changed.
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, Refusal>>;
 }
 
-pub async fn list(api: Shared, who: Identity) -> Result<Json<Answer<Secrets>>, Problem> {
-    who.may(Verb::Look)?;
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Secrets>>, Problem> {
+    identity.may(Permission::Look)?;
     api.answer(|view| Ok(Secrets { secrets: view.secrets() })).await
 }
 
 pub async fn set(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Answer<SecretSet>>, Problem> {
-    who.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let value = STANDARD.decode(&body.value);
-    let value = value.map_err(|_| Problem::invalid("the value is no base64").at("value"))?;
+    let value = value.map_err(|_| Problem::invalid("the value is not valid base64").at("value"))?;
     if value.is_empty() || value.len() > SECRET_BYTES_MAX {
-        let message = format!("a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one {}", value.len());
+        let message = format!("a secret must be 1 to {SECRET_BYTES_MAX} bytes long; this one has {}", value.len());
         return Err(Problem::invalid(message).at("value"));
     }
     let changed = api.secrets.put(name.clone(), Some(value)).await?;
@@ -45,11 +45,11 @@ pub async fn set(
 
 pub async fn remove(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Json<Answer<SecretSet>>, Problem> {
-    who.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let changed = api.secrets.put(name.clone(), None).await?;
     api.answer_with(SecretSet { name, changed }).await

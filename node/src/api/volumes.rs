@@ -1,4 +1,4 @@
-//! Volumes: listed from any peer, and made, measured, removed and copied by the machine that holds them.
+//! Volume endpoints. Any peer lists volumes; the owning machine creates, measures, removes and copies them.
 
 use std::time::Duration;
 
@@ -16,44 +16,44 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::http::error::Problem;
-use super::http::extract::{self, Nothing, Options, Segment, switch};
+use super::http::extract::{self, NoOptions, Options, Segment, switch};
 use super::http::forward::Duplex;
-use super::http::principal::{Identity, Verb};
-use super::tasks::sessions::{bridge, session_at, wants_session};
+use super::http::principal::{Identity, Permission};
+use super::tasks::sessions::{bridge, require_upgrade, session_at};
 use super::{Api, Shared};
 
-/// What a volume takes is left out where it is not counted so soon.
-const MEASURED_WITHIN: Duration = Duration::from_secs(3);
-/// Whoever deletes a volume waits so long for its data to go. That goes on, and what this life leaves of it the next one
-/// finds by its mark.
-const DELETED_WITHIN: Duration = Duration::from_secs(2);
+/// The size is omitted if measuring takes longer than this.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits for a volume's data to be deleted. Deletion then continues in the background, and the
+/// deletion mark lets it resume after a restart.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Which volume of a name is meant, and how sure somebody is.
+/// The query that selects among volumes with the same name, and the force flag.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Which {
-    /// The machine that has it, by name or id; the one that holds it where none is named. Of two on one machine the one
-    /// that was given up is meant.
+pub struct VolumeOptions {
+    /// The owning machine, by name or id. The default is the current holder. If the machine has two volumes with the
+    /// name, this selects the released one.
     machine: Option<String>,
     #[serde(deserialize_with = "switch")]
     force: bool,
 }
 
-pub async fn list(api: Shared, who: Identity) -> Result<Json<Answer<Volumes>>, Problem> {
-    who.may(Verb::Look)?;
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Volumes>>, Problem> {
+    identity.may(Permission::Look)?;
     api.answer(|view| Ok(Volumes { volumes: view.volumes() })).await
 }
 
-/// One volume; what it takes its machine alone can tell, and is left out where that is not reached.
+/// Shows one volume. Only its machine can measure it, so the size is omitted if that machine is unreachable.
 pub async fn one(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    Options(which): Options<Which>,
+    Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
-    who.may(Verb::Look).or_else(|_| who.may(Verb::Operate))?;
+    identity.may(Permission::Look).or_else(|_| identity.may(Permission::Operate))?;
     let at = find(&api, &name, which.machine.as_deref()).await?;
-    if at.owner != api.me && at.reachable && !matches!(who, Identity::Peer(_)) {
+    if at.owner != api.me && at.reachable && !matches!(identity, Identity::Peer(_)) {
         let path = format!("/v1/volumes/{}?machine={}", at.volume.id.hex(), at.owner.hex());
         if let Ok(response) = ask(&api, &at, Method::GET, path).await
             && response.status().is_success()
@@ -67,7 +67,7 @@ pub async fn one(
     let row = rows.into_iter().find(|row| row.id == id);
     let mut row: VolumeRow = row.ok_or_else(|| Problem::not_found(format!("volume {name}")))?;
     if at.owner == api.me {
-        let measured = timeout(MEASURED_WITHIN, api.containers.measure_volume(at.volume.id)).await;
+        let measured = timeout(MEASURE_TIMEOUT, api.containers.measure_volume(at.volume.id)).await;
         if let Ok(Ok((bytes, files, path))) = measured {
             (row.bytes, row.files, row.path) = (Some(bytes), Some(files), Some(path.display().to_string()));
         }
@@ -75,14 +75,14 @@ pub async fn one(
     Ok(api.answer_with(row).await?.into_response())
 }
 
-/// Makes a volume on this machine, or on the one that is named.
+/// Creates a volume on this machine or on the named one.
 pub async fn make(
     api: Shared,
-    who: Identity,
-    _: Options<Nothing>,
+    identity: Identity,
+    _: Options<NoOptions>,
     extract::Json(VolumeBody { name, machine }): extract::Json<VolumeBody>,
 ) -> Result<Response, Problem> {
-    who.may(Verb::Operate)?;
+    identity.may(Permission::Operate)?;
     let asked = machine.clone().unwrap_or_else(|| api.me.hex());
     let found = api.handle.read(move |brain, now| brain.view(now).machine(&asked));
     let found = found.await.ok_or_else(Problem::going_down)?;
@@ -91,10 +91,10 @@ pub async fn make(
     if peer == api.me {
         return match api.handle.request(event::Request::VolumeMake { name: name.clone() }).await? {
             Reply::Volume(volume) => row_of(&api, &volume.id).await,
-            _ => Err(Problem::new(ErrorCode::Internal, "the brain answered with something else than a volume")),
+            _ => Err(Problem::new(ErrorCode::Internal, "unexpected internal reply to the volume request")),
         };
     }
-    never_around(&api, who, &name)?;
+    reject_if_forwarded(&api, identity, &name)?;
     let body = VolumeBody { name, machine: Some(peer.hex()) };
     let bytes = serde_json::to_vec(&body).map_err(|error| Problem::invalid(error.to_string()))?;
     let request = Request::builder().method(Method::POST).uri("/v1/volumes").body(Body::from(bytes));
@@ -109,24 +109,24 @@ async fn row_of(api: &Api, id: &VolumeId) -> Result<Response, Problem> {
     Ok(answer.into_response())
 }
 
-/// Removes a volume that nothing uses, and its data with it.
+/// Removes an unused volume and its data.
 pub async fn remove(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    Options(which): Options<Which>,
+    Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
-    who.may(Verb::Operate)?;
+    identity.may(Permission::Operate)?;
     let at = find(&api, &name, which.machine.as_deref()).await?;
     if at.owner != api.me {
-        never_around(&api, who, &name)?;
+        reject_if_forwarded(&api, identity, &name)?;
         if !at.reachable {
             let message = format!("volume {name} is on {}, which is down", at.machine);
-            let way_out = match at.counts {
-                true => format!("'rialto volume release {name}' gives it up"),
-                false => "it can be deleted when the machine is back".into(),
+            let next_step = match at.counts {
+                true => format!("release it with `rialto volume release {name}`"),
+                false => "remove it when the machine is back".into(),
             };
-            return Err(Problem::unreachable(&at.machine, message).hint(way_out));
+            return Err(Problem::unreachable(&at.machine, message).hint(next_step));
         }
         let force = if which.force { "&force=true" } else { "" };
         let path = format!("/v1/volumes/{}?machine={}{force}", at.volume.id.hex(), at.owner.hex());
@@ -134,69 +134,69 @@ pub async fn remove(
     }
     let id = at.volume.id;
     let row = row_of(&api, &id).await?;
-    let wrong = |error| Problem::new(ErrorCode::Internal, format!("its data cannot be deleted: {error}"));
-    // Between the record and the data this life may end: the next one finds the mark.
+    let wrong = |error| Problem::new(ErrorCode::Internal, format!("cannot delete the volume's data: {error}"));
+    // The peer may crash between removing the record and deleting the data. The mark lets the next start finish.
     api.containers.mark_volume(id, true).await.map_err(wrong)?;
     if let Err(refused) = api.handle.request(event::Request::VolumeRemove { id, force: which.force }).await {
         api.containers.mark_volume(id, false).await.map_err(wrong)?;
         return Err(refused.into());
     }
-    if let Ok(deleted) = timeout(DELETED_WITHIN, api.containers.remove_volume(id)).await {
+    if let Ok(deleted) = timeout(DELETE_TIMEOUT, api.containers.remove_volume(id)).await {
         deleted.map_err(wrong)?;
     }
     Ok(row)
 }
 
-/// Gives up a volume whose machine is down.
+/// Releases a volume whose machine is down.
 pub async fn release(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    who.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     let at = find(&api, &name, None).await?;
     api.handle.request(event::Request::VolumeRelease { name: at.volume.name }).await?;
     row_of(&api, &at.volume.id).await
 }
 
-/// Upgrades the connection to a session with the volume: an archive out of it, or into it.
+/// Upgrades the connection to a session that copies an archive to or from the volume.
 pub async fn copy(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    Options(which): Options<Which>,
+    Options(which): Options<VolumeOptions>,
     request: Request,
 ) -> Result<Response, Problem> {
-    who.may(Verb::Enter)?;
-    wants_session(&request)?;
+    identity.may(Permission::Enter)?;
+    require_upgrade(&request)?;
     let permit = api.follower()?;
     let at = find(&api, &name, which.machine.as_deref()).await?;
-    let there = match at.owner == api.me {
+    let remote = match at.owner == api.me {
         true => here(&api, &at).await?,
         false => {
-            never_around(&api, who, &name)?;
-            over(&api, &at).await?
+            reject_if_forwarded(&api, identity, &name)?;
+            open_remote(&api, &at).await?
         }
     };
-    Ok(bridge(&api, who, permit, request, there))
+    Ok(bridge(&api, identity, permit, request, remote))
 }
 
-/// Whether it may be written decides the process that has it.
+/// Opens a copy session on a local volume. The serving process decides whether writing is allowed.
 async fn here(api: &Api, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let id = at.volume.id;
     let user = api.handle.read(move |brain, now| brain.view(now).volume_user(&id));
     let user = user.await.ok_or_else(Problem::going_down)?;
     let opened = api.containers.copy_volume(&at.volume, user).await;
-    opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("the volume cannot be opened: {error}")))
+    opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot open the volume: {error}")))
 }
 
-async fn over(api: &Api, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
+async fn open_remote(api: &Api, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let path = format!("/v1/volumes/{}/copy?machine={}", at.volume.id.hex(), at.owner.hex());
     session_at(api, at.owner, path, |why| unreachable(&at.machine, why)).await
 }
 
-/// The volume that is meant: by its name, or by its id.
+/// Finds a volume by name or id.
 async fn find(api: &Api, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
     let (asked, machine) = (name.to_string(), machine.map(str::to_string));
     let found = api.handle.read(move |brain, now| {
@@ -212,20 +212,20 @@ async fn find(api: &Api, name: &str, machine: Option<&str>) -> Result<VolumeAt, 
 
 impl From<NoVolume> for Problem {
     fn from(none: NoVolume) -> Self {
-        let (message, way_out) = (none.to_string(), none.way_out());
+        let (message, next_step) = (none.to_string(), none.way_out());
         let problem = match none {
             NoVolume::Several { .. } => Problem::new(ErrorCode::Conflict, message),
             NoVolume::Missing(name) => Problem::not_found(format!("volume {name}")),
             NoVolume::GivenUp { .. } => Problem::new(ErrorCode::NotFound, message),
         };
-        problem.at("volume").hint(way_out)
+        problem.at("volume").hint(next_step)
     }
 }
 
-/// A peer asks for what this machine has: a request is never handed around.
-fn never_around(api: &Api, who: Identity, name: &str) -> Result<(), Problem> {
-    match who {
-        Identity::Peer(_) => Err(Problem::not_found(format!("volume {name} here")).at(&api.machine)),
+/// Rejects a peer's request for a remote volume. A peer's request is never forwarded again.
+fn reject_if_forwarded(api: &Api, identity: Identity, name: &str) -> Result<(), Problem> {
+    match identity {
+        Identity::Peer(_) => Err(Problem::not_found(format!("local volume {name}")).at(&api.machine)),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! What a machine is told to say of itself: labels, GPUs, and things that it counts.
+//! Parses and validates a machine's attributes: labels, GPUs, countable resources and allowed privileges.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -11,20 +11,20 @@ use rialto_protocol::model::resources::{
 };
 use serde::de::{Deserialize, Deserializer, Error};
 
-/// The most things that a machine allows one by one: every peer keeps them all.
+/// Maximum number of `allow` entries. Every peer stores them all.
 const ALLOWANCES_MAX: usize = 64;
-/// The most labels of a machine: every peer keeps them all.
+/// Maximum number of labels per machine. Every peer stores them all.
 pub const LABELS_MAX: usize = 64;
-/// The longest name of a label or resource, bytes.
+/// Maximum length of a label or resource name, in bytes.
 const NAME_MAX: usize = 63;
-/// The longest value of a label, bytes.
+/// Maximum length of a label value, in bytes.
 const VALUE_MAX: usize = 255;
-/// The most kinds of countable resources of a machine, GPUs aside.
+/// Maximum number of countable resources per machine, excluding GPUs.
 pub const RESOURCES_MAX: usize = 32;
-/// The most of one of them.
+/// Maximum count of one resource.
 const COUNT_MAX: u64 = 1_000_000_000;
 
-/// `N[:MODEL]`: so many GPUs, all of one model.
+/// The `N[:MODEL]` setting: a number of GPUs of one model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gpus {
     pub count: u64,
@@ -40,8 +40,9 @@ impl FromStr for Gpus {
             None => (text, None),
         };
         let count = count.parse().ok().filter(|count| (0..=GPUS_MAX as u64).contains(count));
-        let count =
-            count.ok_or_else(|| format!("{text:?} is no number of GPUs: write 4 or 4:MODEL, at most {GPUS_MAX}"))?;
+        let count = count.ok_or_else(|| {
+            format!("{text:?} is not a valid GPU count; use a number up to {GPUS_MAX}, such as 4 or 4:MODEL")
+        })?;
         if let Some(model) = &model {
             check_value(model).map_err(|reason| format!("the model {reason}"))?;
         }
@@ -65,16 +66,17 @@ impl<'de> Deserialize<'de> for Gpus {
     }
 }
 
-/// Reads `name=count`.
+/// Parses `name=count`.
 pub fn resource(text: &str) -> Result<(String, u64), String> {
-    let (name, count) = text.split_once('=').ok_or_else(|| format!("{text:?} is no resource: write name=count"))?;
-    let wrong = || format!("{count:?} is no count: a whole number from 1 to {COUNT_MAX}");
+    let (name, count) =
+        text.split_once('=').ok_or_else(|| format!("{text:?} is not a valid resource; use name=count"))?;
+    let wrong = || format!("{count:?} is not a valid count; use a whole number from 1 to {COUNT_MAX}");
     let count: u64 = count.parse().map_err(|_| wrong())?;
     check_resource(name, count)?;
     Ok((name.into(), count))
 }
 
-/// Reads a table of them.
+/// Parses and validates the setting's TOML table.
 pub fn resources<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(String, u64)>, D::Error> {
     let read = BTreeMap::<String, u64>::deserialize(deserializer)?;
     read.iter().try_for_each(|(name, count)| check_resource(name, *count)).map_err(D::Error::custom)?;
@@ -90,31 +92,33 @@ fn check_resource(name: &str, count: u64) -> Result<(), String> {
         _ => None,
     };
     if let Some(flag) = own {
-        return Err(format!("{name} has a setting of its own: {flag}"));
+        return Err(format!("{name} cannot be set as a resource; use {flag}"));
     }
     let sound = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
     if !(1..=NAME_MAX).contains(&name.len()) || !name.chars().all(sound) {
         return Err(format!(
-            "{name:?} can name no resource: lower-case letters, digits, dots, hyphens, at most {NAME_MAX}"
+            "{name:?} is not a valid resource name; use at most {NAME_MAX} lower-case letters, digits and ._-"
         ));
     }
     if (1..=COUNT_MAX).contains(&count) {
         Ok(())
     } else {
-        Err(format!("{name} has {count}: from 1 to {COUNT_MAX} can be had"))
+        Err(format!("the count of {name} is {count}; it must be from 1 to {COUNT_MAX}"))
     }
 }
 
-/// What is offered, with a machine's devices: of a class as many as it has units, unless a count says otherwise.
+/// Adds the device classes to the resources. A class counts its units, unless the resource already has a count.
 pub fn with_devices(mut resources: Resources, classes: &BTreeMap<String, DeviceClass>) -> Result<Resources, String> {
     const UNITS_MAX: usize = 256;
     for (name, class) in classes {
         let files = class.units.iter().flatten().chain(&class.shared);
         if class.units.is_empty() || class.units.len() > UNITS_MAX || class.units.iter().any(Vec::is_empty) {
-            return Err(format!("devices.{name}: a class has 1 to {UNITS_MAX} units of at least one device file each"));
+            return Err(format!(
+                "devices.{name}: a class needs 1 to {UNITS_MAX} units, each with at least one device file"
+            ));
         }
         if let Some(file) = files.into_iter().find(|file| !file.starts_with("/dev/") || file.contains("..")) {
-            return Err(format!("devices.{name}: {file:?} is no device file below /dev"));
+            return Err(format!("devices.{name}: {file:?} is not a path under /dev"));
         }
         if name != GPUS {
             check_resource(name, class.units.len() as u64).map_err(|reason| format!("devices.{name}: {reason}"))?;
@@ -128,34 +132,34 @@ pub fn with_devices(mut resources: Resources, classes: &BTreeMap<String, DeviceC
     Ok(resources)
 }
 
-/// Reads one thing that tasks may have beyond the usual.
+/// Parses one `allow` entry.
 pub fn allowance(text: &str) -> Result<String, String> {
     let known = ["cap=", "device=", "bind=/", "seccomp=unconfined"].iter().any(|beginning| text.starts_with(beginning));
     if (known || text == "privileged") && text.len() <= VALUE_MAX && !text.contains(char::is_control) {
         return Ok(text.into());
     }
     let known = "privileged, cap=NAME, cap=*, seccomp=unconfined, device=/dev/NAME or bind=/PATH";
-    Err(format!("{:?} can be allowed to nobody: write {known}", short(text)))
+    Err(format!("{:?} is not a valid allow entry; use {known}", short(text)))
 }
 
-/// Reads a list of them.
+/// Parses and validates the TOML list of `allow` entries.
 pub fn allowances<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let read = Vec::<String>::deserialize(deserializer)?;
     if read.len() > ALLOWANCES_MAX {
-        return Err(D::Error::custom(format!("at most {ALLOWANCES_MAX} things can be allowed one by one")));
+        return Err(D::Error::custom(format!("allow accepts at most {ALLOWANCES_MAX} entries")));
     }
     read.iter().map(|text| allowance(text)).collect::<Result<_, _>>().map_err(D::Error::custom)
 }
 
-/// Reads `key=value`.
+/// Parses `key=value`.
 pub fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) => check_label(key, value).map(|()| (key.into(), value.into())),
-        None => Err(format!("{:?} is no label: write key=value", short(text))),
+        None => Err(format!("{:?} is not a valid label; use key=value", short(text))),
     }
 }
 
-/// Reads a table of them.
+/// Parses and validates the setting's TOML table.
 pub fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(String, String)>, D::Error> {
     let read = BTreeMap::<String, String>::deserialize(deserializer)?;
     read.iter().try_for_each(|(key, value)| check_label(key, value)).map_err(D::Error::custom)?;
@@ -166,23 +170,26 @@ fn check_label(key: &str, value: &str) -> Result<(), String> {
     let sound = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
     if !(1..=NAME_MAX).contains(&key.len()) || !key.chars().all(sound) {
         let key = short(key);
-        return Err(format!("{key:?} can name no label (key=value): letters, digits, and ._-/, at most {NAME_MAX}"));
+        return Err(format!(
+            "{key:?} is not a valid label name; use key=value with a key of at most {NAME_MAX} letters, digits and \
+             ._-/"
+        ));
     }
     check_value(value).map_err(|reason| format!("the label {key} {reason}"))
 }
 
 fn check_value(value: &str) -> Result<(), String> {
     if value.len() > VALUE_MAX {
-        return Err(format!("has {} bytes, and at most {VALUE_MAX} are kept", value.len()));
+        return Err(format!("is {} bytes long, which exceeds the limit of {VALUE_MAX}", value.len()));
     }
-    // A constraint could never name what has one of these.
+    // A constraint cannot express these characters.
     match value.chars().find(|c| c.is_control() || *c == '|') {
-        Some(c) => Err(format!("holds {c:?}, which no constraint can be compared with")),
+        Some(c) => Err(format!("contains {c:?}, which no constraint can match")),
         None => Ok(()),
     }
 }
 
-/// All labels by key; each may be there once.
+/// Collects the labels, including the GPU model. A key must not have two different values.
 pub fn all_labels(given: Vec<(String, String)>, gpus: Option<&Gpus>) -> Result<BTreeMap<String, String>, String> {
     let model = gpus.and_then(|gpus| gpus.model.clone()).map(|model| (GPU_MODEL.to_string(), model));
     let mut labels: BTreeMap<String, String> = BTreeMap::new();
@@ -196,11 +203,11 @@ pub fn all_labels(given: Vec<(String, String)>, gpus: Option<&Gpus>) -> Result<B
     }
     match labels.len() {
         0..=LABELS_MAX => Ok(labels),
-        count => Err(format!("label: {count} labels are more than {LABELS_MAX}")),
+        count => Err(format!("label: {count} labels exceed the limit of {LABELS_MAX}")),
     }
 }
 
-/// What is offered beside cores and memory.
+/// Collects the countable resources and GPUs.
 pub fn all_resources(given: Vec<(String, u64)>, gpus: Option<&Gpus>) -> Result<Resources, String> {
     let mut resources = Resources::default();
     for (name, count) in given {
@@ -210,7 +217,7 @@ pub fn all_resources(given: Vec<(String, u64)>, gpus: Option<&Gpus>) -> Result<R
         resources.set(name, count);
     }
     if resources.0.len() > RESOURCES_MAX {
-        return Err(format!("resource: {} resources are more than {RESOURCES_MAX}", resources.0.len()));
+        return Err(format!("resource: {} resources exceed the limit of {RESOURCES_MAX}", resources.0.len()));
     }
     (0..gpus.map_or(0, |gpus| gpus.count)).for_each(|gpu| resources.set(format!("{GPU_PREFIX}{gpu}"), GPU_WHOLE));
     Ok(resources)

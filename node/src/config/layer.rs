@@ -1,4 +1,4 @@
-//! One source of settings, every one of them optional.
+//! The settings from one source, all optional. The field comments are the text of `rialtod --help`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,102 +8,104 @@ use clap::Parser;
 use serde::Deserialize;
 
 use super::attributes::{self, Gpus};
-use super::values::{Address, Advertise, Cpus, ExecutorKind, Hold, TaskRange, UsernsRemap};
+use super::values::{Address, Advertise, Cpus, ExecutorKind, TaskRange, TimeLimit, UsernsRemap};
 use super::{ConfigError, Flags, Registries, Size};
 use crate::executor::devices::DeviceClass;
 use crate::executor::network::Overlay;
 
-/// What flags, variables or a file said.
+/// The settings from one source: flags, environment variables or the file.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Layer {
-    /// Folder of the identity, the ledger, images and logs [default: /var/lib/rialto]
+    /// Data directory for the identity, ledger, images, volumes and logs [default: /var/lib/rialto]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// The machine's name, a DNS label [default: the host name]
+    /// Machine name, a DNS label [default: the host name]
     #[arg(long)]
     pub name: Option<String>,
-    /// Where other peers connect [default: 0.0.0.0:7400]
+    /// Address to listen on for other peers [default: 0.0.0.0:7400]
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<SocketAddr>,
-    /// An address that other peers are told, instead of the machine's own; may be repeated
+    /// Address to advertise to other peers instead of the machine's own; may be repeated
     #[arg(long, value_name = "IP[:PORT]")]
     pub advertise: Vec<Advertise>,
-    /// Join the cluster that made this token, instead of founding one
+    /// Join the cluster that issued this token instead of creating a new one
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
-    /// Serve the HTTP API by TCP too, or `none` [default: none]
+    /// Also serve the HTTP API on this TCP address, with token authentication [default: none]
     #[arg(long, value_name = "IP:PORT|none")]
     pub api: Option<Address>,
-    /// The Unix socket of the HTTP API [default: /run/rialto/rialto.sock; unless root, in XDG_RUNTIME_DIR or the data folder]
+    /// Unix socket of the HTTP API [default: /run/rialto/rialto.sock; for other users than root, in XDG_RUNTIME_DIR or
+    /// the data directory]
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
-    /// Where names under rialto.internal are answered, or `none` [default: 127.0.0.1:7453]
+    /// Address of the DNS server for rialto.internal [default: 127.0.0.1:7453]
     #[arg(long, value_name = "IP:PORT|none")]
     pub dns: Option<Address>,
-    /// Serve the lock group to etcd's clients, who need no password, or `none` [default: none]
+    /// Serve the lock group's etcd API on this address, without authentication [default: none]
     #[arg(long, value_name = "IP:PORT|none")]
     pub etcd: Option<Address>,
-    /// Addresses of the cluster's tasks and services, the same at every peer, or `none`: tasks use the machine's
-    /// network [default: 10.208.0.0/12]
+    /// Address range for tasks and services, identical on every peer; with `none`, tasks use the host network [default:
+    /// 10.208.0.0/12]
     #[arg(long, value_name = "RANGE|none")]
     pub task_range: Option<TaskRange>,
-    /// When tasks reach those of other machines by VXLAN: `auto`, where machines share no segment, or `always`
-    /// [default: auto]
+    /// When to use VXLAN between machines: `auto` (only if they share no network segment) or `always` [default: auto]
     #[arg(long, value_name = "auto|always", hide_possible_values = true)]
     pub overlay: Option<Overlay>,
-    /// A label of the machine; may be repeated
+    /// Machine label; may be repeated
     #[arg(long = "label", value_name = "k=v", value_parser = attributes::label)]
     #[serde(deserialize_with = "attributes::labels")]
     pub labels: Vec<(String, String)>,
-    /// GPUs to offer, all of one model: 4, or 4:a100, which also is the label gpu_spec
+    /// GPUs to offer, all of one model, such as 4 or 4:a100; the model sets the label gpu_spec
     #[arg(long, value_name = "N[:MODEL]")]
     pub gpu: Option<Gpus>,
-    /// Something else that tasks can reserve and that is counted, such as licence=3; may be repeated
+    /// Countable resource that tasks can reserve, such as licence=3; may be repeated
     #[arg(long = "resource", value_name = "name=count", value_parser = attributes::resource)]
     #[serde(deserialize_with = "attributes::resources")]
     pub resources: Vec<(String, u64)>,
-    /// Cores to offer, such as 4 or 1.5 [default: what the machine has]
+    /// CPU cores to offer, such as 4 or 1.5 [default: all cores]
     #[arg(long, value_name = "N")]
     pub cpus: Option<Cpus>,
-    /// Memory to offer, such as 512m or 16GiB [default: the machine's, less a reserve]
+    /// Memory to offer, such as 512m or 16GiB [default: total memory minus a reserve]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<Size>,
-    /// Room on the disk to offer for what tasks write, such as 200g [default: the disk of DATA, less a reserve]
+    /// Disk space to offer to tasks, such as 200g [default: the data directory's disk minus a reserve]
     #[arg(long, value_name = "SIZE")]
     pub disk: Option<Size>,
-    /// What runs tasks; `null` only pretends to, for benchmarks [default: container]
+    /// Task executor; `null` only simulates tasks, for benchmarks [default: container]
     #[arg(long, value_name = "container|null", hide_possible_values = true)]
     pub executor: Option<ExecutorKind>,
-    /// What tasks may have beyond the usual: privileged, cap=NET_ADMIN, seccomp=unconfined, device=/dev/fuse, bind=/srv/*; one that
-    /// ends in * stands for all that begin so; may be repeated
+    /// Extra privilege that tasks may request: `privileged`, `cap=NET_ADMIN`, `seccomp=unconfined`, `device=/dev/fuse`
+    /// or `bind=/srv/*`; a trailing * matches any suffix; may be repeated
     #[arg(long, value_name = "WHAT", value_parser = attributes::allowance)]
     #[serde(deserialize_with = "attributes::allowances")]
     pub allow: Vec<String>,
-    /// Devices that are handed to the tasks which claim them, by class.
+    /// Devices that tasks can reserve, by class.
     #[arg(skip)]
     pub devices: BTreeMap<String, DeviceClass>,
     #[arg(skip)]
     pub registries: Option<Registries>,
-    /// Give tasks users of their own, nobody's on the machine: root is FIRST, user 1 is FIRST+1, … [default: none]
+    /// Run tasks in a user namespace mapped to this range of unused host UIDs and GIDs; root maps to FIRST [default:
+    /// none]
     #[arg(long, value_name = "FIRST:COUNT|none")]
     pub userns_remap: Option<UsernsRemap>,
-    /// How long images stay that no task uses and a registry has: 7d, 12h, `forever` [default: 32d]
+    /// How long to keep unused images that a registry can supply again: 7d, 12h or `forever` [default: 32d]
     #[arg(long, value_name = "TIME")]
-    pub keep_images: Option<Hold>,
-    /// How long a minority of the machines holds replacements back: 60s, 5m, `forever` [default: 60s]
+    pub keep_images: Option<TimeLimit>,
+    /// How long to delay replacing lost tasks while only a minority of machines is reachable: 60s, 5m or `forever`
+    /// [default: 60s]
     #[arg(long, value_name = "TIME")]
-    pub minority_hold: Option<Hold>,
-    /// Start no peer, but end the one that has the data folder, and its tasks with it
+    pub minority_hold: Option<TimeLimit>,
+    /// Stop the peer that uses the data directory, and its tasks, instead of starting a peer
     #[arg(long, num_args = 0, default_missing_value = "true")]
     pub stop_tasks: Option<bool>,
-    /// The file to read settings from [default: /etc/rialto/rialtod.toml, if it exists]
+    /// Configuration file [default: /etc/rialto/rialtod.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub config: Option<PathBuf>,
 }
 
-/// Each variable's name after `RIALTO_`, its flag, and whether it is a list.
+/// For each variable: its name without `RIALTO_`, its flag, and whether it is a list.
 const VARIABLES: &[(&str, &str, bool)] = &[
     ("DATA", "data", false),
     ("NAME", "name", false),
@@ -131,7 +133,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
 ];
 
 impl Layer {
-    /// Reads the `RIALTO_*` variables, each by its flag's parser. An empty one counts as unset.
+    /// Reads the `RIALTO_*` variables, each with its flag's parser. An empty variable counts as unset.
     pub fn of_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Layer, ConfigError> {
         let mut all = Layer::default();
         for (name, flag, is_list) in VARIABLES {
@@ -148,18 +150,18 @@ impl Layer {
         Ok(all)
     }
 
-    /// Reads a file. One that is not there is an error only if it was `demanded`.
-    pub fn of_file(path: &Path, demanded: bool) -> Result<Layer, ConfigError> {
+    /// Reads a configuration file. A missing file is an error only if it is `required`.
+    pub fn of_file(path: &Path, required: bool) -> Result<Layer, ConfigError> {
         let failed = |reason: String| ConfigError::File { file: path.into(), reason };
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !demanded => return Ok(Layer::default()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !required => return Ok(Layer::default()),
             Err(error) => return Err(failed(error.to_string())),
         };
         toml::from_str(&text).map_err(|error| failed(error.to_string()))
     }
 
-    /// This layer, and beneath it the other.
+    /// Merges two layers. Settings in `self` override those in `lower`.
     pub fn or(self, lower: Layer) -> Layer {
         Layer {
             data: self.data.or(lower.data),
@@ -192,20 +194,21 @@ impl Layer {
     }
 }
 
-/// A flag without a value has no parser to lend to its variable.
+/// Parses `RIALTO_STOP_TASKS`. Its flag takes no value, so there is no parser to reuse.
 fn stop_tasks(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<bool>, ConfigError> {
     let name = "RIALTO_STOP_TASKS";
     match variable(name).as_deref() {
         None | Some("") => Ok(None),
         Some("1" | "true" | "yes") => Ok(Some(true)),
         Some("0" | "false" | "no") => Ok(Some(false)),
-        Some(other) => {
-            Err(ConfigError::Variable { variable: name.into(), reason: format!("{other:?} is neither true nor false") })
-        }
+        Some(other) => Err(ConfigError::Variable {
+            variable: name.into(),
+            reason: format!("expected true or false, found {other:?}"),
+        }),
     }
 }
 
-/// The sentence of a parser's error, without its advice about flags.
+/// Extracts the cause from a clap error, without the usage advice.
 fn reason(error: &clap::Error) -> String {
     let text = error.to_string();
     let sentence = text.lines().next().unwrap_or_default().trim_start_matches("error: ");

@@ -1,11 +1,11 @@
-//! Sizes as people write them: `512m`, `2g`, `16GiB`, `1073741824`. Units are binary.
+//! Parses sizes such as `512m`, `2g`, `16GiB` and `1073741824`. All units are binary.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
-/// Bytes.
+/// A size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
@@ -13,7 +13,8 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no size: write bytes, or a number with k, m, g or t, as in 512m or 16GiB");
+        let wrong =
+            || format!("{text:?} is not a valid size; use bytes or a number with k, m, g or t, such as 512m or 16GiB");
         let trimmed = text.trim();
         let digits = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
         let (number, unit) = trimmed.split_at(digits);
@@ -59,7 +60,7 @@ impl<'de> Deserialize<'de> for Size {
                     .ok()
                     .filter(|bytes| *bytes > 0)
                     .map(Size)
-                    .ok_or_else(|| E::custom("a size above 0"))
+                    .ok_or_else(|| E::custom("a size must be greater than 0"))
             }
         }
         deserializer.deserialize_any(Reader)
@@ -72,7 +73,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn common_size_formats_are_parsed() {
         let read = [
             ("512m", 512 << 20),
             ("2g", 2 << 30),
@@ -97,7 +98,7 @@ mod tests {
         }
 
         #[test]
-        fn whole_sizes_read_back(number in 1u64..1_000_000, unit in 0usize..5) {
+        fn whole_sizes_round_trip(number in 1u64..1_000_000, unit in 0usize..5) {
             let names = ["", "k", "m", "g", "t"];
             prop_assert_eq!(format!("{number}{}", names[unit]).parse(), Ok(Size(number << (10 * unit))));
         }

@@ -1,4 +1,4 @@
-//! What single settings can say, and how it is read.
+//! The value types of individual settings, and their parsers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::executor::userns::Remap;
 
-/// What runs tasks.
+/// The executor that runs tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ExecutorKind {
@@ -16,7 +16,7 @@ pub enum ExecutorKind {
     Null,
 }
 
-/// A place to listen at, or `none`.
+/// A listen address, or `none`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address(pub Option<SocketAddr>);
 
@@ -27,13 +27,13 @@ impl FromStr for Address {
         if text == "none" {
             return Ok(Self(None));
         }
-        let hint = if text.contains("://") { "; a URL is for the client `rialto`" } else { "" };
-        let wrong = |_| format!("{text:?} is neither IP:PORT nor `none`{hint}");
+        let hint = if text.contains("://") { "; URLs are only for the `rialto` client" } else { "" };
+        let wrong = |_| format!("{text:?} is not a valid address; use IP:PORT or `none`{hint}");
         text.parse().map(|address| Self(Some(address))).map_err(wrong)
     }
 }
 
-/// A range of addresses for tasks and services, or `none`.
+/// An address range for tasks and services, or `none`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaskRange(pub Option<Range>);
 
@@ -48,7 +48,7 @@ impl FromStr for TaskRange {
     }
 }
 
-/// Which users of the machine those of tasks are, or `none`: the same.
+/// The host ids that task users map to, or `none` for no user namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UsernsRemap(pub Option<Remap>);
 
@@ -63,7 +63,7 @@ impl FromStr for UsernsRemap {
     }
 }
 
-/// An address for others, with the port of `listen` where it names none.
+/// An advertised address. Without a port, the port of `listen` is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Advertise {
     pub ip: IpAddr,
@@ -76,14 +76,16 @@ impl FromStr for Advertise {
     fn from_str(text: &str) -> Result<Self, String> {
         let whole = text.parse::<SocketAddr>().map(|a| Self { ip: a.ip(), port: Some(a.port()) });
         match whole.or_else(|_| text.parse::<IpAddr>().map(|ip| Self { ip, port: None })) {
-            Ok(address) if address.ip.is_unspecified() => Err(format!("{text:?} is no address that others can reach")),
+            Ok(address) if address.ip.is_unspecified() => {
+                Err(format!("{text:?} is a wildcard address, which other peers cannot connect to"))
+            }
             Ok(address) => Ok(address),
-            Err(_) => Err(format!("{text:?} is neither IP nor IP:PORT")),
+            Err(_) => Err(format!("{text:?} is not a valid address; use IP or IP:PORT")),
         }
     }
 }
 
-/// Cores, in thousandths.
+/// A number of CPU cores, in thousandths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cpus(pub u64);
 
@@ -92,23 +94,25 @@ impl FromStr for Cpus {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let cores = text.parse::<f64>().ok().filter(|cores| (0.001..=1e6).contains(cores));
-        let cores = cores.ok_or_else(|| format!("{text:?} is no number of cores, such as 4 or 1.5"))?;
+        let cores =
+            cores.ok_or_else(|| format!("{text:?} is not a valid number of cores; use a number such as 4 or 1.5"))?;
         Ok(Self((cores * 1000.0).round() as u64))
     }
 }
 
-/// A time in ms; `None`: for ever.
+/// A duration in milliseconds, or `None` for `forever`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hold(pub Option<u64>);
+pub struct TimeLimit(pub Option<u64>);
 
-impl FromStr for Hold {
+impl FromStr for TimeLimit {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "forever" {
             return Ok(Self(None));
         }
-        let wrong = || format!("{text:?} is no time: write 500ms, 60s, 5m, 1h, 7d or `forever`");
+        let wrong =
+            || format!("{text:?} is not a valid duration; use a value such as 500ms, 60s, 5m, 1h, 7d or `forever`");
         let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
         let (number, unit) = text.split_at(digits);
         let unit_ms = match unit {
@@ -133,7 +137,7 @@ macro_rules! read_as_text {
         }
     )*};
 }
-read_as_text!(Address, Advertise, Hold, TaskRange, UsernsRemap);
+read_as_text!(Address, Advertise, TimeLimit, TaskRange, UsernsRemap);
 
 impl<'de> Deserialize<'de> for Cpus {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

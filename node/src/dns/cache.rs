@@ -1,4 +1,4 @@
-//! What the machine's name servers said, for as long as they allow.
+//! Caches the responses of the upstream name servers for their TTL.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,26 +8,26 @@ use hickory_proto::rr::{LowerName, RData, RecordType};
 
 use super::zone::{Answer, Question};
 
-/// The most answers that are remembered.
+/// Maximum number of cached responses.
 const ANSWERS_MAX: usize = 4_096;
-/// Nothing is remembered for longer, whatever its owner says.
+/// Maximum cache time, in seconds, regardless of the TTL.
 const LONGEST: u32 = 3_600;
-/// That there is nothing is remembered for no longer than this (RFC 2308, 5).
+/// Maximum cache time of a negative response, in seconds (RFC 2308, 5).
 const LONGEST_DENIAL: u32 = 60;
 
-/// Answers by question.
+/// Cached responses by name and record type.
 #[derive(Debug, Default)]
-pub struct Remembered(HashMap<(LowerName, RecordType), Kept>);
+pub struct ResponseCache(HashMap<(LowerName, RecordType), CacheEntry>);
 
 #[derive(Debug)]
-struct Kept {
+struct CacheEntry {
     answer: Answer,
     since: Instant,
     seconds: u32,
 }
 
-impl Remembered {
-    /// What was said, with what is left of its time.
+impl ResponseCache {
+    /// Returns a cached response with its TTLs reduced by its age.
     pub fn get(&self, question: &Question, now: Instant) -> Option<Answer> {
         let kept = self.0.get(&key(question))?;
         let age = u32::try_from(now.saturating_duration_since(kept.since).as_secs()).unwrap_or(u32::MAX);
@@ -41,21 +41,22 @@ impl Remembered {
         Some(answer)
     }
 
-    /// Takes note of an answer that may be kept.
+    /// Stores a response if it is cacheable.
     pub fn put(&mut self, question: &Question, answer: &Answer, now: Instant) {
         let seconds = seconds(answer);
         if seconds == 0 {
             return;
         }
         if self.0.len() >= ANSWERS_MAX {
-            let fresh =
-                |kept: &Kept| now.saturating_duration_since(kept.since) < Duration::from_secs(kept.seconds.into());
+            let fresh = |kept: &CacheEntry| {
+                now.saturating_duration_since(kept.since) < Duration::from_secs(kept.seconds.into())
+            };
             self.0.retain(|_, kept| fresh(kept));
             if self.0.len() >= ANSWERS_MAX {
                 self.0.clear();
             }
         }
-        self.0.insert(key(question), Kept { answer: answer.clone(), since: now, seconds });
+        self.0.insert(key(question), CacheEntry { answer: answer.clone(), since: now, seconds });
     }
 }
 
@@ -63,7 +64,7 @@ fn key(question: &Question) -> (LowerName, RecordType) {
     (LowerName::new(&question.name), question.kind)
 }
 
-/// For how long: the shortest time of any of its records; of a denial what the zone's own record says (RFC 2308, 3).
+/// Returns the cache time: the lowest TTL of the answers, or the SOA's for a negative response (RFC 2308, 3).
 fn seconds(answer: &Answer) -> u32 {
     match answer.code {
         ResponseCode::NoError if !answer.answers.is_empty() => {
@@ -97,8 +98,8 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_kept_for_its_time_and_no_longer() {
-        let (mut known, now) = (Remembered::default(), Instant::now());
+    fn response_is_cached_for_its_ttl() {
+        let (mut known, now) = (ResponseCache::default(), Instant::now());
         let name = Name::from_str("example.org.").unwrap();
         let record = Record::from_rdata(name.clone(), 10, RData::A(A::new(192, 0, 2, 1)));
         known.put(&question("example.org."), &answer(ResponseCode::NoError, vec![record], vec![]), now);
@@ -116,8 +117,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
-        let (mut known, now) = (Remembered::default(), Instant::now());
+    fn cache_is_bounded() {
+        let (mut known, now) = (ResponseCache::default(), Instant::now());
         for n in 0..=ANSWERS_MAX {
             let name = format!("n{n}.example.");
             let record = Record::from_rdata(Name::from_str(&name).unwrap(), 60, RData::A(A::new(192, 0, 2, 1)));

@@ -1,4 +1,4 @@
-//! Names of the world outside, asked of the machine's own name servers in the place of its tasks.
+//! Forwards tasks' queries for external names to the host's name servers.
 
 use std::fs;
 use std::io;
@@ -13,26 +13,26 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::cache::Remembered;
-use super::limits::{Limits, Near};
+use super::cache::ResponseCache;
+use super::limits::{Limits, LocalClients};
 use super::zone::{Answer, Question};
 
-/// How long one server is waited for. Tasks wait five seconds in all, as resolvers do.
+/// Timeout per upstream server. A task's resolver waits five seconds in total.
 const WAIT: Duration = Duration::from_millis(1_500);
-/// The most servers that are asked, as resolvers do (resolv.conf(5)).
+/// Maximum number of upstream servers, as in resolv.conf(5).
 const SERVERS_MAX: usize = 3;
 const PORT: u16 = 53;
-/// Questions that wait for other servers.
-const ASKED_AT_ONCE_MAX: usize = 256;
-/// So many questions of one asker are passed on at once, and so many a second after that.
+/// Maximum number of concurrent upstream queries.
+const UPSTREAM_QUERIES_MAX: usize = 256;
+/// The rate limit for forwarded queries per client: burst size and queries per second.
 const BURST: u32 = 1_000;
 const PER_SECOND: u32 = 500;
-/// The machine's servers are read again after so long.
+/// Interval between reloads of `/etc/resolv.conf`.
 const SERVERS_FOR: Duration = Duration::from_secs(5);
-/// The most bytes of an answer over UDP.
+/// Maximum size of an upstream UDP response.
 const UDP_BYTES_MAX: usize = 4_096;
 
-/// The machine's name servers, without this one.
+/// Returns the host's name servers, excluding this server.
 fn servers(own: Option<IpAddr>) -> Vec<SocketAddr> {
     servers_in(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), own)
 }
@@ -43,66 +43,65 @@ fn servers_in(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
     addresses.filter(|ip| Some(*ip) != own).take(SERVERS_MAX).map(|ip| (ip, PORT).into()).collect()
 }
 
-/// Asks others in the place of the machine itself and of its tasks, and of nobody else: a resolver that is open to all
-/// would be a gun for hire.
+/// Forwards queries for the host and its tasks only. An open resolver could be abused for amplification attacks.
 pub struct Forwarder {
-    near: Near,
+    local: LocalClients,
     known: Mutex<Known>,
-    /// Fewer than are answered at once: servers that are silent keep nobody from the zone's names.
-    room: Semaphore,
+    /// Lower than the handler's limit, so that unresponsive upstream servers cannot block queries for the zone.
+    slots: Semaphore,
 }
 
 struct Known {
-    remembered: Remembered,
+    cache: ResponseCache,
     limits: Limits,
-    /// The machine's name servers, and when they were read.
+    /// The host's name servers and the time they were read.
     servers: Option<(Vec<SocketAddr>, Instant)>,
 }
 
 impl Forwarder {
-    pub fn new(near: Near) -> Self {
+    pub fn new(local: LocalClients) -> Self {
         let limits = Limits::new(BURST, PER_SECOND);
-        let known = Known { remembered: Remembered::default(), limits, servers: None };
-        Self { near, known: Mutex::new(known), room: Semaphore::new(ASKED_AT_ONCE_MAX) }
+        let known = Known { cache: ResponseCache::default(), limits, servers: None };
+        Self { local, known: Mutex::new(known), slots: Semaphore::new(UPSTREAM_QUERIES_MAX) }
     }
 
-    /// What others say.
+    /// Resolves a query from the cache or upstream.
     ///
     /// # Errors
     ///
-    /// What the asker is told: it is not served, has asked too much, or nobody answers.
-    pub async fn ask(&self, question: &Question, asker: IpAddr) -> Result<Answer, ResponseCode> {
-        if !self.near.has(asker) {
+    /// Returns the response code for a client that is not local or is over its rate limit, or if no server responds.
+    pub async fn ask(&self, question: &Question, client: IpAddr) -> Result<Answer, ResponseCode> {
+        if !self.local.has(client) {
             return Err(ResponseCode::Refused);
         }
         let servers = {
             let now = Instant::now();
             let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(answer) = known.remembered.get(question, now) {
+            if let Some(answer) = known.cache.get(question, now) {
                 return Ok(answer);
             }
-            if !known.limits.allow(asker, now) {
+            if !known.limits.allow(client, now) {
                 return Err(ResponseCode::Refused);
             }
             match &known.servers {
                 Some((servers, read)) if now.duration_since(*read) < SERVERS_FOR => servers.clone(),
                 _ => {
-                    // It never asks itself.
-                    let read = servers(Some(self.near.own));
+                    // Never forward to this server itself.
+                    let read = servers(Some(self.local.own));
                     known.servers = Some((read.clone(), now));
                     read
                 }
             }
         };
-        let _room = self.room.try_acquire().map_err(|_| ResponseCode::ServFail)?;
+        let _slot = self.slots.try_acquire().map_err(|_| ResponseCode::ServFail)?;
         let answer = ask(question, &servers).await.ok_or(ResponseCode::ServFail)?;
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.remembered.put(question, &answer, Instant::now());
+        known.cache.put(question, &answer, Instant::now());
         Ok(answer)
     }
 }
 
-/// What the first server says that knows; where none does what the first said instead, and `None` where all are silent.
+/// Returns the first definitive response, or else the first failure response. Returns `None` if no server responds.
 async fn ask(question: &Question, servers: &[SocketAddr]) -> Option<Answer> {
     let mut query = Message::query();
     let mut asked = Query::query(question.name.clone(), question.kind);
@@ -132,12 +131,12 @@ async fn ask(question: &Question, servers: &[SocketAddr]) -> Option<Answer> {
     failed
 }
 
-/// Whether it says something of the server and nothing of the name: another may know, as resolvers take it.
+/// Whether the code describes the server and not the name, so that the next server should be tried.
 fn is_failure(code: ResponseCode) -> bool {
     matches!(code, ResponseCode::ServFail | ResponseCode::NotImp | ResponseCode::Refused)
 }
 
-/// Whether it answers this question, and not one that somebody else would like to have been asked (RFC 5452, 9.1).
+/// Whether a response matches the query. This guards against spoofed responses (RFC 5452, 9.1).
 fn answers(answer: &Message, query: &Message) -> bool {
     answer.metadata.message_type == MessageType::Response
         && answer.metadata.id == query.metadata.id
@@ -147,7 +146,7 @@ fn answers(answer: &Message, query: &Message) -> bool {
 async fn by_udp(query: &[u8], server: SocketAddr) -> io::Result<Message> {
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
-    // Only what this server says is heard.
+    // A connected socket receives only from this server.
     socket.connect(server).await?;
     socket.send(query).await?;
     let mut buffer = vec![0; UDP_BYTES_MAX];
@@ -172,7 +171,7 @@ mod tests {
     use rialto_protocol::model::network::Subnet;
 
     #[test]
-    fn the_machines_servers_are_asked_but_never_itself() {
+    fn upstream_servers_exclude_this_server() {
         let text = "# a comment\nsearch example\nnameserver 192.0.2.1\n  nameserver 10.208.4.1\nnameserver fd00::1 # x\nnameserver x\n";
         let found = servers_in(text, Some("10.208.4.1".parse().unwrap()));
         assert_eq!(found, ["192.0.2.1:53".parse().unwrap(), "[fd00::1]:53".parse().unwrap()]);
@@ -180,9 +179,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_is_served_but_the_machine_and_its_tasks() {
+    async fn only_the_host_and_its_tasks_are_served() {
         let tasks = Some(Subnet::of("10.208.4.0".parse().unwrap()));
-        let forwarder = Forwarder::new(Near { own: "10.208.4.1".parse().unwrap(), tasks });
+        let forwarder = Forwarder::new(LocalClients { own: "10.208.4.1".parse().unwrap(), tasks });
         let question =
             Question { name: Name::from_ascii("example.org.").unwrap(), kind: RecordType::A, class: DNSClass::IN };
         for stranger in ["192.0.2.1", "10.208.9.9"] {
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_answer_to_the_question_is_heard() {
+    fn response_must_match_the_query() {
         let about = |name: &str| Query::query(Name::from_ascii(name).unwrap(), RecordType::A);
         let mut query = Message::query();
         query.add_query(about("example.org."));
@@ -203,14 +202,14 @@ mod tests {
         };
         let id = query.metadata.id;
         assert!(answers(&answer(id, "example.org."), &query));
-        assert!(answers(&answer(id, "EXAMPLE.org."), &query), "capitals are no matter");
+        assert!(answers(&answer(id, "EXAMPLE.org."), &query), "names are case-insensitive");
         assert!(!answers(&answer(id.wrapping_add(1), "example.org."), &query));
         assert!(!answers(&answer(id, "example.net."), &query));
         assert!(!answers(&Message::response(id, query.metadata.op_code), &query));
-        assert!(!answers(&query.clone(), &query), "a question is no answer");
+        assert!(!answers(&query.clone(), &query), "a query is not a response");
     }
 
-    /// A server that says one thing, whatever it is asked: a code, and one address where there is no failure in it.
+    /// Starts a server that always responds with `code`, and with one address on success.
     async fn server(code: ResponseCode) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -232,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_that_knows_is_heard() {
+    async fn first_definitive_response_is_used() {
         use ResponseCode::{NXDomain, NoError, NotImp, Refused, ServFail};
         let name = Name::from_ascii("example.org.").unwrap();
         let question = Question { name, kind: RecordType::A, class: DNSClass::IN };

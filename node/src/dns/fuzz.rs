@@ -1,4 +1,4 @@
-//! Datagrams as nobody who means well would send them: each gets a short answer that can be read, or none.
+//! Tests that malformed datagrams get a short, well-formed response or none.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
@@ -12,16 +12,16 @@ use rialto_protocol::view::{Endpoint, Endpoints};
 
 use super::handler::Handler;
 use super::packet::{PLAIN_BYTES_MAX, UDP_BYTES_MAX};
-use super::udp::careful;
-use super::zone::{Directory, Found, Place};
+use super::udp::resolve_message;
+use super::zone::{Directory, Lookup, ZoneName};
 
-const ASKER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 4711);
+const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 4711);
 
-/// Knows one crowded service, whatever it is asked for.
-struct Crowded;
+/// A directory that resolves every name to one large service.
+struct LargeService;
 
-impl Directory for Crowded {
-    fn find(&self, _: Place) -> BoxFuture<'_, Option<Found>> {
+impl Directory for LargeService {
+    fn find(&self, _: ZoneName) -> BoxFuture<'_, Option<Lookup>> {
         let task = |number: u8| Endpoint {
             task: format!("shop.web.{number}"),
             slot: number.to_string(),
@@ -31,12 +31,12 @@ impl Directory for Crowded {
             ports: vec![PortBinding { host: 80, container: 80, protocol: "tcp".into(), ..Default::default() }],
         };
         let tasks = (1..=200).map(task).collect();
-        Box::pin(async { Some(Found::Endpoints(Endpoints { tasks, ..Endpoints::default() })) })
+        Box::pin(async { Some(Lookup::Endpoints(Endpoints { tasks, ..Endpoints::default() })) })
     }
 }
 
 fn handler() -> Arc<Handler> {
-    Arc::new(Handler::new(Arc::new(Crowded), "m1", None))
+    Arc::new(Handler::new(Arc::new(LargeService), "m1", None))
 }
 
 fn question(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
@@ -50,49 +50,50 @@ fn question(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
     query.to_vec().unwrap()
 }
 
-/// A head that promises so many questions, and what follows it.
+/// Builds a header that declares `questions` questions, followed by `rest`.
 fn promising(questions: u16, rest: &[u8]) -> Vec<u8> {
     let [high, low] = questions.to_be_bytes();
     [&[7, 7, 1, 0, high, low, 0, 0, 0, 0, 0, 0], rest].concat()
 }
 
 #[tokio::test]
-async fn what_nobody_sends_in_earnest_is_told_so() {
+async fn malformed_queries_get_formerr() {
     let handler = handler();
     let long = [&[63][..], &[b'a'; 63]].concat().repeat(5);
     let one = [&[1, b'a', 0][..], &[0, 1, 0, 1]].concat();
     for (bytes, what) in [
-        (promising(1, &[0xc0, 12, 0, 1, 0, 1]), "a name that leads to itself"),
-        (promising(1, &[1, b'a', 0xc0, 12, 0, 1, 0, 1]), "a name that goes round"),
-        (promising(1, &[0xc0, 0xff, 0, 1, 0, 1]), "a name that is nowhere"),
+        (promising(1, &[0xc0, 12, 0, 1, 0, 1]), "a name that points to itself"),
+        (promising(1, &[1, b'a', 0xc0, 12, 0, 1, 0, 1]), "a name with a pointer loop"),
+        (promising(1, &[0xc0, 0xff, 0, 1, 0, 1]), "a pointer out of bounds"),
         (promising(1, &[&long[..], &[0, 0, 1, 0, 1]].concat()), "a name that is too long"),
         (promising(u16::MAX, &one), "questions that are not there"),
         (promising(500, &one.repeat(500)), "many questions"),
         (promising(0, &[]), "no question"),
     ] {
-        let (answer, again) =
-            careful(&bytes, &handler, ASKER, PLAIN_BYTES_MAX).await.unwrap_or_else(|| panic!("{what}: no answer"));
+        let (answer, again) = resolve_message(&bytes, &handler, CLIENT, PLAIN_BYTES_MAX)
+            .await
+            .unwrap_or_else(|| panic!("{what}: no answer"));
         let read = Message::from_vec(&answer).unwrap();
         assert_eq!(read.metadata.response_code, ResponseCode::FormErr, "{what}");
         assert!(answer.len() <= usize::from(PLAIN_BYTES_MAX) && again.is_none(), "{what}: {} bytes", answer.len());
     }
-    // Two servers that answer each other would never end.
+    // Responding to a response could start an endless loop between two servers.
     let mut response = question("web.shop.rialto.internal.", RecordType::A, None);
     response[2] |= 0x80;
     for bytes in [&response[..], &response[..14], &[], &[0; 11]] {
-        assert!(careful(bytes, &handler, ASKER, PLAIN_BYTES_MAX).await.is_none(), "{bytes:?}");
+        assert!(resolve_message(bytes, &handler, CLIENT, PLAIN_BYTES_MAX).await.is_none(), "{bytes:?}");
     }
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_left_out_whole() {
+async fn oversized_response_is_truncated() {
     let handler = handler();
     let name = "tasks.web.shop.rialto.internal.";
     for payload in [None, Some(0), Some(600), Some(1232), Some(u16::MAX)] {
         let asked = question(name, RecordType::A, payload);
-        let (answer, _) = careful(&asked, &handler, ASKER, PLAIN_BYTES_MAX).await.unwrap();
-        let room = payload.unwrap_or(0).clamp(PLAIN_BYTES_MAX, UDP_BYTES_MAX);
-        assert!(answer.len() <= usize::from(room), "{payload:?}: {} bytes", answer.len());
+        let (answer, _) = resolve_message(&asked, &handler, CLIENT, PLAIN_BYTES_MAX).await.unwrap();
+        let max_bytes = payload.unwrap_or(0).clamp(PLAIN_BYTES_MAX, UDP_BYTES_MAX);
+        assert!(answer.len() <= usize::from(max_bytes), "{payload:?}: {} bytes", answer.len());
         let read = Message::from_vec(&answer).unwrap();
         assert!(read.metadata.truncation && read.answers.is_empty(), "{payload:?}");
         assert_eq!(read.queries[0].name().to_string(), name);
@@ -100,7 +101,7 @@ async fn what_is_too_long_is_left_out_whole() {
 }
 
 #[tokio::test]
-async fn mutilated_questions_have_short_answers_or_none() {
+async fn mutated_queries_get_short_responses_or_none() {
     let handler = handler();
     let sound = [
         question("web.shop.rialto.internal.", RecordType::A, None),
@@ -127,7 +128,7 @@ async fn mutilated_questions_have_short_answers_or_none() {
                 _ => bytes.extend_from_within(at..),
             }
         }
-        let Some((answer, _)) = careful(&bytes, &handler, ASKER, PLAIN_BYTES_MAX).await else { continue };
+        let Some((answer, _)) = resolve_message(&bytes, &handler, CLIENT, PLAIN_BYTES_MAX).await else { continue };
         let read = Message::from_vec(&answer).unwrap_or_else(|error| panic!("{error}: {bytes:?}"));
         assert_eq!((read.metadata.message_type, &answer[..2]), (MessageType::Response, &bytes[..2]), "{bytes:?}");
         assert!(answer.len() <= usize::from(UDP_BYTES_MAX), "{} bytes: {bytes:?}", answer.len());

@@ -1,4 +1,4 @@
-//! What is answered to a question, however it came: by the zone, or by others.
+//! Resolves a query from the zone or by forwarding, independently of the transport.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,99 +9,99 @@ use hickory_proto::rr::{DNSClass, RecordType};
 use tokio::sync::Semaphore;
 
 use super::forward::Forwarder;
-use super::zone::{self, Answer, Directory, Found, Place, Question, Zone};
+use super::zone::{self, Answer, Directory, Lookup, Question, Zone, ZoneName};
 
-/// The most questions that are being answered at once; more are told that the server fails.
+/// Maximum number of concurrent queries. Further queries get SERVFAIL.
 const QUESTIONS_MAX: usize = 512;
 
-/// What somebody wants to know.
-pub struct Asked {
-    /// `None` where it is not exactly one.
+/// A parsed query.
+pub struct Request {
+    /// `None` unless the message has exactly one question.
     pub question: Option<Question>,
     pub op_code: OpCode,
     pub edns_version: Option<u8>,
     pub from: IpAddr,
 }
 
-/// What is said, and whose word it is.
-pub struct Said {
+/// The result of a query.
+pub struct Resolution {
     pub answer: Answer,
-    /// Where it is the zone's, for which this server answers: with which of several records it begins.
-    pub turn: Option<usize>,
+    /// The round-robin offset. It is present only for authoritative responses.
+    pub offset: Option<usize>,
 }
 
-impl Said {
+impl Resolution {
     fn nothing(code: ResponseCode) -> Self {
         let answer = Answer { code, answers: vec![], authority: vec![], additional: vec![] };
-        Self { answer, turn: None }
+        Self { answer, offset: None }
     }
 }
 
 pub struct Handler {
     directory: Arc<dyn Directory>,
     zone: Zone,
-    room: Semaphore,
-    turn: AtomicUsize,
-    /// Asks others for what is not in the zone.
+    slots: Semaphore,
+    offset: AtomicUsize,
+    /// Resolves names outside the zone.
     forwarder: Option<Forwarder>,
 }
 
 impl Handler {
     pub fn new(directory: Arc<dyn Directory>, machine: &str, forwarder: Option<Forwarder>) -> Self {
-        let room = Semaphore::new(QUESTIONS_MAX);
-        Self { directory, zone: Zone::new(machine), room, turn: AtomicUsize::new(0), forwarder }
+        let slots = Semaphore::new(QUESTIONS_MAX);
+        Self { directory, zone: Zone::new(machine), slots, offset: AtomicUsize::new(0), forwarder }
     }
 
-    /// With which of several records the next answer begins: one after the other, whichever socket gives it.
-    pub fn next_turn(&self) -> usize {
-        self.turn.fetch_add(1, Ordering::Relaxed)
+    /// Returns the next round-robin offset. All sockets share the counter.
+    pub fn next_offset(&self) -> usize {
+        self.offset.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub async fn answer(&self, asked: &Asked) -> Said {
+    pub async fn answer(&self, asked: &Request) -> Resolution {
         if asked.edns_version.is_some_and(|version| version > 0) {
-            return Said::nothing(ResponseCode::BADVERS);
+            return Resolution::nothing(ResponseCode::BADVERS);
         }
         if asked.op_code != OpCode::Query {
-            return Said::nothing(ResponseCode::NotImp);
+            return Resolution::nothing(ResponseCode::NotImp);
         }
-        let Some(question) = &asked.question else { return Said::nothing(ResponseCode::FormErr) };
-        let Ok(_room) = self.room.try_acquire() else { return Said::nothing(ResponseCode::ServFail) };
+        let Some(question) = &asked.question else { return Resolution::nothing(ResponseCode::FormErr) };
+        let Ok(_slot) = self.slots.try_acquire() else { return Resolution::nothing(ResponseCode::ServFail) };
         let place = match self.zone.place(question) {
             Ok(place) => place,
-            Err(code) => return self.of_others(question, asked.from, code).await,
+            Err(code) => return self.forward(question, asked.from, code).await,
         };
         match self.directory.find(place.clone()).await {
-            // Whose address it is, others may know.
-            Some(Found::Nothing) if matches!(place, Place::Reverse(_)) => {
-                self.of_others(question, asked.from, ResponseCode::Refused).await
+            // An upstream server may know this address.
+            Some(Lookup::Nothing) if matches!(place, ZoneName::Reverse(_)) => {
+                self.forward(question, asked.from, ResponseCode::Refused).await
             }
             Some(found) => {
-                let turn = self.next_turn();
-                Said { answer: self.zone.answer(question, &place, found, turn), turn: Some(turn) }
+                let offset = self.next_offset();
+                Resolution { answer: self.zone.answer(question, &place, found, offset), offset: Some(offset) }
             }
-            None => Said::nothing(ResponseCode::ServFail),
+            None => Resolution::nothing(ResponseCode::ServFail),
         }
     }
 
-    /// What is none of this zone's is passed on for those whom this serves, and otherwise refused.
-    async fn of_others(&self, question: &Question, from: IpAddr, code: ResponseCode) -> Said {
+    /// Forwards a query that is outside the zone, if forwarding is enabled. Otherwise responds with `code`.
+    async fn forward(&self, question: &Question, from: IpAddr, code: ResponseCode) -> Resolution {
         let whole = matches!(question.kind, RecordType::AXFR | RecordType::IXFR);
         match &self.forwarder {
             Some(forwarder) if question.class == DNSClass::IN && !whole && !zone::is_inside(&question.name) => {
                 match forwarder.ask(question, from).await {
-                    Ok(answer) => Said { answer, turn: None },
-                    Err(code) => Said::nothing(code),
+                    Ok(answer) => Resolution { answer, offset: None },
+                    Err(code) => Resolution::nothing(code),
                 }
             }
-            _ => Said::nothing(code),
+            _ => Resolution::nothing(code),
         }
     }
 
-    /// The head of an answer.
-    pub fn metadata(&self, request: &Metadata, said: &Said) -> Metadata {
+    /// Builds the response header.
+    pub fn metadata(&self, request: &Metadata, resolution: &Resolution) -> Metadata {
         let mut metadata = Metadata::response_from_request(request);
-        metadata.response_code = said.answer.code;
-        metadata.authoritative = said.turn.is_some();
+        metadata.response_code = resolution.answer.code;
+        metadata.authoritative = resolution.offset.is_some();
         metadata.recursion_available = self.forwarder.is_some();
         metadata
     }

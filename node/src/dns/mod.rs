@@ -1,16 +1,12 @@
-//! DNS: services and machines by name, from this peer's own ledger.
+//! The DNS server, which resolves services, tasks and machines from this peer's ledger.
 //!
-//! A peer binds, and then serves until it goes down; a taken port is a warning and no failed start:
+//! [`Dns::bind`] binds the sockets, and [`Dns::serve`] runs until the peer shuts down. Responses are read from the
+//! brain and have a TTL of one second. UDP responses are also cached here for 50 ms.
 //!
-//! ```ignore
-//! let dns = match Dns::bind(address).await {
-//!     Ok(dns) => tokio::spawn(dns.serve(Arc::new(handle.clone()), machine.clone(), closing.clone())),
-//!     Err(error) => warnings.lock().unwrap().push(format!("DNS does not answer: {address}: {error}")),
-//! };
-//! ```
-//!
-//! Each answer is read from the brain; over UDP, where nearly all questions come, it is given again for a few hundredths
-//! of a second, and nothing may be kept for more than a second elsewhere.
+//! - `udp` and `tcp` receive queries on the sockets from `sockets`. `packet` is the UDP fast path, and `source_address`
+//!   picks the reply address.
+//! - `handler` resolves a query with `zone` (and `reverse`), or with `forward` (and `cache`).
+//! - `limits` rate-limits clients.
 
 mod cache;
 mod forward;
@@ -39,49 +35,49 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use forward::Forwarder;
-use limits::{Guard, Near};
-pub use zone::{Directory, Found, Place};
+use limits::{Guard, LocalClients};
+pub use zone::{Directory, Lookup, ZoneName};
 
-/// The sockets of a server that does not serve yet.
+/// A DNS server that is bound but not yet serving.
 pub struct Dns {
     udp: Vec<UdpSocket>,
     tcp: TcpListener,
     address: SocketAddr,
-    /// Names outside of the zone are asked of the machine's own name servers, for these tasks.
+    /// The task subnet whose external queries are forwarded to the host's name servers.
     forwards_for: Option<Subnet>,
 }
 
 impl Dns {
-    /// Takes the port for UDP, one socket for each core, and for TCP. With port 0 any that is free for both.
+    /// Binds one UDP socket per core and one TCP socket. Port 0 picks a port that is free for both.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        Self::share(sockets::alone(address).await?)
+        Self::share(sockets::check_free(address).await?)
     }
 
-    /// The same, though another server of this peer's may have the port at all of the machine's addresses: whoever asks
-    /// at this one is heard here. To be called within a tokio runtime.
+    /// Like [`Dns::bind`], but allows another server of this peer on the same port of the wildcard address. This server
+    /// receives the queries to `address`. Must be called within a tokio runtime.
     pub fn share(address: SocketAddr) -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (udp, tcp) = sockets::share(address, cores)?;
         Ok(Self { udp, tcp, address, forwards_for: None })
     }
 
-    /// The same, for the machine's tasks: names outside of the zone are asked for in their place.
+    /// Enables forwarding of external names for the given task subnet.
     pub fn forwarding(self, tasks: Subnet) -> Self {
         Self { forwards_for: Some(tasks), ..self }
     }
 
-    /// Where it answers.
+    /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Answers until `closing`. `machine` is this machine's name: the name server of the zone.
+    /// Serves until `closing` is cancelled. `machine` is this machine's name, which is the zone's name server.
     pub async fn serve(self, directory: Arc<dyn Directory>, machine: String, closing: CancellationToken) {
-        let near = Near { own: self.address.ip(), tasks: self.forwards_for };
-        let guard = Arc::new(Guard::new(near));
-        let forwarder = near.tasks.map(|_| Forwarder::new(near));
+        let local = LocalClients { own: self.address.ip(), tasks: self.forwards_for };
+        let guard = Arc::new(Guard::new(local));
+        let forwarder = local.tasks.map(|_| Forwarder::new(local));
         let handler = Arc::new(handler::Handler::new(directory, &machine, forwarder));
-        // Each socket's questions are answered by a task of its own; all end with this one.
+        // Each socket has its own task. Dropping the set aborts them all.
         let mut sockets = JoinSet::new();
         sockets.spawn(tcp::serve(self.tcp, handler.clone(), closing.clone()));
         for socket in self.udp {
@@ -89,13 +85,13 @@ impl Dns {
         }
         while let Some(ended) = sockets.join_next().await {
             if let Err(error) = ended {
-                tracing::error!(%error, address = %self.address, "DNS has stopped answering at one of its sockets");
+                tracing::error!(%error, address = %self.address, "DNS server stopped serving one of its sockets");
             }
         }
     }
 }
 
-/// Asks the server at `address` for the zone itself.
+/// Checks the server at `address` by querying the zone's SOA record.
 pub async fn probe(address: SocketAddr) -> io::Result<()> {
     let (from, to): (IpAddr, IpAddr) = match address.ip() {
         IpAddr::V4(ip) => {
@@ -115,6 +111,10 @@ pub async fn probe(address: SocketAddr) -> io::Result<()> {
     let answer = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
     match answer.metadata.response_code {
         ResponseCode::NoError if answer.metadata.id == question.metadata.id && !answer.answers.is_empty() => Ok(()),
-        code => Err(io::Error::other(format!("the answer is {code}"))),
+        code => Err(io::Error::other(format!("unexpected response (code: {code})"))),
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{Lookup as Found, ZoneName as Place};

@@ -1,28 +1,28 @@
-//! A question as it lies in a datagram: enough of it to know an answer again that was given a moment ago.
+//! Minimal parsing of query datagrams, enough to reuse a cached response without decoding the message.
 
-/// Bytes before the question (RFC 1035, 4.1.1).
+/// The size of the header (RFC 1035, 4.1.1).
 const HEADER: usize = 12;
-/// The longest name (RFC 1035, 3.1).
+/// Maximum length of a name (RFC 1035, 3.1).
 const NAME_MAX: usize = 255;
-/// An OPT record with nothing in it: root, type, class, TTL, length (RFC 6891, 6.1).
+/// The size of an empty OPT record: root, type, class, TTL and length (RFC 6891, 6.1).
 const OPT: usize = 11;
-/// What passes every network in one piece (DNS flag day 2020).
+/// The largest UDP payload that avoids fragmentation (DNS flag day 2020).
 pub const UDP_BYTES_MAX: u16 = 1232;
-/// What everybody takes (RFC 1035, 4.2.1).
+/// The UDP payload that every client accepts (RFC 1035, 4.2.1).
 pub const PLAIN_BYTES_MAX: u16 = 512;
 
-/// A usual question: one, with an OPT record or without.
+/// An ordinary query: one question and an optional OPT record.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Packet<'a> {
     bytes: &'a [u8],
-    /// Where the question ends.
+    /// The offset of the end of the question.
     end: usize,
-    /// What the asker takes over UDP, where it says so.
+    /// The client's EDNS payload size, if it sent one.
     payload: Option<u16>,
 }
 
 impl<'a> Packet<'a> {
-    /// `None` where it is anything but usual: whoever takes care looks at it then.
+    /// Returns `None` for anything but an ordinary query. The full parser handles those messages.
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let counts = |at: usize| u16::from_be_bytes([bytes[at], bytes[at + 1]]);
         // A query (no response, opcode 0), one question, no answers, at most one additional record.
@@ -35,7 +35,7 @@ impl<'a> Packet<'a> {
             at += 1;
             match length {
                 0 => break,
-                // Pointers have no place in a question.
+                // A question must not contain compression pointers.
                 1..=63 => at += length,
                 _ => return None,
             }
@@ -56,22 +56,22 @@ impl<'a> Packet<'a> {
         Some(Self { bytes, end, payload })
     }
 
-    /// The most bytes of an answer.
-    pub fn room(&self) -> u16 {
+    /// Returns the maximum size of the response.
+    pub fn max_bytes(&self) -> u16 {
         self.payload.map_or(PLAIN_BYTES_MAX, |payload| payload.clamp(PLAIN_BYTES_MAX, UDP_BYTES_MAX))
     }
 
-    /// What two questions share that have one answer: name without case, type and class, and how much is taken.
+    /// Writes the cache key: the lower-case name, the type, the class and the payload size.
     pub fn key(&self, key: &mut Vec<u8>) {
         key.clear();
-        // Lengths of labels are below any letter, and types are told by the end.
+        // Label lengths are below any letter, so lower-casing keeps them. Type and class are copied unchanged.
         key.extend(self.bytes[HEADER..self.end - 4].iter().map(u8::to_ascii_lowercase));
         key.extend_from_slice(&self.bytes[self.end - 4..self.end]);
-        key.extend_from_slice(&self.room().to_be_bytes());
+        key.extend_from_slice(&self.max_bytes().to_be_bytes());
         key.push(u8::from(self.payload.is_some()));
     }
 
-    /// Makes a given answer this question's: with its number, its wish for recursion and its capitals.
+    /// Adapts a cached response to this query by copying its id, its RD flag and the case of its name.
     pub fn address(&self, answer: &mut [u8]) {
         if answer.len() >= self.end {
             answer[..2].copy_from_slice(&self.bytes[..2]);
@@ -80,7 +80,7 @@ impl<'a> Packet<'a> {
         }
     }
 
-    /// An answer that is no longer than the question, and has the asker come over TCP (RFC 1035, 4.1.1: TC).
+    /// Writes a truncated response, no longer than the query, that makes the client retry over TCP (RFC 1035, 4.1.1).
     pub fn refer(&self, answer: &mut Vec<u8>) {
         answer.clear();
         answer.extend_from_slice(&self.bytes[..self.end]);
@@ -88,25 +88,25 @@ impl<'a> Packet<'a> {
         answer[10..HEADER].fill(0);
     }
 
-    /// Where the answer's own records begin.
+    /// Returns the offset at which a response's records begin.
     pub fn end(&self) -> usize {
         self.end
     }
 }
 
-/// Answers of one length each, behind each other: what can be given in turn without being read.
+/// The layout of consecutive, equally sized address records, which can be rotated without parsing them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Turns {
+pub struct Rotation {
     from: usize,
     step: usize,
     count: usize,
 }
 
-impl Turns {
-    /// Those of an answer whose question ends at `end`. None, where the records differ in more than their data, or
-    /// name anything but the question.
+impl Rotation {
+    /// Finds the records of a response whose question ends at `end`. The result is empty if the records differ in more
+    /// than their data or do not refer to the question's name.
     pub fn of(answer: &[u8], end: usize) -> Self {
-        // A pointer to the question's name, the type, class, TTL, and the length of an address.
+        // A pointer to the question's name, the type, the class, the TTL and the data length.
         const FIXED: usize = 12;
         let count = usize::from(u16::from_be_bytes([answer[6], answer[7]]));
         let Some(first) = answer.get(end..end + FIXED) else { return Self::default() };
@@ -120,18 +120,18 @@ impl Turns {
         if count > 1 && alike { Self { from: end, step, count } } else { Self::default() }
     }
 
-    /// Begins with another one.
-    pub fn turn(&self, answer: &mut [u8], turn: usize) {
+    /// Rotates the records by `offset`.
+    pub fn rotate(&self, answer: &mut [u8], offset: usize) {
         if self.count > 1 {
             let end = self.from + self.step * self.count;
-            answer[self.from..end].rotate_left(turn % self.count * self.step);
+            answer[self.from..end].rotate_left(offset % self.count * self.step);
         }
     }
 
-    /// Begins with the first, where it was given at this turn.
-    pub fn undo(&self, answer: &mut [u8], turn: usize) {
+    /// Reverses a rotation by `offset`.
+    pub fn undo(&self, answer: &mut [u8], offset: usize) {
         if self.count > 1 {
-            self.turn(answer, self.count - turn % self.count);
+            self.rotate(answer, self.count - offset % self.count);
         }
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn one_question_in_other_capitals_is_the_same() {
+    fn cache_key_ignores_case() {
         let key = |bytes: &[u8]| {
             let mut key = Vec::new();
             Packet::read(bytes).unwrap().key(&mut key);
@@ -168,11 +168,11 @@ mod tests {
         assert_ne!(key(&one), key(&question("web.shop.rialto.internal.", RecordType::SRV, None)));
         let large = question("web.shop.rialto.internal.", RecordType::A, Some(4096));
         assert_ne!(key(&one), key(&large));
-        assert_eq!((Packet::read(&one).unwrap().room(), Packet::read(&large).unwrap().room()), (512, 1232));
+        assert_eq!((Packet::read(&one).unwrap().max_bytes(), Packet::read(&large).unwrap().max_bytes()), (512, 1232));
     }
 
     #[test]
-    fn who_is_to_come_over_tcp_is_told_in_few_words() {
+    fn tcp_referral_is_no_longer_than_the_query() {
         let asked = question("web.shop.rialto.internal.", RecordType::A, Some(4096));
         let mut answer = Vec::new();
         Packet::read(&asked).unwrap().refer(&mut answer);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unusual_is_left_to_who_takes_care() {
+    fn unusual_queries_are_left_to_the_full_parser() {
         let sound = question("a.rialto.internal.", RecordType::A, Some(1232));
         for length in 0..sound.len() {
             assert_eq!(Packet::read(&sound[..length]), None, "{length} bytes");
@@ -196,9 +196,9 @@ mod tests {
         }
     }
 
-    /// Whatever is thrown at it, and whatever answer is at hand: neither is read beyond its end.
+    /// No input causes a read beyond the end of the query or of the cached response.
     #[test]
-    fn mutilated_questions_are_read_or_left() {
+    fn mutated_queries_are_parsed_or_skipped() {
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;
         let mut random = |below: usize| {
             state ^= state << 13;
@@ -225,7 +225,7 @@ mod tests {
                 match random(5) {
                     0 => bytes[at] = random(256) as u8,
                     1 => bytes[at] ^= 1 << random(8),
-                    // A pointer, most often to where it leads in a circle.
+                    // A compression pointer, which usually forms a loop.
                     2 => bytes[at] = 0xc0,
                     3 => bytes.truncate(at.max(1)),
                     _ => bytes.extend_from_within(at..),
@@ -239,18 +239,18 @@ mod tests {
             let mut key = Vec::new();
             packet.key(&mut key);
             assert!(key.len() <= NAME_MAX + 8, "{bytes:?}");
-            assert!((PLAIN_BYTES_MAX..=UDP_BYTES_MAX).contains(&packet.room()), "{bytes:?}");
+            assert!((PLAIN_BYTES_MAX..=UDP_BYTES_MAX).contains(&packet.max_bytes()), "{bytes:?}");
             let mut given = answer.clone();
             packet.address(&mut given);
             assert_eq!(given.len(), answer.len());
-            Turns::of(&given, packet.end()).turn(&mut given, random(usize::MAX));
+            Rotation::of(&given, packet.end()).rotate(&mut given, random(usize::MAX));
             assert_eq!(given.len(), answer.len());
         }
         assert!(usual > 1_000 && others > 1_000, "{usual} were usual, {others} were not");
     }
 
     #[test]
-    fn addresses_are_given_in_turn() {
+    fn addresses_rotate_round_robin() {
         let name = Name::from_str("web.shop.rialto.internal.").unwrap();
         let asked = question("WEB.shop.rialto.internal.", RecordType::A, None);
         let mut answer = Message::from_vec(&question("web.shop.rialto.internal.", RecordType::A, None)).unwrap();
@@ -259,19 +259,19 @@ mod tests {
         }
         let bytes = answer.to_vec().unwrap();
         let packet = Packet::read(&asked).unwrap();
-        let turns = Turns::of(&bytes, packet.end());
-        for (turn, first) in [(0, 1), (1, 2), (2, 3), (3, 1)] {
+        let rotation = Rotation::of(&bytes, packet.end());
+        for (offset, first) in [(0, 1), (1, 2), (2, 3), (3, 1)] {
             let mut given = bytes.clone();
             packet.address(&mut given);
-            turns.turn(&mut given, turn);
+            rotation.rotate(&mut given, offset);
             let read = Message::from_vec(&given).unwrap();
             assert_eq!(read.answers[0].data.to_string(), format!("10.0.0.{first}"));
-            turns.undo(&mut given, turn);
+            rotation.undo(&mut given, offset);
             assert_eq!(Message::from_vec(&given).unwrap().answers[0].data.to_string(), "10.0.0.1");
-            turns.turn(&mut given, turn);
+            rotation.rotate(&mut given, offset);
             assert_eq!((read.answers.len(), read.metadata.id), (3, Message::from_vec(&asked).unwrap().metadata.id));
             assert_eq!(given[12..packet.end()], asked[12..packet.end()]);
         }
-        assert_eq!(Turns::of(&asked, packet.end()), Turns::default());
+        assert_eq!(Rotation::of(&asked, packet.end()), Rotation::default());
     }
 }

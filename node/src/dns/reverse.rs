@@ -1,8 +1,8 @@
-//! Names of addresses: `9.0.216.10.in-addr.arpa` (RFC 1035, 3.5) and `…ip6.arpa` (RFC 3596, 2.5).
+//! Parses reverse-lookup names: `9.0.216.10.in-addr.arpa` (RFC 1035, 3.5) and `…ip6.arpa` (RFC 3596, 2.5).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The address that the labels of a name spell; `None` where they spell none, or only the beginning of one.
+/// Returns the address that the labels encode, or `None` if they do not encode a complete address.
 pub fn address(labels: &[&str]) -> Option<IpAddr> {
     if let Some(inner) = labels.strip_suffix(&["in-addr", "arpa"]) {
         let [d, c, b, a] = inner else { return None };
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_addresses_are_read() {
+    fn only_complete_addresses_are_parsed() {
         let read = |name: &str| address(&name.split('.').collect::<Vec<_>>()).map(|address| address.to_string());
         assert_eq!(read("9.0.216.10.in-addr.arpa").as_deref(), Some("10.216.0.9"));
         let six = "1.0.0.0.".to_string() + &"0.".repeat(20) + "8.b.d.0.1.0.0.2.ip6.arpa";

@@ -1,4 +1,5 @@
-//! One port, and several sockets that take its datagrams: the kernel deals them out by who asks (SO_REUSEPORT, socket(7)).
+//! Binds several sockets to one port. The kernel distributes datagrams among them by client (`SO_REUSEPORT`,
+//! socket(7)).
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,20 +8,20 @@ use std::os::fd::AsRawFd;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
-/// More would only wait for each other.
+/// Maximum number of UDP sockets. More would only add contention.
 const SOCKETS_MAX: usize = 16;
-/// Connections that wait to be taken.
+/// The TCP listen backlog.
 const BACKLOG: u32 = 1_024;
-/// Attempts to find a port that is free for UDP and for TCP, where any will do.
+/// Attempts to find an ephemeral port that is free for both UDP and TCP.
 const TRIES: usize = 16;
 
-/// The address, once nobody else has its port: beside another server that shares it, this one would take half of its
-/// questions. With port 0 any that is free for datagrams and connections.
+/// Checks that no other server uses the port; sharing it would take half of that server's queries. Port 0 picks a port
+/// that is free for both UDP and TCP.
 ///
 /// # Errors
 ///
-/// Another program has the port, or the address is none of this machine's.
-pub async fn alone(address: SocketAddr) -> io::Result<SocketAddr> {
+/// Fails if the port is in use or the address is not local.
+pub async fn check_free(address: SocketAddr) -> io::Result<SocketAddr> {
     let mut tries = if address.port() == 0 { TRIES } else { 1 };
     loop {
         tries -= 1;
@@ -34,12 +35,12 @@ pub async fn alone(address: SocketAddr) -> io::Result<SocketAddr> {
     }
 }
 
-/// `count` sockets for datagrams and one for connections, all at one address. Another server of this user may have the
-/// port at all addresses: whoever asks at this one is heard here.
+/// Binds `count` UDP sockets and one TCP socket to an address. Another server of the same user may have the port on the
+/// wildcard address; these sockets take precedence for `at`.
 pub fn share(at: SocketAddr, count: usize) -> io::Result<(Vec<UdpSocket>, TcpListener)> {
     let sockets = (0..count.clamp(1, SOCKETS_MAX)).map(|_| datagrams(at)).collect::<io::Result<Vec<_>>>()?;
     let connections = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Connections of an earlier server may still be closing.
+    // Connections of a previous server may still be closing.
     connections.set_reuseaddr(true)?;
     connections.set_reuseport(true)?;
     connections.bind(at)?;
@@ -60,32 +61,32 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_is_shared_with_oneself_and_with_nobody_else() {
-        let address = alone("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    async fn port_is_shared_only_within_one_server() {
+        let address = check_free("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let (sockets, tcp) = share(address, 3).unwrap();
         assert_eq!(tcp.local_addr().unwrap(), address);
         assert!(sockets.len() == 3 && sockets.iter().all(|socket| socket.local_addr().unwrap() == address));
-        let taken = alone(address).await.unwrap_err();
+        let taken = check_free(address).await.unwrap_err();
         assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
-        // Whoever asks is heard at one of them.
-        let asker = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        asker.send_to(b"?", address).await.unwrap();
+        // One of the sockets receives the query.
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.send_to(b"?", address).await.unwrap();
         let mut heard = tokio::task::JoinSet::new();
         for socket in sockets {
             heard.spawn(async move { socket.recv_from(&mut [0; 8]).await.unwrap().1 });
         }
-        assert_eq!(heard.join_next().await.unwrap().unwrap(), asker.local_addr().unwrap());
+        assert_eq!(heard.join_next().await.unwrap().unwrap(), client.local_addr().unwrap());
     }
 
     #[tokio::test]
-    async fn one_address_has_a_server_of_its_own_beside_one_at_all_of_them() {
+    async fn specific_address_takes_precedence_over_the_wildcard() {
         for all in ["0.0.0.0:0", "[::]:0"] {
-            let all = alone(all.parse().unwrap()).await.unwrap();
+            let all = check_free(all.parse().unwrap()).await.unwrap();
             let (everywhere, general) = share(all, 2).unwrap();
             let one = SocketAddr::from(([127, 0, 0, 2], all.port()));
             let (here, particular) = share(one, 2).unwrap();
-            let asker = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            asker.send_to(b"?", one).await.unwrap();
+            let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            client.send_to(b"?", one).await.unwrap();
             let mut heard = tokio::task::JoinSet::new();
             for (socket, is_meant) in everywhere.into_iter().zip([false; 2]).chain(here.into_iter().zip([true; 2])) {
                 heard.spawn(async move { socket.recv_from(&mut [0; 8]).await.map(|_| is_meant).unwrap() });

@@ -1,5 +1,5 @@
-//! From where answers leave. Whoever asks one address of the machine hears nothing from another, and for a socket at
-//! all of them the kernel would choose.
+//! Sends each UDP response from the address that the query was sent to. Clients ignore responses from other addresses,
+//! and on a wildcard socket the kernel might pick another.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,24 +13,24 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// Who asks.
+/// The sender of a query.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub struct Client {
     pub from: SocketAddr,
-    /// The address of this machine that was asked, where the socket has more than one.
+    /// The local address that the query was sent to, if the socket is bound to the wildcard address.
     at: Option<IpAddr>,
 }
 
-/// A socket that answers from the address that was asked.
+/// A UDP socket that responds from the queried address.
 pub struct Socket {
     inner: UdpSocket,
-    /// It is told which one that was.
+    /// Whether the socket is bound to the wildcard address and receives packet info.
     is_everywhere: bool,
 }
 
 impl Socket {
     pub fn new(inner: UdpSocket) -> Self {
-        // Where it cannot be known, the kernel chooses.
+        // Without packet info, the kernel picks the source address.
         let is_everywhere = match inner.local_addr() {
             Ok(address) if !address.ip().is_unspecified() => false,
             Ok(SocketAddr::V4(_)) => setsockopt(&inner, sockopt::Ipv4PacketInfo, &true).is_ok(),
@@ -44,24 +44,24 @@ impl Socket {
         self.inner.readable().await
     }
 
-    pub fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
+    pub fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
         if self.is_everywhere {
             return self.inner.try_io(Interest::READABLE, || receive(&self.inner, buffer));
         }
         let (length, from) = self.inner.try_recv_from(buffer)?;
-        Ok((length, Asker { from, at: None }))
+        Ok((length, Client { from, at: None }))
     }
 
-    pub fn try_answer(&self, answer: &[u8], asker: &Asker) -> io::Result<usize> {
-        match asker.at {
-            Some(at) => self.inner.try_io(Interest::WRITABLE, || send(&self.inner, answer, at, asker.from)),
-            None => self.inner.try_send_to(answer, asker.from),
+    pub fn try_answer(&self, answer: &[u8], client: &Client) -> io::Result<usize> {
+        match client.at {
+            Some(at) => self.inner.try_io(Interest::WRITABLE, || send(&self.inner, answer, at, client.from)),
+            None => self.inner.try_send_to(answer, client.from),
         }
     }
 }
 
-fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
-    // The larger of the two.
+fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
+    // The IPv6 packet info is the larger of the two.
     let mut control = cmsg_space!(in6_pktinfo);
     let mut slices = [IoSliceMut::new(buffer)];
     let received = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::empty())?;
@@ -73,7 +73,7 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Asker)> 
         _ => None,
     });
     let from = received.address.as_ref().and_then(address).ok_or(io::ErrorKind::InvalidData)?;
-    Ok((received.bytes, Asker { from, at }))
+    Ok((received.bytes, Client { from, at }))
 }
 
 fn address(storage: &SockaddrStorage) -> Option<SocketAddr> {

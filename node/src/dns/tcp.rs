@@ -1,5 +1,5 @@
-//! Questions over TCP: what did not fit into a datagram is asked for again here. Anybody may open connections, so there is
-//! a bound to all of them, and a lower one to each asker's.
+//! Serves DNS over TCP, which clients use after a truncated UDP response. Connections are limited in total and per
+//! client.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,40 +14,40 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Handler;
-use super::udp::careful;
+use super::udp::resolve_message;
 
-/// A connection that is silent for so long is closed.
+/// Idle connections are closed after this time.
 const IDLE: Duration = Duration::from_secs(5);
-/// The most connections; more wait to be taken.
+/// Maximum number of connections. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 256;
-/// The most of one address; more are closed at once.
+/// Maximum number of connections per client address. Further ones are closed immediately.
 const CONNECTIONS_EACH_MAX: usize = 32;
-/// After an accept that failed, most likely for want of descriptors.
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Answers until `closing`.
+/// Serves until `closing` is cancelled.
 pub async fn serve(listener: TcpListener, handler: Arc<Handler>, closing: CancellationToken) {
     let mut connections = JoinSet::new();
-    let mut askers: HashMap<Id, IpAddr> = HashMap::new();
+    let mut clients: HashMap<Id, IpAddr> = HashMap::new();
     loop {
         tokio::select! {
             () = closing.cancelled() => return,
             Some(ended) = connections.join_next_with_id() => {
                 let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
-                askers.remove(&id);
+                clients.remove(&id);
             }
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, from)) => {
-                    let asker = from.ip().to_canonical();
-                    if askers.values().filter(|other| **other == asker).count() < CONNECTIONS_EACH_MAX {
+                    let client = from.ip().to_canonical();
+                    if clients.values().filter(|other| **other == client).count() < CONNECTIONS_EACH_MAX {
                         let handler = handler.clone();
-                        // However a connection ends, its asker knows.
+                        // Errors need no handling: the client sees the connection close.
                         let answering = async move { drop(answer(stream, from, &handler).await) };
-                        askers.insert(connections.spawn(answering).id(), asker);
+                        clients.insert(connections.spawn(answering).id(), client);
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a connection to DNS was not taken");
+                    tracing::debug!(%error, "cannot accept a DNS connection");
                     sleep(PAUSE).await;
                 }
             }
@@ -55,7 +55,7 @@ pub async fn serve(listener: TcpListener, handler: Arc<Handler>, closing: Cancel
     }
 }
 
-/// Answers the questions of one connection, one after the other (RFC 1035, 4.2.2).
+/// Serves the queries of one connection in order (RFC 1035, 4.2.2).
 async fn answer(mut stream: TcpStream, from: SocketAddr, handler: &Handler) -> io::Result<()> {
     loop {
         let question = timeout(IDLE, async {
@@ -63,7 +63,9 @@ async fn answer(mut stream: TcpStream, from: SocketAddr, handler: &Handler) -> i
             stream.read_exact(&mut question).await?;
             io::Result::Ok(question)
         });
-        let Some((answer, _)) = careful(&question.await??, handler, from, u16::MAX).await else { return Ok(()) };
+        let Some((answer, _)) = resolve_message(&question.await??, handler, from, u16::MAX).await else {
+            return Ok(());
+        };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         let whole = [&length.to_be_bytes()[..], &answer].concat();
         timeout(IDLE, stream.write_all(&whole)).await??;

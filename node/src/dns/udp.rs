@@ -1,4 +1,4 @@
-//! Questions over UDP: nearly all of them. What was answered a moment ago is answered again at once, from its bytes.
+//! Serves DNS over UDP, which carries nearly all queries. Recent responses are cached as bytes and reused.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,57 +11,57 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::handler::{Asked, Handler};
+use super::handler::{Handler, Request};
 use super::limits::Guard;
-use super::packet::{PLAIN_BYTES_MAX, Packet, Turns, UDP_BYTES_MAX};
-use super::source_address::{Asker, Socket};
+use super::packet::{PLAIN_BYTES_MAX, Packet, Rotation, UDP_BYTES_MAX};
+use super::source_address::{Client, Socket};
 use super::zone::{Answer, Question};
 
-/// So long an answer of the zone is given again: what has changed is told within this time.
+/// How long a response from the zone is reused. Changes become visible within this time.
 const FRESH: Duration = Duration::from_millis(50);
-/// The most answers that are kept.
+/// Maximum number of cached responses.
 const ANSWERS_MAX: usize = 4_096;
-/// Questions that are being answered at once, of those that were not answered a moment ago.
+/// Maximum number of concurrent cache misses.
 const WAITING_MAX: usize = 512;
-/// Datagrams that are taken one after the other before anything else has its turn.
+/// Maximum number of datagrams read before yielding.
 const AT_ONCE: usize = 64;
-/// The longest question that makes sense.
+/// Maximum size of a query.
 const QUESTION_BYTES_MAX: usize = 4_096;
 
-/// An answer that may be given again.
-struct Kept {
+/// A cached response.
+struct CacheEntry {
     bytes: Vec<u8>,
-    turns: Turns,
+    rotation: Rotation,
     until: Instant,
 }
 
-/// What a task that takes care has come to.
+/// The result of resolving a cache miss.
 struct Done {
-    /// What it may be given again for, and at which turn it was.
+    /// The cache key and the round-robin offset, if the response is cacheable.
     again: Option<(Vec<u8>, usize)>,
     end: usize,
     bytes: Vec<u8>,
-    to: Asker,
+    to: Client,
 }
 
-/// Answers until `closing`.
+/// Serves until `closing` is cancelled.
 pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, closing: CancellationToken) {
     let socket = Socket::new(socket);
     let (send, mut done) = mpsc::channel::<Done>(WAITING_MAX);
-    let mut kept: HashMap<Vec<u8>, Kept> = HashMap::new();
+    let mut kept: HashMap<Vec<u8>, CacheEntry> = HashMap::new();
     let (mut buffer, mut answer, mut key) = (vec![0; QUESTION_BYTES_MAX], Vec::new(), Vec::new());
     loop {
         tokio::select! {
             () = closing.cancelled() => return,
             Some(Done { again, end, mut bytes, to }) = done.recv() => {
                 let _ = socket.try_answer(&bytes, &to);
-                if let Some((key, turn)) = again {
+                if let Some((key, offset)) = again {
                     if kept.len() >= ANSWERS_MAX {
                         kept.clear();
                     }
-                    let turns = Turns::of(&bytes, end);
-                    turns.undo(&mut bytes, turn);
-                    kept.insert(key, Kept { bytes, turns, until: Instant::now() + FRESH });
+                    let rotation = Rotation::of(&bytes, end);
+                    rotation.undo(&mut bytes, offset);
+                    kept.insert(key, CacheEntry { bytes, rotation, until: Instant::now() + FRESH });
                 }
             }
             ready = socket.readable() => {
@@ -70,13 +70,13 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                 }
                 let now = Instant::now();
                 for _ in 0..AT_ONCE {
-                    let Ok((length, asker)) = socket.try_receive(&mut buffer) else { break };
+                    let Ok((length, client)) = socket.try_receive(&mut buffer) else { break };
                     let question = &buffer[..length];
                     let packet = Packet::read(question);
-                    if !guard.lets(asker.from.ip(), now) {
+                    if !guard.allows(client.from.ip(), now) {
                         if let Some(packet) = &packet {
                             packet.refer(&mut answer);
-                            let _ = socket.try_answer(&answer, &asker);
+                            let _ = socket.try_answer(&answer, &client);
                         }
                         continue;
                     }
@@ -86,21 +86,21 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                             answer.clear();
                             answer.extend_from_slice(&kept.bytes);
                             packet.address(&mut answer);
-                            kept.turns.turn(&mut answer, handler.next_turn());
-                            // A full queue of the kernel loses it, as any network may.
-                            let _ = socket.try_answer(&answer, &asker);
+                            kept.rotation.rotate(&mut answer, handler.next_offset());
+                            // If the kernel's queue is full, the response is lost like any datagram.
+                            let _ = socket.try_answer(&answer, &client);
                             continue;
                         }
                     }
-                    // Without room the asker asks again.
-                    let Ok(room) = send.clone().try_reserve_owned() else { continue };
+                    // Drop the query when overloaded. The client retries.
+                    let Ok(slot) = send.clone().try_reserve_owned() else { continue };
                     let end = packet.as_ref().map_or(0, Packet::end);
                     let key = packet.is_some().then(|| key.clone());
                     let (question, handler) = (question.to_vec(), handler.clone());
                     tokio::spawn(async move {
-                        let answer = careful(&question, &handler, asker.from, PLAIN_BYTES_MAX).await;
-                        let Some((bytes, turn)) = answer else { return };
-                        room.send(Done { again: key.zip(turn), end, bytes, to: asker });
+                        let answer = resolve_message(&question, &handler, client.from, PLAIN_BYTES_MAX).await;
+                        let Some((bytes, offset)) = answer else { return };
+                        slot.send(Done { again: key.zip(offset), end, bytes, to: client });
                     });
                 }
             }
@@ -108,19 +108,19 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
     }
 }
 
-/// The answer to any question, and, where it may be given again, at which turn it is; `None` where there is nothing to say.
-/// So many bytes of it have `room` in any case; who asks may have more.
-pub(super) async fn careful(
+/// Fully parses and resolves a query. Returns the response and, if it is cacheable, its round-robin offset; or `None`
+/// if no response is due. `max_bytes` is the size limit unless the client's EDNS payload size is larger.
+pub(super) async fn resolve_message(
     bytes: &[u8],
     handler: &Handler,
     from: SocketAddr,
-    room: u16,
+    max_bytes: u16,
 ) -> Option<(Vec<u8>, Option<usize>)> {
     let Ok(request) = Message::from_vec(bytes) else { return Some((malformed(bytes)?, None)) };
     if request.metadata.message_type == hickory_proto::op::MessageType::Response {
         return None;
     }
-    let asked = Asked {
+    let asked = Request {
         question: match &request.queries[..] {
             [query] => {
                 Some(Question { name: query.name().clone(), kind: query.query_type(), class: query.query_class() })
@@ -131,16 +131,17 @@ pub(super) async fn careful(
         edns_version: request.edns.as_ref().map(Edns::version),
         from: from.ip(),
     };
-    let said = handler.answer(&asked).await;
-    let turn = said.turn;
-    let room = request.edns.as_ref().map_or(room, |edns| edns.max_payload().min(UDP_BYTES_MAX).max(room));
+    let resolution = handler.answer(&asked).await;
+    let offset = resolution.offset;
+    let max_bytes =
+        request.edns.as_ref().map_or(max_bytes, |edns| edns.max_payload().min(UDP_BYTES_MAX).max(max_bytes));
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
-    response.metadata = handler.metadata(&request.metadata, &said);
-    // Several at once are not repeated: the answer to what nobody asks in earnest is short.
+    response.metadata = handler.metadata(&request.metadata, &resolution);
+    // Do not echo multiple questions, so that the response to an invalid query stays short.
     if let [query] = &request.queries[..] {
         response.add_query(query.clone());
     }
-    let Answer { code, answers, authority, additional } = said.answer;
+    let Answer { code, answers, authority, additional } = resolution.answer;
     response.metadata.response_code = code;
     if request.edns.is_some() {
         let mut edns = Edns::new();
@@ -150,23 +151,24 @@ pub(super) async fn careful(
     response.answers = answers;
     response.authorities = authority;
     response.additionals = additional;
-    encoded(&mut response, usize::from(room)).map(|bytes| (bytes, turn))
+    encoded(&mut response, usize::from(max_bytes)).map(|bytes| (bytes, offset))
 }
 
-/// What does not fit is left out whole, and the asker told to come over TCP.
-fn encoded(response: &mut Message, room: usize) -> Option<Vec<u8>> {
+/// Encodes a response. If it is too large, drops the additional records, and then all records with the truncation flag
+/// set.
+fn encoded(response: &mut Message, max_bytes: usize) -> Option<Vec<u8>> {
     let write = |message: &Message| {
         let mut bytes = Vec::with_capacity(512);
         let mut encoder = BinEncoder::new(&mut bytes);
         message.emit(&mut encoder).ok().map(|()| bytes)
     };
     let bytes = write(response)?;
-    if bytes.len() <= room {
+    if bytes.len() <= max_bytes {
         return Some(bytes);
     }
     response.additionals.clear();
     let bytes = write(response)?;
-    if bytes.len() <= room {
+    if bytes.len() <= max_bytes {
         return Some(bytes);
     }
     response.answers.clear();
@@ -175,7 +177,7 @@ fn encoded(response: &mut Message, room: usize) -> Option<Vec<u8>> {
     write(response)
 }
 
-/// The head of a datagram that cannot be read says whom to tell.
+/// Builds a FORMERR response from the header of a datagram that cannot be parsed.
 fn malformed(bytes: &[u8]) -> Option<Vec<u8>> {
     let head = bytes.get(..12).filter(|head| head[2] & 0x80 == 0)?;
     let mut metadata =

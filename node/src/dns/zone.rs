@@ -1,4 +1,4 @@
-//! The zone `rialto.internal`: which names there are, and what they say.
+//! The `rialto.internal` zone: its names and their records.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,19 +13,19 @@ use rialto_protocol::view::{Endpoint, Endpoints, View};
 use super::reverse;
 use crate::handle::Handle;
 
-/// Seconds for which an answer, also a negative one, may be kept.
+/// The TTL of positive and negative responses, in seconds.
 const TTL: u32 = 1;
-/// The most records of one answer: more of them would not fit into 64 KiB.
+/// Maximum number of records per response. More would not fit in 64 KiB.
 const RECORDS_MAX: usize = 500;
-/// The labels that tell machines, and the tasks behind a service, from apps.
+/// The reserved labels for machines and for the individual tasks of a service.
 const MACHINE: &str = "machine";
 const TASKS: &str = "tasks";
 
-/// What a name in the zone stands for.
+/// A parsed name in the zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ZoneName {
     Apex,
-    /// Above the machines' names.
+    /// `machine`: the parent of all machine names.
     Machines,
     Machine(String),
     App(String),
@@ -33,12 +33,12 @@ pub enum Place {
         app: String,
         service: String,
     },
-    /// `tasks.SERVICE.APP`: those that stand behind it, one by one.
+    /// `tasks.SERVICE.APP`: the individual tasks of a service.
     Tasks {
         app: String,
         service: String,
     },
-    /// `_NAME._PROTOCOL.SERVICE.APP`, or of `tasks.SERVICE.APP`: a port by the name that the app file gives it.
+    /// `_NAME._PROTOCOL.SERVICE.APP`, or the same under `tasks.SERVICE.APP`: a port by its name in the app file.
     Port {
         app: String,
         service: String,
@@ -46,7 +46,7 @@ pub enum Place {
         protocol: String,
         each: bool,
     },
-    /// The name of an address (RFC 1035, 3.5).
+    /// The reverse-lookup name of an address (RFC 1035, 3.5).
     Reverse(IpAddr),
     /// `SLOT.SERVICE.APP`.
     Task {
@@ -54,78 +54,78 @@ pub enum Place {
         service: String,
         slot: String,
     },
-    /// No name can stand here.
+    /// A name in the zone that cannot exist.
     Nothing,
 }
 
-/// What is known of a place.
+/// The result of looking up a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
-    /// There is no such name.
+pub enum Lookup {
+    /// The name does not exist.
     Nothing,
-    /// The name is there, with nothing of its own.
+    /// The name exists but has no records.
     Empty,
     Address(IpAddr),
-    /// Who has an address: a name within the zone.
+    /// The name in the zone that an address belongs to.
     Name(String),
     Endpoints(Endpoints),
 }
 
-/// Whom the server asks; `None` where the peer is going down.
+/// The server's source of data. A lookup returns `None` if the peer is shutting down.
 pub trait Directory: Send + Sync + 'static {
-    fn find(&self, place: Place) -> BoxFuture<'_, Option<Found>>;
+    fn find(&self, place: ZoneName) -> BoxFuture<'_, Option<Lookup>>;
 }
 
 impl Directory for Handle {
-    fn find(&self, place: Place) -> BoxFuture<'_, Option<Found>> {
+    fn find(&self, place: ZoneName) -> BoxFuture<'_, Option<Lookup>> {
         Box::pin(self.read(move |brain, now| find(brain.view(now), &place)))
     }
 }
 
-fn find(view: View<'_>, place: &Place) -> Found {
-    let there = |there: bool| if there { Found::Empty } else { Found::Nothing };
+fn find(view: View<'_>, place: &ZoneName) -> Lookup {
+    let there = |there: bool| if there { Lookup::Empty } else { Lookup::Nothing };
     match place {
-        Place::Apex | Place::Machines => Found::Empty,
-        Place::Nothing => Found::Nothing,
-        Place::App(app) => there(view.app(app).is_some()),
-        Place::Service { app, service } | Place::Tasks { app, service } => {
-            view.endpoints(app, service).map_or(Found::Nothing, Found::Endpoints)
+        ZoneName::Apex | ZoneName::Machines => Lookup::Empty,
+        ZoneName::Nothing => Lookup::Nothing,
+        ZoneName::App(app) => there(view.app(app).is_some()),
+        ZoneName::Service { app, service } | ZoneName::Tasks { app, service } => {
+            view.endpoints(app, service).map_or(Lookup::Nothing, Lookup::Endpoints)
         }
-        Place::Port { app, service, port, protocol, .. } => match view.endpoints(app, service) {
+        ZoneName::Port { app, service, port, protocol, .. } => match view.endpoints(app, service) {
             Some(mut all) => {
                 all.ports.retain(|spec| spec.name.as_ref() == Some(port) && spec.protocol == *protocol);
                 for task in &mut all.tasks {
                     task.ports.retain(|own| own.name.as_ref() == Some(port) && own.protocol == *protocol);
                 }
-                if all.ports.is_empty() { Found::Nothing } else { Found::Endpoints(all) }
+                if all.ports.is_empty() { Lookup::Nothing } else { Lookup::Endpoints(all) }
             }
-            None => Found::Nothing,
+            None => Lookup::Nothing,
         },
-        Place::Reverse(address) => view.whose(*address).map_or(Found::Nothing, Found::Name),
-        Place::Task { app, service, slot } => match view.endpoints(app, service) {
+        ZoneName::Reverse(address) => view.whose(*address).map_or(Lookup::Nothing, Lookup::Name),
+        ZoneName::Task { app, service, slot } => match view.endpoints(app, service) {
             Some(mut all) => {
                 all.tasks.retain(|task| task.slot == *slot);
-                if all.tasks.is_empty() { Found::Nothing } else { Found::Endpoints(all) }
+                if all.tasks.is_empty() { Lookup::Nothing } else { Lookup::Endpoints(all) }
             }
-            None => Found::Nothing,
+            None => Lookup::Nothing,
         },
-        Place::Machine(name) => match view.machine_address(name).and_then(|address| address.parse().ok()) {
-            Some(address) => Found::Address(address),
-            None => Found::Nothing,
+        ZoneName::Machine(name) => match view.machine_address(name).and_then(|address| address.parse().ok()) {
+            Some(address) => Lookup::Address(address),
+            None => Lookup::Nothing,
         },
     }
 }
 
-/// What is asked.
+/// The question of a query.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// As it was written: the answer repeats its capitals.
+    /// The name as the client wrote it. The response preserves its case.
     pub name: Name,
     pub kind: RecordType,
     pub class: DNSClass,
 }
 
-/// What is said.
+/// The response code and the record sections of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub code: ResponseCode,
@@ -141,13 +141,13 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// A machine whose name is no label serves all the same, as `ns`.
+    /// Creates the zone. If the machine's name is not a valid label, the server is named `ns`.
     pub fn new(machine: &str) -> Self {
         Self { server: machine_name(machine).unwrap_or_else(|| child(&["ns"]).unwrap_or_else(apex)) }
     }
 
-    /// The place that a question is about, or why it is not ours to answer.
-    pub fn place(&self, question: &Question) -> Result<Place, ResponseCode> {
+    /// Parses a question's name, or returns the code for a question that this zone does not serve.
+    pub fn place(&self, question: &Question) -> Result<ZoneName, ResponseCode> {
         let ours = matches!(question.class, DNSClass::IN | DNSClass::ANY);
         if !ours || matches!(question.kind, RecordType::AXFR | RecordType::IXFR) {
             return Err(ResponseCode::Refused);
@@ -155,35 +155,35 @@ impl Zone {
         place(&question.name).ok_or(ResponseCode::Refused)
     }
 
-    /// The answer; `turn` says with which of several records it begins, so that load is shared.
-    pub fn answer(&self, question: &Question, place: &Place, found: Found, turn: usize) -> Answer {
+    /// Builds the response. `offset` rotates multiple records, for round-robin load balancing.
+    pub fn answer(&self, question: &Question, place: &ZoneName, found: Lookup, offset: usize) -> Answer {
         let asks = |kind| question.kind == kind || question.kind == RecordType::ANY;
         let own = |data| Record::from_rdata(question.name.clone(), TTL, data);
         let mut answer = Answer { code: ResponseCode::NoError, answers: vec![], authority: vec![], additional: vec![] };
         match found {
-            Found::Nothing => answer.code = ResponseCode::NXDomain,
-            Found::Empty => {}
-            Found::Address(address) => answer.answers.extend(records_of(&question.name, [address], asks)),
-            Found::Name(name) => {
+            Lookup::Nothing => answer.code = ResponseCode::NXDomain,
+            Lookup::Empty => {}
+            Lookup::Address(address) => answer.answers.extend(records_of(&question.name, [address], asks)),
+            Lookup::Name(name) => {
                 if asks(RecordType::PTR)
                     && let Some(name) = child(&name.split('.').collect::<Vec<_>>())
                 {
                     answer.answers.push(own(RData::PTR(PTR(name))));
                 }
             }
-            Found::Endpoints(endpoints) => {
-                let is_whole = matches!(place, Place::Service { .. } | Place::Port { each: false, .. });
+            Lookup::Endpoints(endpoints) => {
+                let is_whole = matches!(place, ZoneName::Service { .. } | ZoneName::Port { each: false, .. });
                 let whole = is_whole.then_some(endpoints.address).flatten();
-                // What nobody stands behind has no address.
+                // A service without tasks has no address.
                 let whole = whole.filter(|_| !endpoints.tasks.is_empty());
                 let mut addresses: Vec<IpAddr> = match whole {
                     Some(address) => vec![address.into()],
                     None => addresses(&endpoints.tasks).into_iter().collect(),
                 };
-                rotate(&mut addresses, turn);
-                // A port has no address: its service has.
+                rotate(&mut addresses, offset);
+                // A port name has no address record; its SRV target is the service.
                 let target = match place {
-                    Place::Port { app, service, .. } => child(&[service, app]),
+                    ZoneName::Port { app, service, .. } => child(&[service, app]),
                     _ => {
                         answer.answers.extend(records_of(&question.name, addresses, asks));
                         Some(question.name.clone())
@@ -192,14 +192,14 @@ impl Zone {
                 if asks(RecordType::SRV) {
                     let (targets, additional) = match whole.zip(target) {
                         Some((address, target)) => whole_targets(&target, address, &endpoints.ports),
-                        None => self.targets(&endpoints.tasks, turn),
+                        None => self.targets(&endpoints.tasks, offset),
                     };
                     answer.answers.extend(targets.into_iter().map(own));
                     answer.additional = additional;
                 }
             }
         }
-        if *place == Place::Apex {
+        if *place == ZoneName::Apex {
             if asks(RecordType::SOA) {
                 answer.answers.push(own(self.soa()));
             }
@@ -208,14 +208,15 @@ impl Zone {
             }
         }
         if answer.answers.is_empty() {
-            // RFC 2308: how long a denial may be kept is said by the zone's own record.
+            // The SOA record gives the TTL of a negative response (RFC 2308).
             answer.authority.push(Record::from_rdata(apex(), TTL, self.soa()));
         }
         answer
     }
 
-    /// Each port of each task, and the addresses of what is named: a task's own name, or its machine's.
-    fn targets(&self, endpoints: &[Endpoint], turn: usize) -> (Vec<RData>, Vec<Record>) {
+    /// Returns an SRV record for each port of each task, and the address records of the targets. A target is the task's
+    /// own name or its machine's.
+    fn targets(&self, endpoints: &[Endpoint], offset: usize) -> (Vec<RData>, Vec<Record>) {
         let mut seen = BTreeSet::new();
         let mut targets = Vec::new();
         for endpoint in endpoints {
@@ -228,7 +229,7 @@ impl Zone {
                 }
             }
         }
-        rotate(&mut targets, turn);
+        rotate(&mut targets, offset);
         let mut additional: Vec<Record> = Vec::new();
         let mut named = BTreeSet::new();
         for (target, address) in &targets {
@@ -241,14 +242,14 @@ impl Zone {
 
     fn soa(&self) -> RData {
         let contact = child(&["hostmaster"]).unwrap_or_else(apex);
-        // Nobody transfers this zone, so its serial number and the times of a transfer say nothing.
+        // The zone is never transferred, so the serial and the transfer timers are arbitrary.
         RData::SOA(SOA::new(self.server.clone(), contact, 1, 3600, 600, 86_400, TTL))
     }
 }
 
-/// Whether a name is in the zone. Those of addresses are everybody's.
+/// Whether a name is under `rialto.internal`. Reverse-lookup names are not.
 pub fn is_inside(name: &Name) -> bool {
-    place(name).is_some_and(|place| !matches!(place, Place::Reverse(_)))
+    place(name).is_some_and(|place| !matches!(place, ZoneName::Reverse(_)))
 }
 
 /// `rialto.internal.`
@@ -264,14 +265,14 @@ fn machine_name(machine: &str) -> Option<Name> {
     child(&[machine, MACHINE])
 }
 
-/// Of `APP.SERVICE.SLOT`.
+/// Converts `APP.SERVICE.SLOT` into the task's DNS name.
 fn task_name(task: &str) -> Option<Name> {
     let mut labels: Vec<&str> = task.split('.').collect();
     labels.reverse();
     child(&labels)
 }
 
-/// A service's ports at its own address.
+/// Returns the SRV records of a service's ports at its virtual address.
 fn whole_targets(name: &Name, address: Ipv4Addr, ports: &[PortSpec]) -> (Vec<RData>, Vec<Record>) {
     let numbers: BTreeSet<u16> = ports.iter().map(|port| port.container).filter(|number| *number > 0).collect();
     let targets: Vec<RData> =
@@ -280,39 +281,39 @@ fn whole_targets(name: &Name, address: Ipv4Addr, ports: &[PortSpec]) -> (Vec<RDa
     (targets, additional)
 }
 
-/// `None` where the name is not in the zone.
-fn place(name: &Name) -> Option<Place> {
+/// Parses a name. Returns `None` if it is not in the zone.
+fn place(name: &Name) -> Option<ZoneName> {
     let text = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
     let labels: Vec<String> = name.iter().map(text).collect();
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     if let Some(address) = reverse::address(&labels) {
-        return Some(Place::Reverse(address));
+        return Some(ZoneName::Reverse(address));
     }
     let inner = labels.strip_suffix(&["rialto", "internal"])?;
     Some(match inner {
-        [] => Place::Apex,
-        [MACHINE] => Place::Machines,
-        [name, MACHINE] => Place::Machine(name.to_string()),
-        [_, _, MACHINE] => Place::Nothing,
-        [app] => Place::App(app.to_string()),
-        [service, app] => Place::Service { app: app.to_string(), service: service.to_string() },
+        [] => ZoneName::Apex,
+        [MACHINE] => ZoneName::Machines,
+        [name, MACHINE] => ZoneName::Machine(name.to_string()),
+        [_, _, MACHINE] => ZoneName::Nothing,
+        [app] => ZoneName::App(app.to_string()),
+        [service, app] => ZoneName::Service { app: app.to_string(), service: service.to_string() },
         [port, protocol, rest @ ..] if port.starts_with('_') => {
             let (each, service, app) = match rest {
                 [TASKS, service, app] => (true, service, app),
                 [service, app] => (false, service, app),
-                _ => return Some(Place::Nothing),
+                _ => return Some(ZoneName::Nothing),
             };
             let (Some(port), Some(protocol)) = (port.strip_prefix('_'), protocol.strip_prefix('_')) else {
-                return Some(Place::Nothing);
+                return Some(ZoneName::Nothing);
             };
             let [app, service, port, protocol] = [*app, *service, port, protocol].map(str::to_string);
-            Place::Port { app, service, port, protocol, each }
+            ZoneName::Port { app, service, port, protocol, each }
         }
-        [TASKS, service, app] => Place::Tasks { app: app.to_string(), service: service.to_string() },
+        [TASKS, service, app] => ZoneName::Tasks { app: app.to_string(), service: service.to_string() },
         [slot, service, app] => {
-            Place::Task { app: app.to_string(), service: service.to_string(), slot: slot.to_string() }
+            ZoneName::Task { app: app.to_string(), service: service.to_string(), slot: slot.to_string() }
         }
-        _ => Place::Nothing,
+        _ => ZoneName::Nothing,
     })
 }
 
@@ -333,9 +334,9 @@ fn records_of(
     records.map(|data| Record::from_rdata(name.clone(), TTL, data)).collect()
 }
 
-fn rotate<T>(list: &mut Vec<T>, turn: usize) {
+fn rotate<T>(list: &mut Vec<T>, offset: usize) {
     if !list.is_empty() {
-        let middle = turn % list.len();
+        let middle = offset % list.len();
         list.rotate_left(middle);
         list.truncate(RECORDS_MAX);
     }
@@ -354,19 +355,19 @@ mod tests {
         Endpoint { task, slot, machine: machine.into(), address: address.into(), own: false, ports: vec![port] }
     }
 
-    fn of(tasks: Vec<Endpoint>) -> Found {
-        Found::Endpoints(Endpoints { tasks, ..Endpoints::default() })
+    fn of(tasks: Vec<Endpoint>) -> Lookup {
+        Lookup::Endpoints(Endpoints { tasks, ..Endpoints::default() })
     }
 
     fn ask(name: &str, kind: RecordType) -> Question {
         Question { name: Name::from_str(name).unwrap(), kind, class: DNSClass::IN }
     }
 
-    fn answer(kind: RecordType, found: Found, turn: usize) -> Answer {
+    fn answer(kind: RecordType, found: Lookup, offset: usize) -> Answer {
         let zone = Zone::new("m1");
         let question = ask("web.shop.rialto.internal.", kind);
         let place = zone.place(&question).unwrap();
-        zone.answer(&question, &place, found, turn)
+        zone.answer(&question, &place, found, offset)
     }
 
     fn texts(records: &[Record]) -> Vec<String> {
@@ -375,30 +376,30 @@ mod tests {
 
     #[test]
     fn names_are_found_in_any_case_and_others_refused() {
-        let service = || Ok(Place::Service { app: "shop".into(), service: "web".into() });
+        let service = || Ok(ZoneName::Service { app: "shop".into(), service: "web".into() });
         let port = |each| {
             let [app, service, port, protocol] = ["shop", "web", "http", "tcp"].map(str::to_string);
-            Ok(Place::Port { app, service, port, protocol, each })
+            Ok(ZoneName::Port { app, service, port, protocol, each })
         };
         let cases = [
-            ("rialto.internal.", Ok(Place::Apex)),
-            ("machine.rialto.internal.", Ok(Place::Machines)),
-            ("m1.machine.rialto.internal.", Ok(Place::Machine("m1".into()))),
-            ("a.m1.machine.rialto.internal.", Ok(Place::Nothing)),
-            ("shop.rialto.internal.", Ok(Place::App("shop".into()))),
+            ("rialto.internal.", Ok(ZoneName::Apex)),
+            ("machine.rialto.internal.", Ok(ZoneName::Machines)),
+            ("m1.machine.rialto.internal.", Ok(ZoneName::Machine("m1".into()))),
+            ("a.m1.machine.rialto.internal.", Ok(ZoneName::Nothing)),
+            ("shop.rialto.internal.", Ok(ZoneName::App("shop".into()))),
             ("web.shop.rialto.internal.", service()),
             ("WEB.Shop.RIALTO.Internal.", service()),
-            ("tasks.web.shop.rialto.internal.", Ok(Place::Tasks { app: "shop".into(), service: "web".into() })),
+            ("tasks.web.shop.rialto.internal.", Ok(ZoneName::Tasks { app: "shop".into(), service: "web".into() })),
             (
                 "2.web.shop.rialto.internal.",
-                Ok(Place::Task { app: "shop".into(), service: "web".into(), slot: "2".into() }),
+                Ok(ZoneName::Task { app: "shop".into(), service: "web".into(), slot: "2".into() }),
             ),
-            ("a.b.c.d.e.rialto.internal.", Ok(Place::Nothing)),
+            ("a.b.c.d.e.rialto.internal.", Ok(ZoneName::Nothing)),
             ("_HTTP._tcp.web.shop.rialto.internal.", port(false)),
             ("_http._tcp.tasks.web.shop.rialto.internal.", port(true)),
-            ("_http.tcp.web.shop.rialto.internal.", Ok(Place::Nothing)),
-            ("_http._tcp.shop.rialto.internal.", Ok(Place::Nothing)),
-            ("9.0.216.10.in-addr.arpa.", Ok(Place::Reverse(Ipv4Addr::new(10, 216, 0, 9).into()))),
+            ("_http.tcp.web.shop.rialto.internal.", Ok(ZoneName::Nothing)),
+            ("_http._tcp.shop.rialto.internal.", Ok(ZoneName::Nothing)),
+            ("9.0.216.10.in-addr.arpa.", Ok(ZoneName::Reverse(Ipv4Addr::new(10, 216, 0, 9).into()))),
             ("0.216.10.in-addr.arpa.", Err(ResponseCode::Refused)),
             ("internal.", Err(ResponseCode::Refused)),
             ("example.com.", Err(ResponseCode::Refused)),
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_given_once_each_and_in_turn() {
+    fn addresses_are_deduplicated_and_rotated() {
         let found = || {
             of(vec![
                 endpoint("m1", "10.0.0.1", 20000),
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn services_name_machines_and_ports() {
+    fn srv_records_name_machines_and_ports() {
         let found = of(vec![endpoint("m1", "10.0.0.1", 20000), endpoint("m2", "10.0.0.2", 20001)]);
         let got = answer(RecordType::SRV, found, 0);
         let expected = ["SRV 0 1 20000 m1.machine.rialto.internal.", "SRV 0 1 20001 m2.machine.rialto.internal."];
@@ -451,14 +452,14 @@ mod tests {
         let port = PortSpec { container: 80, protocol: "tcp".into(), ..PortSpec::default() };
         let found = |tasks| {
             let address = Some(Ipv4Addr::new(10, 216, 0, 9));
-            Found::Endpoints(Endpoints { address, ports: vec![port.clone()], tasks })
+            Lookup::Endpoints(Endpoints { address, ports: vec![port.clone()], tasks })
         };
         let two = || found(vec![task("1", "10.208.4.2"), task("2", "10.208.8.2")]);
         assert_eq!(texts(&answer(RecordType::A, two(), 0).answers), ["A 10.216.0.9"]);
         let srv = answer(RecordType::SRV, two(), 0);
         assert_eq!(texts(&srv.answers), ["SRV 0 1 80 web.shop.rialto.internal."]);
         assert_eq!(texts(&srv.additional), ["A 10.216.0.9"]);
-        assert_eq!(answer(RecordType::A, found(vec![]), 0).answers, [], "nobody stands behind it");
+        assert_eq!(answer(RecordType::A, found(vec![]), 0).answers, [], "a service without tasks has no address");
 
         let zone = Zone::new("m1");
         let of_tasks = |kind| {
@@ -472,13 +473,13 @@ mod tests {
     }
 
     #[test]
-    fn no_such_name_and_no_such_record_are_told_apart() {
+    fn nxdomain_and_nodata_are_distinguished() {
         let cases = [
-            (RecordType::A, Found::Nothing, ResponseCode::NXDomain),
+            (RecordType::A, Lookup::Nothing, ResponseCode::NXDomain),
             (RecordType::A, of(vec![]), ResponseCode::NoError),
-            (RecordType::A, Found::Empty, ResponseCode::NoError),
+            (RecordType::A, Lookup::Empty, ResponseCode::NoError),
             (RecordType::TXT, of(vec![endpoint("m1", "10.0.0.1", 1)]), ResponseCode::NoError),
-            (RecordType::AAAA, Found::Address("10.0.0.1".parse().unwrap()), ResponseCode::NoError),
+            (RecordType::AAAA, Lookup::Address("10.0.0.1".parse().unwrap()), ResponseCode::NoError),
         ];
         for (kind, found, code) in cases {
             let got = answer(kind, found.clone(), 7);
@@ -490,12 +491,12 @@ mod tests {
     }
 
     #[test]
-    fn a_named_port_is_found_at_its_service_and_an_address_has_a_name() {
+    fn named_ports_and_reverse_lookups_resolve() {
         let zone = Zone::new("m1");
         let port = PortSpec { container: 80, protocol: "tcp".into(), name: Some("http".into()), ..PortSpec::default() };
         let address = Some(Ipv4Addr::new(10, 216, 0, 9));
         let found = || {
-            Found::Endpoints(Endpoints {
+            Lookup::Endpoints(Endpoints {
                 address,
                 ports: vec![port.clone()],
                 tasks: vec![Endpoint { own: true, task: "shop.web.1".into(), ..endpoint("m1", "10.208.4.2", 1) }],
@@ -512,7 +513,7 @@ mod tests {
         let each = answer("_http._tcp.tasks.web.shop.rialto.internal.", RecordType::SRV, found());
         assert_eq!(texts(&each.answers), ["SRV 0 1 80 1.web.shop.rialto.internal."]);
         assert_eq!(answer("_http._tcp.web.shop.rialto.internal.", RecordType::A, found()).answers, []);
-        let name = answer("9.0.216.10.in-addr.arpa.", RecordType::PTR, Found::Name("web.shop".into()));
+        let name = answer("9.0.216.10.in-addr.arpa.", RecordType::PTR, Lookup::Name("web.shop".into()));
         assert_eq!(texts(&name.answers), ["PTR web.shop.rialto.internal."]);
         assert_eq!(name.answers[0].name.to_string(), "9.0.216.10.in-addr.arpa.");
     }
@@ -521,7 +522,7 @@ mod tests {
     fn the_apex_has_its_own_records() {
         let zone = Zone::new("m1");
         for (kind, count) in [(RecordType::SOA, 1), (RecordType::NS, 1), (RecordType::ANY, 2), (RecordType::A, 0)] {
-            let got = zone.answer(&ask("rialto.internal.", kind), &Place::Apex, Found::Empty, 0);
+            let got = zone.answer(&ask("rialto.internal.", kind), &ZoneName::Apex, Lookup::Empty, 0);
             assert_eq!(got.answers.len(), count, "{kind}");
         }
     }

@@ -1,34 +1,33 @@
-//! Telling those who watch that something has changed, without letting them watch the brain to death.
+//! Notifies watchers of changes, throttled so that they cannot overload the brain.
 //!
-//! Whoever watches looks again, and looks on the brain's own thread. So the next word waits until the
-//! looks that followed the last one are at most a tenth of the time since: cheap looks are never
-//! slowed, and costly ones of thousands of tasks never crowd out the work that they look at. Other reads do not count:
-//! each would put the next word off, and many of them for ever.
+//! Each notification makes watchers read again on the brain's thread. The next notification therefore waits until those
+//! reads amount to at most a tenth of the elapsed time. Cheap reads are never slowed, and expensive ones cannot starve
+//! the brain. Ordinary reads do not count, because a stream of them would postpone notifications forever.
 
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::updates::{News, Scope};
+use crate::updates::{Scope, Updates};
 
-/// Looking takes at most one part in so many of the brain's time.
+/// Watchers' reads take at most 1/`SHARE` of the brain's time.
 const SHARE: u32 = 10;
 
 pub struct Changes {
-    news: watch::Sender<News>,
-    /// What is to be told.
+    updates: watch::Sender<Updates>,
+    /// The changes that have not been published yet.
     pending: Option<Scope>,
-    told: Instant,
-    /// Time that watchers' looks took since then.
-    looked: Duration,
+    published_at: Instant,
+    /// The time spent on watchers' reads since the last notification.
+    read_time: Duration,
 }
 
 impl Changes {
-    pub fn new(news: watch::Sender<News>) -> Self {
-        Self { news, pending: None, told: Instant::now(), looked: Duration::ZERO }
+    pub fn new(updates: watch::Sender<Updates>) -> Self {
+        Self { updates, pending: None, published_at: Instant::now(), read_time: Duration::ZERO }
     }
 
-    /// Something has changed.
+    /// Records a change.
     pub fn note(&mut self, scope: Scope) {
         match &mut self.pending {
             Some(pending) => pending.add(&scope),
@@ -36,24 +35,24 @@ impl Changes {
         }
     }
 
-    /// A watcher has looked, and it took so long.
-    pub fn looked(&mut self, took: Duration) {
-        self.looked += took;
+    /// Records the duration of a watcher's read.
+    pub fn record_read(&mut self, took: Duration) {
+        self.read_time += took;
     }
 
-    /// When watchers are to be told; `None`: there is nothing to tell.
+    /// Returns when the next notification is due, or `None` if nothing has changed.
     pub fn due(&self) -> Option<Instant> {
-        self.pending.as_ref().map(|_| self.told + self.looked * SHARE)
+        self.pending.as_ref().map(|_| self.published_at + self.read_time * SHARE)
     }
 
-    /// Tells watchers, if it is time.
-    pub fn tell(&mut self) {
+    /// Notifies the watchers if a notification is due.
+    pub fn publish(&mut self) {
         let now = Instant::now();
         if self.due().is_some_and(|due| due <= now)
             && let Some(scope) = self.pending.take()
         {
-            (self.told, self.looked) = (now, Duration::ZERO);
-            self.news.send_modify(|news| news.tell(scope));
+            (self.published_at, self.read_time) = (now, Duration::ZERO);
+            self.updates.send_modify(|updates| updates.tell(scope));
         }
     }
 }
@@ -63,17 +62,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costly_looks_delay_the_next_word() {
-        let (news, seen) = watch::channel(News::default());
-        let mut changes = Changes::new(news);
-        changes.tell();
+    fn expensive_reads_delay_the_next_notification() {
+        let (updates, seen) = watch::channel(Updates::default());
+        let mut changes = Changes::new(updates);
+        changes.publish();
         assert_eq!(seen.borrow().count(), 0, "nothing has changed");
         changes.note(Scope::Everything);
-        changes.tell();
+        changes.publish();
         assert_eq!(seen.borrow().count(), 1);
         changes.note(Scope::Everything);
-        changes.looked(Duration::from_secs(60));
-        changes.tell();
+        changes.record_read(Duration::from_secs(60));
+        changes.publish();
         assert_eq!(seen.borrow().count(), 1);
         assert!(changes.due().unwrap() > Instant::now() + Duration::from_secs(500));
     }

@@ -1,11 +1,11 @@
-//! The two clocks that a brain is given.
+//! The monotonic clock and the wall clock that the brain receives.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
 use rialto_protocol::Now;
 
-/// The time: since boot, suspended time included, and by the wall.
+/// Returns the time since boot, including suspend, and the wall-clock time.
 pub fn now() -> Now {
     let boot = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has a boot-time clock");
     let ms = boot.tv_sec() as u64 * 1_000 + boot.tv_nsec() as u64 / 1_000_000;
@@ -13,11 +13,11 @@ pub fn now() -> Now {
     Now { ms, wall }
 }
 
-/// Waits until a time of [`Now::ms`]; without one, for ever.
+/// Sleeps until a deadline in the unit of [`Now::ms`]. Without a deadline it never returns.
 pub async fn sleep_until(deadline_ms: Option<u64>) {
     match deadline_ms {
         None => std::future::pending().await,
-        // The clock is cut to whole milliseconds, so what is left is never too short.
+        // The clock rounds down to milliseconds, so the sleep is never too short.
         Some(at) => match at.saturating_sub(now().ms) {
             0 => (),
             left => tokio::time::sleep(Duration::from_millis(left)).await,
@@ -25,7 +25,7 @@ pub async fn sleep_until(deadline_ms: Option<u64>) {
     }
 }
 
-/// Waits until a moment; without one, for ever.
+/// Sleeps until an instant. Without one it never returns.
 pub async fn sleep_until_instant(moment: Option<Instant>) {
     match moment {
         None => std::future::pending().await,

@@ -1,4 +1,4 @@
-//! Bad input, counted by kind and told of once in a while.
+//! Counts rejected input by kind, with rate-limited logging.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use rialto_protocol::ids::PeerId;
 
-/// One line a kind in this time, at most.
-const SILENCE: Duration = Duration::from_secs(10);
+/// Minimum interval between log lines of one kind.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The counters; cloning gives another door to them. Kinds are few and fixed.
+/// The counters of rejected input. Clones share the same state. The set of kinds is small and fixed.
 #[derive(Clone, Debug, Default)]
 pub struct Counters {
     counts: Arc<Mutex<BTreeMap<String, u64>>>,
-    told: Arc<Mutex<HashMap<&'static str, (Instant, u64)>>>,
+    logged: Arc<Mutex<HashMap<&'static str, (Instant, u64)>>>,
 }
 
 impl Counters {
-    /// Counts one, and says so unless that was said a moment ago.
+    /// Counts one rejection, and logs it unless this kind was logged recently.
     pub fn count(&self, what: &'static str, peer: Option<PeerId>) {
         let total = {
             let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -32,25 +32,25 @@ impl Counters {
                 }
             }
         };
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        match told.get(what) {
-            Some((at, _)) if now.duration_since(*at) < SILENCE => (),
+        match logged.get(what) {
+            Some((at, _)) if now.duration_since(*at) < LOG_INTERVAL => (),
             last => {
                 let since = total - last.map_or(0, |(_, total)| *total);
-                let from = peer.map_or_else(|| "somebody".to_owned(), |peer| peer.to_string());
-                tracing::warn!(what, %from, since, total, "refused what came");
-                told.insert(what, (now, total));
+                let from = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.to_string());
+                tracing::warn!(reason = what, peer = %from, since_last_log = since, total, "rejected input from peer");
+                logged.insert(what, (now, total));
             }
         }
     }
 
-    /// Takes over what is counted elsewhere.
+    /// Overwrites counters with values that are counted elsewhere.
     pub fn set(&self, counts: BTreeMap<String, u64>) {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).extend(counts);
     }
 
-    /// The counters themselves, for those who show them.
+    /// Returns the shared counters, for status and metrics.
     pub fn shared(&self) -> Arc<Mutex<BTreeMap<String, u64>>> {
         self.counts.clone()
     }

@@ -1,11 +1,11 @@
-//! Requests that the brain has not answered yet.
+//! Tracks the requests that are waiting for the brain's reply.
 
 use std::collections::HashMap;
 
 use rialto_protocol::effect::{Refusal, Reply};
 use tokio::sync::oneshot;
 
-/// Requests under way; beyond it the next is refused as busy.
+/// Maximum number of pending requests. Further requests are rejected as busy.
 const PENDING_MAX: usize = 10_000;
 
 type Answer = oneshot::Sender<Result<Reply, Refusal>>;
@@ -17,10 +17,10 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Numbers a request; `None`: it was refused, and told so.
+    /// Assigns an id to a request. If there are too many, replies that the peer is busy and returns `None`.
     pub fn add(&mut self, answer: Answer) -> Option<u64> {
         if self.answers.len() >= PENDING_MAX {
-            // Askers that have gone away leave their places.
+            // Free the slots of callers that have stopped waiting.
             self.answers.retain(|_, answer| !answer.is_closed());
         }
         if self.answers.len() >= PENDING_MAX {
@@ -32,7 +32,7 @@ impl Pending {
         Some(self.last)
     }
 
-    /// Answers a request, if its asker still waits.
+    /// Delivers a reply, if the caller is still waiting.
     pub fn answer(&mut self, request: u64, reply: Result<Reply, Refusal>) {
         if let Some(answer) = self.answers.remove(&request) {
             let _ = answer.send(reply);
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beyond_the_bound_requests_are_refused_until_somebody_leaves() {
+    fn requests_over_the_limit_are_rejected_until_a_caller_leaves() {
         let mut pending = Pending::default();
         let mut waiting: Vec<_> = (0..PENDING_MAX)
             .map(|_| {

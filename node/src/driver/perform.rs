@@ -1,4 +1,4 @@
-//! Performs effects, in order.
+//! Performs the brain's effects in order.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use super::{Driver, Ended, clock};
 use crate::store::Job;
 use crate::updates::Scope;
 
-/// What watchers have to look at.
+/// Converts a change effect into the scope that watchers must read again.
 fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
     match machines {
         true => Scope::Everything,
@@ -19,8 +19,8 @@ fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
 }
 
 impl Driver {
-    /// Performs effects in order. What they bring about at once (signed vitals) is taken by the
-    /// brain in its turn, and those effects come after the ones that stand already.
+    /// Performs effects in order. An immediate result (a signed clock report) goes straight back to the brain, and the
+    /// effects from that are queued last.
     pub(super) fn perform(&mut self, effects: Vec<Effect>) -> Result<(), Ended> {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
@@ -44,7 +44,7 @@ impl Driver {
                 Effect::Report { peer, what } => self.ports.counters.count(what.name(), peer),
                 Effect::Changed { apps, machines } => self.changes.note(scope(apps, machines)),
                 Effect::Note { note } => {
-                    tracing::debug!(what = note.what, subject = %note.subject, "{}", note.text);
+                    tracing::debug!(kind = note.what, subject = %note.subject, "{}", note.text);
                     self.ports.events.push(note, clock::now().wall);
                 }
                 Effect::Retire { reason } => return Err(Ended::Retired(reason)),

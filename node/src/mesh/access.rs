@@ -1,4 +1,4 @@
-//! Who may open which kind of stream. Only `hello` is open to everybody; the rest is the members'.
+//! Access control for mesh streams. Any peer may open `hello`; all other protocols are for members only.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -9,31 +9,31 @@ use libp2p::StreamProtocol;
 use rialto_protocol::ids::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most streams of one connection. Whoever opens more ends it (yamux): doors let in fewer, both ways together.
+/// Maximum number of streams per connection. Yamux closes a connection that exceeds it, so the per-protocol limits of
+/// both directions sum to less.
 pub(super) const STREAMS_MAX: usize = 1_024;
 
-/// One open stream, counted until it is dropped.
-pub(super) type Ticket = OwnedSemaphorePermit;
+/// A permit that counts one open stream until it is dropped.
+pub(super) type StreamPermit = OwnedSemaphorePermit;
 
-/// A kind of stream, with its version in its name: two peers that share none of a kind's versions
-/// find out when the stream is negotiated.
+/// A stream protocol. Its name includes a version, so incompatible peers fail during stream negotiation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Door {
+pub(super) enum StreamKind {
     Hello,
     Link,
     Api,
     Locks,
 }
 
-impl Door {
-    pub(super) const ALL: [Door; 4] = [Door::Hello, Door::Link, Door::Api, Door::Locks];
+impl StreamKind {
+    pub(super) const ALL: [StreamKind; 4] = [StreamKind::Hello, StreamKind::Link, StreamKind::Api, StreamKind::Locks];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
-            Door::Hello => "/rialto/hello/1",
-            Door::Link => "/rialto/link/1",
-            Door::Api => "/rialto/api/1",
-            Door::Locks => "/rialto/locks/1",
+            StreamKind::Hello => "/rialto/hello/1",
+            StreamKind::Link => "/rialto/link/1",
+            StreamKind::Api => "/rialto/api/1",
+            StreamKind::Locks => "/rialto/locks/1",
         }
     }
 
@@ -41,100 +41,100 @@ impl Door {
         StreamProtocol::new(self.name())
     }
 
-    pub(super) fn of(protocol: &StreamProtocol) -> Option<Door> {
-        Door::ALL.into_iter().find(|door| door.name() == protocol.as_ref())
+    pub(super) fn of(protocol: &StreamProtocol) -> Option<StreamKind> {
+        StreamKind::ALL.into_iter().find(|kind| kind.name() == protocol.as_ref())
     }
 
-    /// The most streams that may be open at once: of everybody for hello, of one peer for the rest.
-    /// A peer needs one link stream; while it moves to another connection it has two.
+    /// Returns the maximum number of open streams: in total for `hello`, and per peer otherwise. A peer needs one link
+    /// stream, or two while it switches connections.
     const fn limit(self) -> usize {
         match self {
-            Door::Hello => 8,
-            Door::Link => 4,
-            // All that may follow something there, and room for those who only ask.
-            Door::Api => 256 + 64,
-            Door::Locks => 64,
+            StreamKind::Hello => 8,
+            StreamKind::Link => 4,
+            // The API's limit of streaming requests, plus headroom for ordinary ones.
+            StreamKind::Api => 256 + 64,
+            StreamKind::Locks => 64,
         }
     }
 
-    fn room(self) -> Arc<Semaphore> {
+    fn semaphore(self) -> Arc<Semaphore> {
         Arc::new(Semaphore::new(self.limit()))
     }
 }
 
-/// The allow list, and everybody who is connected.
-pub(super) struct Doors {
+/// The allow list and the state of every connected peer.
+pub(super) struct AccessControl {
     members: Arc<RwLock<HashSet<PeerId>>>,
-    standings: Mutex<HashMap<PeerId, Arc<Standing>>>,
+    peer_states: Mutex<HashMap<PeerId, Arc<PeerAccess>>>,
     hellos: Arc<Semaphore>,
 }
 
-impl Default for Doors {
+impl Default for AccessControl {
     fn default() -> Self {
-        Self { members: Arc::default(), standings: Mutex::default(), hellos: Door::Hello.room() }
+        Self { members: Arc::default(), peer_states: Mutex::default(), hellos: StreamKind::Hello.semaphore() }
     }
 }
 
-/// What one identity may do here, and does.
-pub(super) struct Standing {
+/// One peer's permissions and open streams.
+pub(super) struct PeerAccess {
     peer: PeerId,
-    /// The allow list itself: a connection that is being made while others are admitted may hold a
-    /// standing that is forgotten meanwhile, and must not miss its own admission.
+    /// The shared allow list. A connection in progress may hold an entry that has since been dropped from the map, and
+    /// it must still see its own admission.
     members: Arc<RwLock<HashSet<PeerId>>>,
-    /// It has knocked at `hello` at least once.
+    /// Whether the peer has opened a `hello` stream.
     greeted: AtomicBool,
     connections: AtomicU32,
-    /// For streams that it opens here, and that are opened there.
+    /// The per-protocol limits for inbound and outbound streams.
     inbound: [Arc<Semaphore>; 4],
     outbound: [Arc<Semaphore>; 4],
 }
 
-impl Doors {
-    pub(super) fn standing(&self, peer: &PeerId) -> Arc<Standing> {
-        let mut standings = self.standings.lock().expect("nobody panics with the lock");
+impl AccessControl {
+    pub(super) fn peer_access(&self, peer: &PeerId) -> Arc<PeerAccess> {
+        let mut peer_states = self.peer_states.lock().expect("the lock is not poisoned");
         let fresh = || {
-            let mut inbound = Door::ALL.map(Door::room);
-            inbound[Door::Hello as usize] = self.hellos.clone();
-            Arc::new(Standing {
+            let mut inbound = StreamKind::ALL.map(StreamKind::semaphore);
+            inbound[StreamKind::Hello as usize] = self.hellos.clone();
+            Arc::new(PeerAccess {
                 peer: *peer,
                 members: self.members.clone(),
                 greeted: AtomicBool::new(false),
                 connections: AtomicU32::new(0),
                 inbound,
-                outbound: Door::ALL.map(Door::room),
+                outbound: StreamKind::ALL.map(StreamKind::semaphore),
             })
         };
-        standings.entry(*peer).or_insert_with(fresh).clone()
+        peer_states.entry(*peer).or_insert_with(fresh).clone()
     }
 
     pub(super) fn is_member(&self, peer: &PeerId) -> bool {
-        self.members.read().expect("nobody panics with the lock").contains(peer)
+        self.members.read().expect("the lock is not poisoned").contains(peer)
     }
 
     pub(super) fn is_connected(&self, peer: &PeerId) -> bool {
-        let standings = self.standings.lock().expect("nobody panics with the lock");
-        standings.get(peer).is_some_and(|standing| standing.connections.load(Relaxed) > 0)
+        let peer_states = self.peer_states.lock().expect("the lock is not poisoned");
+        peer_states.get(peer).is_some_and(|peer_access| peer_access.connections.load(Relaxed) > 0)
     }
 
-    /// How many connections there are, and with how many peers.
+    /// Returns the number of connections and of connected peers.
     pub(super) fn connections(&self) -> (usize, usize) {
-        let standings = self.standings.lock().expect("nobody panics with the lock");
-        let each = standings.values().map(|standing| standing.connections.load(Relaxed) as usize);
+        let peer_states = self.peer_states.lock().expect("the lock is not poisoned");
+        let each = peer_states.values().map(|peer_access| peer_access.connections.load(Relaxed) as usize);
         each.filter(|count| *count > 0).fold((0, 0), |(connections, peers), count| (connections + count, peers + 1))
     }
 
-    /// Replaces the allow list; answers who was on it and is not any more.
+    /// Replaces the allow list and returns the peers that were removed from it.
     pub(super) fn admit_only(&self, members: HashSet<PeerId>) -> Vec<PeerId> {
         let expelled: Vec<PeerId> = {
-            let mut admitted = self.members.write().expect("nobody panics with the lock");
+            let mut admitted = self.members.write().expect("the lock is not poisoned");
             let expelled = admitted.difference(&members).copied().collect();
             *admitted = members;
             expelled
         };
-        let mut standings = self.standings.lock().expect("nobody panics with the lock");
+        let mut peer_states = self.peer_states.lock().expect("the lock is not poisoned");
         for peer in &expelled {
-            // Those who are connected are forgotten when that ends.
-            if let Entry::Occupied(entry) = standings.entry(*peer)
+            // Connected peers are dropped when they disconnect.
+            if let Entry::Occupied(entry) = peer_states.entry(*peer)
                 && entry.get().connections.load(Relaxed) == 0
             {
                 entry.remove();
@@ -144,48 +144,48 @@ impl Doors {
     }
 
     pub(super) fn connected(&self, peer: &PeerId) {
-        self.standing(peer).connections.fetch_add(1, Relaxed);
+        self.peer_access(peer).connections.fetch_add(1, Relaxed);
     }
 
-    /// A connection ended; the last one takes all memory of the identity along.
+    /// Records a closed connection. The peer's state is dropped with its last connection.
     pub(super) fn disconnected(&self, peer: &PeerId) {
-        let mut standings = self.standings.lock().expect("nobody panics with the lock");
-        if let Some(standing) = standings.get(peer)
-            && standing.connections.fetch_sub(1, Relaxed) == 1
+        let mut peer_states = self.peer_states.lock().expect("the lock is not poisoned");
+        if let Some(peer_access) = peer_states.get(peer)
+            && peer_access.connections.fetch_sub(1, Relaxed) == 1
         {
-            standings.remove(peer);
+            peer_states.remove(peer);
         }
     }
 }
 
-impl Standing {
+impl PeerAccess {
     pub(super) fn is_member(&self) -> bool {
-        self.members.read().expect("nobody panics with the lock").contains(&self.peer)
+        self.members.read().expect("the lock is not poisoned").contains(&self.peer)
     }
 
     pub(super) fn has_greeted(&self) -> bool {
         self.greeted.load(Relaxed)
     }
 
-    /// The protocols that this identity may open now: read anew for each stream, so that an
-    /// admission counts at once, on connections that are already there.
+    /// Returns the protocols that this peer may open now. It is evaluated per stream, so an admission also applies to
+    /// existing connections.
     pub(super) fn offers(&self) -> [Option<StreamProtocol>; 4] {
-        Door::ALL.map(|door| (door == Door::Hello || self.is_member()).then(|| door.protocol()))
+        StreamKind::ALL.map(|kind| (kind == StreamKind::Hello || self.is_member()).then(|| kind.protocol()))
     }
 
-    /// Lets a stream in; the ticket counts it until it is dropped.
-    pub(super) fn enter(&self, door: Door) -> Option<Ticket> {
-        if door == Door::Hello {
+    /// Admits an inbound stream, if it is permitted and within the limit.
+    pub(super) fn enter(&self, kind: StreamKind) -> Option<StreamPermit> {
+        if kind == StreamKind::Hello {
             self.greeted.store(true, Relaxed);
         } else if !self.is_member() {
             return None;
         }
-        self.inbound[door as usize].clone().try_acquire_owned().ok()
+        self.inbound[kind as usize].clone().try_acquire_owned().ok()
     }
 
-    /// Waits until there is room for one more stream at the peer's own door.
-    pub(super) async fn leave(&self, door: Door) -> Ticket {
-        self.outbound[door as usize].clone().acquire_owned().await.expect("nobody closes it")
+    /// Waits until another outbound stream fits within the remote peer's limit.
+    pub(super) async fn leave(&self, kind: StreamKind) -> StreamPermit {
+        self.outbound[kind as usize].clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 }
 
@@ -194,47 +194,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_hello_is_open_to_strangers() {
-        let doors = Doors::default();
+    fn only_hello_is_open_to_non_members() {
+        let access = AccessControl::default();
         let (member, stranger) = (PeerId([1; 32]), PeerId([2; 32]));
-        assert!(doors.admit_only(HashSet::from([member])).is_empty());
-        assert_eq!(doors.standing(&member).offers().into_iter().flatten().count(), 4);
-        let standing = doors.standing(&stranger);
-        assert_eq!(standing.offers().into_iter().flatten().collect::<Vec<_>>(), [Door::Hello.protocol()]);
-        assert!(standing.enter(Door::Api).is_none() && !standing.has_greeted());
-        assert!(standing.enter(Door::Hello).is_some() && standing.has_greeted());
-        doors.connected(&stranger);
-        assert!(doors.admit_only(HashSet::from([stranger])).contains(&member));
-        assert!(standing.enter(Door::Link).is_some(), "an admission counts at once");
+        assert!(access.admit_only(HashSet::from([member])).is_empty());
+        assert_eq!(access.peer_access(&member).offers().into_iter().flatten().count(), 4);
+        let peer_access = access.peer_access(&stranger);
+        assert_eq!(peer_access.offers().into_iter().flatten().collect::<Vec<_>>(), [StreamKind::Hello.protocol()]);
+        assert!(peer_access.enter(StreamKind::Api).is_none() && !peer_access.has_greeted());
+        assert!(peer_access.enter(StreamKind::Hello).is_some() && peer_access.has_greeted());
+        access.connected(&stranger);
+        assert!(access.admit_only(HashSet::from([stranger])).contains(&member));
+        assert!(peer_access.enter(StreamKind::Link).is_some(), "an admission applies immediately");
     }
 
     #[test]
-    fn a_connection_that_is_made_while_others_are_admitted_learns_of_its_own_admission() {
-        let doors = Doors::default();
+    fn connection_in_progress_sees_its_own_admission() {
+        let access = AccessControl::default();
         let (early, late) = (PeerId([1; 32]), PeerId([2; 32]));
-        let standing = doors.standing(&late);
-        doors.admit_only(HashSet::from([early]));
-        // A connection of before ends, the new one is established.
-        doors.connected(&late);
-        doors.disconnected(&late);
-        doors.connected(&late);
-        doors.admit_only(HashSet::from([early, late]));
-        assert!(standing.enter(Door::Link).is_some());
-        assert!(standing.offers().iter().all(Option::is_some));
+        let peer_access = access.peer_access(&late);
+        access.admit_only(HashSet::from([early]));
+        // An old connection ends, and the new one is established.
+        access.connected(&late);
+        access.disconnected(&late);
+        access.connected(&late);
+        access.admit_only(HashSet::from([early, late]));
+        assert!(peer_access.enter(StreamKind::Link).is_some());
+        assert!(peer_access.offers().iter().all(Option::is_some));
     }
 
     #[test]
-    fn a_door_lets_so_many_in_and_no_more() {
-        let doors = Doors::default();
-        doors.admit_only(HashSet::from([PeerId([1; 32])]));
-        let standing = doors.standing(&PeerId([1; 32]));
-        let mut inside: Vec<_> = (0..Door::Api.limit()).map(|_| standing.enter(Door::Api).unwrap()).collect();
-        assert!(standing.enter(Door::Api).is_none());
+    fn streams_are_limited_per_protocol() {
+        let access = AccessControl::default();
+        access.admit_only(HashSet::from([PeerId([1; 32])]));
+        let peer_access = access.peer_access(&PeerId([1; 32]));
+        let mut inside: Vec<_> =
+            (0..StreamKind::Api.limit()).map(|_| peer_access.enter(StreamKind::Api).unwrap()).collect();
+        assert!(peer_access.enter(StreamKind::Api).is_none());
         inside.pop();
-        assert!(standing.enter(Door::Api).is_some());
-        let hellos: Vec<_> = (0..20u8).filter_map(|n| doors.standing(&PeerId([n; 32])).enter(Door::Hello)).collect();
-        assert_eq!(hellos.len(), 8, "hello is bounded for all together");
-        let both_ways = 2 * Door::ALL.into_iter().map(Door::limit).sum::<usize>();
+        assert!(peer_access.enter(StreamKind::Api).is_some());
+        let hellos: Vec<_> =
+            (0..20u8).filter_map(|n| access.peer_access(&PeerId([n; 32])).enter(StreamKind::Hello)).collect();
+        assert_eq!(hellos.len(), 8, "the hello limit is shared by all peers");
+        let both_ways = 2 * StreamKind::ALL.into_iter().map(StreamKind::limit).sum::<usize>();
         assert!(both_ways < STREAMS_MAX, "{both_ways} streams would end a connection");
     }
 }

@@ -1,4 +1,4 @@
-//! The border: our identities and addresses on one side, libp2p's on the other.
+//! Converts peer ids and addresses between Rialto's types and libp2p's.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,25 +6,25 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, identity};
 use rialto_protocol::ids::PeerId;
 
-/// Our name for a peer of libp2p's; `None` unless its key is ed25519.
+/// Converts a libp2p peer id. Returns `None` unless its key is ed25519.
 pub(super) fn peer_of(theirs: &libp2p::PeerId) -> Option<PeerId> {
-    // An ed25519 identity is not a hash: it holds the key itself, and the key is our name.
+    // An ed25519 peer id embeds the key instead of a hash, and that key is Rialto's peer id.
     let key = identity::PublicKey::try_decode_protobuf(theirs.as_ref().digest()).ok()?;
     Some(PeerId(key.try_into_ed25519().ok()?.to_bytes()))
 }
 
-/// libp2p's name for one of our peers; `None` where the bytes are no point of the curve.
+/// Converts to a libp2p peer id. Returns `None` if the bytes are not a point on the curve.
 pub(super) fn libp2p_peer(ours: &PeerId) -> Option<libp2p::PeerId> {
     let key = identity::ed25519::PublicKey::try_from_bytes(&ours.0).ok()?;
     Some(identity::PublicKey::from(key).to_peer_id())
 }
 
-/// `/ip4/…/tcp/…` for an address and port.
+/// Converts a socket address to `/ip4/…/tcp/…` or its IPv6 equivalent.
 pub(super) fn multiaddr(address: SocketAddr) -> Multiaddr {
     Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port()))
 }
 
-/// The address and port that a multiaddress begins with.
+/// Extracts the leading IP address and TCP port of a multiaddress.
 pub(super) fn socket_addr(address: &Multiaddr) -> Option<SocketAddr> {
     let mut parts = address.iter();
     let ip: IpAddr = match parts.next()? {
@@ -44,7 +44,7 @@ mod tests {
     use crate::identity::Identity;
 
     #[test]
-    fn identities_and_addresses_cross_the_border_and_back() {
+    fn ids_and_addresses_round_trip() {
         let ours = Identity::from_secret([5; 32]).peer();
         assert_eq!(peer_of(&libp2p_peer(&ours).unwrap()), Some(ours));
         let pointless = (0..=255).filter(|n| libp2p_peer(&PeerId([*n; 32])).is_none()).count();

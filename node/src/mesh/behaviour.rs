@@ -1,9 +1,9 @@
-//! Streams over connections: libp2p's side of the mesh.
+//! The libp2p behaviour that opens and accepts streams.
 //!
-//! The crate `libp2p-stream` (0.5.0-alpha) does nearly this, and the tests use it as the other side.
-//! It is not used here because it drops a stream that comes in while another waits to be picked up
-//! (of 50 opened at once, up to 10), opens streams on any connection to a peer instead of the newest,
-//! keeps something of every connection for ever, and opens all its protocols to everybody.
+//! The crate `libp2p-stream` (0.5.0-alpha) is similar, and the tests use it as the remote side. It is unsuitable here
+//! for four reasons. It drops an inbound stream while another is waiting to be accepted (up to 10 of 50 opened at
+//! once). It opens streams on any connection instead of the newest. It leaks state for every connection. It offers all
+//! protocols to every peer.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -27,62 +27,62 @@ use rialto_protocol::ids::PeerId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::OpenError;
-use super::access::{Door, Doors, Standing, Ticket};
+use super::access::{AccessControl, PeerAccess, StreamKind, StreamPermit};
 use super::address::peer_of;
 
-/// Two connections that came up within this time may be both ends' dials of each other: both stay.
-/// An older one is stale, for a peer that has a connection makes no second one.
+/// Two connections established within this time may be simultaneous dials, so both are kept. An older connection is
+/// stale, because a connected peer does not dial again.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
-/// A peer that does not answer the opening of a stream within this time is gone.
+/// A peer that does not complete stream negotiation within this time is considered gone.
 const NEGOTIATION_MAX: Duration = Duration::from_secs(5);
-/// The most connections of identities that are not members.
+/// Maximum number of connected non-members.
 const STRANGERS_MAX: usize = 64;
 
-/// A stream that is to be opened.
+/// A request to open a stream.
 #[derive(Debug)]
-pub(super) struct Order {
-    pub door: Door,
+pub(super) struct OpenRequest {
+    pub kind: StreamKind,
     pub reply: oneshot::Sender<Result<Stream, OpenError>>,
 }
 
-/// A stream that a peer has opened.
+/// An inbound stream.
 pub(super) struct Arrival {
     pub from: PeerId,
-    pub door: Door,
+    pub kind: StreamKind,
     pub stream: Stream,
-    /// `None`: too many are open, and this one is to be refused.
-    pub ticket: Option<Ticket>,
+    /// `None` if too many streams are open and this one must be rejected.
+    pub permit: Option<StreamPermit>,
 }
 
 /// All connections to one peer.
 struct Connections {
     peer: PeerId,
-    /// The newest last.
+    /// Ordered from oldest to newest.
     all: Vec<(ConnectionId, Instant)>,
 }
 
-/// Opens streams on the newest connection, and lets in those that the doors allow.
+/// Opens streams on the newest connection, and accepts the streams that access control permits.
 pub(super) struct Streams {
-    doors: Arc<Doors>,
+    access: Arc<AccessControl>,
     arrivals: mpsc::Sender<Arrival>,
     connections: HashMap<libp2p::PeerId, Connections>,
-    actions: VecDeque<ToSwarm<Infallible, Order>>,
+    actions: VecDeque<ToSwarm<Infallible, OpenRequest>>,
     waker: Option<Waker>,
 }
 
 impl Streams {
-    pub(super) fn new(doors: Arc<Doors>, arrivals: mpsc::Sender<Arrival>) -> Self {
+    pub(super) fn new(access: Arc<AccessControl>, arrivals: mpsc::Sender<Arrival>) -> Self {
         let (connections, actions) = (HashMap::new(), VecDeque::new());
-        Self { doors, arrivals, connections, actions, waker: None }
+        Self { access, arrivals, connections, actions, waker: None }
     }
 
-    /// Opens a stream on the newest connection; gives the order back where there is none.
-    pub(super) fn open(&mut self, peer: &libp2p::PeerId, order: Order) -> Result<(), Order> {
+    /// Opens a stream on the newest connection. Returns the request if the peer is not connected.
+    pub(super) fn open(&mut self, peer: &libp2p::PeerId, request: OpenRequest) -> Result<(), OpenRequest> {
         let Some((newest, _)) = self.connections.get(peer).and_then(|known| known.all.last()) else {
-            return Err(order);
+            return Err(request);
         };
         let handler = NotifyHandler::One(*newest);
-        self.act(ToSwarm::NotifyHandler { peer_id: *peer, handler, event: order });
+        self.act(ToSwarm::NotifyHandler { peer_id: *peer, handler, event: request });
         Ok(())
     }
 
@@ -90,7 +90,7 @@ impl Streams {
         self.act(ToSwarm::CloseConnection { peer_id, connection: CloseConnection::One(id) });
     }
 
-    fn act(&mut self, action: ToSwarm<Infallible, Order>) {
+    fn act(&mut self, action: ToSwarm<Infallible, OpenRequest>) {
         self.actions.push_back(action);
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -98,10 +98,10 @@ impl Streams {
     }
 
     fn handler(&self, peer: &libp2p::PeerId) -> Result<Handler, ConnectionDenied> {
-        let peer = peer_of(peer).ok_or_else(|| ConnectionDenied::new("an identity that is not an ed25519 key"))?;
-        let standing = self.doors.standing(&peer);
-        let (orders, stalled) = (VecDeque::new(), false);
-        Ok(Handler { peer, standing, arrivals: self.arrivals.clone(), orders, stalled })
+        let peer = peer_of(peer).ok_or_else(|| ConnectionDenied::new("the peer's identity is not an ed25519 key"))?;
+        let peer_access = self.access.peer_access(&peer);
+        let (requests, stalled) = (VecDeque::new(), false);
+        Ok(Handler { peer, peer_access, arrivals: self.arrivals.clone(), requests, stalled })
     }
 }
 
@@ -116,10 +116,10 @@ impl NetworkBehaviour for Streams {
         _: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        let is_stranger = |peer: &PeerId| !self.doors.is_member(peer);
+        let is_stranger = |peer: &PeerId| !self.access.is_member(peer);
         let strangers = || self.connections.values().filter(|known| is_stranger(&known.peer)).count();
         if peer_of(&peer).is_none_or(|peer| is_stranger(&peer)) && strangers() >= STRANGERS_MAX {
-            return Err(ConnectionDenied::new("too many strangers are connected"));
+            return Err(ConnectionDenied::new("too many non-members are connected"));
         }
         self.handler(&peer)
     }
@@ -139,7 +139,7 @@ impl NetworkBehaviour for Streams {
         match event {
             FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, .. }) => {
                 let Some(peer) = peer_of(&peer_id) else { return };
-                self.doors.connected(&peer);
+                self.access.connected(&peer);
                 let fresh = || Connections { peer, all: Vec::new() };
                 let known = self.connections.entry(peer_id).or_insert_with(fresh);
                 let stale = known.all.iter().filter(|(_, since)| since.elapsed() > SIMULTANEOUS);
@@ -150,7 +150,7 @@ impl NetworkBehaviour for Streams {
             FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
                 let Some(known) = self.connections.get_mut(&peer_id) else { return };
                 known.all.retain(|(id, _)| *id != connection_id);
-                self.doors.disconnected(&known.peer);
+                self.access.disconnected(&known.peer);
                 if known.all.is_empty() {
                     self.connections.remove(&peer_id);
                 }
@@ -172,44 +172,47 @@ impl NetworkBehaviour for Streams {
     }
 }
 
-/// One connection's side of [`Streams`].
+/// The per-connection handler of [`Streams`].
 pub(super) struct Handler {
     peer: PeerId,
-    standing: Arc<Standing>,
+    peer_access: Arc<PeerAccess>,
     arrivals: mpsc::Sender<Arrival>,
-    orders: VecDeque<Order>,
+    requests: VecDeque<OpenRequest>,
     stalled: bool,
 }
 
-/// The peer at the other end of a connection does not answer.
+/// Signals that the remote peer is unresponsive.
 #[derive(Debug)]
 pub(super) struct Stalled;
 
 impl ConnectionHandler for Handler {
-    type FromBehaviour = Order;
+    type FromBehaviour = OpenRequest;
     type ToBehaviour = Stalled;
     type InboundProtocol = Offer;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = Order;
+    type OutboundOpenInfo = OpenRequest;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
-        SubstreamProtocol::new(Offer(self.standing.offers()), ())
+        SubstreamProtocol::new(Offer(self.peer_access.offers()), ())
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, Order, Stalled>> {
+    fn poll(
+        &mut self,
+        _: &mut Context<'_>,
+    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, OpenRequest, Stalled>> {
         if std::mem::take(&mut self.stalled) {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Stalled));
         }
-        // The connection polls again after each order and each event: no waker is needed.
-        let Some(order) = self.orders.pop_front() else { return Poll::Pending };
-        let upgrade = ReadyUpgrade::new(order.door.protocol());
-        let protocol = SubstreamProtocol::new(upgrade, order).with_timeout(NEGOTIATION_MAX);
+        // The connection polls again after each request and event, so no waker is needed.
+        let Some(request) = self.requests.pop_front() else { return Poll::Pending };
+        let upgrade = ReadyUpgrade::new(request.kind.protocol());
+        let protocol = SubstreamProtocol::new(upgrade, request).with_timeout(NEGOTIATION_MAX);
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
-    fn on_behaviour_event(&mut self, order: Order) {
-        self.orders.push_back(order);
+    fn on_behaviour_event(&mut self, request: OpenRequest) {
+        self.requests.push_back(request);
     }
 
     fn on_connection_event(
@@ -217,25 +220,25 @@ impl ConnectionHandler for Handler {
         event: ConnectionEvent<Self::InboundProtocol, Self::OutboundProtocol, (), Self::OutboundOpenInfo>,
     ) {
         match event {
-            ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol: (stream, door), .. }) => {
-                let ticket = self.standing.enter(door);
-                // Where even the queue of arrivals is full the stream is dropped, which resets it.
-                let _ = self.arrivals.try_send(Arrival { from: self.peer, door, stream, ticket });
+            ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol: (stream, kind), .. }) => {
+                let permit = self.peer_access.enter(kind);
+                // If the inbound queue is full, the stream is dropped, which resets it.
+                let _ = self.arrivals.try_send(Arrival { from: self.peer, kind, stream, permit });
             }
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol: stream, info: order }) => {
-                let _ = order.reply.send(Ok(stream));
+            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol: stream, info: request }) => {
+                let _ = request.reply.send(Ok(stream));
             }
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { info: order, error }) => {
+            ConnectionEvent::DialUpgradeError(DialUpgradeError { info: request, error }) => {
                 let error = match error {
-                    StreamUpgradeError::NegotiationFailed => OpenError::Unsupported(order.door.name()),
+                    StreamUpgradeError::NegotiationFailed => OpenError::Unsupported(request.kind.name()),
                     StreamUpgradeError::Timeout => {
                         self.stalled = true;
-                        OpenError::Unreachable("it does not answer".into())
+                        OpenError::Unreachable("stream negotiation timed out".into())
                     }
                     StreamUpgradeError::Io(error) => OpenError::Unreachable(error.to_string()),
                     StreamUpgradeError::Apply(never) => match never {},
                 };
-                let _ = order.reply.send(Err(error));
+                let _ = request.reply.send(Err(error));
             }
             _ => {}
         }
@@ -255,11 +258,11 @@ impl UpgradeInfo for Offer {
 }
 
 impl InboundUpgrade<Stream> for Offer {
-    type Output = (Stream, Door);
+    type Output = (Stream, StreamKind);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
     fn upgrade_inbound(self, stream: Stream, chosen: StreamProtocol) -> Self::Future {
-        ready(Ok((stream, Door::of(&chosen).expect("one of those that were offered"))))
+        ready(Ok((stream, StreamKind::of(&chosen).expect("the chosen protocol was offered"))))
     }
 }

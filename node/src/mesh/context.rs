@@ -1,4 +1,4 @@
-//! What all tasks of the mesh share.
+//! The state that all tasks of the mesh share.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,52 +11,52 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::access::{Door, Doors};
-use super::address_cache::Book;
-use super::behaviour::Order;
+use super::access::{AccessControl, StreamKind};
+use super::address_cache::AddressCache;
+use super::behaviour::OpenRequest;
 use super::counters::{Counters, LogLimits, Traffic};
 use super::outbox::Outbox;
 use super::{MeshEvent, OpenError};
 
-/// The most addresses that are tried for one peer.
+/// Maximum number of addresses tried per peer.
 const ADDRESSES_MAX: usize = 16;
 
-/// "Open a stream to this peer, and dial it first if need be."
+/// A command to open a stream to a peer, dialling it first if necessary.
 pub(super) struct Open {
     pub peer: PeerId,
     pub addresses: Vec<SocketAddr>,
-    pub order: Order,
+    pub request: OpenRequest,
 }
 
 pub(super) struct Shared {
     pub me: PeerId,
     pub cluster: RwLock<Option<ClusterId>>,
-    pub doors: Arc<Doors>,
+    pub access: Arc<AccessControl>,
     pub directory: Mutex<Directory>,
-    pub book: Mutex<Book>,
-    /// The book has something to write.
-    pub book_changed: Notify,
-    /// Members that are none any more: their connections are to be closed.
+    pub address_cache: Mutex<AddressCache>,
+    /// Notified when the address cache needs to be written.
+    pub cache_changed: Notify,
+    /// Removed members whose connections must be closed.
     pub expelled: Mutex<Vec<PeerId>>,
     pub expulsion: Notify,
     pub outboxes: Mutex<HashMap<PeerId, Arc<Outbox>>>,
     pub counters: Counters,
-    /// What was given to streams, and what was read from them.
+    /// Traffic written to and read from link streams.
     pub outgoing: Traffic,
     pub incoming: Traffic,
     pub log_limits: LogLimits,
     pub events: mpsc::Sender<MeshEvent>,
     pub opens: mpsc::Sender<Open>,
     pub runtime: Handle,
-    /// Every task but the swarm's.
+    /// Tracks every task except the swarm's.
     pub tasks: TaskTracker,
-    /// Those tasks are to send what they have, and end.
+    /// Signals those tasks to flush and exit.
     pub stop: CancellationToken,
-    /// The swarm's task is to close all connections, and end.
+    /// Signals the swarm's task to close all connections and exit.
     pub halt: CancellationToken,
 }
 
-/// Where peers are said to listen.
+/// The advertised addresses of peers.
 #[derive(Default)]
 pub(super) struct Directory {
     pub members: HashMap<PeerId, Vec<String>>,
@@ -64,10 +64,10 @@ pub(super) struct Directory {
 }
 
 impl Shared {
-    /// Where a peer may be: what was said of it, then what worked before.
+    /// Returns a peer's candidate addresses: the given and advertised ones, then the cached ones.
     pub(super) fn addresses(&self, peer: &PeerId, given: &[String]) -> Vec<SocketAddr> {
-        let directory = self.directory.lock().expect("nobody panics with the lock");
-        let told = [&directory.links, &directory.members].into_iter().filter_map(|all| all.get(peer)).flatten();
+        let directory = self.directory.lock().expect("the lock is not poisoned");
+        let advertised = [&directory.links, &directory.members].into_iter().filter_map(|all| all.get(peer)).flatten();
         let mut addresses: Vec<SocketAddr> = Vec::new();
         let mut add = |address: SocketAddr| {
             let is_real = !address.ip().is_unspecified() && address.port() != 0;
@@ -75,26 +75,25 @@ impl Shared {
                 addresses.push(address);
             }
         };
-        given.iter().chain(told).filter_map(|text| text.parse().ok()).for_each(&mut add);
-        let book = self.book.lock().expect("nobody panics with the lock");
-        book.addresses(peer).iter().copied().for_each(&mut add);
+        given.iter().chain(advertised).filter_map(|text| text.parse().ok()).for_each(&mut add);
+        let address_cache = self.address_cache.lock().expect("the lock is not poisoned");
+        address_cache.addresses(peer).iter().copied().for_each(&mut add);
         addresses
     }
 
-    /// Opens a stream, over a connection made for it if there is none.
-    pub(super) async fn open(&self, peer: PeerId, door: Door, given: &[String]) -> Result<Stream, OpenError> {
+    /// Opens a stream, connecting first if necessary.
+    pub(super) async fn open(&self, peer: PeerId, kind: StreamKind, given: &[String]) -> Result<Stream, OpenError> {
         let (reply, answer) = oneshot::channel();
         let addresses = self.addresses(&peer, given);
-        let open = Open { peer, addresses, order: Order { door, reply } };
+        let open = Open { peer, addresses, request: OpenRequest { kind, reply } };
         self.opens.send(open).await.map_err(|_| OpenError::Stopped)?;
-        // Dialling and negotiating each have their own time limit. The reply is lost where the
-        // connection ended meanwhile.
+        // Dialling and negotiation have their own timeouts. The reply is dropped if the connection closes meanwhile.
         answer.await.unwrap_or_else(|_| Err(OpenError::Unreachable("the connection was lost".into())))
     }
 
-    /// Says something to the driver; waits while it is busy.
-    pub(super) async fn tell(&self, event: MeshEvent) {
-        // The driver is gone only when everything ends.
+    /// Sends an event to the driver, waiting while its queue is full.
+    pub(super) async fn emit(&self, event: MeshEvent) {
+        // Sending fails only during shutdown.
         let _ = self.events.send(event).await;
     }
 

@@ -1,4 +1,4 @@
-//! What the mesh counts, and how it keeps a noisy neighbour from filling the log.
+//! The mesh's counters, and rate limits that keep a misbehaving peer from flooding the log.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use rialto_protocol::wire::Message;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// What the mesh has counted since it started.
+        /// The mesh's counters since it started.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct MeshCounters { $($(#[$doc])* pub $name: u64,)* }
 
@@ -24,23 +24,23 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Identities that connected, are no members, and did not show an invitation.
+    /// Non-members that connected without presenting an invitation.
     strangers,
-    /// Invitations that were shown and refused.
+    /// Invitations that were presented and rejected.
     hello_refused,
-    /// Newcomers that were admitted.
+    /// Machines that were admitted.
     hello_admitted,
-    /// Messages that did not decode or were too long.
+    /// Messages that could not be decoded or were too long.
     malformed,
-    /// Messages that only a later version knows; they were passed over.
+    /// Messages from a newer protocol version, which were ignored.
     unknown,
-    /// Messages that were not sent: a queue was full, or their receiver could not be reached.
+    /// Messages dropped because a queue was full or the receiver was unreachable.
     dropped,
-    /// Connections whose handshake failed: garbage, other protocols, port scans.
+    /// Connections whose handshake failed, for example other protocols or port scans.
     handshakes_failed,
-    /// Streams that were refused because too many were open.
+    /// Streams rejected because too many were open.
     streams_refused,
-    /// Peers that did not take our version of a protocol.
+    /// Attempts in which a peer did not accept this version of a protocol.
     unsupported,
     /// Messages written to a stream.
     sent,
@@ -49,7 +49,7 @@ counters! {
 }
 
 impl MeshCounters {
-    /// The counters of bad input, by name, for a status page.
+    /// Returns the non-zero error counters by name, for status reports.
     pub fn refused(&self) -> BTreeMap<String, u64> {
         let named = [
             ("mesh_strangers", self.strangers),
@@ -65,8 +65,8 @@ impl MeshCounters {
     }
 }
 
-/// What went over links one way, by the kind of message: how many, and how many bytes they and their lengths take,
-/// before encryption.
+/// The link traffic of one message kind in one direction. Bytes include the length prefixes and are counted before
+/// encryption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     pub kind: &'static str,
@@ -74,7 +74,7 @@ pub struct Flow {
     pub bytes: u64,
 }
 
-/// Counts what goes one way.
+/// Counts the traffic in one direction.
 #[derive(Default)]
 pub(super) struct Traffic([(Counter, Counter); Message::KINDS.len()]);
 
@@ -106,10 +106,10 @@ impl Counter {
     }
 }
 
-/// Lets one line a second through to the log: what strangers cause must not fill a disk.
+/// Allows one log line per second, so that remote peers cannot fill the disk.
 #[derive(Default)]
 pub(super) struct LogLimit {
-    /// Wall clock, s, of the last line.
+    /// The time of the last line, in Unix seconds.
     last: AtomicU64,
 }
 
@@ -120,7 +120,7 @@ impl LogLimit {
     }
 }
 
-/// One limit for each kind of line, so that none hides another.
+/// One limit per kind of line, so that one kind cannot suppress another.
 #[derive(Default)]
 pub(super) struct LogLimits {
     pub(super) stranger: LogLimit,

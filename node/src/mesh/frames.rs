@@ -1,4 +1,4 @@
-//! Messages in bytes: each is its length, four bytes with the highest first, and its CBOR.
+//! Message framing: a four-byte big-endian length followed by CBOR.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use libp2p::Stream;
@@ -6,14 +6,14 @@ use rialto_protocol::wire::{self, MESSAGE_BYTES_MAX, Message};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
-/// A message, encoded once for however many receivers.
+/// A message that is encoded once and can be sent to many peers.
 #[derive(Clone, Debug)]
 pub struct Packet {
     kind: &'static str,
     bytes: Bytes,
 }
 
-/// The length before each message, in bytes.
+/// The size of the length prefix.
 pub(super) const HEADER_BYTES: usize = 4;
 
 impl Packet {
@@ -22,24 +22,24 @@ impl Packet {
         Self { kind: message.kind(), bytes: wire::encode(message).into() }
     }
 
-    /// The message's size in bytes, without the length before it.
+    /// Returns the message's size in bytes, without the length prefix.
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The kind of the message.
+    /// Returns the message's kind.
     pub(super) fn kind(&self) -> &'static str {
         self.kind
     }
 
-    /// Puts it where it is sent from.
+    /// Appends the framed message to a send buffer.
     pub(super) fn write_to(&self, buffer: &mut BytesMut) {
         buffer.reserve(self.size() + HEADER_BYTES);
-        buffer.put_u32(u32::try_from(self.size()).expect("the bound is far below"));
+        buffer.put_u32(u32::try_from(self.size()).expect("the size limit is far below u32::MAX"));
         buffer.put_slice(&self.bytes);
     }
 
-    /// Whether a receiver would take it.
+    /// Whether the message is within the receiver's size limit.
     pub(super) fn fits(&self) -> bool {
         self.size() <= MESSAGE_BYTES_MAX
     }
@@ -57,7 +57,7 @@ impl From<Message> for Packet {
     }
 }
 
-/// A stream cut into frames; a longer one than allowed is an error before it is read.
+/// Splits a stream into frames. An oversized frame is an error before its body is read.
 pub(super) fn framed(stream: Stream) -> Framed<Compat<Stream>, LengthDelimitedCodec> {
     let codec = LengthDelimitedCodec::builder().max_frame_length(MESSAGE_BYTES_MAX).new_codec();
     Framed::with_capacity(stream.compat(), codec, 4096)

@@ -1,4 +1,4 @@
-//! `hello`: a newcomer shows its invitation, and is given what proves its membership.
+//! The `hello` protocol: a joining machine presents its invitation and receives proof of membership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,52 +13,52 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::access::{Door, Ticket};
+use super::access::{StreamKind, StreamPermit};
 use super::context::Shared;
 use super::frames::framed;
 use super::{MeshEvent, OpenError};
 use crate::invitation::{Invitation, Secret};
 
-/// A hello that takes longer has failed. The introducer answers when the admission is durable.
+/// Timeout for the whole exchange. The inviter responds once the admission is durable.
 const HELLO_MAX: Duration = Duration::from_secs(15);
-/// How long an introducer waits for the newcomer's question, and for it to take the answer.
+/// The inviter's timeout for reading the request and for delivering the response.
 const READ_MAX: Duration = Duration::from_secs(5);
 
-/// What a newcomer is given.
+/// The inviter's response to an accepted invitation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct HelloAnswer {
-    /// The admissions from the founder's to its own.
+pub struct HelloResponse {
+    /// The chain of admissions from the founder's to the joining machine's.
     pub chain: Vec<Arc<Stored>>,
 }
 
-/// Why a hello came to nothing.
+/// The reason why a join attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     #[error("the inviter cannot be reached: {0}")]
     Unreachable(String),
-    #[error("the inviter does not speak {0}: use the same version on both machines")]
+    #[error("the inviter does not support {0}; use the same version on both machines")]
     Version(&'static str),
-    #[error("the inviter refused: {0}")]
+    #[error("the inviter rejected the request: {0}")]
     Refused(String),
-    #[error("the inviter went away before it answered")]
+    #[error("the inviter disconnected before responding")]
     Lost,
-    #[error("the inviter's answer does not read: {0}")]
+    #[error("cannot parse the inviter's response: {0}")]
     Malformed(String),
-    #[error("the inviter did not answer within {} s", HELLO_MAX.as_secs())]
+    #[error("the inviter did not respond within {} s", HELLO_MAX.as_secs())]
     TimedOut,
 }
 
-/// The newcomer's question. The stream is encrypted, and the inviter has proved its key.
+/// The join request. The stream is encrypted, and the inviter has been authenticated.
 #[derive(Debug, Serialize, Deserialize)]
 struct Hello {
     cluster: ClusterId,
     invitation: InvitationId,
     secret: Secret,
-    /// The versions of the protocol that the newcomer speaks.
+    /// The protocol versions that the joining machine supports.
     versions: Vec<u32>,
 }
 
-/// The introducer's answer.
+/// The inviter's response.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Answer {
@@ -66,13 +66,13 @@ enum Answer {
     Refused { reason: String },
 }
 
-/// The newcomer's side.
-pub(super) async fn greet(shared: &Shared, invitation: &Invitation) -> Result<HelloAnswer, HelloError> {
+/// Runs the joining machine's side of the exchange.
+pub(super) async fn greet(shared: &Shared, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
     timeout(HELLO_MAX, ask(shared, invitation)).await.unwrap_or(Err(HelloError::TimedOut))
 }
 
-async fn ask(shared: &Shared, invitation: &Invitation) -> Result<HelloAnswer, HelloError> {
-    let opened = shared.open(invitation.inviter, Door::Hello, &invitation.addresses).await;
+async fn ask(shared: &Shared, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
+    let opened = shared.open(invitation.inviter, StreamKind::Hello, &invitation.addresses).await;
     let stream = opened.map_err(|error| match error {
         OpenError::Unsupported(protocol) => HelloError::Version(protocol),
         other => HelloError::Unreachable(other.to_string()),
@@ -87,39 +87,39 @@ async fn ask(shared: &Shared, invitation: &Invitation) -> Result<HelloAnswer, He
     frames.send(Bytes::from(wire::encode(&hello))).await.map_err(|_| HelloError::Lost)?;
     let bytes = frames.next().await.and_then(Result::ok).ok_or(HelloError::Lost)?;
     match wire::decode(&bytes).map_err(|error| HelloError::Malformed(error.to_string()))? {
-        Answer::Admitted { chain } => Ok(HelloAnswer { chain }),
+        Answer::Admitted { chain } => Ok(HelloResponse { chain }),
         Answer::Refused { reason } => Err(HelloError::Refused(reason)),
     }
 }
 
-/// The introducer's side: asks the driver, and answers the newcomer.
-pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream, ticket: Option<Ticket>) {
+/// Runs the inviter's side: passes the request to the driver and sends back its decision.
+pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream, permit: Option<StreamPermit>) {
     let mut frames = framed(stream);
-    let answer = match &ticket {
-        None => Err("too many newcomers are being admitted; try again in a moment".to_string()),
+    let answer = match &permit {
+        None => Err("too many machines are joining; try again in a moment".to_string()),
         Some(_) => match timeout(READ_MAX, frames.next()).await {
             Ok(Some(Ok(bytes))) => match wire::decode::<Hello>(&bytes) {
                 Ok(hello) => decide(&shared, from, hello).await,
-                Err(error) => Err(format!("the hello does not read: {error}")),
+                Err(error) => Err(format!("cannot parse the join request: {error}")),
             },
-            _ => Err("no hello came".to_string()),
+            _ => Err("no join request was received".to_string()),
         },
     };
     let answer = match answer {
         Ok(chain) => {
             shared.counters.hello_admitted.add(1);
-            tracing::info!(peer = %from, "admitted by an invitation");
+            tracing::info!(peer = %from, "admitted a machine by invitation");
             Answer::Admitted { chain }
         }
         Err(reason) => {
             shared.counters.hello_refused.add(1);
             if shared.log_limits.hello.allows() {
-                tracing::warn!(peer = %from, reason, "a newcomer was refused");
+                tracing::warn!(peer = %from, reason, "rejected a join request");
             }
             Answer::Refused { reason }
         }
     };
-    // The newcomer ends the stream when it has read the answer; to drop it before could reset it.
+    // The joining machine closes the stream after reading the response. Dropping it earlier could reset it.
     let _ = timeout(READ_MAX, async {
         frames.send(Bytes::from(wire::encode(&answer))).await.ok()?;
         SinkExt::<Bytes>::close(&mut frames).await.ok()?;
@@ -131,21 +131,21 @@ pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream,
 async fn decide(shared: &Shared, from: PeerId, hello: Hello) -> Result<Vec<Arc<Stored>>, String> {
     let spoken = wire::PROTOCOL_MIN..=wire::PROTOCOL;
     if !hello.versions.iter().any(|version| spoken.contains(version)) {
-        return Err(format!("versions {spoken:?} of the protocol are spoken here, not {:?}", hello.versions));
+        return Err(format!("this peer supports protocol versions {spoken:?}, not {:?}", hello.versions));
     }
-    let cluster = *shared.cluster.read().expect("nobody panics with the lock");
+    let cluster = *shared.cluster.read().expect("the lock is not poisoned");
     match cluster {
-        None => return Err("this peer is a newcomer itself and belongs to no cluster yet".into()),
+        None => return Err("this peer is still joining and belongs to no cluster yet".into()),
         Some(ours) if ours != hello.cluster => {
-            return Err(format!("the invitation is to cluster {}, and this is {ours}", hello.cluster));
+            return Err(format!("the invitation is for cluster {}, but this is cluster {ours}", hello.cluster));
         }
         Some(_) => {}
     }
     let (reply, answer) = oneshot::channel();
     let (cluster, invitation, secret_hash) = (hello.cluster, hello.invitation, hello.secret.hash());
-    shared.tell(MeshEvent::Hello { from, cluster, invitation, secret_hash, reply }).await;
+    shared.emit(MeshEvent::Hello { from, cluster, invitation, secret_hash, reply }).await;
     match timeout(HELLO_MAX - Duration::from_secs(1), answer).await {
         Ok(Ok(decided)) => decided,
-        _ => Err("the peer is too busy to answer; try again in a moment".into()),
+        _ => Err("the peer is too busy to respond; try again in a moment".into()),
     }
 }

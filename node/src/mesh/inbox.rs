@@ -1,4 +1,4 @@
-//! What comes from one peer, stream by stream.
+//! Reads the messages of inbound link streams.
 
 use std::sync::Arc;
 
@@ -9,26 +9,26 @@ use rialto_protocol::wire::{self, Came};
 use tokio_util::codec::LengthDelimitedCodecError;
 
 use super::MeshEvent;
-use super::access::Ticket;
+use super::access::StreamPermit;
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, framed};
 use super::outbox::Outbox;
 
-/// Reads messages from a stream until it ends. What only a later version knows is counted and passed over; the first
-/// message that makes no sense ends the stream: after that nothing on it can be trusted to be what it seems.
-pub(super) async fn read(shared: Arc<Shared>, from: PeerId, stream: Stream, ticket: Ticket) {
+/// Reads messages until the stream ends. Messages from a newer version are counted and ignored. A malformed message
+/// closes the stream, because the data after it cannot be trusted.
+pub(super) async fn read(shared: Arc<Shared>, from: PeerId, stream: Stream, permit: StreamPermit) {
     let outbox = Outbox::of(&shared, from);
     outbox.inbound_came();
     let reading = messages(&shared, from, stream, &outbox);
     let ended = shared.stop.clone().run_until_cancelled_owned(reading).await;
     outbox.inbound_went();
-    drop(ticket);
+    drop(permit);
     if let Some(Err(why)) = ended {
         shared.counters.malformed.add(1);
         if shared.log_limits.malformed.allows() {
-            tracing::warn!(peer = %from, why, "a malformed message: its stream is closed");
+            tracing::warn!(peer = %from, reason = why, "received a malformed message; closing its stream");
         }
-        shared.tell(MeshEvent::Malformed { from, why }).await;
+        shared.emit(MeshEvent::Malformed { from, why }).await;
     }
 }
 
@@ -40,7 +40,7 @@ async fn messages(shared: &Shared, from: PeerId, stream: Stream, outbox: &Outbox
             Err(error) if error.get_ref().is_some_and(|inner| inner.is::<LengthDelimitedCodecError>()) => {
                 return Err(error.to_string());
             }
-            // The connection was lost: no fault of the peer's.
+            // A lost connection is not the peer's fault.
             Err(_) => return Ok(()),
         };
         let came = wire::receive(&bytes).map_err(|error| error.to_string())?;
@@ -49,12 +49,12 @@ async fn messages(shared: &Shared, from: PeerId, stream: Stream, outbox: &Outbox
         match came {
             Came::Message(message) => {
                 shared.incoming.add(message.kind(), bytes.len() + HEADER_BYTES);
-                shared.tell(MeshEvent::Message { from, message }).await;
+                shared.emit(MeshEvent::Message { from, message }).await;
             }
             Came::Unknown(name) => {
                 shared.counters.unknown.add(1);
                 if shared.log_limits.unknown.allows() {
-                    tracing::info!(peer = %from, name, "a message that only a later version knows is passed over");
+                    tracing::info!(peer = %from, name, "ignoring a message from a newer protocol version");
                 }
             }
         }

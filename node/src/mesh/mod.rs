@@ -1,23 +1,25 @@
-//! The mesh: how peers reach each other. libp2p appears here and nowhere else.
+//! The mesh: connections between peers. This is the only module that uses libp2p.
 //!
-//! A peer listens on one TCP port. Every connection is encrypted and both ends prove their key
-//! (noise); over it go streams (yamux), each for one purpose, which its protocol name says with a
-//! version:
+//! A peer listens on one TCP port. Every connection is encrypted and mutually authenticated (Noise) and multiplexes
+//! streams (yamux). Each stream has a versioned protocol:
 //!
-//! - `/rialto/hello/1` lets a newcomer show its invitation. It is open to everybody; all others are
-//!   the members' alone, see [`Mesh::set_members`].
-//! - `/rialto/link/1` carries messages, one way. Two peers that keep a *standing link*, see
-//!   [`Mesh::set_links`], have one each way and are told when both are up, and when that ends.
-//!   Messages to other peers open one when it is needed; it ends when it has been idle for a while.
-//! - `/rialto/api/1` is a byte stream for HTTP from peer to peer, see [`Mesh::open`].
-//! - `/rialto/locks/1` is one for the lock group, see [`Mesh::open_locks`].
+//! - `/rialto/hello/1` lets a joining machine present its invitation. It is open to all peers; the other protocols are
+//!   for members only, see [`Mesh::set_members`].
+//! - `/rialto/link/1` carries messages in one direction. A *persistent link* ([`Mesh::set_links`]) has one stream each
+//!   way, and both peers get an event when it comes up or goes down. A message to any other peer opens a stream on
+//!   demand, which closes when idle.
+//! - `/rialto/api/1` carries HTTP between peers, see [`Mesh::open`].
+//! - `/rialto/locks/1` carries the lock group's traffic, see [`Mesh::open_locks`].
 //!
-//! Sending is best effort: a message is dropped, and counted, where a queue is full or its receiver
-//! cannot be reached. On one standing link messages keep their order. Signatures are not checked
-//! here; who sent a message is certain.
+//! Delivery is best effort: a message is dropped and counted if a queue is full or the receiver is unreachable.
+//! Messages on one persistent link keep their order. The mesh authenticates the sender but does not check the
+//! signatures inside messages.
 //!
-//! One task owns libp2p's swarm; each peer that is spoken to has a task that empties its queue
-//! ([`outbox`]), and each stream that a peer has opened has one that reads it ([`inbox`]).
+//! - `swarm` is the task that owns the libp2p swarm, and `behaviour` opens and accepts its streams.
+//! - `outbox` has one sending task per peer, and `inbox` has one reading task per inbound stream.
+//! - `access` holds the allow list and stream limits, and `hello` implements joining.
+//! - `address_cache` persists working addresses, and `context` holds the shared state.
+//! - `address`, `backoff`, `counters`, `frames` and `stream` are small helpers.
 
 mod access;
 mod address;
@@ -49,74 +51,74 @@ use tokio_util::task::TaskTracker;
 
 pub use counters::{Flow, MeshCounters};
 pub use frames::Packet;
-pub use hello::{HelloAnswer, HelloError};
+pub use hello::{HelloError, HelloResponse};
 pub use stream::PeerStream;
 
 use crate::identity::Identity;
 use crate::invitation::Invitation;
-use access::{Door, Doors};
+use access::{AccessControl, StreamKind};
 use context::{Directory, Shared};
 use outbox::Outbox;
 
-/// The most events that wait for the driver; while there are so many nothing more is read.
+/// Maximum number of events queued for the driver. Reading pauses while the queue is full.
 const EVENTS_MAX: usize = 1024;
-/// The most streams that wait to be opened.
+/// Maximum number of queued requests to open a stream.
 const OPENS_MAX: usize = 256;
-/// The peer book is written at most so often.
-const BOOK_EVERY: Duration = Duration::from_secs(1);
-/// When everything ends, what waits is sent for so long.
-const GOODBYE_MAX: Duration = Duration::from_secs(1);
+/// Minimum interval between writes of the address cache.
+const CACHE_WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for each of the two shutdown phases.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a mesh needs to start.
+/// The settings for starting a mesh.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub identity: Identity,
-    /// Where to listen; port 0 takes any.
+    /// The listen address. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// `None` while this peer is a newcomer: it refuses every hello.
+    /// `None` while this peer is joining. It then rejects all join requests.
     pub cluster: Option<ClusterId>,
-    /// The data folder: the peer book is kept in it.
+    /// The data directory, which holds the address cache.
     pub data: PathBuf,
 }
 
-/// Why a mesh could not start.
+/// The reason why the mesh could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum MeshError {
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, #[source] std::io::Error),
-    #[error("the transport could not be set up: {0}")]
+    #[error("cannot set up the transport: {0}")]
     Transport(String),
 }
 
-/// Why a stream could not be opened.
+/// The reason why a stream could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     #[error("the peer cannot be reached: {0}")]
     Unreachable(String),
-    /// Another peer has its address now.
+    /// A different peer now has the address.
     #[error("the peer cannot be reached: {0}")]
     Mistaken(String),
-    #[error("the peer does not take {0}: it speaks another version, or does not know us as a member")]
+    #[error("the peer does not accept {0}: it runs another version, or does not know this peer as a member")]
     Unsupported(&'static str),
-    #[error("this peer is going down")]
+    #[error("this peer is shutting down")]
     Stopped,
 }
 
-/// What happens on the mesh.
+/// An event from the mesh.
 #[derive(Debug)]
 pub enum MeshEvent {
-    /// A standing link is up, both ways, or lost. Told in order for each peer.
+    /// A persistent link came up in both directions, or went down. The events for one peer are ordered.
     Link { peer: PeerId, up: bool },
-    /// A member said something.
+    /// A member sent a message.
     Message { from: PeerId, message: Message },
-    /// A member said something that does not read; the stream it came on is closed.
+    /// A member sent a message that cannot be parsed. Its stream was closed.
     Malformed { from: PeerId, why: String },
-    /// A member opened a byte stream.
+    /// A member opened an API stream.
     ApiStream { from: PeerId, stream: PeerStream },
-    /// A member opened a stream of the lock group's.
+    /// A member opened a lock group stream.
     LocksStream { from: PeerId, stream: PeerStream },
-    /// A newcomer shows an invitation to this cluster. The answer is the chain of admissions to its
-    /// own, or the reason why it is refused, for people.
+    /// A joining machine presented an invitation to this cluster. The reply is its chain of admissions, or a
+    /// human-readable reason for the rejection.
     Hello {
         from: PeerId,
         cluster: ClusterId,
@@ -126,7 +128,7 @@ pub enum MeshEvent {
     },
 }
 
-/// A handle on the running mesh.
+/// A handle to the running mesh.
 #[derive(Clone)]
 pub struct Mesh {
     shared: Arc<Shared>,
@@ -136,18 +138,18 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// Listens and serves until [`Mesh::shutdown`]. The events must be taken from their receiver:
-    /// while too many wait nothing more is read from the peers.
+    /// Starts listening, and serves until [`Mesh::shutdown`]. The caller must drain the event receiver, because reading
+    /// from peers pauses while it is full.
     pub async fn start(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
-        let (events, heard) = mpsc::channel(EVENTS_MAX);
+        let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let (opens, to_open) = mpsc::channel(OPENS_MAX);
         let shared = Arc::new(Shared {
             me: config.identity.peer(),
             cluster: RwLock::new(config.cluster),
-            doors: Arc::new(Doors::default()),
+            access: Arc::new(AccessControl::default()),
             directory: Mutex::new(Directory::default()),
-            book: Mutex::new(address_cache::Book::open(&config.data)),
-            book_changed: Notify::new(),
+            address_cache: Mutex::new(address_cache::AddressCache::open(&config.data)),
+            cache_changed: Notify::new(),
             expelled: Mutex::default(),
             expulsion: Notify::new(),
             outboxes: Mutex::default(),
@@ -163,57 +165,57 @@ impl Mesh {
             halt: CancellationToken::new(),
         });
         let (task, listening) = swarm::Task::new(shared.clone(), &config.identity, config.listen, to_open).await?;
-        shared.spawn(keep_book(shared.clone()));
+        shared.spawn(persist_address_cache(shared.clone()));
         let swarm = TaskTracker::new();
         swarm.spawn(task.run());
         swarm.close();
-        Ok((Mesh { shared, swarm, listening: Arc::new(listening) }, heard))
+        Ok((Mesh { shared, swarm, listening: Arc::new(listening) }, receiver))
     }
 
-    /// Who this peer is.
+    /// Returns this peer's id.
     pub fn peer(&self) -> PeerId {
         self.shared.me
     }
 
-    /// Where the mesh listens; for `0.0.0.0` or `[::]`, the addresses of all interfaces then.
+    /// Returns the listen addresses. A wildcard address is expanded to the interfaces' addresses at startup.
     pub fn listening(&self) -> &[SocketAddr] {
         &self.listening
     }
 
-    /// This peer belongs to a cluster from now on, and may introduce others.
+    /// Sets the cluster after joining, which lets this peer admit others.
     pub fn set_cluster(&self, cluster: ClusterId) {
-        *self.shared.cluster.write().expect("nobody panics with the lock") = Some(cluster);
+        *self.shared.cluster.write().expect("the lock is not poisoned") = Some(cluster);
     }
 
-    /// The allow list, whole, with the addresses (`IP:PORT`) that each is said to have. It counts at
-    /// once, also on connections that are open; connections to those taken from it are closed.
+    /// Replaces the allow list and the members' advertised addresses (`IP:PORT`). It applies immediately, also to open
+    /// connections. Connections to removed members are closed.
     pub fn set_members(&self, members: Vec<(PeerId, Vec<String>)>) {
         let names: HashSet<PeerId> = members.iter().map(|(peer, _)| *peer).collect();
-        let expelled = self.shared.doors.admit_only(names);
-        self.shared.directory.lock().expect("nobody panics with the lock").members = members.into_iter().collect();
+        let expelled = self.shared.access.admit_only(names);
+        self.shared.directory.lock().expect("the lock is not poisoned").members = members.into_iter().collect();
         if expelled.is_empty() {
             return;
         }
         self.shared
-            .book
+            .address_cache
             .lock()
-            .expect("nobody panics with the lock")
-            .keep_only(|peer| self.shared.doors.is_member(peer));
-        self.shared.book_changed.notify_one();
+            .expect("the lock is not poisoned")
+            .keep_only(|peer| self.shared.access.is_member(peer));
+        self.shared.cache_changed.notify_one();
         for outbox in expelled.iter().filter_map(|peer| self.outbox(peer)) {
             outbox.want(false);
         }
-        self.shared.expelled.lock().expect("nobody panics with the lock").extend(expelled);
+        self.shared.expelled.lock().expect("the lock is not poisoned").extend(expelled);
         self.shared.expulsion.notify_one();
     }
 
-    /// The peers to keep standing links with, whole, with addresses: they are dialled for ever. A
-    /// link that is taken away ends when it is idle, and is told as lost at once.
+    /// Replaces the set of persistent links and their addresses. These peers are redialled indefinitely. A removed link
+    /// is reported as down immediately and closes when idle.
     pub fn set_links(&self, links: Vec<(PeerId, Vec<String>)>) {
         let links: HashMap<PeerId, Vec<String>> =
             links.into_iter().filter(|(peer, _)| *peer != self.shared.me).collect();
         let gone: Vec<PeerId> = {
-            let mut directory = self.shared.directory.lock().expect("nobody panics with the lock");
+            let mut directory = self.shared.directory.lock().expect("the lock is not poisoned");
             let before = std::mem::replace(&mut directory.links, links.clone());
             before.into_keys().filter(|peer| !links.contains_key(peer)).collect()
         };
@@ -225,10 +227,10 @@ impl Mesh {
         }
     }
 
-    /// Queues a message to a member; false where it was dropped instead. Never waits.
+    /// Queues a message to a member without blocking. Returns `false` if the message was dropped.
     pub fn send(&self, to: PeerId, packet: impl Into<Packet>) -> bool {
         let packet = packet.into();
-        let may = packet.fits() && to != self.shared.me && self.shared.doors.is_member(&to);
+        let may = packet.fits() && to != self.shared.me && self.shared.access.is_member(&to);
         let sent = may && !self.shared.stop.is_cancelled() && Outbox::send(&self.shared, to, packet);
         if !sent {
             self.shared.counters.dropped.add(1);
@@ -236,75 +238,79 @@ impl Mesh {
         sent
     }
 
-    /// Opens a byte stream to a member; `addresses` come before those that are known anyway. Waits while as many are open as
-    /// it lets in.
+    /// Opens an API stream to a member. `addresses` are tried before the known ones. Waits while the member's stream
+    /// limit is reached.
     pub async fn open(&self, peer: PeerId, addresses: &[String]) -> Result<PeerStream, OpenError> {
-        self.open_at(Door::Api, peer, addresses).await
+        self.open_at(StreamKind::Api, peer, addresses).await
     }
 
-    /// Opens a stream of the lock group's to a member.
+    /// Opens a lock group stream to a member.
     pub async fn open_locks(&self, peer: PeerId) -> Result<PeerStream, OpenError> {
-        self.open_at(Door::Locks, peer, &[]).await
+        self.open_at(StreamKind::Locks, peer, &[]).await
     }
 
-    async fn open_at(&self, door: Door, peer: PeerId, addresses: &[String]) -> Result<PeerStream, OpenError> {
-        let ticket = self.shared.doors.standing(&peer).leave(door).await;
-        let stream = self.shared.open(peer, door, addresses).await?;
-        Ok(PeerStream::new(stream, ticket))
+    async fn open_at(&self, kind: StreamKind, peer: PeerId, addresses: &[String]) -> Result<PeerStream, OpenError> {
+        let permit = self.shared.access.peer_access(&peer).leave(kind).await;
+        let stream = self.shared.open(peer, kind, addresses).await?;
+        Ok(PeerStream::new(stream, permit))
     }
 
-    /// Shows an invitation to its inviter.
-    pub async fn hello(&self, invitation: &Invitation) -> Result<HelloAnswer, HelloError> {
+    /// Presents an invitation to its inviter.
+    pub async fn hello(&self, invitation: &Invitation) -> Result<HelloResponse, HelloError> {
         hello::greet(&self.shared, invitation).await
     }
 
-    /// What was counted since the start.
+    /// Returns the counters since the start.
     pub fn counters(&self) -> MeshCounters {
         self.shared.counters.read()
     }
 
-    /// What was sent and what was received over links, by kinds of messages.
+    /// Returns the sent and the received link traffic, by message kind.
     pub fn traffic(&self) -> (Vec<Flow>, Vec<Flow>) {
         (self.shared.outgoing.read(), self.shared.incoming.read())
     }
 
-    /// How many connections are open, and with how many peers.
+    /// Returns the number of open connections and of connected peers.
     pub fn connections(&self) -> (usize, usize) {
-        self.shared.doors.connections()
+        self.shared.access.connections()
     }
 
-    /// Sends what waits, closes all connections, and ends; within two seconds.
+    /// Flushes queued messages and closes all connections, within two seconds.
     pub async fn shutdown(&self) {
         self.shared.stop.cancel();
         self.shared.tasks.close();
-        let _ = timeout(GOODBYE_MAX, self.shared.tasks.wait()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.shared.tasks.wait()).await;
         self.shared.halt.cancel();
-        let _ = timeout(GOODBYE_MAX, self.swarm.wait()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.swarm.wait()).await;
     }
 
     fn outbox(&self, peer: &PeerId) -> Option<Arc<Outbox>> {
-        self.shared.outboxes.lock().expect("nobody panics with the lock").get(peer).cloned()
+        self.shared.outboxes.lock().expect("the lock is not poisoned").get(peer).cloned()
     }
 }
 
-/// Writes the peer book when it has changed, and once more at the end.
-async fn keep_book(shared: Arc<Shared>) {
+/// Writes the address cache after changes, and once more at shutdown.
+async fn persist_address_cache(shared: Arc<Shared>) {
     loop {
         tokio::select! {
-            () = shared.book_changed.notified() => {}
+            () = shared.cache_changed.notified() => {}
             () = shared.stop.cancelled() => {}
         }
-        let page = shared.book.lock().expect("nobody panics with the lock").page();
-        if let Some(page) = page {
-            // It syncs a file: not on a thread that carries messages.
-            let _ = tokio::task::spawn_blocking(move || page.write()).await;
+        let serialized = shared.address_cache.lock().expect("the lock is not poisoned").serialized();
+        if let Some(serialized) = serialized {
+            // Syncing a file blocks, so keep it off the threads that carry messages.
+            let _ = tokio::task::spawn_blocking(move || serialized.write()).await;
         }
         if shared.stop.is_cancelled() {
             return;
         }
         tokio::select! {
-            () = tokio::time::sleep(BOOK_EVERY) => {}
+            () = tokio::time::sleep(CACHE_WRITE_INTERVAL) => {}
             () = shared.stop.cancelled() => {}
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use HelloResponse as HelloAnswer;

@@ -1,9 +1,8 @@
-//! What is on its way to one peer: a bounded queue, and the stream that empties it.
+//! Outbound messages for one peer: a bounded queue and the stream that drains it.
 //!
-//! Each peer that is spoken to has one task. It opens its stream when there is a reason: the link
-//! is wanted, a message waits, or the peer has opened its own stream to us (so that the wish of
-//! either end makes the link whole). It is also the only one that tells of the link's state, so
-//! that this is told in order.
+//! Each peer in use has one task. It opens its stream when a persistent link is desired, a message is queued, or the
+//! peer has opened its own stream; either end can thus establish a link. Only this task reports the link's state, which
+//! keeps those events in order.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -18,74 +17,74 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
-use super::access::Door;
+use super::access::StreamKind;
 use super::backoff::Backoff;
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, Packet};
 use super::{MeshEvent, OpenError};
 
-/// The most messages that wait for one peer, and the most bytes of them.
+/// Maximum number and total size of the messages queued for one peer.
 const QUEUE_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// What is written at once, in bytes.
+/// Target size of one write.
 const WRITE_BYTES: usize = 64 << 10;
-/// A buffer that one large message has blown up is given back.
+/// A buffer that has grown beyond this size is freed after the write.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
-/// A stream that takes nothing for so long is dead.
+/// A stream that accepts no data for this long is considered dead.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// A stream that nobody wants to stand ends after so long without a message either way.
+/// A stream that is not part of a persistent link closes after this long without traffic in either direction.
 const IDLE: Duration = Duration::from_millis(STREAM_IDLE_MS);
-/// Of two peers that want to link, the one with the higher key lets the other dial first.
+/// When both peers want a link, the one with the higher key waits this long for the other to dial.
 const HEAD_START: Duration = Duration::from_millis(200);
-/// A stream that lasted so long was no failed attempt.
+/// A stream that lasted this long resets the backoff.
 const LASTING: Duration = Duration::from_secs(2);
-/// What waits is still sent for so long when everything ends.
-const GOODBYE_MAX: Duration = Duration::from_millis(500);
-/// From this failed attempt on it is told that the peer does not take our streams: before, it may
-/// only not have heard of our admission.
-const UNSUPPORTED_TOLD: u32 = 4;
+/// Timeout for flushing queued messages at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+/// The failed attempt at which a rejected protocol is logged. Earlier, the peer may just not know of this peer's
+/// admission yet.
+const UNSUPPORTED_LOG_ATTEMPT: u32 = 4;
 
-/// The way to one peer.
+/// The outbound queue and link state for one peer.
 pub(super) struct Outbox {
     queue: mpsc::Sender<Packet>,
     queued_bytes: AtomicUsize,
-    wishes: Mutex<Wishes>,
-    /// Something that the task looks at has changed.
-    stir: Notify,
-    /// When the last message went or came, ms after `born`.
+    state: Mutex<LinkState>,
+    /// Wakes the task after a state change.
+    wake: Notify,
+    /// The time of the last message in either direction, in milliseconds after `created`.
     last_message: AtomicU64,
-    born: Instant,
+    created: Instant,
 }
 
 #[derive(Default)]
-struct Wishes {
-    /// The link is to stand.
+struct LinkState {
+    /// Whether a persistent link is desired.
     wanted: bool,
-    /// The peer has opened a stream, and may be waiting for ours.
+    /// Whether the peer has opened a stream and may be waiting for one in return.
     called: bool,
-    /// Streams of the peer's that are open.
+    /// The number of open inbound streams.
     inbound: u32,
-    /// At some time since this was last looked at there were none.
+    /// Whether the number of inbound streams dropped to zero since the last check.
     inbound_lost: bool,
 }
 
 impl Outbox {
-    /// The outbox of a peer; made, with its task, where there is none.
+    /// Returns a peer's outbox, creating it and its task if necessary.
     pub(super) fn of(shared: &Arc<Shared>, peer: PeerId) -> Arc<Outbox> {
-        let mut all = shared.outboxes.lock().expect("nobody panics with the lock");
+        let mut all = shared.outboxes.lock().expect("the lock is not poisoned");
         let make = || {
             let (queue, waiting) = mpsc::channel(QUEUE_MAX);
             let outbox = Arc::new(Outbox::new(queue));
-            let carrier = Carrier {
+            let sender = Sender {
                 shared: shared.clone(),
                 outbox: outbox.clone(),
                 peer,
                 waiting,
                 first: None,
                 outbound: false,
-                told: false,
+                reported: false,
             };
-            shared.spawn(carrier.run());
+            shared.spawn(sender.run());
             outbox
         };
         all.entry(peer).or_insert_with(make).clone()
@@ -95,16 +94,16 @@ impl Outbox {
         Self {
             queue,
             queued_bytes: AtomicUsize::new(0),
-            wishes: Mutex::default(),
-            stir: Notify::new(),
+            state: Mutex::default(),
+            wake: Notify::new(),
             last_message: AtomicU64::new(0),
-            born: Instant::now(),
+            created: Instant::now(),
         }
     }
 
-    /// Queues a message; false where it was dropped instead.
+    /// Queues a message. Returns `false` if it was dropped.
     pub(super) fn send(shared: &Arc<Shared>, to: PeerId, packet: Packet) -> bool {
-        // A task ends only when nobody but the map holds its outbox: the queue found here is served.
+        // The task exits only when no sender holds the outbox, so this queue will be drained.
         let outbox = Outbox::of(shared, to);
         let size = packet.size();
         if outbox.queued_bytes.fetch_add(size, Relaxed) + size > QUEUE_BYTES_MAX
@@ -117,70 +116,70 @@ impl Outbox {
     }
 
     pub(super) fn want(&self, wanted: bool) {
-        self.change(|wishes| wishes.wanted = wanted);
+        self.change(|state| state.wanted = wanted);
     }
 
-    /// The peer has opened a stream to us.
+    /// Records a new inbound stream.
     pub(super) fn inbound_came(&self) {
         self.touch();
-        self.change(|wishes| {
-            wishes.inbound += 1;
-            wishes.called = true;
+        self.change(|state| {
+            state.inbound += 1;
+            state.called = true;
         });
     }
 
-    /// One of the peer's streams has ended.
+    /// Records the end of an inbound stream.
     pub(super) fn inbound_went(&self) {
-        self.change(|wishes| {
-            wishes.inbound -= 1;
-            wishes.inbound_lost |= wishes.inbound == 0;
+        self.change(|state| {
+            state.inbound -= 1;
+            state.inbound_lost |= state.inbound == 0;
         });
     }
 
-    /// A message went or came.
+    /// Records traffic in either direction.
     pub(super) fn touch(&self) {
-        self.last_message.store(self.born.elapsed().as_millis() as u64, Relaxed);
+        self.last_message.store(self.created.elapsed().as_millis() as u64, Relaxed);
     }
 
-    /// A connection came or went.
-    pub(super) fn stir(&self) {
-        self.stir.notify_one();
+    /// Wakes the task after a connection change.
+    pub(super) fn wake(&self) {
+        self.wake.notify_one();
     }
 
-    fn change(&self, change: impl FnOnce(&mut Wishes)) {
-        change(&mut self.wishes.lock().expect("nobody panics with the lock"));
-        self.stir.notify_one();
+    fn change(&self, change: impl FnOnce(&mut LinkState)) {
+        change(&mut self.state.lock().expect("the lock is not poisoned"));
+        self.wake.notify_one();
     }
 
     fn idle_at(&self) -> Instant {
-        self.born + Duration::from_millis(self.last_message.load(Relaxed)) + IDLE
+        self.created + Duration::from_millis(self.last_message.load(Relaxed)) + IDLE
     }
 
-    /// Whether our stream has been idle for long enough, and ends. It was the answer to every call until now: to answer
-    /// them once more would be a call to the peer, which it would answer in turn, and so on for ever.
-    fn take_leave(&self) -> bool {
-        let mut wishes = self.wishes.lock().expect("nobody panics with the lock");
+    /// Whether the outbound stream is idle and should close. If so, it clears the peer's request for a stream, which
+    /// this stream has served. Otherwise the two peers would reopen streams to each other forever.
+    fn close_if_idle(&self) -> bool {
+        let mut state = self.state.lock().expect("the lock is not poisoned");
         let is_idle = self.idle_at() <= Instant::now();
-        wishes.called &= !is_idle;
+        state.called &= !is_idle;
         is_idle
     }
 }
 
-/// The task of an outbox.
-struct Carrier {
+/// The task that drains an outbox.
+struct Sender {
     shared: Arc<Shared>,
     outbox: Arc<Outbox>,
     peer: PeerId,
     waiting: mpsc::Receiver<Packet>,
-    /// A message that was taken from the queue before there was a stream.
+    /// A message that was dequeued before the stream was open.
     first: Option<Packet>,
-    /// Our stream is open.
+    /// Whether the outbound stream is open.
     outbound: bool,
-    /// What the driver was told last of the link.
-    told: bool,
+    /// The link state last reported to the driver.
+    reported: bool,
 }
 
-impl Carrier {
+impl Sender {
     async fn run(mut self) {
         let mut backoff = Backoff::default();
         while self.rest().await {
@@ -188,7 +187,7 @@ impl Carrier {
                 self.let_the_other_dial().await;
             }
             let opened = tokio::select! {
-                opened = self.shared.open(self.peer, Door::Link, &[]) => opened,
+                opened = self.shared.open(self.peer, StreamKind::Link, &[]) => opened,
                 () = self.shared.stop.cancelled() => return,
             };
             match opened {
@@ -196,12 +195,12 @@ impl Carrier {
                     let since = Instant::now();
                     self.carry(stream).await;
                     self.outbound = false;
-                    self.tell_link().await;
+                    self.report_link().await;
                     if since.elapsed() > LASTING {
                         backoff = Backoff::default();
                     }
                 }
-                Err(error) => self.give_up(&error, backoff.attempts()),
+                Err(error) => self.drop_queued(&error, backoff.attempts()),
             }
             if self.wanted() {
                 self.pause(backoff.next()).await;
@@ -209,55 +208,54 @@ impl Carrier {
         }
     }
 
-    /// Waits for a reason to open a stream; false where the task is to end, for there will be none.
+    /// Waits for a reason to open a stream. Returns `false` if the task should exit.
     async fn rest(&mut self) -> bool {
         loop {
-            self.tell_link().await;
+            self.report_link().await;
             {
-                let mut all = self.shared.outboxes.lock().expect("nobody panics with the lock");
-                let mut wishes = self.outbox.wishes.lock().expect("nobody panics with the lock");
+                let mut all = self.shared.outboxes.lock().expect("the lock is not poisoned");
+                let mut state = self.outbox.state.lock().expect("the lock is not poisoned");
                 if self.shared.stop.is_cancelled() {
                     return false;
                 }
-                let called = std::mem::take(&mut wishes.called);
-                if wishes.wanted || called || self.first.is_some() || !self.waiting.is_empty() {
+                let called = std::mem::take(&mut state.called);
+                if state.wanted || called || self.first.is_some() || !self.waiting.is_empty() {
                     return true;
                 }
-                // Three hold the outbox: the map, this task, and perhaps a sender or a stream.
-                if wishes.inbound == 0 && Arc::strong_count(&self.outbox) <= 2 {
+                // The map and this task hold two references. Any other belongs to a sender or an inbound stream.
+                if state.inbound == 0 && Arc::strong_count(&self.outbox) <= 2 {
                     all.remove(&self.peer);
                     return false;
                 }
             }
             tokio::select! {
                 packet = self.waiting.recv() => self.first = packet,
-                () = self.outbox.stir.notified() => {}
+                () = self.outbox.wake.notified() => {}
                 () = self.shared.stop.cancelled() => {}
             }
         }
     }
 
-    /// Two that dial each other at once end up with two connections, which does no harm but is
-    /// waste.
+    /// Avoids simultaneous dials, which are harmless but waste a connection.
     async fn let_the_other_dial(&self) {
         let until = Instant::now() + HEAD_START;
-        while self.shared.me > self.peer && self.wanted() && !self.shared.doors.is_connected(&self.peer) {
+        while self.shared.me > self.peer && self.wanted() && !self.shared.access.is_connected(&self.peer) {
             tokio::select! {
                 () = sleep_until(until) => return,
-                () = self.outbox.stir.notified() => {}
+                () = self.outbox.wake.notified() => {}
                 () = self.shared.stop.cancelled() => return,
             }
         }
     }
 
-    /// Carries messages until the stream is lost or has no reason to be.
+    /// Sends messages until the stream fails or is no longer needed.
     async fn carry(&mut self, stream: Stream) {
         let (mut reader, mut writer) = tokio::io::split(stream.compat());
         let mut buffer = BytesMut::new();
         self.outbox.touch();
-        self.outbox.wishes.lock().expect("nobody panics with the lock").called = false;
+        self.outbox.state.lock().expect("the lock is not poisoned").called = false;
         self.outbound = true;
-        self.tell_link().await;
+        self.report_link().await;
         if let Some(packet) = self.first.take()
             && !self.write(packet, &mut buffer, &mut writer).await
         {
@@ -273,15 +271,15 @@ impl Carrier {
                     }
                 }
                 () = ended(&mut reader) => return,
-                () = self.outbox.stir.notified() => self.tell_link().await,
+                () = self.outbox.wake.notified() => self.report_link().await,
                 () = sleep_until(idle_at), if !self.wanted() => {
-                    if self.outbox.take_leave() {
+                    if self.outbox.close_if_idle() {
                         let _ = timeout(STALL_MAX, writer.shutdown()).await;
                         return;
                     }
                 }
                 () = self.shared.stop.cancelled() => {
-                    let goodbye = async {
+                    let flush = async {
                         while let Ok(packet) = self.waiting.try_recv() {
                             if !self.write(packet, &mut buffer, &mut writer).await {
                                 return;
@@ -289,14 +287,14 @@ impl Carrier {
                         }
                         let _ = writer.shutdown().await;
                     };
-                    let _ = timeout(GOODBYE_MAX, goodbye).await;
+                    let _ = timeout(SHUTDOWN_TIMEOUT, flush).await;
                     return;
                 }
             }
         }
     }
 
-    /// Writes a message and whatever else waits; false where the stream takes nothing any more.
+    /// Writes a message together with other queued ones. Returns `false` if the write failed.
     async fn write(&mut self, first: Packet, buffer: &mut BytesMut, to: &mut WriteHalf<Compat<Stream>>) -> bool {
         let mut count = 0;
         let mut next = Some(first);
@@ -321,8 +319,8 @@ impl Carrier {
         written
     }
 
-    /// The peer cannot be reached now: what waits is dropped, for it grows old.
-    fn give_up(&mut self, error: &OpenError, attempts: u32) {
+    /// Drops the queued messages after a failed attempt, because they would go stale.
+    fn drop_queued(&mut self, error: &OpenError, attempts: u32) {
         let mut dropped = 0;
         while let Some(packet) = self.first.take().or_else(|| self.waiting.try_recv().ok()) {
             self.outbox.queued_bytes.fetch_sub(packet.size(), Relaxed);
@@ -331,15 +329,16 @@ impl Carrier {
         self.shared.counters.dropped.add(dropped);
         if let OpenError::Unsupported(protocol) = error {
             self.shared.counters.unsupported.add(1);
-            if attempts == UNSUPPORTED_TOLD {
+            if attempts == UNSUPPORTED_LOG_ATTEMPT {
                 let peer = self.peer;
-                tracing::warn!(%peer, "the peer does not take {protocol}: it has another version, or does not know us");
+                tracing::warn!(%peer, "the peer does not accept {protocol}: it runs another version, or does not know this peer as a \
+                     member");
             }
         }
-        tracing::debug!(peer = %self.peer, %error, dropped, attempts, "no stream");
+        tracing::debug!(peer = %self.peer, %error, dropped, attempts, "cannot open a link stream");
     }
 
-    /// Waits before the next attempt; not longer than until the peer has come by itself.
+    /// Waits before the next attempt. Returns early if the peer connects first.
     async fn pause(&self, time: Duration) {
         let over = sleep(time);
         tokio::pin!(over);
@@ -347,9 +346,9 @@ impl Carrier {
             tokio::select! {
                 () = &mut over => return,
                 () = self.shared.stop.cancelled() => return,
-                () = self.outbox.stir.notified() => {
-                    let called = self.outbox.wishes.lock().expect("nobody panics with the lock").called;
-                    if called || !self.wanted() || self.shared.doors.is_connected(&self.peer) {
+                () = self.outbox.wake.notified() => {
+                    let called = self.outbox.state.lock().expect("the lock is not poisoned").called;
+                    if called || !self.wanted() || self.shared.access.is_connected(&self.peer) {
                         return;
                     }
                 }
@@ -357,35 +356,35 @@ impl Carrier {
         }
     }
 
-    /// Tells the driver of the link where that has changed. A loss is told even when it is mended
-    /// already: what was under way then is gone.
-    async fn tell_link(&mut self) {
+    /// Reports link state changes to the driver. A loss is reported even if the link is already back, because messages
+    /// in flight were lost.
+    async fn report_link(&mut self) {
         let (up, lost) = {
-            let mut wishes = self.outbox.wishes.lock().expect("nobody panics with the lock");
-            let lost = std::mem::take(&mut wishes.inbound_lost);
-            (self.outbound && wishes.wanted && wishes.inbound > 0, lost)
+            let mut state = self.outbox.state.lock().expect("the lock is not poisoned");
+            let lost = std::mem::take(&mut state.inbound_lost);
+            (self.outbound && state.wanted && state.inbound > 0, lost)
         };
-        if self.told && (lost || !up) {
-            self.told = false;
-            self.shared.tell(MeshEvent::Link { peer: self.peer, up: false }).await;
+        if self.reported && (lost || !up) {
+            self.reported = false;
+            self.shared.emit(MeshEvent::Link { peer: self.peer, up: false }).await;
         }
-        if up && !self.told {
-            self.told = true;
-            self.shared.tell(MeshEvent::Link { peer: self.peer, up: true }).await;
+        if up && !self.reported {
+            self.reported = true;
+            self.shared.emit(MeshEvent::Link { peer: self.peer, up: true }).await;
         }
     }
 
     fn wanted(&self) -> bool {
-        self.outbox.wishes.lock().expect("nobody panics with the lock").wanted
+        self.outbox.state.lock().expect("the lock is not poisoned").wanted
     }
 }
 
-/// Resolves when the peer has ended the stream. Nothing else comes back on it.
+/// Completes when the peer closes the stream. The peer never sends data on it.
 async fn ended(reader: &mut ReadHalf<Compat<Stream>>) {
     let _ = reader.read(&mut [0]).await;
 }
 
-/// Writes everything, however long it takes, as long as something is taken now and then.
+/// Writes all bytes. The timeout applies to each step, so a slow peer is fine as long as it makes progress.
 async fn write_all(bytes: &[u8], to: &mut WriteHalf<Compat<Stream>>) -> bool {
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -402,14 +401,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_answered_by_the_stream_that_is_open_and_a_later_one_by_another() {
+    fn idle_stream_clears_the_peers_request_until_it_opens_another() {
         let mut outbox = Outbox::new(mpsc::channel(1).0);
-        let is_called = |outbox: &Outbox| outbox.wishes.lock().unwrap().called;
+        let is_called = |outbox: &Outbox| outbox.state.lock().unwrap().called;
         outbox.inbound_came();
-        assert!(!outbox.take_leave() && is_called(&outbox), "something has just come");
-        outbox.born -= IDLE;
-        assert!(outbox.take_leave() && !is_called(&outbox));
+        assert!(!outbox.close_if_idle() && is_called(&outbox), "an inbound stream has just opened");
+        outbox.created -= IDLE;
+        assert!(outbox.close_if_idle() && !is_called(&outbox));
         outbox.inbound_came();
-        assert!(!outbox.take_leave() && is_called(&outbox));
+        assert!(!outbox.close_if_idle() && is_called(&outbox));
     }
 }

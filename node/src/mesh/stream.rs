@@ -1,4 +1,4 @@
-//! A byte stream to a peer, for what speaks HTTP over the mesh.
+//! A byte stream to a peer, used for HTTP and the lock group.
 
 use std::io;
 use std::pin::Pin;
@@ -8,18 +8,17 @@ use libp2p::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
-use super::access::Ticket;
+use super::access::StreamPermit;
 
-/// A byte stream to one peer, encrypted and authenticated. Dropping it resets it; shut it down to
-/// end it in good order.
+/// An encrypted, authenticated byte stream to one peer. Dropping it resets it; call `shutdown` to close it gracefully.
 pub struct PeerStream {
     inner: Compat<Stream>,
-    _ticket: Ticket,
+    _permit: StreamPermit,
 }
 
 impl PeerStream {
-    pub(super) fn new(stream: Stream, ticket: Ticket) -> Self {
-        Self { inner: stream.compat(), _ticket: ticket }
+    pub(super) fn new(stream: Stream, permit: StreamPermit) -> Self {
+        Self { inner: stream.compat(), _permit: permit }
     }
 }
 

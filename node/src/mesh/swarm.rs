@@ -1,4 +1,4 @@
-//! The task that owns libp2p's swarm: connections come, go and are dialled here.
+//! The task that owns the libp2p swarm. It dials, accepts and closes connections.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::ready;
@@ -22,37 +22,36 @@ use rialto_protocol::wire::CONNECTION_IDLE_MS;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::access::{Door, STREAMS_MAX, Standing};
+use super::access::{PeerAccess, STREAMS_MAX, StreamKind};
 use super::address::{libp2p_peer, multiaddr, peer_of, socket_addr};
-use super::behaviour::{Arrival, Order, Streams};
+use super::behaviour::{Arrival, OpenRequest, Streams};
 use super::context::{Open, Shared};
 use super::stream::PeerStream;
 use super::{MeshError, MeshEvent, OpenError, hello, inbox};
 use crate::identity::Identity;
 
-/// A connection that is not ready after so long is given up.
+/// Timeout for establishing a connection.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(4);
-/// What was sent must be acknowledged by the other machine's kernel within this time, ms: so a cut
-/// cable is noticed.
+/// The TCP user timeout. Sent data must be acknowledged within this time, which detects a dead link.
 const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
-/// A silent connection is probed after so long, and then as often, s.
+/// The TCP keepalive idle time and probe interval.
 const PROBE_S: u32 = 5;
-/// A connection without a stream ends after this.
+/// A connection without streams closes after this time.
 const IDLE: Duration = Duration::from_millis(CONNECTION_IDLE_MS);
-/// An identity that is no member has so long to say hello.
+/// Time that a non-member gets to open a `hello` stream.
 const STRANGER_MAX: Duration = Duration::from_secs(2);
-/// One that has said hello has this many times as long to become one.
-const GREETING_LOOKS_MAX: u32 = 8;
-/// One stranger is named in the log at most so often, and so many are remembered for that.
-const NAMED_AGAIN: Duration = Duration::from_secs(600);
-const NAMED_MAX: usize = 256;
-/// The most connections that are in their handshake, and that one peer has.
+/// A non-member that has opened a `hello` stream gets this many further periods to be admitted.
+const HELLO_EXTENSIONS_MAX: u32 = 8;
+/// Minimum interval between log lines about one non-member, and the number of non-members tracked for that.
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
+const LOGGED_MAX: usize = 256;
+/// Maximum number of inbound handshakes in progress, and of connections per peer.
 const PENDING_MAX: u32 = 256;
 const CONNECTIONS_MAX: u32 = 8;
-/// The most streams that wait for the dial of one peer.
+/// Maximum number of stream requests waiting for one peer's dial.
 const WAITING_MAX: usize = 128;
-/// All connections have so long to close when everything ends.
-const GOODBYE_MAX: Duration = Duration::from_millis(500);
+/// Timeout for closing all connections at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(NetworkBehaviour)]
 struct Behaviour {
@@ -65,26 +64,26 @@ pub(super) struct Task {
     shared: Arc<Shared>,
     opens: mpsc::Receiver<Open>,
     arrivals: mpsc::Receiver<Arrival>,
-    /// Streams to be opened when their peer's dial succeeds.
-    waiting: HashMap<libp2p::PeerId, Vec<Order>>,
-    /// Connections of identities that are no members, the oldest first.
+    /// Stream requests that are waiting for a dial to succeed.
+    waiting: HashMap<libp2p::PeerId, Vec<OpenRequest>>,
+    /// Connections of non-members, oldest first.
     strangers: VecDeque<Stranger>,
-    /// Strangers that were named in the log, and when.
-    named: HashMap<PeerId, Instant>,
+    /// When each non-member was last logged.
+    logged: HashMap<PeerId, Instant>,
 }
 
 struct Stranger {
     due: Instant,
-    /// How often it was looked at.
-    looks: u32,
+    /// How many times its deadline has been extended.
+    extensions: u32,
     id: ConnectionId,
     peer: PeerId,
-    standing: Arc<Standing>,
+    peer_access: Arc<PeerAccess>,
     address: String,
 }
 
 impl Task {
-    /// A swarm that listens, and the addresses at which it does.
+    /// Creates a listening swarm and returns it with its listen addresses.
     pub(super) async fn new(
         shared: Arc<Shared>,
         identity: &Identity,
@@ -97,27 +96,27 @@ impl Task {
         let limits = ConnectionLimits::default()
             .with_max_pending_incoming(Some(PENDING_MAX))
             .with_max_established_per_peer(Some(CONNECTIONS_MAX));
-        let streams = Streams::new(shared.doors.clone(), arrived);
+        let streams = Streams::new(shared.access.clone(), arrived);
         let behaviour = Behaviour { limits: connection_limits::Behaviour::new(limits), streams };
         let mut swarm = swarm(identity, behaviour)?;
         swarm.listen_on(multiaddr(listen)).map_err(|error| failed(io::Error::other(error)))?;
-        let (waiting, strangers, named) = (HashMap::new(), VecDeque::new(), HashMap::new());
-        let mut task = Self { swarm, shared, opens, arrivals, waiting, strangers, named };
+        let (waiting, strangers, logged) = (HashMap::new(), VecDeque::new(), HashMap::new());
+        let mut task = Self { swarm, shared, opens, arrivals, waiting, strangers, logged };
         let listening = task.listening(listen).await.map_err(failed)?;
         if listen.ip() == Ipv6Addr::UNSPECIFIED
             && let Some(first) = listening.first()
         {
-            // These sockets take no IPv4, and the machine may get such an address later. Where another program has that port
-            // there, IPv6 alone has to do.
+            // These sockets are IPv6-only, and the host may get an IPv4 address later. If the IPv4 port is taken,
+            // continue with IPv6 only.
             let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, first.port()));
             if let Err(error) = task.swarm.listen_on(multiaddr(everywhere)) {
-                tracing::debug!(%error, "others connect by IPv6 alone");
+                tracing::debug!(%error, "cannot listen on IPv4; accepting only IPv6 connections");
             }
         }
         Ok((task, listening))
     }
 
-    /// Waits until the swarm listens. On `0.0.0.0` it names each interface's address in turn.
+    /// Waits until the swarm listens, and returns its addresses. A wildcard address expands to one per interface.
     async fn listening(&mut self, listen: SocketAddr) -> io::Result<Vec<SocketAddr>> {
         loop {
             match self.swarm.select_next_some().await {
@@ -152,13 +151,13 @@ impl Task {
                 Some(open) = self.opens.recv() => self.open(open),
                 Some(arrival) = self.arrivals.recv() => self.arrive(arrival),
                 () = shared.expulsion.notified() => self.expel(),
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.look_at_stranger(),
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.check_stranger(),
                 () = halt.cancelled() => break,
             }
         }
         let peers: Vec<_> = self.swarm.connected_peers().copied().collect();
         for peer in peers {
-            // An error only says that it has just gone by itself.
+            // An error only means that the peer has already disconnected.
             let _ = self.swarm.disconnect_peer_id(peer);
         }
         let closed = async {
@@ -166,7 +165,7 @@ impl Task {
                 self.swarm.select_next_some().await;
             }
         };
-        let _ = timeout(GOODBYE_MAX, closed).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, closed).await;
     }
 
     fn on_swarm(&mut self, event: SwarmEvent<BehaviourEvent>) {
@@ -178,38 +177,38 @@ impl Task {
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
                 self.shared.counters.handshakes_failed.add(1);
                 if self.shared.log_limits.handshake.allows() {
-                    tracing::info!(address = %send_back_addr, %error, "a connection was not one of a peer");
+                    tracing::info!(address = %send_back_addr, %error, "inbound connection failed the peer handshake");
                 }
             }
-            SwarmEvent::ListenerError { error, .. } => tracing::warn!(%error, "a connection could not be accepted"),
-            SwarmEvent::ListenerClosed { reason, .. } => tracing::error!(?reason, "the mesh listens no more"),
+            SwarmEvent::ListenerError { error, .. } => tracing::warn!(%error, "cannot accept a connection"),
+            SwarmEvent::ListenerClosed { reason, .. } => tracing::error!(?reason, "the mesh listener closed"),
             _ => {}
         }
     }
 
     fn established(&mut self, theirs: libp2p::PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
         let Some(peer) = peer_of(&theirs) else { return };
-        let is_member = self.shared.doors.is_member(&peer);
+        let is_member = self.shared.access.is_member(&peer);
         match endpoint {
             ConnectedPoint::Dialer { address, .. } if is_member => {
                 if let Some(address) = socket_addr(address) {
-                    self.shared.book.lock().expect("nobody panics with the lock").confirm(peer, address);
-                    self.shared.book_changed.notify_one();
+                    self.shared.address_cache.lock().expect("the lock is not poisoned").confirm(peer, address);
+                    self.shared.cache_changed.notify_one();
                 }
             }
             ConnectedPoint::Listener { send_back_addr, .. } if !is_member => {
                 let (due, address) = (Instant::now() + STRANGER_MAX, send_back_addr.to_string());
-                let standing = self.shared.doors.standing(&peer);
-                self.strangers.push_back(Stranger { due, looks: 0, id, peer, standing, address });
+                let peer_access = self.shared.access.peer_access(&peer);
+                self.strangers.push_back(Stranger { due, extensions: 0, id, peer, peer_access, address });
             }
             _ => {}
         }
-        for order in self.waiting.remove(&theirs).unwrap_or_default() {
-            let _ = self.swarm.behaviour_mut().streams.open(&theirs, order);
+        for request in self.waiting.remove(&theirs).unwrap_or_default() {
+            let _ = self.swarm.behaviour_mut().streams.open(&theirs, request);
         }
-        let outboxes = self.shared.outboxes.lock().expect("nobody panics with the lock");
+        let outboxes = self.shared.outboxes.lock().expect("the lock is not poisoned");
         if let Some(outbox) = outboxes.get(&peer) {
-            outbox.stir();
+            outbox.wake();
         }
     }
 
@@ -218,113 +217,116 @@ impl Task {
         let mistaken = attempts.iter().filter(|(_, error)| cause(error).is::<Mistaken>());
         let mistaken: Vec<SocketAddr> = mistaken.filter_map(|(address, _)| socket_addr(address)).collect();
         if let Some(peer) = peer_of(&theirs).filter(|_| !mistaken.is_empty()) {
-            let mut book = self.shared.book.lock().expect("nobody panics with the lock");
-            mistaken.iter().for_each(|at| book.refute(&peer, at));
-            self.shared.book_changed.notify_one();
-            tracing::debug!(%peer, addresses = ?mistaken, "another peer answers there");
+            let mut address_cache = self.shared.address_cache.lock().expect("the lock is not poisoned");
+            mistaken.iter().for_each(|at| address_cache.refute(&peer, at));
+            self.shared.cache_changed.notify_one();
+            tracing::debug!(%peer, addresses = ?mistaken, "a different peer responded at these addresses");
         }
         let reason = reason(error);
         let is_other = !mistaken.is_empty() && mistaken.len() == attempts.len();
         let why = if is_other { OpenError::Mistaken } else { OpenError::Unreachable };
-        for order in self.waiting.remove(&theirs).unwrap_or_default() {
-            let _ = order.reply.send(Err(why(reason.clone())));
+        for request in self.waiting.remove(&theirs).unwrap_or_default() {
+            let _ = request.reply.send(Err(why(reason.clone())));
         }
     }
 
-    fn open(&mut self, Open { peer, addresses, order }: Open) {
+    fn open(&mut self, Open { peer, addresses, request }: Open) {
         let Some(theirs) = libp2p_peer(&peer).filter(|_| peer != self.shared.me) else {
-            let _ = order.reply.send(Err(OpenError::Unreachable("its identity is not one of a peer".into())));
+            let _ = request.reply.send(Err(OpenError::Unreachable("its id is not a valid remote peer's key".into())));
             return;
         };
-        let Err(order) = self.swarm.behaviour_mut().streams.open(&theirs, order) else { return };
+        let Err(request) = self.swarm.behaviour_mut().streams.open(&theirs, request) else { return };
         let waiting = self.waiting.entry(theirs).or_default();
         if waiting.len() >= WAITING_MAX {
-            let _ = order.reply.send(Err(OpenError::Unreachable("too much waits for it already".into())));
+            let _ = request
+                .reply
+                .send(Err(OpenError::Unreachable("too many streams are already waiting for its connection".into())));
             return;
         }
-        waiting.push(order);
+        waiting.push(request);
         let opts = DialOpts::peer_id(theirs)
             .condition(PeerCondition::DisconnectedAndNotDialing)
             .addresses(addresses.into_iter().map(multiaddr).collect())
             .allocate_new_port()
             .build();
         match self.swarm.dial(opts) {
-            // One is under way: it serves this order too.
+            // A dial in progress serves this request too.
             Ok(()) | Err(DialError::DialPeerConditionFalse(_)) => {}
             Err(error) => self.dial_failed(theirs, &error),
         }
     }
 
-    fn arrive(&mut self, Arrival { from, door, stream, ticket }: Arrival) {
+    fn arrive(&mut self, Arrival { from, kind, stream, permit }: Arrival) {
         let shared = self.shared.clone();
-        match (door, ticket) {
-            (Door::Hello, ticket) => {
-                let introduce = hello::introduce(shared.clone(), from, stream, ticket);
+        match (kind, permit) {
+            (StreamKind::Hello, permit) => {
+                let introduce = hello::introduce(shared.clone(), from, stream, permit);
                 self.shared.spawn(async move {
-                    // None: everything ends, and the newcomer asks again elsewhere.
+                    // `None` means shutdown. The joining machine will retry.
                     let _: Option<()> = shared.stop.run_until_cancelled(introduce).await;
                 });
             }
-            (Door::Link, Some(ticket)) => self.shared.spawn(inbox::read(shared, from, stream, ticket)),
-            (Door::Api, Some(ticket)) => {
-                let event = MeshEvent::ApiStream { from, stream: PeerStream::new(stream, ticket) };
-                // A stream of its own may wait for the driver; the swarm may not.
-                self.shared.spawn(async move { shared.tell(event).await });
+            (StreamKind::Link, Some(permit)) => self.shared.spawn(inbox::read(shared, from, stream, permit)),
+            (StreamKind::Api, Some(permit)) => {
+                let event = MeshEvent::ApiStream { from, stream: PeerStream::new(stream, permit) };
+                // Spawn a task, because the swarm must not wait for the driver.
+                self.shared.spawn(async move { shared.emit(event).await });
             }
-            (Door::Locks, Some(ticket)) => {
-                let event = MeshEvent::LocksStream { from, stream: PeerStream::new(stream, ticket) };
-                self.shared.spawn(async move { shared.tell(event).await });
+            (StreamKind::Locks, Some(permit)) => {
+                let event = MeshEvent::LocksStream { from, stream: PeerStream::new(stream, permit) };
+                self.shared.spawn(async move { shared.emit(event).await });
             }
             (_, None) => {
                 shared.counters.streams_refused.add(1);
                 if shared.log_limits.streams.allows() {
-                    tracing::warn!(peer = %from, protocol = door.name(), "too many streams are open: one is refused");
+                    tracing::warn!(peer = %from, protocol = kind.name(), "too many open streams; rejecting a new one");
                 }
             }
         }
     }
 
-    /// Closes the connections of those that are members no more.
+    /// Closes the connections of removed members.
     fn expel(&mut self) {
-        let expelled = std::mem::take(&mut *self.shared.expelled.lock().expect("nobody panics with the lock"));
-        for peer in expelled.iter().filter(|peer| !self.shared.doors.is_member(peer)).filter_map(libp2p_peer) {
-            // An error only says that it is not connected.
+        let expelled = std::mem::take(&mut *self.shared.expelled.lock().expect("the lock is not poisoned"));
+        for peer in expelled.iter().filter(|peer| !self.shared.access.is_member(peer)).filter_map(libp2p_peer) {
+            // An error only means that the peer is not connected.
             let _ = self.swarm.disconnect_peer_id(peer);
         }
     }
 
-    /// An identity that was unknown when it connected has had its time.
-    fn look_at_stranger(&mut self) {
+    /// Handles the deadline of the oldest non-member connection: keeps it, extends it or closes it.
+    fn check_stranger(&mut self) {
         let Some(stranger) = self.strangers.pop_front() else { return };
-        let standing = &stranger.standing;
-        if standing.is_member() {
+        let peer_access = &stranger.peer_access;
+        if peer_access.is_member() {
             return;
         }
-        if standing.has_greeted() && stranger.looks < GREETING_LOOKS_MAX {
-            let (due, looks) = (Instant::now() + STRANGER_MAX, stranger.looks + 1);
-            self.strangers.push_back(Stranger { due, looks, ..stranger });
+        if peer_access.has_greeted() && stranger.extensions < HELLO_EXTENSIONS_MAX {
+            let (due, extensions) = (Instant::now() + STRANGER_MAX, stranger.extensions + 1);
+            self.strangers.push_back(Stranger { due, extensions, ..stranger });
             return;
         }
         self.swarm.close_connection(stranger.id);
-        if !standing.has_greeted() {
+        if !peer_access.has_greeted() {
             self.shared.counters.strangers.add(1);
-            // A peer that was removed dials for ever: its line comes once in a while.
+            // A removed peer redials forever, so log it only occasionally.
             let now = Instant::now();
-            if self.named.len() >= NAMED_MAX {
-                self.named.clear();
+            if self.logged.len() >= LOGGED_MAX {
+                self.logged.clear();
             }
-            let is_new = self.named.get(&stranger.peer).is_none_or(|named| now - *named > NAMED_AGAIN);
+            let is_new = self.logged.get(&stranger.peer).is_none_or(|logged| now - *logged > LOG_AGAIN_AFTER);
             if is_new && self.shared.log_limits.stranger.allows() {
-                self.named.insert(stranger.peer, now);
+                self.logged.insert(stranger.peer, now);
                 let Stranger { peer, address, .. } = &stranger;
-                tracing::warn!(%peer, address, "a stranger: it is no member and showed no invitation");
+                tracing::warn!(%peer, address, "closed the connection of a non-member that presented no invitation");
             }
         }
     }
 }
 
 fn swarm(identity: &Identity, behaviour: Behaviour) -> Result<Swarm<Behaviour>, MeshError> {
-    let keypair = identity::Keypair::ed25519_from_bytes(identity.secret()).expect("32 bytes are a secret key");
+    let keypair =
+        identity::Keypair::ed25519_from_bytes(identity.secret()).expect("any 32 bytes are a valid secret key");
     let noise = noise::Config::new(&keypair).map_err(|error| MeshError::Transport(error.to_string()))?;
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(STREAMS_MAX);
@@ -338,29 +340,29 @@ fn swarm(identity: &Identity, behaviour: Behaviour) -> Result<Swarm<Behaviour>, 
         .multiplex(streams)
         .timeout(HANDSHAKE_MAX)
         .and_then(|(peer, connection), end| {
-            // Wrapped, for around this layer an error shows nothing but its cause.
+            // Wrap the error, because outer layers expose only an error's source.
             ready(is_meant(&end, &peer).then_some((peer, connection)).ok_or(TransportError::Other(Mistaken)))
         });
     let builder = SwarmBuilder::with_existing_identity(keypair).with_tokio();
-    let builder = builder.with_other_transport(|_| transport).expect("a transport that is made already");
-    let builder = builder.with_behaviour(|_| behaviour).expect("a behaviour that is made already");
+    let builder = builder.with_other_transport(|_| transport).expect("the transport is already built");
+    let builder = builder.with_behaviour(|_| behaviour).expect("the behaviour is already built");
     Ok(builder.with_swarm_config(|config| config.with_idle_connection_timeout(IDLE)).build())
 }
 
-/// Another peer answers than the one that was dialled. It ends this attempt alone: libp2p itself compares only once the
-/// first of several has succeeded, and has given up the others by then.
+/// The peer that responded is not the one that was dialled. This fails only the one attempt. Libp2p itself compares ids
+/// only after the first attempt succeeds, when it has already cancelled the others.
 #[derive(Debug, thiserror::Error)]
-#[error("another peer answers")]
+#[error("a different peer responded")]
 struct Mistaken;
 
-/// Whether the peer at the other end is the one that was dialled there, if any was.
+/// Whether the remote peer is the one that was dialled. Always true for inbound connections.
 fn is_meant(end: &ConnectedPoint, peer: &libp2p::PeerId) -> bool {
     let ConnectedPoint::Dialer { address, .. } = end else { return true };
     !address.iter().any(|part| matches!(part, Protocol::P2p(meant) if meant != *peer))
 }
 
-/// Has the kernel notice a connection whose other end is gone. Heartbeats alone would fill the
-/// socket's buffer for hours before a write would wait.
+/// Sets TCP timeouts that detect a dead connection. Heartbeats alone would take hours to fill the socket's buffer and
+/// block a write.
 fn watch(stream: &tokio::net::TcpStream) {
     let socket = stream.as_fd();
     let set = || {
@@ -371,32 +373,32 @@ fn watch(stream: &tokio::net::TcpStream) {
         setsockopt(&socket, sockopt::TcpKeepCount, &2)
     };
     if let Err(error) = set() {
-        tracing::debug!(%error, "a socket keeps the kernel's time limits");
+        tracing::debug!(%error, "cannot set TCP timeouts; using the kernel's defaults");
     }
 }
 
-/// Makes sure that the address is nobody else's. libp2p shares ports (`SO_REUSEPORT`), so a second
-/// peer on the same one would take away every other connection without a word.
+/// Checks that the address is free. Libp2p sets `SO_REUSEPORT`, so a second peer on the same port would silently take
+/// half of the connections.
 fn claim(listen: SocketAddr) -> io::Result<()> {
     std::net::TcpListener::bind(listen).map(drop)
 }
 
-/// A failed dial in one line.
+/// Formats a dial error on one line.
 fn reason(error: &DialError) -> String {
     match error {
-        DialError::NoAddresses => "no address of it is known".into(),
+        DialError::NoAddresses => "no address is known for it".into(),
         DialError::Transport(attempts) => {
-            let told = attempts.iter().map(|(address, error)| {
+            let lines = attempts.iter().map(|(address, error)| {
                 let address = socket_addr(address).map_or_else(|| address.to_string(), |a| a.to_string());
                 format!("{address}: {}", cause(error))
             });
-            told.collect::<Vec<_>>().join("; ")
+            lines.collect::<Vec<_>>().join("; ")
         }
         other => other.to_string(),
     }
 }
 
-/// Why an attempt failed, beneath all that only says in which layer.
+/// Returns the root cause of a transport error.
 fn cause(error: &TransportError<io::Error>) -> &(dyn std::error::Error + 'static) {
     let mut cause: &(dyn std::error::Error + 'static) = error;
     while let Some(deeper) = cause.source() {

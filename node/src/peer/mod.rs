@@ -1,5 +1,7 @@
-//! One peer, put together: the data folder, the identity, the store, the brain, and everything that
-//! they speak through. [`run`] is the whole life of a peer, from its folder to its goodbye.
+//! Assembles a peer from its data directory, identity, store, brain, mesh, executor and API.
+//!
+//! [`run`] covers the peer's whole lifetime. `lifecycle` has the startup and shutdown steps, `adapters` connects the
+//! components to each other, and `services` has the background tasks. `warnings` collects problems for `rialto status`.
 
 mod adapters;
 mod lifecycle;
@@ -19,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api::{self, Forward, Here};
+use crate::api::{self, Forward, LocalInfo};
 use crate::config::Config;
 use crate::driver::counters::Counters;
 use crate::driver::ports::Ports;
@@ -29,7 +31,7 @@ use crate::executor::deadlines::Deadlines;
 use crate::executor::images::{Fetch, Turns};
 use crate::executor::network::Network;
 use crate::handle::Handle;
-use crate::identity::{Belonging, Identity, IdentityError};
+use crate::identity::{ClusterMembership, Identity, IdentityError};
 use crate::invitation::TokenError;
 use crate::mesh::{self, Mesh, MeshError, MeshEvent};
 use crate::signals::{Signals, Stop};
@@ -40,27 +42,27 @@ use adapters::containers::ContainersForApi;
 use adapters::images::{FetchByMesh, ImagesForApi};
 use adapters::inviter::Inviter;
 use adapters::logs::LogsForApi;
-use adapters::metrics::Meters;
+use adapters::metrics::NodeMetrics;
 use adapters::network::{Net, Opener};
-use lifecycle::bootstrap::{LEDGER_FILE, Standing};
+use lifecycle::bootstrap::{LEDGER_FILE, StartMode};
 pub use lifecycle::data_dir;
-use lifecycle::data_dir::{Folder, FolderError};
-use lifecycle::executor::{Lent, Machinery};
-use lifecycle::listeners::Doors;
+use lifecycle::data_dir::{DataDir, DataDirError};
+use lifecycle::executor::{ExecutorDeps, ExecutorSetup};
+use lifecycle::listeners::Listeners;
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, executor, join, shutdown};
 use services::host_monitor::Describe;
-use services::leases::Desk;
-use services::locks::{Known, Locks};
-use services::secrets::Vault;
+use services::leases::LeaseManager;
+use services::locks::{Locks, VoterFinder};
+use services::secrets::SecretManager;
 use services::{host_monitor, task_network};
 use warnings::Warnings;
 
-/// Why a peer could not start, or could not go on.
+/// The reason why a peer could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] DataDirError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
@@ -69,53 +71,58 @@ pub enum PeerError {
     Locks(#[from] LogError),
     #[error("--join: {0}")]
     Token(#[from] TokenError),
-    #[error("{0}; another address can be given with --listen")]
+    #[error("{0}; choose another address with --listen")]
     Mesh(#[from] MeshError),
     #[error(
-        "data folder {0} holds a ledger and not the cluster that it belongs to (cluster.cbor): restore the file, or move the folder away and join as a new machine; tasks that still run go on until the machine is restarted"
+        "data directory {0} has a ledger but no cluster.cbor; restore that file, or move the directory away and \
+             join as a new machine (tasks that are still running continue until the machine reboots)"
     )]
     NoBelonging(PathBuf),
     #[error(
-        "--join: this peer belongs to cluster {0} already, which has other members or apps: drop --join to go on there, or give the peer another data folder"
+        "--join: this peer already belongs to cluster {0}, which has other members or apps; omit --join to stay \
+             in it, or use another data directory"
     )]
     OtherCluster(ClusterId),
-    #[error("--join: this machine was removed from cluster {0}: move the data folder {1} away to join another")]
+    #[error(
+        "--join: this machine was removed from cluster {0}; move the data directory {1} away to join another cluster"
+    )]
     Removed(ClusterId, PathBuf),
-    #[error("the kernel gives no random bytes: {0}")]
+    #[error("cannot get random bytes from the kernel: {0}")]
     Random(std::io::Error),
-    #[error("signals cannot be listened to: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
     #[error("{0}")]
     Door(String),
-    #[error("this identity must write no more: {0}")]
+    #[error("this peer's identity is retired: {0}")]
     Retired(String),
-    #[error("the brain has panicked: what it said is above; please report it")]
+    #[error("the brain thread panicked; please report this bug with the message above")]
     Panicked,
 }
 
-/// How long open answers may take when the peer goes down.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+/// Time that open requests get to finish during shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a peer until it is told to stop or cannot go on.
-pub async fn run(config: Config, folder: Folder) -> Result<(), PeerError> {
+/// Runs a peer until it receives a stop signal or fails.
+pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
-    let standing = bootstrap::settle(&config, &folder)?;
-    let (identity, cluster) = match &standing {
-        Standing::Member { identity, belonging, .. } | Standing::Founder { identity, belonging } => {
-            (identity.clone(), Some(belonging.cluster))
+    let mode = bootstrap::start_mode(&config, &data_dir)?;
+    let (identity, cluster) = match &mode {
+        StartMode::Member { identity, membership, .. } | StartMode::Founder { identity, membership } => {
+            (identity.clone(), Some(membership.cluster))
         }
-        Standing::Newcomer { identity, .. } => (identity.clone(), None),
+        StartMode::Joiner { identity, .. } => (identity.clone(), None),
     };
-    let mesh = mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: folder.path().into() };
-    let (mesh, heard) = Mesh::start(mesh).await?;
-    let (belonging, is_new) = match standing {
-        Standing::Member { belonging, invitation, .. } => {
+    let mesh =
+        mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: data_dir.path().into() };
+    let (mesh, mesh_events) = Mesh::start(mesh).await?;
+    let (membership, is_new) = match mode {
+        StartMode::Member { membership, invitation, .. } => {
             invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
-            (belonging, false)
+            (membership, false)
         }
-        Standing::Founder { belonging, .. } => (belonging, true),
-        Standing::Newcomer { invitation, .. } => tokio::select! {
-            joined = join::join(&mesh, &invitation, &folder) => (joined?, false),
+        StartMode::Founder { membership, .. } => (membership, true),
+        StartMode::Joiner { invitation, .. } => tokio::select! {
+            joined = join::join(&mesh, &invitation, &data_dir) => (joined?, false),
             _ = signals.next() => {
                 mesh.shutdown().await;
                 return Ok(());
@@ -123,44 +130,45 @@ pub async fn run(config: Config, folder: Folder) -> Result<(), PeerError> {
         },
     };
     let warnings = Warnings::default();
-    let doors = match Doors::take(&config, &folder, &warnings).await {
-        Ok(doors) => doors,
+    let listeners = match Listeners::take(&config, &data_dir, &warnings).await {
+        Ok(listeners) => listeners,
         Err(error) => {
-            // Where others were reached is written down: the next start needs it.
+            // Flush the address cache, which the next start needs.
             mesh.shutdown().await;
             return Err(error);
         }
     };
     if is_new {
-        // Everything that a start can lack is there: now there is a cluster. Its lock group comes first, for nobody founds
-        // that later.
-        rialto_locks_service::found(folder.path(), node_id(&identity.peer().0))?;
-        belonging.save(folder.path())?;
+        // Every step that can fail has succeeded, so create the cluster. The lock group comes first, because it cannot
+        // be created later.
+        rialto_locks_service::found(data_dir.path(), node_id(&identity.peer().0))?;
+        membership.save(data_dir.path())?;
     }
-    let peer = Peer::start(config, folder, identity, belonging, Outside { mesh, heard, doors, warnings }).await?;
+    let peer =
+        Peer::start(config, data_dir, identity, membership, Sockets { mesh, mesh_events, listeners, warnings }).await?;
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
-    peer.live(signals).await
+    peer.run_until_stopped(signals).await
 }
 
-/// The ways out of and into a peer, taken before it lives.
-struct Outside {
+/// The network resources that are acquired before the peer starts.
+struct Sockets {
     mesh: Mesh,
-    heard: mpsc::Receiver<MeshEvent>,
-    doors: Doors,
+    mesh_events: mpsc::Receiver<MeshEvent>,
+    listeners: Listeners,
     warnings: Warnings,
 }
 
-/// The network of this machine's tasks, and who keeps it.
-struct Ground {
+/// The task network and its reconciler.
+struct TaskNetwork {
     network: Network,
-    /// Ends with `closing`.
+    /// The reconciler's task. It ends when `closing` is cancelled.
     kept: JoinHandle<()>,
-    /// Whether no task needs it any more.
+    /// Returns whether no task needs the network.
     is_idle: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl Ground {
-    /// Leaves the network to the tasks that go on, or takes it away where none does.
+impl TaskNetwork {
+    /// Removes the network, unless running tasks still need it.
     async fn leave(self) {
         let _ = self.kept.await;
         if (self.is_idle)() {
@@ -171,19 +179,19 @@ impl Ground {
 
 /// A running peer.
 struct Peer {
-    /// Where tasks have addresses of their own.
-    ground: Option<Ground>,
+    /// Present if tasks have their own addresses.
+    task_net: Option<TaskNetwork>,
     me: PeerId,
     config: Config,
-    folder: Folder,
+    data_dir: DataDir,
     handle: Handle,
     mesh: Mesh,
-    leases: Desk,
-    /// Ends the doors.
+    leases: LeaseManager,
+    /// Stops the listeners and background services.
     closing: CancellationToken,
-    /// Open doors.
+    /// Tracks the listeners' tasks.
     serving: TaskTracker,
-    /// Ends the brain.
+    /// Stops the brain.
     stop: CancellationToken,
     ended: oneshot::Receiver<Ended>,
 }
@@ -191,25 +199,25 @@ struct Peer {
 impl Peer {
     async fn start(
         config: Config,
-        folder: Folder,
+        data_dir: DataDir,
         identity: Identity,
-        belonging: Belonging,
-        Outside { mesh, heard, mut doors, warnings }: Outside,
+        membership: ClusterMembership,
+        Sockets { mesh, mesh_events, mut listeners, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
-        let (store, restored) = Store::open(&folder.file(LEDGER_FILE))?;
-        let brain = bootstrap::brain_config(&config, &identity, &belonging)?;
-        let (driver, closing, stop) = (driver::Doors::new(), CancellationToken::new(), CancellationToken::new());
-        let (handle, happenings) = (driver.handle.clone(), driver.events.clone());
+        let (store, restored) = Store::open(&data_dir.file(LEDGER_FILE))?;
+        let brain = bootstrap::brain_config(&config, &identity, &membership)?;
+        let (driver, closing, stop) = (driver::Channels::new(), CancellationToken::new(), CancellationToken::new());
+        let (handle, brain_events) = (driver.handle.clone(), driver.events.clone());
         let (events, counters) = (EventLog::default(), Counters::default());
         let turns = Arc::new(Turns::default());
         let fetch: Arc<dyn Fetch> = Arc::new(FetchByMesh::new(me, Opener(mesh.clone()), handle.clone(), turns.clone()));
-        let vault = Arc::new(Vault::new(identity.clone(), handle.clone()));
-        let (deadlines, etcd) = (Deadlines::default(), doors.etcd());
-        let lent = Lent { deadlines: deadlines.clone(), etcd };
-        let machinery = executor::start(&config, &folder, me, &fetch, vault.clone(), &warnings, lent);
-        let (leases, leases_wanted) = Desk::new();
-        let Machinery { tasks, described, images, logs, network, sessions, is_idle, reports } = machinery;
+        let secrets = Arc::new(SecretManager::new(identity.clone(), handle.clone()));
+        let (deadlines, etcd) = (Deadlines::default(), listeners.etcd());
+        let deps = ExecutorDeps { deadlines: deadlines.clone(), etcd };
+        let setup = executor::start(&config, &data_dir, me, &fetch, secrets.clone(), &warnings, deps);
+        let (leases, leases_wanted) = LeaseManager::new();
+        let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
         let ports = Ports {
             me,
             sign: Arc::new(move |bytes| identity.sign(bytes)),
@@ -222,22 +230,25 @@ impl Peer {
         };
         let ended = driver.start(brain, restored, store, ports, stop.clone());
 
-        // The brain knows what it runs on before it hears anything else. Who comes back writes nothing before it has
-        // compared with another, so that to wait for more here would be to wait in vain.
+        // The brain must get the machine's description before any other input. Do not wait for durability: a restarted
+        // peer writes nothing until it has synchronized with another peer.
         let listen = mesh.listening().first().copied().unwrap_or(config.listen);
         let describe =
             Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
         handle.tell(Request::Describe(describe.now())).await;
-        tokio::spawn(bootstrap::tell_of_removal(me, folder.path().into(), handle.clone(), warnings.clone()));
+        tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
         let kept =
             network.clone().map(|network| task_network::keep(network, handle.clone(), closing.clone(), &config.name));
-        tokio::spawn(executor::carry(reports, happenings.clone()));
+        tokio::spawn(executor::carry(reports, brain_events.clone()));
 
-        let locks = Locks::start((me, belonging.cluster), folder.path(), mesh.clone(), handle.clone(), closing.clone());
-        // Nothing else depends on the lock group: a peer without its part in it is a peer.
         let locks =
-            locks.map_err(|error| warnings::warn(&warnings, format!("no part in the lock group: {error}"))).ok();
-        let keeping = leases.clone().run(leases_wanted, locks.clone(), deadlines, happenings.clone(), closing.clone());
+            Locks::start((me, membership.cluster), data_dir.path(), mesh.clone(), handle.clone(), closing.clone());
+        // The peer keeps running without a lock group replica.
+        let locks = locks
+            .map_err(|error| warnings::warn(&warnings, format!("cannot start this peer's lock group replica: {error}")))
+            .ok();
+        let keeping =
+            leases.clone().run(leases_wanted, locks.clone(), deadlines, brain_events.clone(), closing.clone());
         tokio::spawn(keeping);
         if let Some(sessions) = &sessions {
             adapters::containers::sweep_volumes(sessions, handle.clone());
@@ -252,35 +263,35 @@ impl Peer {
             images: Arc::new(ImagesForApi { store: images.clone(), fetch }),
             turns,
             events: Arc::new(events),
-            secrets: vault.clone(),
-            inviter: Arc::new(Inviter { cluster: belonging.cluster, me, describe: describe.clone() }),
+            secrets: secrets.clone(),
+            inviter: Arc::new(Inviter { cluster: membership.cluster, me, describe: describe.clone() }),
             peers: Arc::new(Forward::new(Opener(mesh.clone()))),
-            here: Here { data: folder.path().into(), listen, dns_wanted: config.dns, dns: doors.dns() },
+            here: LocalInfo { data: data_dir.path().into(), listen, dns_wanted: config.dns, dns: listeners.dns() },
             warnings,
             network: network.clone(),
             refused: counters.shared(),
-            metered: Arc::new(Meters(mesh.clone())),
+            metered: Arc::new(NodeMetrics(mesh.clone())),
             locks: locks.as_ref().map(|locks| locks.group.clone()),
-            voters: Arc::new(Known(locks.clone())),
-            token: doors.token(),
+            voters: Arc::new(VoterFinder(locks.clone())),
+            token: listeners.token(),
             closing: closing.clone(),
         });
         tokio::spawn(adapters::network::carry(
-            heard,
-            happenings.clone(),
+            mesh_events,
+            brain_events.clone(),
             handle.clone(),
             router.clone(),
             locks.clone(),
             closing.clone(),
         ));
-        if let Some((locks, listener)) = locks.zip(doors.take_etcd()) {
-            // Tasks cannot come by an address that is this machine's alone.
+        if let Some((locks, listener)) = locks.zip(listeners.take_etcd()) {
+            // Tasks cannot reach a host-only address, so serve them at the gateway too.
             if let Some((network, etcd)) = network.as_ref().zip(etcd).filter(|(_, etcd)| !etcd.ip().is_unspecified()) {
                 tokio::spawn(locks.clone().serve_tasks(network.gateway(), etcd.port()));
             }
             tokio::spawn(locks.serve(listener));
         }
-        let serving = doors.open(&router, &handle, &config.name, &closing);
+        let serving = listeners.open(&router, &handle, &config.name, &closing);
         let counted = mesh.clone();
         let count = move || counters.set(counted.counters().refused());
         if let Some(images) = &images {
@@ -294,51 +305,51 @@ impl Peer {
                 ));
             }
         }
-        tokio::spawn(vault.keep(closing.clone()));
+        tokio::spawn(secrets.keep(closing.clone()));
         let present = move || images.as_ref().map(names).unwrap_or_default();
-        tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), happenings));
+        tokio::spawn(host_monitor::measure(describe, present, count, handle.clone(), brain_events));
 
-        let ground = network.zip(kept).map(|(network, kept)| Ground { network, kept, is_idle });
-        let peer = Self { ground, me, config, folder, handle, mesh, leases, closing, serving, stop, ended };
-        peer.greet(&belonging).await;
+        let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
+        let peer = Self { task_net, me, config, data_dir, handle, mesh, leases, closing, serving, stop, ended };
+        peer.announce_ready(&membership).await;
         Ok(peer)
     }
 
-    /// Says where it lives, and whoever founded a cluster how it grows.
-    async fn greet(&self, belonging: &Belonging) {
-        let (cluster, name) = (belonging.cluster, &self.config.name);
+    /// Logs that the peer is ready. A founder that is still alone also prints how to add a machine.
+    async fn announce_ready(&self, membership: &ClusterMembership) {
+        let (cluster, name) = (membership.cluster, &self.config.name);
         tracing::info!(%cluster, peer = %self.me, name, listening = ?self.mesh.listening(), "ready");
         let alone = self.handle.read(|brain, now| brain.view(now).machines().len() <= 1).await;
-        if belonging.founding.is_some() && alone == Some(true) {
+        if membership.founding.is_some() && alone == Some(true) {
             println!("{}", join::greeting(&self.config, cluster));
         }
     }
 
-    /// Lives until a signal, or until the brain ends of itself.
-    async fn live(mut self, mut signals: Signals) -> Result<(), PeerError> {
+    /// Runs until a signal arrives or the brain stops, then shuts down.
+    async fn run_until_stopped(mut self, mut signals: Signals) -> Result<(), PeerError> {
         let stop = tokio::select! {
             stop = signals.next() => stop,
-            ended = &mut self.ended => return self.died(ended.ok()).await,
+            ended = &mut self.ended => return self.on_brain_exit(ended.ok()).await,
         };
         let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
         if self.config.stop_tasks || stop == Stop::WithTasks {
-            tracing::info!("going down, and ending the tasks of this machine");
+            tracing::info!("shutting down and stopping this machine's tasks");
             let ended = async {
                 shutdown::end_tasks(self.me, &self.handle).await;
-                self.leases.farewell().await;
+                self.leases.wait_for_revocations().await;
             };
             tokio::select! {
                 () = ended => {}
-                _ = signals.next() => tracing::warn!("a second signal: tasks that have not ended are left to their shims"),
+                _ = signals.next() => tracing::warn!("received a second signal; leaving the remaining tasks to their shims"),
             }
         } else {
-            tracing::info!("going down; tasks are left running");
+            tracing::info!("shutting down; tasks keep running");
             shutdown::announce_restart(&self.handle).await;
         }
         self.closing.cancel();
-        let _ = tokio::time::timeout(FAREWELL_MAX, self.serving.wait()).await;
-        if let Some(ground) = self.ground {
-            ground.leave().await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.serving.wait()).await;
+        if let Some(task_net) = self.task_net {
+            task_net.leave().await;
         }
         self.stop.cancel();
         let _ = (&mut self.ended).await;
@@ -347,26 +358,26 @@ impl Peer {
         Ok(())
     }
 
-    /// The brain has ended without being asked to.
-    async fn died(self, ended: Option<Ended>) -> Result<(), PeerError> {
+    /// Cleans up after the brain has stopped by itself.
+    async fn on_brain_exit(self, ended: Option<Ended>) -> Result<(), PeerError> {
         self.closing.cancel();
         self.mesh.shutdown().await;
         match ended {
             Some(Ended::Stopped) => Ok(()),
             Some(Ended::Retired(reason)) => {
-                // Others have put new ones in their places, and no peer will ever find these again.
-                match end_orphans(self.folder.path()).await {
+                // Other machines have replaced these tasks, and no peer will adopt them again.
+                match end_orphans(self.data_dir.path()).await {
                     Ok(()) => {
-                        if let Some(ground) = self.ground {
-                            ground.leave().await;
+                        if let Some(task_net) = self.task_net {
+                            task_net.leave().await;
                         }
                     }
                     Err(error) => {
-                        let way_out = format!("'rialtod --stop-tasks --data {}'", self.folder.path().display());
-                        tracing::error!(%error, "tasks of this machine run on; {way_out} ends them");
+                        let next_step = format!("'rialtod --stop-tasks --data {}'", self.data_dir.path().display());
+                        tracing::error!(%error, "cannot stop this machine's tasks; stop them with {next_step}");
                     }
                 }
-                self.folder.retire(&reason);
+                self.data_dir.retire(&reason);
                 Err(PeerError::Retired(reason))
             }
             Some(Ended::StoreFailed(error)) => Err(error.into()),

@@ -1,11 +1,11 @@
-//! Warnings.
+//! The list of persistent warnings that `rialto status` and `rialto doctor` show.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What does not work, for `rialto status`: sentence by sentence.
+/// Warnings for `rialto status`, one sentence each.
 pub type Warnings = Arc<Mutex<Vec<String>>>;
 
-/// Says what does not work, now and to whoever asks later.
+/// Logs a warning and keeps it for later status requests.
 pub fn warn(warnings: &Warnings, sentence: String) {
     tracing::warn!("{sentence}");
     warnings.lock().unwrap_or_else(PoisonError::into_inner).push(sentence);

@@ -1,6 +1,5 @@
-//! The ledger on a disk that fails: power is lost at every single write, writes are torn, dropped and reordered, the
-//! disk is full. What was acknowledged must be there, what is there must be a beginning of what was ordered, and
-//! nothing may panic.
+//! Tests the ledger on a failing disk: power loss at every write, torn, dropped and reordered writes, and a full disk.
+//! Acknowledged jobs must survive, the stored state must be a prefix of the jobs, and nothing may panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,25 +16,25 @@ use super::{CACHE_BYTES, Done, Job, Store, StoreError};
 
 const ME: PeerId = PeerId([7; 32]);
 const OTHER: PeerId = PeerId([8; 32]);
-/// What a disk writes at once, bytes: a torn write breaks between two of these.
+/// The disk's atomic write size. A torn write breaks at a sector boundary.
 const SECTOR: usize = 512;
 
-/// A disk in memory that loses what was not synced.
+/// An in-memory disk that loses unsynced writes.
 #[derive(Clone, Debug, Default)]
 struct Disk(Arc<Mutex<Platter>>);
 
 #[derive(Debug, Default)]
 struct Platter {
-    /// As programs see it.
+    /// The contents as programs read them.
     seen: Vec<u8>,
-    /// As it was when it was last synced, and what was asked for since.
+    /// The contents at the last sync, and the changes since.
     synced: Vec<u8>,
     waiting: Vec<Change>,
-    /// Changes and syncs so far, and at which one the power goes.
+    /// The number of changes and syncs so far, and the step at which power fails.
     steps: usize,
     dies_at: Option<usize>,
-    /// The most bytes that fit.
-    room: Option<usize>,
+    /// The capacity in bytes.
+    capacity: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +59,7 @@ impl Platter {
     fn step(&mut self) -> io::Result<()> {
         self.steps += 1;
         if self.dies_at.is_some_and(|at| self.steps >= at) {
-            return Err(io::Error::other("the power is gone"));
+            return Err(io::Error::other("power failure"));
         }
         Ok(())
     }
@@ -70,10 +69,10 @@ impl Platter {
             Change::Write(offset, data) => offset + data.len(),
             Change::Length(length) => *length,
         };
-        if self.room.is_some_and(|room| end > room) {
+        if self.capacity.is_some_and(|capacity| end > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        // The write during which the power goes may have come through, or half of it.
+        // The write that power loss interrupts may persist fully or partly.
         let alive = self.step();
         apply(&change, &mut self.seen);
         self.waiting.push(change);
@@ -95,16 +94,16 @@ impl Disk {
         self
     }
 
-    /// What is found when power is back. Of what was not synced, each change came through by the dice of `seed`, whole
-    /// or torn, and in any order; 0: nothing of it did, 1: everything.
+    /// Returns the contents after a crash. `seed` decides which unsynced changes persist, whole or torn, and in which
+    /// order. Seed 0 keeps none and seed 1 keeps all.
     fn after_the_crash(&self, seed: u64) -> Vec<u8> {
         let platter = self.platter();
         let mut found = platter.synced.clone();
-        let mut dice = seed;
+        let mut rng = seed;
         let mut roll = |sides: usize| {
-            // splitmix64: the test's own dice, the same on every machine.
-            dice = dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = (dice ^ (dice >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            // splitmix64, which is the same on every platform.
+            rng = rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
+            let mixed = (rng ^ (rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
             ((mixed ^ (mixed >> 31)) % sides as u64) as usize
         };
@@ -119,7 +118,7 @@ impl Disk {
                 (0, _) => {}
                 (1, change) => apply(change, &mut found),
                 (_, Change::Length(length)) => {
-                    // A file system never shortens a file by what is written to it later.
+                    // Later writes never shorten a file.
                     if roll(2) == 0 || *length > found.len() {
                         found.resize(*length, 0);
                     }
@@ -171,7 +170,7 @@ fn open(disk: &Disk) -> Result<(Store, Restored), StoreError> {
     Store::of(opened.map_err(|error| StoreError::Open { path: "memory".into(), reason: error.to_string() })?)
 }
 
-/// A ledger that was made and closed: until then it has another name, and a crash leaves nothing to be opened.
+/// Returns a disk with an empty ledger. Creation uses a temporary name, so crashes during it need no test.
 fn prepared() -> Disk {
     let disk = Disk::default();
     drop(open(&disk).expect("nothing fails here"));
@@ -179,7 +178,7 @@ fn prepared() -> Disk {
     Disk::of(bytes)
 }
 
-/// What a ledger holds: numbers of records by owner and name, owners' numbers, and what is the peer's own.
+/// A ledger's contents: sequence numbers by owner and key, each owner's progress, and local state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Holding {
     records: BTreeMap<(PeerId, String), u64>,
@@ -200,14 +199,14 @@ impl Holding {
 
 fn record(owner: PeerId, seq: u64, id: &str) -> Arc<Record> {
     let key = RecordKey { kind: Kind::EVENT, id: id.into() };
-    // Longer than a page now and then, so that a commit is many writes.
+    // Some values exceed a page, so that a commit takes many writes.
     let value = Some(vec![seq as u8; 100 + (seq as usize % 3) * 5_000]);
     Arc::new(Record { owner, key, seq, stamp: seq, schema: SCHEMA, value })
 }
 
-/// A peer's life: each job, and what the ledger holds when it is done. Own records and what goes with them, others'
-/// records with their numbers, overwriting and forgetting.
-fn life(rounds: u64) -> Vec<(Job, Holding)> {
+/// Returns a sequence of jobs, each with the expected contents after it. It covers own records with local state, other
+/// peers' records, overwrites and deletions.
+fn jobs_of(rounds: u64) -> Vec<(Job, Holding)> {
     let mut holding = Holding::default();
     let mut jobs = Vec::new();
     for round in 0..rounds {
@@ -236,16 +235,16 @@ fn life(rounds: u64) -> Vec<(Job, Holding)> {
     jobs
 }
 
-/// Lives on a disk until it dies: how many jobs were acknowledged, and whether a failure was told.
-fn live(disk: &Disk, rounds: u64) -> (usize, bool) {
+/// Runs the jobs until the disk fails. Returns the number acknowledged and whether a failure was reported.
+fn run_jobs(disk: &Disk, rounds: u64) -> (usize, bool) {
     let Ok((store, _)) = open(disk) else { return (0, true) };
-    let (done, mut words) = mpsc::unbounded_channel();
+    let (done, mut reports) = mpsc::unbounded_channel();
     let mut writer = store.start(Arc::new(|_: &[u8; 32]| Signature([2; 64])), done);
     let mut acknowledged = 0;
-    for (job, _) in life(rounds) {
-        // One at a time: each is a transaction of its own.
+    for (job, _) in jobs_of(rounds) {
+        // Send one at a time, so that each job is its own transaction.
         writer.write(job);
-        match words.blocking_recv() {
+        match reports.blocking_recv() {
             Some(Done::Failed(_)) | None => return (acknowledged, true),
             Some(_) => acknowledged += 1,
         }
@@ -253,7 +252,7 @@ fn live(disk: &Disk, rounds: u64) -> (usize, bool) {
     (acknowledged, false)
 }
 
-/// Power is back: the ledger opens and holds what was acknowledged, and perhaps the job that was under way.
+/// Asserts that the ledger opens after a crash with all acknowledged jobs, and at most the one in progress.
 fn survives(found: Vec<u8>, acknowledged: usize, rounds: u64, when: &str) -> Disk {
     let disk = Disk::of(found);
     let restored = match open(&disk) {
@@ -261,26 +260,26 @@ fn survives(found: Vec<u8>, acknowledged: usize, rounds: u64, when: &str) -> Dis
         Err(error) => panic!("{when}: {error}"),
     };
     let states: Vec<Holding> =
-        std::iter::once(Holding::default()).chain(life(rounds).into_iter().map(|(_, holding)| holding)).collect();
+        std::iter::once(Holding::default()).chain(jobs_of(rounds).into_iter().map(|(_, holding)| holding)).collect();
     let allowed = &states[acknowledged..(acknowledged + 2).min(states.len())];
     assert!(allowed.contains(&restored), "{when}: {acknowledged} jobs were acknowledged; there is {restored:?}");
     disk
 }
 
 const ROUNDS: u64 = 6;
-/// How what was not synced came through: not at all, wholly, and by three throws of the dice.
+/// The crash outcomes: no unsynced change persists, all do, and three random mixes.
 const SEEDS: std::ops::Range<u64> = 0..5;
 
 #[test]
-fn power_may_go_at_every_write() {
+fn ledger_survives_power_loss_at_every_write() {
     let whole = prepared();
-    assert_eq!(live(&whole, ROUNDS), (2 * ROUNDS as usize, false));
+    assert_eq!(run_jobs(&whole, ROUNDS), (2 * ROUNDS as usize, false));
     let steps = whole.platter().steps;
     assert!(steps > 50, "{steps}");
     let mut reached = BTreeSet::new();
     for step in 1..=steps {
         let disk = prepared().dying_at(step);
-        let (acknowledged, _) = live(&disk, ROUNDS);
+        let (acknowledged, _) = run_jobs(&disk, ROUNDS);
         reached.insert(acknowledged);
         for seed in SEEDS {
             survives(disk.after_the_crash(seed), acknowledged, ROUNDS, &format!("step {step}, seed {seed}"));
@@ -290,12 +289,12 @@ fn power_may_go_at_every_write() {
 }
 
 #[test]
-fn power_may_go_again_while_the_ledger_is_mended() {
+fn ledger_survives_power_loss_during_recovery() {
     let disk = prepared();
-    live(&disk, ROUNDS);
+    run_jobs(&disk, ROUNDS);
     let late = disk.platter().steps - 3;
     let disk = prepared().dying_at(late);
-    let (acknowledged, _) = live(&disk, ROUNDS);
+    let (acknowledged, _) = run_jobs(&disk, ROUNDS);
     for seed in SEEDS {
         let found = disk.after_the_crash(seed);
         let steps = survives(found.clone(), acknowledged, ROUNDS, "mended").platter().steps;
@@ -303,34 +302,34 @@ fn power_may_go_again_while_the_ledger_is_mended() {
             let again = Disk::of(found.clone()).dying_at(step);
             drop(open(&again));
             for seed in SEEDS {
-                survives(again.after_the_crash(seed), acknowledged, ROUNDS, &format!("mending, step {step}"));
+                survives(again.after_the_crash(seed), acknowledged, ROUNDS, &format!("recovery, step {step}"));
             }
         }
     }
 }
 
 #[test]
-fn a_full_disk_is_told_and_nothing_that_was_acknowledged_is_lost() {
+fn full_disk_is_reported_and_loses_no_acknowledged_job() {
     const LONG: u64 = 400;
     let whole = prepared();
     let at_first = whole.platter().seen.len();
-    live(&whole, LONG);
+    run_jobs(&whole, LONG);
     let needed = whole.platter().seen.len();
-    assert!(needed > at_first, "a long life takes more room than an empty ledger: {needed} bytes and {at_first}");
-    for room in [at_first, (at_first + needed) / 2, needed - 1] {
+    assert!(needed > at_first, "the jobs must outgrow an empty ledger: {needed} bytes against {at_first}");
+    for capacity in [at_first, (at_first + needed) / 2, needed - 1] {
         let disk = prepared();
-        disk.platter().room = Some(room);
-        let (acknowledged, told) = live(&disk, LONG);
-        assert!(told && acknowledged < 2 * LONG as usize, "with room for {room} bytes");
+        disk.platter().capacity = Some(capacity);
+        let (acknowledged, reported) = run_jobs(&disk, LONG);
+        assert!(reported && acknowledged < 2 * LONG as usize, "capacity of {capacity} bytes");
         for seed in SEEDS {
-            survives(disk.after_the_crash(seed), acknowledged, LONG, &format!("room for {room}, seed {seed}"));
+            survives(disk.after_the_crash(seed), acknowledged, LONG, &format!("capacity {capacity}, seed {seed}"));
         }
     }
 }
 
 #[test]
-fn a_disk_without_room_for_anything_is_an_error() {
+fn disk_too_small_for_an_empty_ledger_is_an_error() {
     let disk = Disk::default();
-    disk.platter().room = Some(1_000);
+    disk.platter().capacity = Some(1_000);
     assert!(matches!(open(&disk), Err(StoreError::Open { .. })));
 }

@@ -1,4 +1,4 @@
-//! The tables, and what one row of each looks like.
+//! The database tables and their row formats.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use super::StoreError;
 const RECORDS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("records");
 /// owner -> (complete, floor).
 const OWNERS: TableDefinition<&[u8; 32], (u64, u64)> = TableDefinition::new("owners");
-/// What the brain keeps for itself alone.
+/// The brain's local state, which is not replicated.
 const LOCAL: TableDefinition<&str, &[u8]> = TableDefinition::new("local");
-/// The store's own facts.
+/// The store's metadata.
 const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 
-/// The schema of all of the above.
+/// The schema version of these tables.
 const SCHEMA: u64 = 1;
-/// The first byte of each record's row: how the rest is written.
+/// The first byte of each record row, which identifies its encoding.
 const ENVELOPE: u8 = 1;
 
-/// Makes the tables where there are none, and refuses a ledger of a later program.
+/// Creates missing tables, and rejects a ledger with another schema version.
 pub fn prepare(database: &Database) -> Result<(), StoreError> {
     let write = |error: String| StoreError::Write(error);
     let transaction = database.begin_write().map_err(|e| write(e.to_string()))?;
@@ -46,7 +46,7 @@ pub fn prepare(database: &Database) -> Result<(), StoreError> {
     }
 }
 
-/// Reads everything.
+/// Reads all tables.
 pub fn read(database: &Database) -> Result<Restored, StoreError> {
     let failed = |error: String| StoreError::Read(error);
     let transaction = database.begin_read().map_err(|e| failed(e.to_string()))?;
@@ -118,7 +118,7 @@ impl<'t> Tables<'t> {
         Ok(())
     }
 
-    /// Own writes reach `complete`; the floor stays where it is.
+    /// Advances an owner's `complete` mark and keeps its floor.
     pub fn reach(&mut self, owner: &PeerId, complete: u64) -> Result<(), redb::Error> {
         let floor = self.owners.get(&owner.0)?.map_or(0, |row| row.value().1);
         self.owners.insert(&owner.0, (complete, floor))?;
@@ -134,21 +134,21 @@ fn row_key(owner: &PeerId, key: &RecordKey) -> Vec<u8> {
     row
 }
 
-/// Reads one row of the records, and checks that it stands under its own name.
+/// Decodes a record row and checks that it matches its key.
 fn record(key: &[u8], value: &[u8]) -> Result<Stored, StoreError> {
     let corrupt = |reason: String| StoreError::Corrupt { table: "records", key: name(key), reason };
     let (envelope, body) = value.split_first().ok_or_else(|| corrupt("the row is empty".into()))?;
     if *envelope != ENVELOPE {
-        return Err(corrupt(format!("envelope {envelope} is not known")));
+        return Err(corrupt(format!("unknown envelope {envelope}")));
     }
     let stored: Stored = wire::decode(body).map_err(|error| corrupt(error.to_string()))?;
     if row_key(&stored.record.owner, &stored.record.key) != key {
-        return Err(corrupt("it holds another record".into()));
+        return Err(corrupt("the record does not match its key".into()));
     }
     Ok(stored)
 }
 
-/// A record's key for people: `owner/kind/id`.
+/// Formats a row key for messages: `owner/kind/id`.
 fn name(key: &[u8]) -> String {
     match key.split_at_checked(32) {
         Some((owner, [kind, id @ ..])) => {

@@ -1,4 +1,4 @@
-//! The one thread that writes.
+//! The store's writer thread, which batches jobs into durable transactions.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,25 +17,26 @@ use tokio::sync::mpsc;
 use super::tables::Tables;
 use super::{Done, Job, Sign, StoreError};
 
-/// Jobs that may wait for the writer; beyond it the brain waits, and so does whoever speaks to it,
+/// Maximum number of queued jobs. When the queue is full, the brain blocks, and so do its callers.
 const QUEUE_JOBS_MAX: usize = 4_096;
-/// but no longer than this: a peer that says nothing and cannot be stopped is worse than one that has ended.
+/// Maximum time that the brain blocks on a full queue. Exiting is better than being unresponsive and unstoppable.
 const QUEUE_FULL_MAX: Duration = Duration::from_secs(10);
-/// Jobs in one transaction.
+/// Maximum number of jobs per transaction.
 const GROUP_JOBS_MAX: usize = 1_024;
-/// How long a job that nobody waits for waits for company.
+/// How long a job that needs no acknowledgement waits to be batched with others.
 const LINGER: Duration = Duration::from_millis(250);
 
-/// How long a full disk is left alone before it is tried again.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Retry interval while the disk is full.
+const FULL_DISK_RETRY: Duration = Duration::from_millis(500);
 
-/// The door to the writer thread. Dropping it writes what is left, as far as there is room, and ends the thread.
+/// The handle to the writer thread. Dropping it writes the remaining jobs, if there is disk space, and joins the
+/// thread.
 pub struct Writer {
     jobs: Option<SyncSender<Job>>,
     thread: Option<JoinHandle<()>>,
-    /// No room is waited for any more.
+    /// Makes the thread stop waiting for disk space.
     quit: Arc<AtomicBool>,
-    /// The thread's: where that is gone nothing more is told.
+    /// A weak reference to the thread's report channel, so that the channel closes with the thread.
     done: mpsc::WeakUnboundedSender<Done>,
 }
 
@@ -48,17 +49,17 @@ impl Writer {
     ) -> Self {
         let (jobs, queue) = sync_channel(QUEUE_JOBS_MAX);
         let quit = Arc::new(AtomicBool::new(false));
-        let told = done.downgrade();
+        let weak = done.downgrade();
         let work = Work { database, path, sign, done, quit: quit.clone() };
         let thread = std::thread::Builder::new()
             .name("store".into())
             .stack_size(512 << 10)
             .spawn(move || work.run(&queue))
-            .expect("a thread can be started");
-        Self { jobs: Some(jobs), thread: Some(thread), quit, done: told }
+            .expect("the thread can be spawned");
+        Self { jobs: Some(jobs), thread: Some(thread), quit, done: weak }
     }
 
-    /// Queues a job; waits a while where the queue is full. After a failure it does nothing: that has been told.
+    /// Queues a job, blocking for a limited time if the queue is full. After a reported failure it does nothing.
     pub fn write(&mut self, mut job: Job) {
         let until = Instant::now() + QUEUE_FULL_MAX;
         while let Some(jobs) = &self.jobs {
@@ -66,9 +67,9 @@ impl Writer {
                 Ok(()) | Err(TrySendError::Disconnected(_)) => return,
                 Err(TrySendError::Full(back)) if Instant::now() < until => job = back,
                 Err(TrySendError::Full(_)) => {
-                    // What others wrote is fetched again by the next start.
+                    // Other peers' records are fetched again after a restart.
                     self.jobs = None;
-                    let error = "its disk is full, or much too slow, and too much waits for it";
+                    let error = "the write queue is full because the disk is full or too slow";
                     let failed = Done::Failed(StoreError::Write(error.into()));
                     return drop(self.done.upgrade().map(|done| done.send(failed)));
                 }
@@ -85,7 +86,7 @@ impl Drop for Writer {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the store's thread panicked");
+            tracing::error!("the store's writer thread panicked");
         }
     }
 }
@@ -98,13 +99,13 @@ struct Work {
     quit: Arc<AtomicBool>,
 }
 
-/// A job as it is to be written, as often as it takes.
+/// A signed job, which can be written repeatedly until it succeeds.
 enum Ready {
     Commit { commit: u64, frames: Vec<Sealed>, local: Vec<Local> },
     Store { ops: Vec<StoreOp>, token: Option<u64> },
 }
 
-/// Own records, signed; the owner is complete through `last`.
+/// A signed frame of own records. The owner is complete through `last`.
 struct Sealed {
     owner: PeerId,
     last: u64,
@@ -117,7 +118,7 @@ impl Work {
         while let Some(group) = gather(queue) {
             let group: Vec<Ready> = group.into_iter().map(|job| self.ready(job)).collect();
             match self.write(&group) {
-                Ok(()) => group.into_iter().filter_map(Ready::word).for_each(|word| drop(self.done.send(word))),
+                Ok(()) => group.into_iter().filter_map(Ready::report).for_each(|report| drop(self.done.send(report))),
                 Err(error) => return drop(self.done.send(Done::Failed(StoreError::Write(error)))),
             }
         }
@@ -137,19 +138,19 @@ impl Work {
         }
     }
 
-    /// Writes a group of jobs in one durable transaction, once there is room for it.
+    /// Writes a batch of jobs in one durable transaction, waiting for disk space if necessary.
     fn write(&mut self, group: &[Ready]) -> Result<(), String> {
         let mut error = match transact(&self.database, group) {
             Err(error) if is_full(&error) => error.to_string(),
             other => return other.map_err(|error| error.to_string()),
         };
         let Some(path) = self.path.clone() else { return Err(error) };
-        tracing::error!(%error, "the disk of the ledger is full: nothing is promised until there is room on it");
+        tracing::error!(%error, "the ledger's disk is full; no write is acknowledged until space is freed");
         while !self.quit.load(Ordering::Relaxed) {
-            std::thread::sleep(PATIENCE);
+            std::thread::sleep(FULL_DISK_RETRY);
             match self.again(&path, group) {
                 Ok(()) => {
-                    tracing::info!("the disk of the ledger has room again");
+                    tracing::info!("the ledger's disk has free space again");
                     return Ok(());
                 }
                 Err(failed) if is_full(&failed) => error = failed.to_string(),
@@ -159,9 +160,9 @@ impl Work {
         Err(error)
     }
 
-    /// A ledger that could not be written has to be opened anew; what was written of the group has no effect, or the same.
+    /// Reopens the database, as redb requires after a failed write, and retries the batch. Retrying is idempotent.
     fn again(&mut self, path: &Path, group: &[Ready]) -> Result<(), redb::Error> {
-        // The file is locked for as long as it is open.
+        // Close the file first, because it is locked while open.
         self.database = Builder::new().create_with_backend(InMemoryBackend::new())?;
         self.database = super::reopen(path)?;
         transact(&self.database, group)
@@ -195,8 +196,8 @@ fn transact(database: &Database, group: &[Ready]) -> Result<(), redb::Error> {
 }
 
 impl Ready {
-    /// What is to be told once it is written.
-    fn word(self) -> Option<Done> {
+    /// Returns the report to send once the job is durable.
+    fn report(self) -> Option<Done> {
         match self {
             Ready::Commit { commit, frames, .. } => {
                 let signatures = frames.into_iter().map(|frame| frame.signature).collect();
@@ -207,15 +208,15 @@ impl Ready {
     }
 }
 
-/// The next jobs to write together; `None` when there will be no more.
+/// Collects the next batch of jobs. Returns `None` when the queue is closed.
 fn gather(queue: &Receiver<Job>) -> Option<Vec<Job>> {
     let first = queue.recv().ok()?;
     let mut awaited = is_awaited(&first);
     let mut group = vec![first];
     let until = Instant::now() + LINGER;
     while group.len() < GROUP_JOBS_MAX {
-        let patience = if awaited { Duration::ZERO } else { until.saturating_duration_since(Instant::now()) };
-        match queue.recv_timeout(patience) {
+        let wait = if awaited { Duration::ZERO } else { until.saturating_duration_since(Instant::now()) };
+        match queue.recv_timeout(wait) {
             Ok(job) => {
                 awaited |= is_awaited(&job);
                 group.push(job);

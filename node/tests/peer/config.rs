@@ -1,12 +1,12 @@
-//! Settings: who wins, what the defaults are, and that every mistake is named.
+//! Tests the configuration: precedence, defaults and error messages.
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 
-use rialto_node::config::{Advertise, Config, ConfigError, ExecutorKind, Surroundings};
+use rialto_node::config::{Advertise, Config, ConfigError, Environment, ExecutorKind};
 
-/// Reads settings from flags and variables; `{file}` in a flag stands for a file with this text.
+/// Reads a configuration. `{file}` in a flag is replaced by the path of a file that contains `toml`.
 fn read(flags: &str, variables: &[(&str, &str)], toml: &str, is_root: bool) -> Result<Config, ConfigError> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(toml.as_bytes()).unwrap();
@@ -15,7 +15,7 @@ fn read(flags: &str, variables: &[(&str, &str)], toml: &str, is_root: bool) -> R
     let args: Vec<String> =
         std::iter::once("rialtod").chain(flags.split_whitespace()).map(|arg| arg.replace("{file}", &path)).collect();
     let variable = |name: &str| variables.get(name).map(|value| value.to_string());
-    Config::read(&args, &Surroundings { variable: &variable, is_root, host_name: "Node_7.example.org".into() })
+    Config::read(&args, &Environment { variable: &variable, is_root, host_name: "Node_7.example.org".into() })
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn lists_and_addresses() {
 }
 
 #[test]
-fn a_machine_says_what_it_has() {
+fn labels_gpus_and_resources_are_parsed() {
     let flags = "--gpu 2:a100 --resource licence=3 --resource fpga=1 --label zone=a --label rack=r1 --label disk=ssd";
     let config = read(flags, &[], "", true).unwrap();
     let labels: Vec<(&str, &str)> = config.labels.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
@@ -86,41 +86,41 @@ fn a_machine_says_what_it_has() {
     assert_eq!(config.resources.0.keys().collect::<Vec<_>>(), ["a", "b", "gpu_milli:0"]);
     assert_eq!(config.labels["gpu_spec"], "v100");
     let many: String = (0..65).map(|n| format!(" --label l{n}=x")).collect();
-    assert!(read(&many, &[], "", true).unwrap_err().to_string().contains("65 labels are more than 64"));
+    assert!(read(&many, &[], "", true).unwrap_err().to_string().contains("65 labels exceed the limit of 64"));
     let long = format!("--label a={}", "x".repeat(256));
     assert!(read(&long, &[], "", true).unwrap_err().to_string().contains("256 bytes"));
 }
 
-/// Flags, variables, a file, and words that the error must have.
-type Mistake = (&'static str, &'static [(&'static str, &'static str)], &'static str, &'static [&'static str]);
+/// Flags, variables, a file, and the phrases that the error must contain.
+type InvalidCase = (&'static str, &'static [(&'static str, &'static str)], &'static str, &'static [&'static str]);
 
 #[test]
-fn every_mistake_is_named() {
-    let table: &[Mistake] = &[
+fn every_invalid_setting_is_named() {
+    let table: &[InvalidCase] = &[
         ("--memory lots", &[], "", &["--memory", "lots", "16GiB"]),
         ("--listen 7400", &[], "", &["--listen", "7400"]),
-        ("--advertise 0.0.0.0", &[], "", &["--advertise", "no address"]),
+        ("--advertise 0.0.0.0", &[], "", &["--advertise", "wildcard address"]),
         ("--name Big_Box", &[], "", &["name", "Big_Box"]),
         ("--label zone", &[], "", &["--label", "key=value"]),
-        ("--label =a", &[], "", &["--label", "can name no label"]),
+        ("--label =a", &[], "", &["--label", "not a valid label name"]),
         ("--label zone=a --label zone=b", &[], "", &["zone", "twice", "\"a\"", "\"b\""]),
         ("--label zone=a|b", &[], "", &["--label", "zone", "no constraint"]),
         ("--gpu four", &[], "", &["--gpu", "4:MODEL"]),
-        ("--gpu 65", &[], "", &["--gpu", "at most 64"]),
+        ("--gpu 65", &[], "", &["--gpu", "up to 64"]),
         ("--gpu 1:a100 --label gpu_spec=v100", &[], "", &["gpu_spec", "twice"]),
         ("--resource licence", &[], "", &["--resource", "name=count"]),
         ("--resource licence=0", &[], "", &["licence", "from 1"]),
-        ("--resource licence=x", &[], "", &["no count"]),
+        ("--resource licence=x", &[], "", &["not a valid count"]),
         ("--resource memory=1", &[], "", &["--memory"]),
         ("--resource disk=1", &[], "", &["--disk"]),
         ("--resource gpu=1", &[], "", &["--gpu"]),
-        ("--resource Big=1", &[], "", &["can name no resource"]),
+        ("--resource Big=1", &[], "", &["not a valid resource name"]),
         ("--resource a=1 --resource a=2", &[], "", &["a is given twice"]),
         ("", &[("RIALTO_RESOURCE", "a=1,b")], "", &["RIALTO_RESOURCE", "name=count"]),
-        ("--config {file}", &[], "gpu = -1", &["gpu", "at most 64"]),
+        ("--config {file}", &[], "gpu = -1", &["gpu", "up to 64"]),
         ("--config {file}", &[], "gpu = []", &["gpu", "such as 4"]),
         ("--config {file}", &[], "[resources]\nport = \"x\"", &["port", "u64"]),
-        ("--config {file}", &[], "[labels]\n\"a b\" = \"x\"", &["labels", "can name no label"]),
+        ("--config {file}", &[], "[labels]\n\"a b\" = \"x\"", &["labels", "not a valid label name"]),
         ("--cpus -1", &[], "", &["-1"]),
         ("--cpus=NaN", &[], "", &["--cpus", "NaN"]),
         ("--executor docker", &[], "", &["--executor", "docker"]),
@@ -129,11 +129,11 @@ fn every_mistake_is_named() {
         ("--config {file}", &[], "userns-remap = \"100000\"", &["userns-remap", "FIRST:COUNT"]),
         ("--minority-hold soon", &[], "", &["--minority-hold", "forever"]),
         ("--frobnicate", &[], "", &["--frobnicate"]),
-        ("", &[("RIALTO_MEMORY", "x")], "", &["RIALTO_MEMORY", "no size"]),
+        ("", &[("RIALTO_MEMORY", "x")], "", &["RIALTO_MEMORY", "not a valid size"]),
         ("", &[("RIALTO_API", "http://10.0.0.1:7401")], "", &["RIALTO_API", "URL"]),
         ("", &[("RIALTO_STOP_TASKS", "perhaps")], "", &["RIALTO_STOP_TASKS", "perhaps"]),
         ("--config {file}", &[], "colour = \"red\"", &["colour"]),
-        ("--config {file}", &[], "memory = \"x\"", &["memory", "no size"]),
+        ("--config {file}", &[], "memory = \"x\"", &["memory", "not a valid size"]),
         ("--config {file}", &[], "memory = -5", &["memory", "size"]),
         ("--config {file}", &[], "listen = \"nowhere\"", &["listen"]),
         ("--config {file}", &[], "name = ", &["name"]),
@@ -149,7 +149,7 @@ fn every_mistake_is_named() {
 }
 
 #[test]
-fn help_names_every_setting_of_the_contract() {
+fn help_names_every_documented_setting() {
     let help = read("--help", &[], "", true).unwrap_err().to_string();
     let flags = "gpu resource data name listen advertise join api socket dns label cpus memory executor config version stop-tasks";
     for flag in flags.split(' ') {

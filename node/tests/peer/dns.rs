@@ -1,4 +1,4 @@
-//! The DNS server as a resolver meets it: by `dig` where it is installed, and by raw messages.
+//! Tests the DNS server from a resolver's side, with raw messages and with `dig` if it is installed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use rialto_node::dns::{Directory, Dns, Found, Place, probe};
+use rialto_node::dns::{Directory, Dns, Lookup, ZoneName, probe};
 use rialto_protocol::model::PortBinding;
 use rialto_protocol::view::{Endpoint, Endpoints};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,20 +15,20 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 /// An app `shop` with services `web` (3 tasks on two machines), `big` (200 machines) and `idle` (none).
-struct Town;
+struct FakeDirectory;
 
-impl Directory for Town {
-    fn find(&self, place: Place) -> BoxFuture<'_, Option<Found>> {
+impl Directory for FakeDirectory {
+    fn find(&self, place: ZoneName) -> BoxFuture<'_, Option<Lookup>> {
         let endpoint = |machine: String, address: String, host: u16| {
             let ports = vec![PortBinding { host, container: 80, protocol: "tcp".into(), ..Default::default() }];
             Endpoint { task: "shop.web.1".into(), slot: "1".into(), machine, address, own: false, ports }
         };
-        let of = |tasks| Found::Endpoints(Endpoints { tasks, ..Endpoints::default() });
+        let of = |tasks| Lookup::Endpoints(Endpoints { tasks, ..Endpoints::default() });
         let found = match &place {
-            Place::Apex | Place::Machines => Found::Empty,
-            Place::App(app) if app == "shop" => Found::Empty,
-            Place::Machine(name) if name == "m1" => Found::Address([127, 0, 0, 1].into()),
-            Place::Service { app, service } | Place::Tasks { app, service } if app == "shop" => {
+            ZoneName::Apex | ZoneName::Machines => Lookup::Empty,
+            ZoneName::App(app) if app == "shop" => Lookup::Empty,
+            ZoneName::Machine(name) if name == "m1" => Lookup::Address([127, 0, 0, 1].into()),
+            ZoneName::Service { app, service } | ZoneName::Tasks { app, service } if app == "shop" => {
                 match service.as_str() {
                     "web" => of(vec![
                         endpoint("m1".into(), "10.0.0.1".into(), 20000),
@@ -40,10 +40,10 @@ impl Directory for Town {
                         of((1..=200).map(many).collect())
                     }
                     "idle" => of(Vec::new()),
-                    _ => Found::Nothing,
+                    _ => Lookup::Nothing,
                 }
             }
-            _ => Found::Nothing,
+            _ => Lookup::Nothing,
         };
         Box::pin(async { Some(found) })
     }
@@ -62,7 +62,7 @@ async fn serve() -> Served {
 async fn serve_at(address: &str) -> Served {
     let dns = Dns::bind(address.parse().unwrap()).await.unwrap();
     let (address, closing) = (dns.address(), CancellationToken::new());
-    let task = tokio::spawn(dns.serve(Arc::new(Town), "m1".into(), closing.clone()));
+    let task = tokio::spawn(dns.serve(Arc::new(FakeDirectory), "m1".into(), closing.clone()));
     Served { address, closing, task }
 }
 
@@ -84,7 +84,7 @@ impl Served {
 }
 
 #[tokio::test]
-async fn each_question_has_its_answer() {
+async fn each_query_gets_the_expected_response() {
     let dns = serve().await;
     let cases = [
         ("web.shop.rialto.internal.", RecordType::A, ResponseCode::NoError, 2),
@@ -118,10 +118,10 @@ async fn each_question_has_its_answer() {
 }
 
 #[tokio::test]
-async fn answers_begin_in_turn_with_each_address() {
+async fn addresses_rotate_round_robin() {
     let dns = serve().await;
     let mut first = Vec::new();
-    // Of many questions some come to each of the sockets.
+    // Many queries, so that each socket receives some.
     for _ in 0..40 {
         first.push(dns.ask("web.shop.rialto.internal.", RecordType::A).await.answers[0].data.to_string());
     }
@@ -129,9 +129,9 @@ async fn answers_begin_in_turn_with_each_address() {
 }
 
 #[tokio::test]
-async fn answers_come_from_the_address_that_was_asked() {
+async fn responses_come_from_the_queried_address() {
     let has_ipv6 = UdpSocket::bind("[::1]:0").await.is_ok();
-    // The second address of `lo` is one that the kernel would not answer from by itself.
+    // The kernel would not pick the second address of `lo` as the source by itself.
     for (all, asked) in [("0.0.0.0:0", "127.0.0.2"), ("[::]:0", "127.0.0.2"), ("[::]:0", "::1")] {
         if all.starts_with('[') && !has_ipv6 {
             rialto_test_support::skip(format!("{asked} at {all}: this machine has no IPv6"));
@@ -144,7 +144,7 @@ async fn answers_come_from_the_address_that_was_asked() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_is_cut_and_had_whole_over_tcp() {
+async fn oversized_response_is_truncated_and_complete_over_tcp() {
     let dns = serve().await;
     let cut = dns.ask("big.shop.rialto.internal.", RecordType::A).await;
     assert!(cut.metadata.truncation && cut.answers.len() < 200);
@@ -161,7 +161,7 @@ async fn what_does_not_fit_is_cut_and_had_whole_over_tcp() {
     assert_eq!(whole.answers.len(), 200);
 }
 
-/// Asks all of these at once over TCP; how many answers each has, in the order in which they come.
+/// Pipelines the queries over TCP and returns the number of answers in each response, in order.
 async fn ask_all(stream: &mut TcpStream, names: &[&str]) -> std::io::Result<Vec<usize>> {
     let mut bytes = Vec::new();
     for name in names {
@@ -182,7 +182,7 @@ async fn ask_all(stream: &mut TcpStream, names: &[&str]) -> std::io::Result<Vec<
 }
 
 #[tokio::test]
-async fn an_asker_has_a_few_connections_and_each_is_good_for_many_questions() {
+async fn tcp_connections_are_reusable_and_limited_per_client() {
     let dns = serve().await;
     let connect = async || TcpStream::connect(dns.address).await.unwrap();
     let names = ["big.shop.rialto.internal.", "web.shop.rialto.internal.", "none.shop.rialto.internal."];
@@ -192,15 +192,15 @@ async fn an_asker_has_a_few_connections_and_each_is_good_for_many_questions() {
         assert_eq!(ask_all(&mut stream, &names).await.unwrap(), [200, 2, 0]);
         open.push(stream);
     }
-    assert!(ask_all(&mut connect().await, &names).await.is_err(), "one asker does not take all of them");
+    assert!(ask_all(&mut connect().await, &names).await.is_err(), "one client cannot take all connections");
     assert!(ask_all(&mut open[0], &names).await.is_ok());
     open.pop();
     let freed = async { while ask_all(&mut connect().await, &names).await.is_err() {} };
-    tokio::time::timeout(Duration::from_secs(3), freed).await.expect("room for another");
+    tokio::time::timeout(Duration::from_secs(3), freed).await.expect("a connection slot is freed");
 }
 
 #[tokio::test]
-async fn nonsense_changes_nothing() {
+async fn malformed_queries_do_not_disturb_the_server() {
     let dns = serve().await;
     let mut question = Message::query();
     question.add_query(Query::query(Name::from_ascii("web.shop.rialto.internal.").unwrap(), RecordType::A));
@@ -230,7 +230,7 @@ async fn nonsense_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_told_and_closing_gives_it_back() {
+async fn port_in_use_is_an_error_and_shutdown_frees_it() {
     let dns = serve().await;
     assert!(Dns::bind(dns.address).await.is_err());
     dns.closing.cancel();
@@ -239,7 +239,7 @@ async fn a_taken_port_is_told_and_closing_gives_it_back() {
 }
 
 #[tokio::test]
-async fn dig_reads_the_answers() {
+async fn dig_parses_the_responses() {
     let dns = serve().await;
     let dig = |arguments: &str| {
         let mut command = tokio::process::Command::new("dig");

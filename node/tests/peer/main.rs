@@ -1,5 +1,5 @@
-//! The parts of a peer, each alone or with real neighbours. One program: each more would link all that a peer is made of
-//! once more.
+//! Integration tests of a peer's components, alone or with real neighbours. They form one test binary, because each
+//! further binary would link the whole peer again.
 
 mod api;
 mod config;

@@ -1,4 +1,4 @@
-//! The ledger on disk: what was told to be durable is there, also after `kill -9`.
+//! Tests that acknowledged writes to the ledger are durable, even after `kill -9`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 const ME: PeerId = PeerId([7; 32]);
 const OTHER: PeerId = PeerId([8; 32]);
-/// Set in the child that is to be killed: where its ledger lies.
+/// The variable that passes the ledger's path to the child process.
 const CHILD: &str = "RIALTO_TEST_LEDGER";
 
 fn record(owner: PeerId, seq: u64, id: &str) -> Arc<Record> {
@@ -28,19 +28,19 @@ fn stored(owner: PeerId, seq: u64, id: &str) -> Arc<Stored> {
 }
 
 fn start(store: Store) -> (rialto_node::store::Writer, mpsc::UnboundedReceiver<Done>) {
-    let (done, words) = mpsc::unbounded_channel();
+    let (done, reports) = mpsc::unbounded_channel();
     let sign = |bytes: &[u8; 32]| Signature(std::array::from_fn(|n| bytes[n % 32]));
-    (store.start(Arc::new(sign), done), words)
+    (store.start(Arc::new(sign), done), reports)
 }
 
 #[test]
-fn what_was_written_is_read_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("ledger.redb");
+fn written_jobs_are_read_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("ledger.redb");
     let (store, restored) = Store::open(&path).unwrap();
     assert!(restored.records.is_empty() && restored.owners.is_empty() && restored.local.is_empty());
 
-    let (mut writer, mut words) = start(store);
+    let (mut writer, mut reports) = start(store);
     let records = (1..=3).map(|seq| record(ME, seq, &format!("task{seq}"))).collect();
     let local = vec![Local { key: "a".into(), value: Some(vec![1]) }];
     writer.write(Job::Store { ops: vec![StoreOp::Owner { owner: ME, complete: 0, floor: 9 }], token: None });
@@ -54,15 +54,15 @@ fn what_was_written_is_read_back() {
         StoreOp::Local(Local { key: "a".into(), value: None }),
     ];
     writer.write(Job::Store { ops, token: Some(6) });
-    // Nobody waits for this one; it is written all the same before the writer is gone.
+    // This job needs no acknowledgement but is still written before the writer exits.
     writer.write(Job::Store { ops: vec![StoreOp::Put(stored(OTHER, 6, "late"))], token: None });
     drop(writer);
 
-    match words.try_recv().unwrap() {
+    match reports.try_recv().unwrap() {
         Done::Committed { commit: 5, signatures } => assert_eq!(signatures.len(), 1),
         other => panic!("{other:?}"),
     }
-    assert!(matches!(words.try_recv().unwrap(), Done::Stored { token: 6 }));
+    assert!(matches!(reports.try_recv().unwrap(), Done::Stored { token: 6 }));
 
     let (_, restored) = Store::open(&path).unwrap();
     let names: Vec<_> = restored.records.iter().map(|stored| stored.record.key.id.to_string()).collect();
@@ -73,11 +73,11 @@ fn what_was_written_is_read_back() {
     assert_eq!(mine.proof.signature.0[..32], mine.signed());
 }
 
-/// A small disk in memory.
+/// A small tmpfs.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
-    /// `None` where this process may not mount one.
+    /// Returns `None` if this process may not mount one.
     fn of(bytes: u64) -> Option<Self> {
         let at = tempfile::tempdir().unwrap();
         let size = format!("size={bytes}");
@@ -86,7 +86,7 @@ impl Disk {
         Some(Self(at))
     }
 
-    /// Leaves no byte.
+    /// Fills the disk completely.
     fn fill(&self) -> std::path::PathBuf {
         let path = self.0.path().join("ballast");
         let mut ballast = std::fs::File::create(&path).unwrap();
@@ -102,7 +102,7 @@ impl Drop for Disk {
 }
 
 #[test]
-fn a_full_disk_is_waited_for_and_nothing_is_promised_meanwhile() {
+fn full_disk_delays_acknowledgements_until_space_is_freed() {
     let Some(disk) = Disk::of(8 << 20) else {
         return rialto_test_support::skip("this process cannot mount a small disk");
     };
@@ -111,24 +111,24 @@ fn a_full_disk_is_waited_for_and_nothing_is_promised_meanwhile() {
         ops: vec![StoreOp::Local(Local { key: key.into(), value: Some(vec![7; 3 << 19]) })],
         token: Some(1),
     };
-    let (mut writer, mut words) = start(Store::open(&path).unwrap().0);
+    let (mut writer, mut reports) = start(Store::open(&path).unwrap().0);
     writer.write(large("before"));
-    assert!(matches!(words.blocking_recv(), Some(Done::Stored { .. })));
+    assert!(matches!(reports.blocking_recv(), Some(Done::Stored { .. })));
     let ballast = disk.fill();
     writer.write(large("meanwhile"));
     let records = vec![record(ME, 1, "task")];
     writer.write(Job::Commit { commit: 2, drafts: Draft::cut(ME, 0, records), local: Vec::new() });
     std::thread::sleep(std::time::Duration::from_millis(700));
-    assert!(words.try_recv().is_err(), "there is no room for it");
+    assert!(reports.try_recv().is_err(), "the disk is full");
     std::fs::remove_file(ballast).unwrap();
-    assert!(matches!(words.blocking_recv(), Some(Done::Stored { .. })));
-    assert!(matches!(words.blocking_recv(), Some(Done::Committed { commit: 2, .. })));
+    assert!(matches!(reports.blocking_recv(), Some(Done::Stored { .. })));
+    assert!(matches!(reports.blocking_recv(), Some(Done::Committed { commit: 2, .. })));
 
-    // Who ends the peer waits for no room.
+    // Shutdown does not wait for disk space.
     disk.fill();
     writer.write(large("lost"));
     drop(writer);
-    assert!(matches!(words.blocking_recv(), Some(Done::Failed(StoreError::Write(_)))));
+    assert!(matches!(reports.blocking_recv(), Some(Done::Failed(StoreError::Write(_)))));
     std::fs::remove_file(disk.0.path().join("ballast")).unwrap();
     let restored = Store::open(&path).unwrap().1;
     let keys: Vec<&str> = restored.local.iter().map(|(key, _)| key.as_str()).collect();
@@ -136,20 +136,20 @@ fn a_full_disk_is_waited_for_and_nothing_is_promised_meanwhile() {
 }
 
 #[test]
-fn a_ledger_that_was_half_made_when_the_power_went_is_made_anew() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("ledger.making"), b"half of it").unwrap();
-    let path = folder.path().join("ledger.redb");
+fn half_created_ledger_is_recreated() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("ledger.making"), b"half of it").unwrap();
+    let path = dir.path().join("ledger.redb");
     let (_, restored) = Store::open(&path).unwrap();
     assert!(restored.records.is_empty());
-    let names: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let names: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["ledger.redb"]);
 }
 
 #[test]
-fn a_ledger_is_its_owners_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("ledger.redb");
+fn ledger_file_has_mode_0600() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("ledger.redb");
     for which in ["new", "open to others"] {
         Store::open(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600, "{which}");
@@ -158,11 +158,11 @@ fn a_ledger_is_its_owners_alone() {
 }
 
 #[test]
-fn damage_is_an_error_that_names_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("ledger.redb");
+fn corruption_is_an_error_that_names_the_row() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("ledger.redb");
     let (store, _) = Store::open(&path).unwrap();
-    let (mut writer, _words) = start(store);
+    let (mut writer, _reports) = start(store);
     writer.write(Job::Store { ops: vec![StoreOp::Put(stored(OTHER, 1, "web.1"))], token: Some(1) });
     drop(writer);
 
@@ -193,13 +193,13 @@ fn damage_is_an_error_that_names_it() {
     assert!(matches!(Store::open(&path).unwrap_err(), StoreError::Open { .. }));
 }
 
-/// Not a test of its own: the child of the next one, which writes until it is killed.
+/// The child process of the next test, which writes until it is killed. It does nothing when run by itself.
 #[test]
 fn child_writes_until_it_is_killed() {
     let Ok(path) = std::env::var(CHILD) else { return };
     let (store, restored) = Store::open(Path::new(&path)).unwrap();
     let mut seq = restored.owners.iter().find(|(owner, ..)| *owner == ME).map_or(0, |(_, complete, _)| *complete);
-    let (mut writer, mut words) = start(store);
+    let (mut writer, mut reports) = start(store);
     let mut out = std::io::stdout().lock();
     loop {
         for commit in 1..=8 {
@@ -209,16 +209,16 @@ fn child_writes_until_it_is_killed() {
             writer.write(Job::Store { ops: vec![StoreOp::Put(stored(OTHER, seq, "x"))], token: None });
         }
         for _ in 1..=8 {
-            assert!(matches!(words.blocking_recv(), Some(Done::Committed { .. })));
+            assert!(matches!(reports.blocking_recv(), Some(Done::Committed { .. })));
         }
         writeln!(out, "durable {seq}").unwrap();
     }
 }
 
 #[test]
-fn what_was_told_survives_kill_9_at_any_point() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("ledger.redb");
+fn acknowledged_writes_survive_kill_9_at_any_point() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("ledger.redb");
     for round in 0..12u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "store::child_writes_until_it_is_killed", "--nocapture"])
@@ -227,28 +227,28 @@ fn what_was_told_survives_kill_9_at_any_point() {
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut told = 0;
-        // Killed after another number of words each time, wherever the writer is then.
+        let mut acknowledged = 0;
+        // Kill after a different number of reports each round, at an arbitrary point in the writer.
         for _ in 0..=round * 3 {
-            let word = lines
+            let report = lines
                 .by_ref()
                 .map_while(Result::ok)
                 .find_map(|line| line.split_once("durable ").map(|l| l.1.parse().unwrap()));
-            told = word.expect("the child writes until it is killed");
+            acknowledged = report.expect("the child writes until it is killed");
         }
         std::thread::sleep(std::time::Duration::from_micros(round * 137));
         child.kill().unwrap();
         child.wait().unwrap();
         for line in lines.map_while(Result::ok) {
-            if let Some(word) = line.split_once("durable ").and_then(|l| l.1.parse().ok()) {
-                told = word;
+            if let Some(report) = line.split_once("durable ").and_then(|l| l.1.parse().ok()) {
+                acknowledged = report;
             }
         }
         let (_, restored) = Store::open(&path).unwrap();
         let complete = restored.owners.iter().find(|(owner, ..)| *owner == ME).unwrap().1;
-        assert!(complete >= told, "told {told}, found {complete}");
+        assert!(complete >= acknowledged, "acknowledged {acknowledged}, found {complete}");
         let newest = restored.records.iter().filter(|s| s.record.owner == ME).map(|s| s.record.seq).max();
-        assert_eq!(newest, Some(complete), "a transaction is whole or not there");
+        assert_eq!(newest, Some(complete), "transactions are atomic");
         assert_eq!(restored.records.iter().filter(|s| s.record.owner == ME).count(), (complete as usize).min(50));
     }
 }

@@ -1,5 +1,7 @@
-//! What happened to an app, as all peers saw it: a list, lines, or server-sent events (WHATWG HTML, section 9.2), which a
-//! client resumes at any peer by the id of the last one it has.
+//! `GET /v1/apps/{app}/events`: an app's events from all peers.
+//!
+//! The response is a list, an NDJSON stream or server-sent events (WHATWG HTML, section 9.2). A client can resume at
+//! any peer with the id of the last event it received.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,8 +21,8 @@ use super::validate::check_app_name;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::http::principal::{Identity, Verb};
-use crate::api::tasks::watch::Watching;
+use crate::api::http::principal::{Identity, Permission};
+use crate::api::tasks::watch::Watcher;
 use crate::api::{Api, Shared};
 
 const SSE: &str = "text/event-stream";
@@ -40,7 +42,7 @@ pub async fn list(
     Options(options): Options<ListOptions>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     check_app_name(&app)?;
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let sse = header(header::ACCEPT.as_str()).is_some_and(|kinds| kinds.contains(SSE));
@@ -52,16 +54,16 @@ pub async fn list(
                 return Err(no_such_app(&app));
             }
             let mut events = cursor.read(held);
-            // Whoever has the list has all of it.
+            // A list is received whole, so only its last event needs a cursor.
             events.iter_mut().rev().skip(1).for_each(|event| event.next = None);
             Ok(AppEvents { events })
         };
         return Ok(api.answer(found).await?.into_response());
     }
     let permit = api.follower()?;
-    let watching = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;
+    let watcher = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api.0.clone(), app, cursor, watching, sse, sender, permit));
+    tokio::spawn(follow(api.0.clone(), app, cursor, watcher, sse, sender, permit));
     if !sse {
         return Ok(stream_of(lines));
     }
@@ -69,12 +71,12 @@ pub async fn list(
     Ok(([(header::CONTENT_TYPE, SSE), (header::CACHE_CONTROL, "no-store")], body).into_response())
 }
 
-/// Tells everything that is behind the cursor, and what comes to be known later, each once.
+/// Sends every event after the cursor exactly once, including events that arrive later.
 async fn follow(
     api: Arc<Api>,
     app: String,
     mut cursor: Cursor,
-    mut watching: Watching,
+    mut watcher: Watcher,
     sse: bool,
     lines: mpsc::Sender<Bytes>,
     _permit: OwnedSemaphorePermit,
@@ -89,14 +91,14 @@ async fn follow(
             }
         }
         tokio::select! {
-            changed = watching.changed() => if !changed { return },
+            changed = watcher.changed() => if !changed { return },
             () = lines.closed() => return,
             () = api.closing.cancelled() => return,
         }
     }
 }
 
-/// A server-sent event has the cursor as its id: that is what a browser gives back.
+/// Formats one event. A server-sent event uses the cursor as its id, which a browser sends back on reconnect.
 fn line(mut event: AppEvent, sse: bool) -> Option<Bytes> {
     let next = event.next.take_if(|_| sse).unwrap_or_default();
     let json = serde_json::to_string(&event).ok()?;
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_a_line_or_a_block_with_its_id() {
+    fn event_is_formatted_as_ndjson_or_sse() {
         let event = AppEvent {
             id: "1-a-2".into(),
             at: "2026-01-01T00:00:00.000Z".into(),

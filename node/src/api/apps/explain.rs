@@ -1,4 +1,4 @@
-//! Why tasks wait, and the ledger whole for whoever wants to know what would happen.
+//! Explains why tasks are pending, and serves a ledger snapshot for offline planning.
 
 use axum::Json;
 use axum::body::Body;
@@ -9,15 +9,15 @@ use rialto_protocol::explain::{ExplainError, Subject};
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
-use crate::api::http::forward::{encode, refusal};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::forward::{encode, error_response};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
-/// What a snapshot of a ledger is sent as: CBOR (RFC 8949).
+/// Content type of a ledger snapshot: CBOR (RFC 8949).
 const CBOR: HeaderValue = HeaderValue::from_static("application/cbor");
 
 pub async fn explain(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
-    identity.may(Verb::Explain)?;
+    identity.may(Permission::Explain)?;
     let subject = Subject::of(&name);
     let asked = subject.clone();
     let steward = api.handle.read(move |brain, now| {
@@ -25,28 +25,32 @@ pub async fn explain(api: Shared, identity: Identity, Segment(name): Segment) ->
         view.steward(&asked.app).map(|peer| (peer, view.name_of(&peer)))
     });
     let steward = steward.await.ok_or_else(Problem::going_down)?;
-    // What a peer asks is answered here: two peers that disagree must not hand it around.
+    // Never forward a peer's request: two peers that disagree about the steward would loop.
     let other = steward.filter(|(peer, ..)| *peer != api.me && !matches!(identity, Identity::Peer(_)));
     let Some((peer, steward)) = other else {
-        return Ok(told_here(&api, subject, None).await?.into_response());
+        return Ok(explain_locally(&api, subject, None).await?.into_response());
     };
     let request = Request::get(format!("/v1/explain/{}", encode(&name))).body(Body::empty());
     let request = request.map_err(|error| Problem::invalid(error.to_string()))?;
     let why = match api.peers.call(peer, request).await {
         Ok(response) if response.status().is_success() => return Ok(response),
-        Ok(response) => refusal(response).await.body().message.clone(),
+        Ok(response) => error_response(response).await.body().message.clone(),
         Err(error) => error.to_string(),
     };
     let remark = format!(
-        "{steward}, which looks after {}, cannot be asked ({why}): this is what {} knows from the ledger",
+        "cannot query {steward}, the steward of {} ({why}); this explanation is based on the ledger of {}",
         subject.app, api.machine
     );
-    Ok(told_here(&api, subject, Some(remark)).await?.into_response())
+    Ok(explain_locally(&api, subject, Some(remark)).await?.into_response())
 }
 
-async fn told_here(api: &Api, subject: Subject, remark: Option<String>) -> Result<Json<Answer<Explanation>>, Problem> {
+async fn explain_locally(
+    api: &Api,
+    subject: Subject,
+    remark: Option<String>,
+) -> Result<Json<Answer<Explanation>>, Problem> {
     api.answer(move |view| {
-        let mut told = view.explain(&subject).map_err(|error| {
+        let mut explanation = view.explain(&subject).map_err(|error| {
             let place = match &error {
                 ExplainError::NoApp(_) => "app",
                 ExplainError::NoService { .. } => "service",
@@ -54,17 +58,17 @@ async fn told_here(api: &Api, subject: Subject, remark: Option<String>) -> Resul
             };
             Problem::new(ErrorCode::NotFound, error.to_string()).at(place)
         })?;
-        told.remarks.extend(remark);
-        Ok(told)
+        explanation.remarks.extend(remark);
+        Ok(explanation)
     })
     .await
 }
 
 pub async fn ledger(api: Shared, identity: Identity) -> Result<Response, Problem> {
-    identity.may(Verb::ReadLedger)?;
+    identity.may(Permission::ReadLedger)?;
     let snapshot = api.handle.read(|brain, now| brain.view(now).snapshot());
     let snapshot = snapshot.await.ok_or_else(Problem::going_down)?;
-    // Records are shared with the brain; only here, off its thread, they become bytes.
+    // The snapshot shares its records with the brain. Encode it here, off the brain's thread.
     let bytes = tokio::task::spawn_blocking(move || snapshot.to_bytes()).await;
     let bytes = bytes.map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
     let mut response = Response::new(Body::from(bytes));

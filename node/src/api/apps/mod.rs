@@ -1,4 +1,9 @@
-//! Apps: what people want.
+//! App endpoints: list, deploy, scale, restart, roll back, remove and wait.
+//!
+//! - `validate` checks app specs and names.
+//! - `resolve` pins image names to digests before a deploy.
+//! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
+//! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 pub mod events;
 pub mod explain;
@@ -19,23 +24,23 @@ use rialto_protocol::view::View;
 use serde::Deserialize;
 
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Nothing, Options, Segment, change_id, switch};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::tasks::progress::{Target, is_finished, is_running};
 use crate::api::tasks::{Until, wait as wait_for};
 use crate::api::{Api, Shared};
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 
-/// The machine's own programs: an image that is everywhere.
+/// The pseudo-image that runs the host's own programs. Every machine has it.
 pub const HOST: &str = "host";
 
 pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Apps>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     api.answer(|view| Ok(Apps { apps: view.apps() })).await
 }
 
 pub async fn one(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Json<Answer<App>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     api.answer(move |view| view.app(&name).ok_or_else(|| no_such_app(&name))).await
 }
 
@@ -43,10 +48,10 @@ pub async fn deploy(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<DeployBody>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&body.spec)?;
     let DeployBody { change, spec, resolve, asked } = body;
@@ -59,7 +64,7 @@ pub async fn deploy(
     let shown = api.handle.read(move |brain, now| brain.view(now).unallowed_folder(&wanted));
     if let Some((service, why)) = shown.await.ok_or_else(Problem::going_down)? {
         let problem = Problem::new(ErrorCode::Unplaceable, why).at(format!("spec.services.{service}.container.mounts"));
-        return Err(problem.hint("a machine shows the folders that 'allow' in its rialtod.toml names"));
+        return Err(problem.hint("allow the bind mount with 'allow' in a machine's rialtod.toml"));
     }
     let mut answer = api.change(Request::Deploy { change, author: identity.name(), app, spec }).await?;
     answer.0.data.remarks = remarks;
@@ -78,12 +83,12 @@ pub async fn remove(
     Segment(app): Segment,
     Options(options): Options<ChangeOptions>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let change = options.change.ok_or_else(|| {
-        Problem::invalid("a removal needs an id, so that sending it twice is harmless")
+        Problem::invalid("removing an app requires a change id, which makes retries safe")
             .at("change")
-            .hint("add ?change= and 32 hexadecimal digits")
+            .hint("add ?change= followed by 32 hexadecimal digits")
     })?;
     api.change(Request::Remove { change: change_id(&change)?, author: identity.name(), app }).await
 }
@@ -92,10 +97,10 @@ pub async fn scale(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<ScaleBody>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_replicas(body.replicas)?;
     if let Some(service) = &body.service {
@@ -110,18 +115,18 @@ pub async fn scale(
 #[serde(deny_unknown_fields)]
 pub struct RestartOptions {
     change: String,
-    /// This one of the app's services; without it all.
+    /// Limits the request to one service. The default is all services of the app.
     service: Option<String>,
 }
 
-/// `POST /v1/apps/{app}/restart`: the tasks of a service, or of all, start anew, as a change like any other.
+/// `POST /v1/apps/{app}/restart`: restarts the tasks of one service or of all. It is recorded as an ordinary change.
 pub async fn restart(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
     Options(RestartOptions { change, service }): Options<RestartOptions>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     if let Some(service) = &service {
         check_service_name(service)?;
@@ -143,7 +148,7 @@ pub async fn history(
     Segment(app): Segment,
     Options(HistoryOptions { all }): Options<HistoryOptions>,
 ) -> Result<Json<Answer<History>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     api.answer(move |view| view.history(&app, all).ok_or_else(|| no_such_app(&app))).await
 }
 
@@ -151,15 +156,15 @@ pub async fn rollback(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<RollbackBody>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let RollbackBody { change, to } = body;
     let is_beginning = (4..=32).contains(&to.len()) && to.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !is_beginning {
-        return Err(Problem::invalid("a revision is 4 to 32 hexadecimal digits of its name").at("to"));
+        return Err(Problem::invalid("a revision must be the first 4 to 32 hexadecimal digits of its id").at("to"));
     }
     let change = change_id(&change)?;
     api.change(Request::Rollback { change, author: identity.name(), app, to: to.to_ascii_lowercase() }).await
@@ -168,7 +173,7 @@ pub async fn rollback(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WaitOptions {
-    /// This one of the app's services; without it all.
+    /// Limits the request to one service. The default is all services of the app.
     service: Option<String>,
     until: Until,
     timeout_ms: Option<u64>,
@@ -180,17 +185,17 @@ pub async fn wait(
     Segment(app): Segment,
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Answer<Tasks>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let WaitOptions { service, until, timeout_ms } = options;
     let (asked, meant) = (app.clone(), service.clone());
-    let never = api.handle.read(move |brain, now| {
+    let placement_error = api.handle.read(move |brain, now| {
         let view = brain.view(now);
         let mut spec = view.app(&asked)?.spec;
-        // What is stopped needs no machine.
+        // A service with no replicas needs no machine.
         spec.services.retain(|name, spec| spec.replicas > 0 && meant.as_ref().is_none_or(|service| service == name));
-        never(view, &spec)
+        placement_error(view, &spec)
     });
-    if let Some(problem) = never.await.ok_or_else(Problem::going_down)? {
+    if let Some(problem) = placement_error.await.ok_or_else(Problem::going_down)? {
         return Err(problem);
     }
     let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };
@@ -210,14 +215,14 @@ pub async fn wait(
     api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks() })).await
 }
 
-/// Why an app could never run on the machines that are known, should that be so.
-pub fn never(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
+/// Returns the reason why no known machine could ever run the app, if there is one.
+pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
     if let Some(short) = view.unplaceable(spec) {
-        let problem = Problem::new(ErrorCode::Unplaceable, format!("no machine could ever hold it: {short}"));
-        return Some(problem.at("spec").hint("ask for less, or add a machine that has it"));
+        let problem = Problem::new(ErrorCode::Unplaceable, format!("no machine can ever run this app: {short}"));
+        return Some(problem.at("spec").hint("lower the requirements, or add a machine that meets them"));
     }
     let images = view.images();
-    // What a registry has is for the machine to find out that runs it.
+    // The machine that runs the task checks whether the registry has the image.
     let is_there = |service: &ServiceSpec| {
         let (image, pulls) = (&service.image, service.pull != PullPolicy::Never);
         image == HOST
@@ -228,11 +233,14 @@ pub fn never(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
     missing.map(|(name, service)| {
         Problem::new(ErrorCode::Unplaceable, format!("no machine has the image {}", service.image))
             .at(format!("spec.services.{name}.image"))
-            .hint("bring it in with `rialto image import` or `rialto image pull`, or name its registry (HOST/NAME)")
+            .hint(
+                "add it with `rialto image import` or `rialto image pull`, or include its registry in the name \
+                 (HOST/NAME)",
+            )
     })
 }
 
-/// `web` and `web:latest` are one image.
+/// Compares image names, treating `web` and `web:latest` as equal.
 pub fn is_same_image(one: &str, other: &str) -> bool {
     let (one, other) = (one.strip_suffix(":latest").unwrap_or(one), other.strip_suffix(":latest").unwrap_or(other));
     one == other
@@ -243,7 +251,7 @@ pub fn no_such_app(name: &str) -> Problem {
 }
 
 impl Api {
-    /// Has the brain change a document.
+    /// Sends a document change to the brain and waits for the reply.
     pub async fn change(&self, request: Request) -> Result<Json<Answer<Changed>>, Problem> {
         match self.handle.request(request).await? {
             Reply::Changed { app, copies, changed } => {
@@ -257,8 +265,8 @@ impl Api {
                 .await
             }
             other => {
-                tracing::error!(?other, "the brain answered a change with something else");
-                Err(Problem::new(ErrorCode::Internal, "the change was answered with something else"))
+                tracing::error!(?other, "unexpected reply from the brain to an app change");
+                Err(Problem::new(ErrorCode::Internal, "unexpected internal reply to the app change"))
             }
         }
     }

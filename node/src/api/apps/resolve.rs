@@ -1,4 +1,5 @@
-//! What names of images mean, found out before an app is deployed: what no machine can tell its registry is asked for.
+//! Resolves image names to digests before a deploy. Names that the cluster cannot resolve are looked up in their
+//! registries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +14,13 @@ use super::HOST;
 use super::validate::{check_app_name, check_spec};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, Segment};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
-/// Registries have so long to answer, all of them together: who deploys waits.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Names that are asked for at once.
-const AT_ONCE_MAX: usize = 16;
+/// Overall timeout for registry lookups. It is short because the user's deploy waits for them.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent registry lookups.
+const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// `POST /v1/apps/{app}/images`.
 pub async fn resolve(
@@ -28,7 +29,7 @@ pub async fn resolve(
     Segment(app): Segment,
     extract::Json(ImagesBody { spec, resolve }): extract::Json<ImagesBody>,
 ) -> Result<Json<Answer<Resolved>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&spec)?;
     let named = spec.clone();
@@ -44,39 +45,39 @@ pub async fn resolve(
 }
 
 impl Api {
-    /// The app with the digests that its images' names mean, and what could not be found out. `anew`: names that it has
-    /// already are read again.
-    pub async fn resolved(&self, app: &str, spec: AppSpec, anew: bool) -> Result<(AppSpec, Vec<String>), Problem> {
+    /// Returns the spec with image digests filled in, and a remark for each name that could not be resolved. With
+    /// `refresh`, names that the app has already pinned are resolved again.
+    pub async fn resolved(&self, app: &str, spec: AppSpec, refresh: bool) -> Result<(AppSpec, Vec<String>), Problem> {
         let (spec, mut remarks) = self.with_whole_names(app, spec).await?;
-        // Programs of the machine, and images that are named by what they are, leave nothing open.
+        // Host programs and images that have a digest need no resolution.
         if spec.services.values().all(|service| service.image == HOST || service.image_digest.is_some()) {
             return Ok((spec, remarks));
         }
         let named = app.to_owned();
         let asked = self.handle.read(move |brain, now| {
             let view = brain.view(now);
-            let names = view.names_to_ask(&named, &spec, anew);
-            let spec = if names.is_empty() { view.with_told(&named, spec, anew, &BTreeMap::new()) } else { spec };
+            let names = view.names_to_ask(&named, &spec, refresh);
+            let spec = if names.is_empty() { view.with_told(&named, spec, refresh, &BTreeMap::new()) } else { spec };
             (spec, names)
         });
         let (spec, names) = asked.await.ok_or_else(Problem::going_down)?;
         if names.is_empty() {
             return Ok((spec, remarks));
         }
-        let mut told = BTreeMap::new();
-        for (name, answer) in self.ask_registries(names).await {
+        let mut digests = BTreeMap::new();
+        for (name, answer) in self.query_registries(names).await {
             match answer {
-                Ok(digest) => drop(told.insert(name, digest)),
-                Err(reason) => remarks.push(format!("what {name} means now could not be found out: {reason}")),
+                Ok(digest) => drop(digests.insert(name, digest)),
+                Err(reason) => remarks.push(format!("cannot resolve the image {name}: {reason}")),
             }
         }
         let named = app.to_owned();
-        let resolved = self.handle.read(move |brain, now| brain.view(now).with_told(&named, spec, anew, &told));
+        let resolved = self.handle.read(move |brain, now| brain.view(now).with_told(&named, spec, refresh, &digests));
         Ok((resolved.await.ok_or_else(Problem::going_down)?, remarks))
     }
 
-    /// An image that no machine has, and that names no registry, is the one that the default registry has. An app keeps
-    /// the names that it has.
+    /// Qualifies image names with the default registry, if they name no registry and no machine has them. Names that
+    /// the app already uses are kept.
     async fn with_whole_names(&self, app: &str, mut spec: AppSpec) -> Result<(AppSpec, Vec<String>), Problem> {
         let whole_name = |service: &ServiceSpec| Some((service.image.clone(), self.images.whole_name(&service.image)?));
         let may_pull = spec.services.values().filter(|service| service.pull != PullPolicy::Never);
@@ -91,12 +92,13 @@ impl Api {
             let held: BTreeSet<String> = app.into_values().map(|service| service.image).collect();
             whole.retain(|name, _| !held.contains(name) && !view.has_image(name));
             let is_known = |name: &&String| held.contains(*name) || view.has_image(name);
-            let strangers: BTreeSet<String> = whole.values().filter(|name| !is_known(name)).cloned().collect();
-            (whole, strangers)
+            let unknown: BTreeSet<String> = whole.values().filter(|name| !is_known(name)).cloned().collect();
+            (whole, unknown)
         });
-        let (mut whole, strangers) = looked.await.ok_or_else(Problem::going_down)?;
-        let told: BTreeMap<String, Result<String, String>> = self.ask_registries(strangers).await.into_iter().collect();
-        // Somebody may have brought it in at another machine a moment ago.
+        let (mut whole, unknown) = looked.await.ok_or_else(Problem::going_down)?;
+        let digests: BTreeMap<String, Result<String, String>> =
+            self.query_registries(unknown).await.into_iter().collect();
+        // The image may have been imported on another machine in the meantime.
         let looked = self.handle.read(move |brain, now| {
             whole.retain(|name, _| !brain.view(now).has_image(name));
             whole
@@ -105,9 +107,9 @@ impl Api {
         let mut remarks = BTreeSet::new();
         for service in spec.services.values_mut() {
             let Some(name) = whole.get(&service.image) else { continue };
-            match told.get(name) {
+            match digests.get(name) {
                 Some(Err(reason)) => {
-                    remarks.insert(format!("{} is on no machine, and {name} cannot be had: {reason}", service.image));
+                    remarks.insert(format!("no machine has {}, and {name} is not available: {reason}", service.image));
                     continue;
                 }
                 Some(Ok(digest)) => service.image_digest = service.image_digest.take().or_else(|| Some(digest.clone())),
@@ -118,16 +120,16 @@ impl Api {
         Ok((spec, remarks.into_iter().collect()))
     }
 
-    /// What the names mean to their registries, or why that cannot be told.
-    async fn ask_registries(&self, names: BTreeSet<String>) -> Vec<(String, Result<String, String>)> {
-        let until = Instant::now() + ANSWER_WITHIN;
+    /// Looks up each name's digest in its registry.
+    async fn query_registries(&self, names: BTreeSet<String>) -> Vec<(String, Result<String, String>)> {
+        let until = Instant::now() + REGISTRY_TIMEOUT;
         let ask = |name: String| async move {
             let answer = match timeout_at(until, self.images.resolve(name.clone())).await {
-                Ok(told) => told.map_err(|error| error.to_string()),
-                Err(_) => Err("its registry does not answer".into()),
+                Ok(digests) => digests.map_err(|error| error.to_string()),
+                Err(_) => Err("the registry did not respond in time".into()),
             };
             (name, answer)
         };
-        futures::stream::iter(names).map(ask).buffered(AT_ONCE_MAX).collect().await
+        futures::stream::iter(names).map(ask).buffered(CONCURRENT_LOOKUPS_MAX).collect().await
     }
 }

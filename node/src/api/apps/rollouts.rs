@@ -1,4 +1,4 @@
-//! What becomes of a service that is being changed, and runs that somebody asks for.
+//! Lists and controls rolling updates, and triggers manual runs of a service.
 
 use axum::Json;
 use rialto_protocol::api::{Answer, Changed, DispatchBody, RolloutBody, Rollouts};
@@ -10,11 +10,11 @@ use super::no_such_app;
 use super::validate::{check_app_name, check_service_name};
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Nothing, Options, Segment, change_id};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id};
+use crate::api::http::principal::{Identity, Permission};
 
 pub async fn list(api: Shared, identity: Identity, Segment(app): Segment) -> Result<Json<Answer<Rollouts>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let found = move |view: View<'_>| {
         view.rollouts(&app).map(|rollouts| Rollouts { rollouts }).ok_or_else(|| no_such_app(&app))
     };
@@ -25,10 +25,10 @@ pub async fn order(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<RolloutBody>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let RolloutBody { change, service, action } = body;
     if let Some(service) = &service {
@@ -39,7 +39,7 @@ pub async fn order(
         "resume" => OrderWord::Resume,
         "promote" => OrderWord::Promote,
         "rollback" => OrderWord::Back,
-        _ => return Err(Problem::invalid("an action is pause, resume, promote or rollback").at("action")),
+        _ => return Err(Problem::invalid("the action must be pause, resume, promote or rollback").at("action")),
     };
     let change = change_id(&change)?;
     api.change(Request::Rollout { change, author: identity.name(), app, service, word }).await
@@ -49,10 +49,10 @@ pub async fn run(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<DispatchBody>,
 ) -> Result<Json<Answer<Changed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_service_name(&body.service)?;
     let change = change_id(&body.change)?;

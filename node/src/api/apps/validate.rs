@@ -1,4 +1,4 @@
-//! Checks what people ask for, where they ask for it: everything after this trusts it.
+//! Validates app specs and names at the API boundary. Code behind the API trusts validated input.
 
 use rialto_protocol::compose::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, is_image_name};
 use rialto_protocol::market::constraint::{Constraint, VALUES_MAX};
@@ -11,56 +11,56 @@ use rialto_protocol::wire;
 
 use crate::api::http::error::Problem;
 
-/// The most bytes of a whole app, encoded.
+/// Maximum size of an encoded app spec.
 pub const SPEC_BYTES_MAX: usize = 200 << 10;
-/// The longest name of a label, bytes.
+/// Maximum length of a label name, in bytes.
 const LABEL_MAX: usize = 63;
 const GRACE_MS_MAX: u64 = 86_400_000;
-/// A petabyte of memory, a billion cores: more is a mistake, and sums of less never overflow.
+/// Maximum resource amount (a petabyte of memory). Larger values are errors, and sums of smaller ones cannot overflow.
 const AMOUNT_MAX: u64 = 1 << 50;
 
-/// Whether `name` can name an app. `machine` cannot: `NAME.machine.rialto.internal` are the machines.
+/// Validates an app name. `machine` is reserved, because `NAME.machine.rialto.internal` names a machine.
 pub fn check_app_name(name: &str) -> Result<(), Problem> {
     if !is_dns_label(name) {
         return Err(not_a_label(name).at("app"));
     }
     if name == "machine" {
-        return Err(Problem::invalid("no app can be named `machine`: its names in DNS would be those of machines")
+        return Err(Problem::invalid("the app name `machine` is reserved for the DNS names of machines")
             .at("app")
             .hint("choose another name"));
     }
     Ok(())
 }
 
-/// Whether `name` can name a service.
+/// Validates a service name.
 pub fn check_service_name(name: &str) -> Result<(), Problem> {
     if is_dns_label(name) { Ok(()) } else { Err(not_a_label(name).at("service")) }
 }
 
-/// Whether so many replicas can be wanted.
+/// Validates a replica count.
 pub fn check_replicas(replicas: u32) -> Result<(), Problem> {
     if replicas <= REPLICAS_MAX {
         return Ok(());
     }
-    Err(Problem::invalid(format!("{replicas} replicas are more than {REPLICAS_MAX}")).at("replicas"))
+    Err(Problem::invalid(format!("{replicas} replicas exceed the limit of {REPLICAS_MAX}")).at("replicas"))
 }
 
-/// Whether `name` can name an image.
+/// Validates an image name.
 pub fn check_image_name(name: &str) -> Result<(), Problem> {
     if is_image_name(name) {
         return Ok(());
     }
-    Err(Problem::invalid(format!("`{}` is no name of an image", short(name))).at("image"))
+    Err(Problem::invalid(format!("`{}` is not a valid image name", short(name))).at("image"))
 }
 
-/// Whether an app can be wanted so; the place of a fault is the path of the field.
+/// Validates an app spec. The error's `place` is the path of the invalid field.
 pub fn check_spec(spec: &AppSpec) -> Result<(), Problem> {
     if spec.services.is_empty() {
-        return Err(Problem::invalid("the app has no service").at("spec.services"));
+        return Err(Problem::invalid("the app has no services").at("spec.services"));
     }
     let bytes = wire::encode(spec).len();
     if bytes > SPEC_BYTES_MAX {
-        let message = format!("the app takes {bytes} bytes where at most {SPEC_BYTES_MAX} are allowed");
+        let message = format!("the app spec is {bytes} bytes, which exceeds the limit of {SPEC_BYTES_MAX}");
         return Err(Problem::invalid(message).at("spec"));
     }
     for (name, service) in &spec.services {
@@ -77,7 +77,7 @@ pub fn check_spec(spec: &AppSpec) -> Result<(), Problem> {
     }
     let tasks: u64 = spec.services.values().map(|service| u64::from(service.replicas)).sum();
     if tasks > u64::from(REPLICAS_MAX) {
-        return Err(Problem::invalid(format!("{tasks} tasks are more than {REPLICAS_MAX}")).at("spec.services"));
+        return Err(Problem::invalid(format!("{tasks} tasks exceed the limit of {REPLICAS_MAX}")).at("spec.services"));
     }
     Ok(())
 }
@@ -90,18 +90,19 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
         return fault(".image", problem.body().message.clone());
     }
     if service.replicas > REPLICAS_MAX {
-        return fault(".replicas", format!("{} replicas are more than {REPLICAS_MAX}", service.replicas));
+        return fault(".replicas", format!("{} replicas exceed the limit of {REPLICAS_MAX}", service.replicas));
     }
     if let Some(n) = service.command.iter().position(|word| word.contains('\0')) {
-        return fault(&format!(".command[{n}]"), "a word of a command cannot hold a NUL".into());
+        return fault(&format!(".command[{n}]"), "a command argument must not contain a NUL byte".into());
     }
     if service.command.first().is_some_and(String::is_empty) {
-        return fault(".command[0]", "the program has no name".into());
+        return fault(".command[0]", "the program name is empty".into());
     }
     for (key, value) in &service.environment {
-        let sound = !key.is_empty() && !key.contains(['=', '\0']) && !value.contains('\0');
-        if !sound {
-            let message = "a variable has a name without `=`, and neither name nor value holds a NUL";
+        let is_valid = !key.is_empty() && !key.contains(['=', '\0']) && !value.contains('\0');
+        if !is_valid {
+            let message =
+                "a variable needs a non-empty name without `=`, and its name and value must not contain a NUL byte";
             return fault(&format!(".environment.{}", short(key)), message.into());
         }
     }
@@ -116,29 +117,31 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
         return fault(&format!(".container.{field}"), message);
     }
     match service.stop_grace_ms {
-        Some(grace) if grace > GRACE_MS_MAX => fault(".stop_grace_ms", format!("{grace} ms are more than a day")),
+        Some(grace) if grace > GRACE_MS_MAX => {
+            fault(".stop_grace_ms", format!("{grace} ms exceeds the limit of one day"))
+        }
         _ => Ok(()),
     }
 }
 
 fn check_ports(ports: &[PortSpec]) -> Result<(), Fault> {
     if ports.len() > PORTS_MAX {
-        return Err((".ports".into(), format!("{} ports are more than {PORTS_MAX}", ports.len())));
+        return Err((".ports".into(), format!("{} ports exceed the limit of {PORTS_MAX}", ports.len())));
     }
     for (n, port) in ports.iter().enumerate() {
         let fault = |field: &str, message: String| Err((format!(".ports[{n}].{field}"), message));
         if !["tcp", "udp"].contains(&port.protocol.as_str()) {
-            return fault("protocol", format!("`{}` is neither tcp nor udp", short(&port.protocol)));
+            return fault("protocol", format!("unsupported protocol `{}`; use tcp or udp", short(&port.protocol)));
         }
         if port.host == Some(0) {
-            return fault("host", "0 is no port; leave it out to have one chosen".into());
+            return fault("host", "host port 0 is not valid; omit the host port to have one assigned".into());
         }
         let same = |other: &PortSpec| port.host.is_some() && other.host == port.host && other.protocol == port.protocol;
         if ports[..n].iter().any(same) {
-            return fault("host", format!("port {} is there twice", port.host.unwrap_or_default()));
+            return fault("host", format!("host port {} is listed twice", port.host.unwrap_or_default()));
         }
         if port.name.as_ref().is_some_and(|name| !is_dns_label(name)) {
-            return fault("name", "a port's name is a DNS label".into());
+            return fault("name", "a port name must be a DNS label".into());
         }
     }
     Ok(())
@@ -148,56 +151,66 @@ fn check_constraints(constraints: &[Constraint]) -> Result<(), Fault> {
     if constraints.len() > CONSTRAINTS_MAX {
         return Err((
             ".constraints".into(),
-            format!("{} constraints are more than {CONSTRAINTS_MAX}", constraints.len()),
+            format!("{} constraints exceed the limit of {CONSTRAINTS_MAX}", constraints.len()),
         ));
     }
     for (n, constraint) in constraints.iter().enumerate() {
         let fault = |field: &str, message: String| Err((format!(".constraints[{n}].{field}"), message));
-        let sound =
+        let is_valid =
             |text: &str| text.trim() == text && !text.contains(['|', '=', '!']) && !text.contains(char::is_control);
         if let Some(label) = &constraint.label
-            && (label.is_empty() || label.len() > LABEL_MAX || !sound(label))
+            && (label.is_empty() || label.len() > LABEL_MAX || !is_valid(label))
         {
-            return fault("label", format!("`{}` is no label of a machine", short(label)));
+            return fault("label", format!("`{}` is not a valid machine label", short(label)));
         }
         if constraint.values.is_empty() || constraint.values.len() > VALUES_MAX {
-            return fault("values", format!("{} values, where there are 1 to {VALUES_MAX}", constraint.values.len()));
+            return fault(
+                "values",
+                format!("the constraint has {} values; it must have 1 to {VALUES_MAX}", constraint.values.len()),
+            );
         }
         if let Some(at) = constraint.values.iter().position(|value| value.is_empty() || value.len() > 255) {
-            return fault(&format!("values[{at}]"), "a value has 1 to 255 bytes".into());
+            return fault(&format!("values[{at}]"), "a constraint value must be 1 to 255 bytes long".into());
         }
         if let Some(at) =
             constraint.values.iter().position(|value| value.trim() != value || value.contains(['|', '\n']))
         {
-            return fault(&format!("values[{at}]"), format!("`{}` can be no value", short(&constraint.values[at])));
+            return fault(
+                &format!("values[{at}]"),
+                format!("`{}` is not a valid constraint value", short(&constraint.values[at])),
+            );
         }
     }
     Ok(())
 }
 
-/// Ports and single GPUs are dimensions of the machine's own account: they are asked for in other ways.
+/// Validates reservations. Ports and individual GPUs are internal resource dimensions that a spec cannot reserve
+/// directly.
 fn check_reservations(reservations: &Resources) -> Result<(), Fault> {
     check_resources(".reservations", reservations)?;
     for (name, amount) in &reservations.0 {
         let fault = |message: String| Err((format!(".reservations.{}", short(name)), message));
         match name.as_str() {
-            GPUS if *amount > GPUS_MAX as u64 => return fault(format!("{amount} GPUs are more than {GPUS_MAX}")),
+            GPUS if *amount > GPUS_MAX as u64 => return fault(format!("{amount} GPUs exceed the limit of {GPUS_MAX}")),
             GPU_SHARE if *amount > GPU_WHOLE => {
-                return fault(format!(
-                    "{amount} thousandths are more than one GPU has; whole ones are asked for as `gpu`"
-                ));
+                return fault(format!("{amount} thousandths exceed one GPU; reserve whole GPUs with `gpu`"));
             }
             name if name.starts_with(GPU_PREFIX) => {
-                return fault("no task can choose its GPU: the machine does; ask for `gpu` or `gpu_milli`".into());
+                return fault(
+                    "a task cannot select a specific GPU; reserve `gpu` or `gpu_milli`, and the machine assigns one"
+                        .into(),
+                );
             }
-            name if name.starts_with(PORT_PREFIX) => return fault("a host port is asked for in `ports`".into()),
+            name if name.starts_with(PORT_PREFIX) => {
+                return fault("a host port cannot be reserved here; list it in `ports`".into());
+            }
             _ => {}
         }
     }
     Ok(())
 }
 
-/// Only what the kernel can enforce.
+/// Validates limits. Only resources that the kernel can enforce are accepted.
 fn check_limits(limits: &Resources) -> Result<(), Fault> {
     check_resources(".limits", limits)?;
     match limits.0.keys().find(|name| ![CPU_MILLIS, MEMORY_BYTES, "pids"].contains(&name.as_str())) {
@@ -210,24 +223,24 @@ fn check_limits(limits: &Resources) -> Result<(), Fault> {
 
 fn check_resources(field: &str, resources: &Resources) -> Result<(), Fault> {
     for (name, amount) in &resources.0 {
-        let sound = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_:-.".contains(c);
+        let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_:-.".contains(c);
         let at = format!("{field}.{}", short(name));
-        if name.is_empty() || name.len() > 63 || !name.chars().all(sound) {
-            return Err((at, "no resource can have this name".into()));
+        if name.is_empty() || name.len() > 63 || !name.chars().all(is_valid) {
+            return Err((at, "invalid resource name; use 1 to 63 lower-case letters, digits and _:-.".into()));
         }
         if *amount > AMOUNT_MAX {
-            return Err((at, format!("{amount} is more than any machine has")));
+            return Err((at, format!("{amount} exceeds the capacity of any machine")));
         }
     }
     Ok(())
 }
 
 fn not_a_label(name: &str) -> Problem {
-    Problem::invalid(format!("`{}` is no DNS label", short(name)))
-        .hint("1 to 63 lower-case letters, digits and hyphens, with no hyphen at either end")
+    Problem::invalid(format!("`{}` is not a valid DNS label", short(name)))
+        .hint("use 1 to 63 lower-case letters, digits and hyphens, with no hyphen at either end")
 }
 
-/// At most 64 characters of what somebody sent, with nothing that would move a terminal's cursor.
+/// Truncates client input to 64 characters and escapes it, so that it is safe to print on a terminal.
 fn short(text: &str) -> String {
     let mut short: String = text.chars().take(64).flat_map(char::escape_default).collect();
     if text.chars().nth(64).is_some() {
@@ -257,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_app_passes() {
+    fn valid_app_is_accepted() {
         assert_eq!(check_spec(&spec(|_| {})), Ok(()));
         assert_eq!(check_spec(&spec(|service| service.ports = vec![port(80, "tcp"), port(81, "udp")])), Ok(()));
         let gpus = |s: &mut ServiceSpec| {
@@ -269,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_named_by_its_field() {
+    fn each_error_names_its_field() {
         type Change = fn(&mut ServiceSpec);
         let cases: [(Change, &str); 28] = [
             (|s| s.image = String::new(), ".image"),
@@ -308,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_hold_for_the_whole() {
+    fn app_wide_limits_are_enforced() {
         assert!(check_spec(&AppSpec::default()).is_err());
         let big = spec(|service| drop(service.environment.insert("A".into(), "x".repeat(SPEC_BYTES_MAX))));
         assert_eq!(check_spec(&big).unwrap_err().body().place.as_deref(), Some("spec"));

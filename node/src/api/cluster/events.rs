@@ -1,4 +1,4 @@
-//! What happened, as this peer saw it.
+//! `GET /v1/events`: lists or follows this peer's local event log.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
-/// The event log, as the API needs it.
+/// The API's interface to the local event log.
 pub trait Events: Send + Sync + 'static {
-    /// The events with a number above `id` that are still kept, oldest first; the log itself is bounded.
+    /// Returns the retained events with an id above `id`, oldest first. The log is bounded.
     fn after(&self, id: u64) -> Vec<EventRow>;
-    /// Rises with each event.
+    /// Returns a channel whose value increases with each event.
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
@@ -36,7 +36,7 @@ pub async fn list(
     identity: Identity,
     Options(options): Options<ListOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     if !options.follow {
         let events = api.events.after(options.after);
         return Ok(api.answer_with(EventRows { events }).await?.into_response());

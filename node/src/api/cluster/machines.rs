@@ -1,4 +1,4 @@
-//! The cluster and its machines: health, status, draining, invitations.
+//! Cluster and machine endpoints: health, version, status, drain, removal and invitations.
 
 use std::time::Duration;
 
@@ -13,49 +13,49 @@ use rialto_protocol::rfc3339::rfc3339;
 use serde::{Deserialize, Serialize};
 
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Nothing, Options, Segment, switch};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{self, NoOptions, Options, Segment, switch};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
-/// The longest that an invitation may be good for: a year, in seconds.
+/// Maximum validity of an invitation: one year.
 const TTL_SECONDS_MAX: u64 = 365 * 86_400;
-/// The most newcomers of one invitation.
+/// Maximum number of machines that one invitation admits.
 const USES_MAX: u32 = 10_000;
-/// Fewer digits are no id.
+/// Minimum length of a machine id prefix.
 const ID_DIGITS_MIN: usize = 6;
-/// A brain that does not answer for so long is not healthy.
+/// The health check fails if the brain does not respond within this time.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
 
-/// An invitation before the brain knows of it.
+/// A new invitation that is not yet registered with the brain.
 pub struct Invitation {
     pub id: InvitationId,
-    /// What the brain keeps of the secret.
+    /// The hash of the secret. The brain stores only this.
     pub secret_hash: [u8; 32],
-    /// `rialto1.…`
+    /// The join token, `rialto1.…`.
     pub token: String,
 }
 
-/// Makes invitations: it knows the cluster, this peer's key and its addresses.
+/// Creates invitations from the cluster id and this peer's key and addresses.
 pub trait Inviter: Send + Sync + 'static {
     fn draw(&self) -> Invitation;
 }
 
-/// `GET /v1/healthz`.
+/// The response of `GET /v1/healthz`.
 #[derive(Serialize, Deserialize)]
 pub struct Health {
     pub status: String,
 }
 
-/// `GET /v1/version`.
+/// The response of `GET /v1/version`.
 #[derive(Serialize, Deserialize)]
 pub struct Version {
     pub version: String,
-    /// The highest version of the protocol between peers.
+    /// The highest supported version of the peer protocol.
     pub protocol: u32,
     pub machine: String,
 }
 
-/// Answers a machine's drain or undrain.
+/// The response to a drain or undrain request.
 #[derive(Serialize, Deserialize)]
 pub struct Drained {
     pub machine: String,
@@ -64,22 +64,22 @@ pub struct Drained {
 
 pub async fn healthz(api: Shared) -> Result<Json<Answer<Health>>, Problem> {
     let answer = api.answer_with(Health { status: "ok".into() });
-    let late = |_| Problem::new(ErrorCode::Busy, "the peer does not answer in time");
+    let late = |_| Problem::new(ErrorCode::Busy, "the peer did not respond in time");
     let answer = tokio::time::timeout(HEALTHY_WITHIN, answer).await.map_err(late).flatten();
     answer.map_err(|problem| problem.with_status(axum::http::StatusCode::SERVICE_UNAVAILABLE))
 }
 
 pub async fn version(api: Shared, identity: Identity) -> Result<Json<Answer<Version>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let version = env!("CARGO_PKG_VERSION").to_string();
     let protocol = rialto_protocol::wire::PROTOCOL;
     api.answer_with(Version { version, protocol, machine: api.machine.clone() }).await
 }
 
 pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Status>>, Problem> {
-    identity.may(Verb::Look)?;
-    let warnings = api.warnings.lock().expect("no holder panics").clone();
-    let refused = api.refused.lock().expect("no holder panics").clone();
+    identity.may(Permission::Look)?;
+    let warnings = api.warnings.lock().expect("the lock is not poisoned").clone();
+    let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();
     api.answer(move |view| {
         let mut status = view.status();
@@ -97,7 +97,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Statu
 }
 
 pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Machines>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let me = api.me.hex();
     api.answer(move |view| {
         let mut machines = view.machines();
@@ -113,7 +113,7 @@ pub async fn drain(
     api: Shared,
     identity: Identity,
     Segment(machine): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     set_draining(&api, identity, machine, true).await
 }
@@ -122,20 +122,24 @@ pub async fn undrain(
     api: Shared,
     identity: Identity,
     Segment(machine): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     set_draining(&api, identity, machine, false).await
 }
 
-/// Answers the opening of the storm gate.
+/// The response to overriding the mass-failure guard.
 #[derive(Serialize, Deserialize)]
 pub struct Unfrozen {
-    /// Replacements that were held back, as this peer saw it.
+    /// The number of replacements that were held back, as seen by this peer.
     pub released: u32,
 }
 
-pub async fn unfreeze(api: Shared, identity: Identity, _: Options<Nothing>) -> Result<Json<Answer<Unfrozen>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+pub async fn unfreeze(
+    api: Shared,
+    identity: Identity,
+    _: Options<NoOptions>,
+) -> Result<Json<Answer<Unfrozen>>, Problem> {
+    identity.may(Permission::ChangeApps)?;
     let held = api.handle.read(|brain, now| brain.view(now).status().holding_back);
     let released = held.await.ok_or_else(Problem::going_down)?;
     api.handle.request(event::Request::Unfreeze).await?;
@@ -147,11 +151,11 @@ pub async fn unfreeze(api: Shared, identity: Identity, _: Options<Nothing>) -> R
 pub struct RemoveOptions {
     #[serde(default, deserialize_with = "switch")]
     force: bool,
-    /// For a stolen key: the last number that counts.
+    /// For a stolen key: the last sequence number whose records stay valid.
     last: Option<u64>,
 }
 
-/// Answers the removal of a machine.
+/// The response to removing a machine.
 #[derive(Serialize, Deserialize)]
 pub struct Removed {
     pub machine: String,
@@ -164,43 +168,44 @@ pub async fn remove(
     Segment(name): Segment,
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
 ) -> Result<Json<Answer<Removed>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     let rows = api.handle.read(|brain, now| brain.view(now).machines()).await.ok_or_else(Problem::going_down)?;
-    let row = going(&rows, &name, !force && last.is_none()).map_err(|problem| problem.at("machine"))?;
+    let row = removal_target(&rows, &name, !force && last.is_none()).map_err(|problem| problem.at("machine"))?;
     let peer = PeerId::from_hex(&row.id).ok_or_else(|| Problem::not_found(format!("machine {name}")))?;
     api.handle.request(event::Request::Depart { peer, force, last }).await?;
     api.answer_with(Removed { machine: row.name, id: row.id }).await
 }
 
-/// The machine that is to be taken out, by its name or by the beginning of its id. Who has installed a machine anew under its
-/// old name means the one that is down, `unless_told` more: that one's key was stolen, say. One that has left is meant by its id
-/// alone.
-fn going(rows: &[MachineRow], name: &str, unless_told: bool) -> Result<MachineRow, Problem> {
+/// Finds the machine to remove, by name or by id prefix.
+///
+/// After a reinstall, two machines share a name. With `prefer_down` the name selects the one that is down; a forced
+/// removal, such as for a stolen key, does not guess. A machine that has left matches only by id.
+fn removal_target(rows: &[MachineRow], name: &str, prefer_down: bool) -> Result<MachineRow, Problem> {
     let named = |fits: fn(&str) -> bool| -> Vec<&MachineRow> {
         rows.iter().filter(|row| row.name == name && fits(&row.state)).collect()
     };
     let by_id = rows.iter().filter(|row| name.len() >= ID_DIGITS_MIN && row.id.starts_with(name)).collect();
-    let down = if unless_told { named(|state| state == "down") } else { Vec::new() };
+    let down = if prefer_down { named(|state| state == "down") } else { Vec::new() };
     let ranks = [down, named(|state| state != "left"), by_id];
-    let meant = ranks.into_iter().find(|rank| !rank.is_empty()).unwrap_or_default();
-    match meant[..] {
+    let matches = ranks.into_iter().find(|rank| !rank.is_empty()).unwrap_or_default();
+    match matches[..] {
         [one] => Ok(one.clone()),
         [] if rows.iter().any(|row| row.name == name) => {
-            let way_out = "by its id, which 'rialto machine ls -o json' shows, it can still be named";
-            Err(Problem::new(ErrorCode::NotFound, format!("{name} has left already")).hint(way_out))
+            let next_step = "refer to it by its id, which `rialto machine ls -o json` shows";
+            Err(Problem::new(ErrorCode::NotFound, format!("{name} has already left the cluster")).hint(next_step))
         }
         [] => Err(Problem::not_found(format!("machine {name}"))),
         _ => {
-            let each = meant.iter().map(|row| format!("{} ({})", row.id.get(..12).unwrap_or(&row.id), row.state));
-            let message = format!("{name} can mean several machines: {}", each.collect::<Vec<_>>().join(", "));
-            Err(Problem::new(ErrorCode::Conflict, message).hint("name the one that is to go by its id instead"))
+            let each = matches.iter().map(|row| format!("{} ({})", row.id.get(..12).unwrap_or(&row.id), row.state));
+            let message = format!("{name} matches several machines: {}", each.collect::<Vec<_>>().join(", "));
+            Err(Problem::new(ErrorCode::Conflict, message).hint("specify the machine by its id"))
         }
     }
 }
 
-/// Only the machine itself can say that it drains: its record has one writer.
+/// Starts or ends a drain. The request is forwarded to the machine, which is the only writer of its record.
 async fn set_draining(api: &Api, identity: Identity, name: String, on: bool) -> Result<Response, Problem> {
-    identity.may(Verb::Operate)?;
+    identity.may(Permission::Operate)?;
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| brain.view(now).machine(&asked));
     let found = found.await.ok_or_else(Problem::going_down)?;
@@ -210,15 +215,15 @@ async fn set_draining(api: &Api, identity: Identity, name: String, on: bool) -> 
         return Ok(api.answer_with(Drained { machine: row.name, draining: on }).await?.into_response());
     }
     if let Identity::Peer(_) = identity {
-        // The asking peer holds a name for this machine's that is another's: never hand a request around.
-        return Err(Problem::not_found(format!("machine {name} here")).at("machine"));
+        // The calling peer resolved the name differently. Its request is never forwarded again.
+        return Err(Problem::not_found(format!("local machine {name}")).at("machine"));
     }
     if matches!(row.state.as_str(), "down" | "left") {
-        let message = format!("{} is {}: only it can begin or end its drain", row.name, row.state);
+        let message = format!("{} is {}; only the machine itself can start or end its drain", row.name, row.state);
         return Err(Problem::unreachable(&row.name, message));
     }
-    let verb = if on { "drain" } else { "undrain" };
-    let request = Request::builder().method(Method::POST).uri(format!("/v1/machines/{}/{verb}", peer.hex()));
+    let action = if on { "drain" } else { "undrain" };
+    let request = Request::builder().method(Method::POST).uri(format!("/v1/machines/{}/{action}", peer.hex()));
     let request = request.body(Body::empty()).map_err(|error| Problem::invalid(error.to_string()))?;
     let answer = api.peers.call(peer, request).await;
     answer.map_err(|error| Problem::unreachable(&row.name, format!("{} cannot be reached: {error}", row.name)))
@@ -227,16 +232,16 @@ async fn set_draining(api: &Api, identity: Identity, name: String, on: bool) -> 
 pub async fn invite(
     api: Shared,
     identity: Identity,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<InviteBody>,
 ) -> Result<Json<Answer<Invited>>, Problem> {
-    identity.may(Verb::Invite)?;
+    identity.may(Permission::Invite)?;
     let InviteBody { ttl_seconds, uses } = body;
     if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
-        return Err(Problem::invalid("an invitation is good for a second to a year").at("ttl_seconds"));
+        return Err(Problem::invalid("the invitation TTL must be between one second and one year").at("ttl_seconds"));
     }
     if !(1..=USES_MAX).contains(&uses) {
-        return Err(Problem::invalid(format!("an invitation is for 1 to {USES_MAX} newcomers")).at("uses"));
+        return Err(Problem::invalid(format!("an invitation must allow 1 to {USES_MAX} uses")).at("uses"));
     }
     let Invitation { id, secret_hash, token } = api.inviter.draw();
     let request = event::Request::Invite { invitation: id, secret_hash, uses, ttl_ms: ttl_seconds * 1000 };
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn of_namesakes_the_one_that_is_down_goes() {
+    fn removal_by_name_prefers_the_machine_that_is_down() {
         let rows = [
             row("m1", '1', "alive"),
             row("m2", '2', "left"),
@@ -286,12 +291,12 @@ mod tests {
             ("555555555555", Ok('5')),
             ("22222", Err(ErrorCode::NotFound)),
         ];
-        for (name, meant) in cases {
-            let found = going(&rows, name, true).map(|row| row.id.chars().next().unwrap_or_default());
-            assert_eq!(found.map_err(|problem| problem.body().code), meant, "{name}");
+        for (name, matches) in cases {
+            let found = removal_target(&rows, name, true).map(|row| row.id.chars().next().unwrap_or_default());
+            assert_eq!(found.map_err(|problem| problem.body().code), matches, "{name}");
         }
-        assert!(going(&rows, "m3", false).is_err(), "what cannot be taken back is not guessed");
-        let said = going(&rows, "m5", true).unwrap_err().body().message.clone();
+        assert!(removal_target(&rows, "m3", false).is_err(), "an irreversible removal does not guess");
+        let said = removal_target(&rows, "m5", true).unwrap_err().body().message.clone();
         assert!(said.contains("888888888888 (down), 999999999999 (down)"), "{said}");
     }
 }

@@ -1,4 +1,7 @@
-//! Cluster endpoints.
+//! Endpoints for the cluster and for this peer.
+//!
+//! `machines` serves status, membership changes and invitations, and `rebalance` moves tasks between machines.
+//! `events`, `doctor` and `metrics` report on this peer.
 
 pub mod doctor;
 pub mod events;

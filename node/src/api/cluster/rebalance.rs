@@ -1,4 +1,4 @@
-//! Evening out what runs, on request.
+//! Plans and starts the rebalancing of tasks across machines.
 
 use axum::Json;
 use rialto_protocol::api::{Answer, Rebalance};
@@ -6,23 +6,23 @@ use rialto_protocol::event;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{Nothing, Options};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{NoOptions, Options};
+use crate::api::http::principal::{Identity, Permission};
 
-/// What would be moved, and what that would come to.
+/// Returns the planned moves and their expected effect.
 pub async fn plan(api: Shared, identity: Identity) -> Result<Json<Answer<Rebalance>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     api.answer(|view| Ok(view.rebalance().0)).await
 }
 
-/// Has it moved: the apps' stewards move one task of each at a time.
-pub async fn begin(api: Shared, identity: Identity, _: Options<Nothing>) -> Result<Json<Answer<Rebalance>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+/// Starts the planned moves. Each steward moves one task of an app at a time.
+pub async fn begin(api: Shared, identity: Identity, _: Options<NoOptions>) -> Result<Json<Answer<Rebalance>>, Problem> {
+    identity.may(Permission::ChangeApps)?;
     let planned = api.handle.read(|brain, now| brain.view(now).rebalance());
-    let (mut told, orders) = planned.await.ok_or_else(Problem::going_down)?;
-    if !orders.is_empty() {
-        api.handle.request(event::Request::Relocate(orders)).await?;
-        told.begun = true;
+    let (mut plan, moves) = planned.await.ok_or_else(Problem::going_down)?;
+    if !moves.is_empty() {
+        api.handle.request(event::Request::Relocate(moves)).await?;
+        plan.begun = true;
     }
-    api.answer_with(told).await
+    api.answer_with(plan).await
 }

@@ -1,4 +1,4 @@
-//! The door: through which door a request came decides what it must show.
+//! Authentication middleware. The transport of a request determines which credentials it needs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,27 +14,31 @@ use super::error::Problem;
 use super::principal::Identity;
 use super::token::Token;
 
-/// Through which door a request came; put into its extensions by whoever accepted the connection.
+/// The transport that a request arrived on. The listener stores it in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
-    /// With the name of the user who has opened it.
+pub enum Transport {
+    /// The Unix socket, with the name of the connecting user.
     Socket(&'static str),
     Tcp,
     Mesh(PeerId),
 }
 
-/// What the TCP door asks of a request.
+/// The settings for authenticating TCP requests.
 #[derive(Debug)]
-pub struct Guard {
-    /// The machine's name: the only name, besides `localhost`, that `Host` may carry.
+pub struct Authenticator {
+    /// The machine's name, which the `Host` header may carry in addition to `localhost` and IP addresses.
     pub machine: String,
     pub token: Option<Token>,
 }
 
-/// Lets a request pass with its [`Identity`], or refuses it.
-pub async fn pass(Shared(guard): Shared<Arc<Guard>>, mut request: Request, next: Next) -> Response {
-    let door = request.extensions().get::<Door>().copied();
-    match guard.identify(door, request.uri(), request.headers()) {
+/// Attaches an [`Identity`] to the request, or rejects the request.
+pub async fn authenticate(
+    Shared(authenticator): Shared<Arc<Authenticator>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let transport = request.extensions().get::<Transport>().copied();
+    match authenticator.identify(transport, request.uri(), request.headers()) {
         Ok(identity) => {
             if let Some(identity) = identity {
                 request.extensions_mut().insert(identity);
@@ -45,13 +49,18 @@ pub async fn pass(Shared(guard): Shared<Arc<Guard>>, mut request: Request, next:
     }
 }
 
-impl Guard {
-    fn identify(&self, door: Option<Door>, uri: &Uri, headers: &HeaderMap) -> Result<Option<Identity>, Problem> {
-        match door {
-            None => Err(Problem::new(ErrorCode::Unauthorized, "nobody vouches for this request")),
-            Some(Door::Socket(user)) => Ok(Some(Identity::Administrator(user))),
-            Some(Door::Mesh(peer)) => Ok(Some(Identity::Peer(peer))),
-            Some(Door::Tcp) => {
+impl Authenticator {
+    fn identify(
+        &self,
+        transport: Option<Transport>,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Result<Option<Identity>, Problem> {
+        match transport {
+            None => Err(Problem::new(ErrorCode::Unauthorized, "the request is not authenticated")),
+            Some(Transport::Socket(user)) => Ok(Some(Identity::Administrator(user))),
+            Some(Transport::Mesh(peer)) => Ok(Some(Identity::Peer(peer))),
+            Some(Transport::Tcp) => {
                 self.check_host(uri, headers)?;
                 if uri.path() == "/v1/healthz" {
                     return Ok(None);
@@ -61,8 +70,8 @@ impl Guard {
         }
     }
 
-    /// A page from elsewhere must not reach this API by a name that it made resolve here (DNS rebinding), nor by
-    /// the browser of somebody who holds the token.
+    /// Checks `Host` and `Origin`. This blocks DNS rebinding, and cross-origin requests from the browser of a user who
+    /// holds the token.
     fn check_host(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
         let one = |name| {
             let mut values = headers.get_all(name).iter();
@@ -74,7 +83,9 @@ impl Guard {
         };
         let denied = |what: &str, text: &str| {
             let hint = format!("use an IP address, localhost or {}", self.machine);
-            Err(Problem::new(ErrorCode::Denied, format!("{what} `{text}` is not this machine")).at(what).hint(hint))
+            Err(Problem::new(ErrorCode::Denied, format!("{what} `{text}` does not name this machine"))
+                .at(what)
+                .hint(hint))
         };
         let host = match (uri.authority(), one(header::HOST)) {
             (Some(authority), Ok(_)) => authority.as_str(),
@@ -115,14 +126,15 @@ impl Guard {
     }
 
     fn check_token(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let shown = shown.and_then(|value| value.split_once(' '));
-        let shown = shown.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
-        match (shown, &self.token) {
-            (Some(shown), Some(token)) if token.is(shown) => Ok(()),
-            (Some(_), _) => Err(Problem::new(ErrorCode::Unauthorized, "the token is not this peer's")),
-            (None, _) => Err(Problem::new(ErrorCode::Unauthorized, "a token is needed over TCP")
-                .hint("send `Authorization: Bearer` with what is in the peer's DATA/api-token")),
+        let presented = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let presented = presented.and_then(|value| value.split_once(' '));
+        let presented =
+            presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
+        match (presented, &self.token) {
+            (Some(presented), Some(token)) if token.is(presented) => Ok(()),
+            (Some(_), _) => Err(Problem::new(ErrorCode::Unauthorized, "the API token is not valid for this peer")),
+            (None, _) => Err(Problem::new(ErrorCode::Unauthorized, "requests over TCP require an API token")
+                .hint("send `Authorization: Bearer TOKEN` with the contents of the peer's DATA/api-token")),
         }
     }
 }
@@ -135,8 +147,8 @@ fn is_port(text: Option<&str>) -> bool {
 mod tests {
     use super::*;
 
-    fn guard() -> Guard {
-        Guard { machine: "m1".into(), token: Some(Token::of("secret").unwrap()) }
+    fn authenticator() -> Authenticator {
+        Authenticator { machine: "m1".into(), token: Some(Token::of("secret").unwrap()) }
     }
 
     fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
@@ -150,17 +162,20 @@ mod tests {
     fn the_socket_and_the_mesh_need_no_token() {
         let peer = PeerId([7; 32]);
         let cases = [
-            (Some(Door::Socket("alice")), Some(Identity::Administrator("alice"))),
-            (Some(Door::Mesh(peer)), Some(Identity::Peer(peer))),
+            (Some(Transport::Socket("alice")), Some(Identity::Administrator("alice"))),
+            (Some(Transport::Mesh(peer)), Some(Identity::Peer(peer))),
         ];
-        for (door, identity) in cases {
-            assert_eq!(guard().identify(door, &"/v1/status".parse().unwrap(), &HeaderMap::new()), Ok(identity));
+        for (transport, identity) in cases {
+            assert_eq!(
+                authenticator().identify(transport, &"/v1/status".parse().unwrap(), &HeaderMap::new()),
+                Ok(identity)
+            );
         }
-        assert!(guard().identify(None, &"/v1/status".parse().unwrap(), &HeaderMap::new()).is_err());
+        assert!(authenticator().identify(None, &"/v1/status".parse().unwrap(), &HeaderMap::new()).is_err());
     }
 
     #[test]
-    fn tcp_needs_a_token_a_host_of_its_own_and_no_foreign_origin() {
+    fn tcp_requires_a_token_a_local_host_and_the_same_origin() {
         let ok = ("authorization", "Bearer secret");
         let host = ("host", "127.0.0.1:7480");
         type Headers<'a> = &'a [(&'a str, &'a str)];
@@ -190,15 +205,15 @@ mod tests {
             ("http://evil.example/v1/status", &[host, ok], 403),
         ];
         for (uri, pairs, status) in cases {
-            let got = guard().identify(Some(Door::Tcp), &uri.parse().unwrap(), &headers(pairs));
+            let got = authenticator().identify(Some(Transport::Tcp), &uri.parse().unwrap(), &headers(pairs));
             assert_eq!(got.map_or_else(|problem| problem.status().as_u16(), |_| 200), *status, "{uri} {pairs:?}");
         }
     }
 
     #[test]
-    fn without_a_token_nothing_passes() {
-        let guard = Guard { machine: "m1".into(), token: None };
+    fn tcp_is_closed_without_a_configured_token() {
+        let authenticator = Authenticator { machine: "m1".into(), token: None };
         let headers = headers(&[("host", "localhost"), ("authorization", "Bearer ")]);
-        assert!(guard.identify(Some(Door::Tcp), &"/v1/status".parse().unwrap(), &headers).is_err());
+        assert!(authenticator.identify(Some(Transport::Tcp), &"/v1/status".parse().unwrap(), &headers).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Refusals as people and programs read them.
+//! The API's error type and its conversion to an HTTP response.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::effect::Refusal;
 
-/// A request that is refused: [`ErrorBody`] with an HTTP status.
+/// An API error: an [`ErrorBody`] with an HTTP status.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     body: Box<ErrorBody>,
@@ -14,7 +14,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A refusal with the status of its code.
+    /// Creates an error with the default HTTP status of `code`.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let status = StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self { body: Box::new(ErrorBody { code, message: message.into(), hint: None, place: None }), status }
@@ -28,29 +28,29 @@ impl Problem {
         Self::new(ErrorCode::NotFound, format!("{what} not found"))
     }
 
-    /// The machine that has it cannot be reached.
+    /// Creates the error for a machine that cannot be reached.
     pub fn unreachable(machine: &str, message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Unreachable, message).at(machine)
     }
 
-    /// The brain no longer answers: the peer is on its way out.
+    /// Creates the error for a request that arrives while the peer shuts down.
     pub fn going_down() -> Self {
-        Self::new(ErrorCode::Busy, "this peer is going down").hint("ask another peer")
+        Self::new(ErrorCode::Busy, "this peer is shutting down").hint("try another peer")
     }
 
-    /// A way out.
+    /// Sets the suggested next step.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.body.hint = Some(hint.into());
         self
     }
 
-    /// The field, line or machine that is to blame.
+    /// Sets the field, line or machine that caused the error.
     pub fn at(mut self, place: impl Into<String>) -> Self {
         self.body.place = Some(place.into());
         self
     }
 
-    /// A more exact HTTP status than the code's.
+    /// Overrides the default HTTP status.
     pub fn with_status(mut self, status: StatusCode) -> Self {
         self.status = status;
         self
@@ -70,14 +70,14 @@ impl Problem {
 }
 
 impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        let code = match refusal {
+    fn from(error: Refusal) -> Self {
+        let code = match error {
             Refusal::NotFound(_) => ErrorCode::NotFound,
             Refusal::Invalid(_) => ErrorCode::Invalid,
             Refusal::Denied(_) => ErrorCode::Denied,
             Refusal::Busy => ErrorCode::Busy,
         };
-        Problem::new(code, refusal.to_string())
+        Problem::new(code, error.to_string())
     }
 }
 

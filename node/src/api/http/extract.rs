@@ -1,4 +1,4 @@
-//! Reads what a request carries: bounded, and refused with the place that is wrong.
+//! Request extractors for bodies, path segments and queries. They bound the input and report the position of an error.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use serde::{Deserialize, Deserializer};
 
 use super::error::Problem;
 
-/// The most bytes of a request's body; an image's archive is streamed and not counted.
+/// Maximum size of a request body. Image archives are streamed and exempt.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
-/// A body must be complete after this.
+/// Timeout for receiving a whole body.
 const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// A JSON body. Its content type is not looked at.
+/// A JSON body. The content type is ignored.
 pub struct Json<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
@@ -31,17 +31,17 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
     }
 }
 
-/// A field that nobody knows is a mistake of whoever sent it, at whatever depth: it is named, not passed over.
+/// Parses JSON. An unknown field at any depth is an error that names the field.
 fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let mut unknown = Vec::new();
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let value = serde_ignored::deserialize(&mut json, |path| unknown.push(path.to_string()));
     let value = value.and_then(|value| json.end().map(|()| value)).map_err(|error| {
         let place = format!("body:{}:{}", error.line(), error.column());
-        Problem::invalid(format!("the body is not the JSON that is expected: {error}")).at(place)
+        Problem::invalid(format!("invalid JSON body: {error}")).at(place)
     })?;
     match unknown.into_iter().next() {
-        Some(path) => Err(Problem::invalid(format!("there is no field `{path}`")).at(path)),
+        Some(path) => Err(Problem::invalid(format!("unknown field `{path}`")).at(path)),
         None => Ok(value),
     }
 }
@@ -51,17 +51,17 @@ async fn read_body(body: Body) -> Result<Bytes, Problem> {
     match collected {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
-            let message = format!("the body is longer than {BODY_BYTES_MAX} bytes");
+            let message = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes");
             Err(Problem::invalid(message).at("body").with_status(StatusCode::PAYLOAD_TOO_LARGE))
         }
-        Ok(Err(error)) => Err(Problem::invalid(format!("the body broke off: {error}")).at("body")),
-        Err(_) => Err(Problem::new(ErrorCode::TimedOut, "the body did not arrive in time")
+        Ok(Err(error)) => Err(Problem::invalid(format!("cannot read the request body: {error}")).at("body")),
+        Err(_) => Err(Problem::new(ErrorCode::TimedOut, "timed out reading the request body")
             .at("body")
             .with_status(StatusCode::REQUEST_TIMEOUT)),
     }
 }
 
-/// The one variable segment of a path.
+/// The single variable segment of a route.
 pub struct Segment(pub String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Segment {
@@ -75,7 +75,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Segment {
     }
 }
 
-/// The query; keys that are not known are refused.
+/// The query parameters. Unknown keys are rejected.
 pub struct Options<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Options<T> {
@@ -89,24 +89,24 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Options<T> {
     }
 }
 
-/// The options of a call that has none: one that was meant for another call must not be passed over.
+/// The query of an endpoint without parameters. It rejects parameters that were meant for another endpoint.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Nothing {}
+pub struct NoOptions {}
 
-/// Reads a switch of a query: `?all`, `?all=true`, `?all=1`, and their opposites.
+/// Parses a boolean query parameter: `?all`, `?all=true` or `?all=1`, and `false` or `0`.
 pub fn switch<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     let text = String::deserialize(deserializer)?;
     match text.as_str() {
         "" | "true" | "1" => Ok(true),
         "false" | "0" => Ok(false),
-        other => Err(D::Error::custom(format!("`{other}` is neither true nor false"))),
+        other => Err(D::Error::custom(format!("expected true or false, found `{other}`"))),
     }
 }
 
-/// A change's id, as its maker names it.
+/// Parses a client-chosen change id.
 pub fn change_id(text: &str) -> Result<ChangeId, Problem> {
-    ChangeId::from_hex(text).ok_or_else(|| Problem::invalid("`change` is 32 hexadecimal digits").at("change"))
+    ChangeId::from_hex(text).ok_or_else(|| Problem::invalid("`change` must be 32 hexadecimal digits").at("change"))
 }
 
 #[cfg(test)]
@@ -116,13 +116,13 @@ mod tests {
 
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Shape {
+    struct Scale {
         #[allow(dead_code)]
         replicas: u32,
     }
 
     #[tokio::test]
-    async fn a_bad_body_is_refused_with_its_place() {
+    async fn invalid_body_is_rejected_with_its_position() {
         let cases: [(&[u8], Option<&str>); 6] = [
             (b"", Some("body:1:0")),
             (b"{\n  \"replicas\": x}", Some("body:2:15")),
@@ -133,21 +133,21 @@ mod tests {
         ];
         for (bytes, place) in cases {
             let request = HttpRequest::new(Body::from(bytes));
-            let problem = Json::<Shape>::from_request(request, &()).await.err().expect("it is refused");
+            let problem = Json::<Scale>::from_request(request, &()).await.err().expect("it is refused");
             assert_eq!(problem.body().place.as_deref(), place, "{}", String::from_utf8_lossy(bytes));
             assert_eq!(problem.status(), 400);
         }
     }
 
     #[tokio::test]
-    async fn a_body_of_more_than_a_mebibyte_is_refused() {
+    async fn body_over_one_mebibyte_is_rejected() {
         let request = HttpRequest::new(Body::from(vec![b' '; BODY_BYTES_MAX + 1]));
-        let problem = Json::<Shape>::from_request(request, &()).await.err().expect("it is refused");
+        let problem = Json::<Scale>::from_request(request, &()).await.err().expect("it is refused");
         assert_eq!(problem.status(), 413);
     }
 
     #[test]
-    fn a_change_is_named_by_32_digits() {
+    fn change_id_is_32_hex_digits() {
         assert!(change_id("00112233445566778899aabbccddeeff").is_ok());
         for bad in ["", "0", "00112233445566778899aabbccddeef", "g0112233445566778899aabbccddeeff", "é"] {
             assert!(change_id(bad).is_err(), "{bad:?}");

@@ -1,4 +1,4 @@
-//! Asking another peer by the same API: HTTP/1.1 over a stream of the mesh.
+//! Forwards API requests to other peers, as HTTP/1.1 over a mesh stream.
 
 use std::io;
 use std::time::Duration;
@@ -16,30 +16,30 @@ use tokio::time::timeout;
 
 use super::error::Problem;
 
-/// A stream must be open within this, and an answer begun, unless what is asked for takes its time.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// The most bytes of another peer's refusal, or of a manifest.
+/// Timeout for opening a stream, and default timeout for receiving the response head.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of another peer's error body or of a manifest.
 pub const SMALL_BYTES_MAX: usize = 4 << 20;
-/// The most bytes of an answer that is read whole.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of a buffered response.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// Both directions of a connection.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// Opens a stream to a peer's API: the mesh does, which knows where each is.
+/// Opens a stream to a peer's API. The mesh implements it, because it knows the peers' addresses.
 pub trait Open: Send + Sync + 'static {
     fn open(&self, peer: PeerId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
 }
 
-/// Asks other peers.
+/// Sends API requests to other peers.
 pub trait Peers: Send + Sync + 'static {
-    /// The answer's head comes in time or not at all; its body may go on for ever.
+    /// Sends a request. The response head must arrive within five seconds; the body has no time limit.
     fn call(&self, peer: PeerId, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
-        self.call_within(ANSWER_WITHIN, peer, request)
+        self.call_within(RESPONSE_TIMEOUT, peer, request)
     }
 
-    /// The same for what takes the peer its time.
+    /// Like [`Peers::call`], with an explicit timeout for slow operations.
     fn call_within(
         &self,
         time: Duration,
@@ -48,21 +48,21 @@ pub trait Peers: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Response<Body>, CallError>>;
 }
 
-/// Why a peer did not answer.
+/// The reason why a request to another peer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    #[error("no connection: {0}")]
+    #[error("connection failed: {0}")]
     Open(#[from] io::Error),
-    #[error("it broke off: {0}")]
+    #[error("connection lost: {0}")]
     Http(#[from] hyper::Error),
-    #[error("it did not answer in time")]
+    #[error("request timed out")]
     TimedOut,
-    /// It answered, and refused.
-    #[error("it refused: {}", .0.body().message)]
+    /// The peer returned an error response.
+    #[error("request rejected: {}", .0.body().message)]
     Refused(Problem),
 }
 
-/// [`Peers`] over anything that opens streams.
+/// Implements [`Peers`] on top of an [`Open`].
 pub struct Forward<O>(O);
 
 impl<O: Open> Forward<O> {
@@ -71,12 +71,12 @@ impl<O: Open> Forward<O> {
     }
 
     async fn send(&self, peer: PeerId, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
-        let stream = timeout(ANSWER_WITHIN, self.0.open(peer)).await.map_err(|_| CallError::TimedOut)??;
+        let stream = timeout(RESPONSE_TIMEOUT, self.0.open(peer)).await.map_err(|_| CallError::TimedOut)??;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // The connection lives as long as the answer's body is read.
+        // The connection task runs for as long as the response body is being read.
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%peer, %error, "a forwarded request broke off");
+                tracing::debug!(%peer, %error, "connection of a forwarded request failed");
             }
         });
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_string();
@@ -100,10 +100,10 @@ impl<O: Open> Peers for Forward<O> {
     }
 }
 
-/// What another peer answers to a question, read.
+/// Sends a GET request to a peer and parses the JSON response.
 pub async fn read<T: DeserializeOwned>(peers: &dyn Peers, peer: PeerId, path: String) -> Result<T, CallError> {
     let response = get(peers, peer, path).await?;
-    let bytes = axum::body::to_bytes(response.into_body(), ANSWER_BYTES_MAX).await.map_err(io::Error::other)?;
+    let bytes = axum::body::to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(io::Error::other)?;
     Ok(serde_json::from_slice(&bytes).map_err(io::Error::from)?)
 }
 
@@ -113,20 +113,20 @@ pub async fn get(peers: &dyn Peers, peer: PeerId, path: String) -> Result<Respon
 }
 
 pub async fn succeeded(response: Response<Body>) -> Result<Response<Body>, CallError> {
-    if response.status().is_success() { Ok(response) } else { Err(CallError::Refused(refusal(response).await)) }
+    if response.status().is_success() { Ok(response) } else { Err(CallError::Refused(error_response(response).await)) }
 }
 
-/// Reads another peer's refusal.
-pub async fn refusal(response: Response<Body>) -> Problem {
+/// Parses another peer's error response.
+pub async fn error_response(response: Response<Body>) -> Problem {
     let status = response.status();
     let bytes = axum::body::to_bytes(response.into_body(), SMALL_BYTES_MAX).await.unwrap_or_default();
     match serde_json::from_slice::<ErrorBody>(&bytes) {
         Ok(body) => Problem::from(body).with_status(status),
-        Err(_) => Problem::new(rialto_protocol::api::ErrorCode::Internal, format!("it answered {status}")),
+        Err(_) => Problem::new(rialto_protocol::api::ErrorCode::Internal, format!("the peer responded with {status}")),
     }
 }
 
-/// One segment of a path: everything but letters, digits and `-._~` by its number (RFC 3986).
+/// Percent-encodes a path segment. Letters, digits and `-._~` are kept (RFC 3986).
 pub fn encode(segment: &str) -> String {
     use std::fmt::Write;
     segment.bytes().fold(String::with_capacity(segment.len()), |mut text, byte| {

@@ -1,4 +1,4 @@
-//! The doors: the Unix socket, TCP, and streams of the mesh.
+//! Serves the API on the Unix socket, on TCP and on mesh streams.
 
 use std::future::ready;
 use std::io;
@@ -24,42 +24,42 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-use super::auth::Door;
+use super::auth::Transport;
 use super::principal::user_name;
 
-/// The most connections that are open at one door.
+/// Maximum number of open connections per listener.
 const CONNECTIONS_MAX: usize = 1024;
-/// A request's head must be complete within this; an idle connection is closed after it.
-const HEAD_WITHIN: Duration = Duration::from_secs(60);
-/// A client that is silent for so long, s, is probed,
-const PROBED_AFTER_S: u32 = 30;
-/// and then as often, s,
-const PROBED_AGAIN_S: u32 = 10;
-/// until so many probes were not answered.
+/// Timeout for receiving a request head. It also closes idle connections.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// TCP keepalive: idle time before the first probe.
+const KEEPALIVE_IDLE_S: u32 = 30;
+/// TCP keepalive: interval between probes.
+const KEEPALIVE_INTERVAL_S: u32 = 10;
+/// TCP keepalive: unanswered probes before the connection is dropped.
 const PROBES_MAX: u32 = 3;
-/// Open answers may take so long when the peer goes down.
-const FAREWELL: Duration = Duration::from_secs(5);
+/// Time that open requests get to finish during shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Binds the administrator's socket, mode 0660. A socket that a dead peer left is replaced; a living one's is not.
+/// Binds the API's Unix socket with mode 0660. A stale socket is replaced; a socket that is in use is an error.
 pub fn bind_socket(path: &Path) -> io::Result<UnixListener> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     match std::fs::symlink_metadata(path) {
         Ok(there) if !there.file_type().is_socket() => {
-            let message = format!("{} is there, and is no socket", path.display());
+            let message = format!("{} exists and is not a socket", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
         Ok(_) => {
             if std::os::unix::net::UnixStream::connect(path).is_ok() {
-                let message = format!("another peer serves {}", path.display());
+                let message = format!("another peer is listening on {}", path.display());
                 return Err(io::Error::new(io::ErrorKind::AddrInUse, message));
             }
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    // Bound beside its place and moved there when its mode is right, so that no moment is too permissive.
+    // Bind under a temporary name and rename after setting the mode, so the socket is never too permissive.
     let mut fresh = path.as_os_str().to_owned();
     fresh.push(".new");
     let fresh = Path::new(&fresh);
@@ -73,66 +73,66 @@ pub fn bind_socket(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Serves the administrator, until `closing`.
+/// Serves the API on the Unix socket until `closing` is cancelled. Every client is an administrator.
 pub async fn serve_socket(router: Router, listener: UnixListener, closing: CancellationToken) {
-    let door = |stream: &UnixStream| {
-        // The kernel, too, says -1 where it knows of no user.
+    let transport = |stream: &UnixStream| {
+        // The kernel also uses -1 for an unknown user.
         let uid = stream.peer_cred().map_or(u32::MAX, |user| user.uid());
-        async move { Door::Socket(user_name(uid).await) }
+        async move { Transport::Socket(user_name(uid).await) }
     };
-    serve(router, door, listener, closing).await;
+    serve(router, transport, listener, closing).await;
 }
 
-/// Serves whoever has the token, until `closing`.
+/// Serves the API on TCP until `closing` is cancelled. Clients need the API token.
 pub async fn serve_tcp(router: Router, listener: TcpListener, closing: CancellationToken) {
     let listener = listener.tap_io(|stream| {
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "small answers may be slow on this connection");
+            tracing::debug!(%error, "cannot set TCP_NODELAY; small responses may be delayed");
         }
-        if let Err(error) = probe(stream) {
-            tracing::debug!(%error, "a client that vanishes from this connection is not missed");
+        if let Err(error) = enable_keepalive(stream) {
+            tracing::debug!(%error, "cannot enable TCP keepalive; a dead client will not be detected");
         }
     });
-    serve(router, |_: &TcpStream| ready(Door::Tcp), listener, closing).await;
+    serve(router, |_: &TcpStream| ready(Transport::Tcp), listener, closing).await;
 }
 
-/// Has the kernel notice a client that is gone without a word: who follows would keep its place for ever.
-fn probe(stream: &TcpStream) -> nix::Result<()> {
+/// Enables TCP keepalive. Otherwise a dead streaming client would hold its slot forever.
+fn enable_keepalive(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &PROBED_AFTER_S)?;
-    setsockopt(stream, sockopt::TcpKeepInterval, &PROBED_AGAIN_S)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &KEEPALIVE_IDLE_S)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &KEEPALIVE_INTERVAL_S)?;
     setsockopt(stream, sockopt::TcpKeepCount, &PROBES_MAX)
 }
 
-/// Serves one stream that an admitted peer has opened, until it ends or `closing`.
+/// Serves the API on a stream from an admitted peer, until the stream ends or `closing` is cancelled.
 pub async fn serve_stream<S>(router: Router, stream: S, peer: PeerId, closing: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    converse(router, Door::Mesh(peer), stream, closing).await;
+    serve_connection(router, Transport::Mesh(peer), stream, closing).await;
 }
 
-async fn serve<L, D>(router: Router, door: impl Fn(&L::Io) -> D, mut listener: L, closing: CancellationToken)
+async fn serve<L, D>(router: Router, transport: impl Fn(&L::Io) -> D, mut listener: L, closing: CancellationToken)
 where
     L: Listener,
     L::Io: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    D: Future<Output = Door> + Send + 'static,
+    D: Future<Output = Transport> + Send + 'static,
 {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let open = TaskTracker::new();
     loop {
         let accepted = async {
-            let place = room.clone().acquire_owned().await;
-            (listener.accept().await.0, place)
+            let slot = slots.clone().acquire_owned().await;
+            (listener.accept().await.0, slot)
         };
-        let (stream, place) = tokio::select! {
+        let (stream, slot) = tokio::select! {
             accepted = accepted => accepted,
             () = closing.cancelled() => break,
         };
-        let (router, door, closing) = (router.clone(), door(&stream), closing.clone());
+        let (router, transport, closing) = (router.clone(), transport(&stream), closing.clone());
         open.spawn(async move {
-            converse(router, door.await, stream, closing).await;
-            drop(place);
+            serve_connection(router, transport.await, stream, closing).await;
+            drop(slot);
         });
     }
     drop(listener);
@@ -140,26 +140,26 @@ where
     open.wait().await;
 }
 
-async fn converse<S>(router: Router, door: Door, stream: S, closing: CancellationToken)
+async fn serve_connection<S>(router: Router, transport: Transport, stream: S, closing: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(door);
+        request.extensions_mut().insert(transport);
         router.clone().oneshot(request.map(Body::new))
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(FAREWELL, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, ?door, "a connection broke off");
+        tracing::debug!(%error, ?transport, "API connection failed");
     }
 }
 
@@ -168,9 +168,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_dead_socket_is_replaced_and_a_living_one_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("sub/rialto.sock");
+    async fn stale_socket_is_replaced_and_live_socket_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("sub/rialto.sock");
         let first = bind_socket(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
         assert_eq!(bind_socket(&path).unwrap_err().kind(), io::ErrorKind::AddrInUse);

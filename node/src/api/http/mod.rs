@@ -1,4 +1,10 @@
-//! HTTP plumbing.
+//! The HTTP layer that all endpoints share.
+//!
+//! - `listeners` accepts connections.
+//! - `auth` authenticates requests with the API `token`, and `principal` authorizes them.
+//! - `extract` and `upload` read requests.
+//! - `error`, `stamp` and `ndjson` build responses.
+//! - `forward` sends requests to other peers.
 
 pub mod auth;
 pub mod error;

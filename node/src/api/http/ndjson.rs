@@ -1,4 +1,4 @@
-//! Streaming responses.
+//! Streaming responses with one JSON value per line (NDJSON).
 
 use std::convert::Infallible;
 
@@ -11,28 +11,28 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::error::Problem;
 
-/// The most lines that wait for a slow reader.
+/// Maximum number of lines queued for a slow client.
 pub const LINES_MAX: usize = 64;
 
-/// The lines of an answer, on their way to whoever follows.
+/// The sending half of a streaming response.
 #[derive(Clone)]
 pub struct Lines(mpsc::Sender<Bytes>);
 
 impl Lines {
-    /// A way in, and the answer's body.
+    /// Returns the sender and the receiver that feeds the response body.
     pub fn open() -> (Self, mpsc::Receiver<Bytes>) {
         let (sender, receiver) = mpsc::channel(LINES_MAX);
         (Self(sender), receiver)
     }
 
-    /// `false`: nobody reads any more.
+    /// Sends one line. Returns `false` if the client has disconnected.
     pub async fn send(&self, line: &LogLine) -> bool {
         let Ok(mut bytes) = serde_json::to_vec(line) else { return true };
         bytes.push(b'\n');
         self.send_raw(bytes.into()).await
     }
 
-    /// Sends what is a line already, its end included.
+    /// Sends an encoded line, which includes its newline.
     pub async fn send_raw(&self, line: Bytes) -> bool {
         self.0.send(line).await.is_ok()
     }
@@ -46,12 +46,12 @@ impl Lines {
     }
 }
 
-/// An answer of lines.
+/// Builds a streaming response from a channel of lines.
 pub fn stream_of(lines: mpsc::Receiver<Bytes>) -> Response {
     ndjson(Body::from_stream(ReceiverStream::new(lines).map(Ok::<_, Infallible>)))
 }
 
-/// A stream of one JSON value a line.
+/// Builds a response with one JSON value per line.
 fn ndjson(body: Body) -> Response {
     let mut response = Response::new(body);
     let kind = axum::http::HeaderValue::from_static("application/x-ndjson");

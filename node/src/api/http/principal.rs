@@ -1,4 +1,4 @@
-//! Who asks, and what they may.
+//! Authorization: the identity of a caller and its permissions.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -18,68 +18,73 @@ use tokio::time::timeout;
 use super::error::Problem;
 use crate::handle::Handle;
 
-/// The longest name of a user that is written down.
+/// Maximum length of a user name that is recorded as an author.
 const USER_BYTES_MAX: usize = 64;
-/// The system may ask a directory elsewhere for a user's name, and has so long.
-const NAMED_WITHIN: Duration = Duration::from_secs(1);
+/// Timeout for a user name lookup, which may query a remote directory service.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 static LOOK_UP: Semaphore = Semaphore::const_new(1);
 
-/// Who asks. Every call passes one.
+/// The authenticated caller of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
-    /// Whoever may open the peer's Unix socket, by the name of the user.
+    /// A user who may open the peer's Unix socket, with the user's name.
     Administrator(&'static str),
-    /// Whoever showed the API token over TCP.
+    /// A client that presented the API token over TCP.
     Token,
-    /// An admitted peer, over the mesh: it speaks for people whom it has itself let in.
+    /// An admitted peer, over the mesh. It acts for users whom it has authenticated.
     Peer(PeerId),
 }
 
-/// What is asked for.
+/// The permission that an endpoint requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verb {
-    /// Rows, status, documents, events, checks.
+pub enum Permission {
+    /// Read listings, status, documents, events and checks.
     Look,
-    /// Why tasks wait: an app's steward is asked for it by the others.
+    /// Read why tasks are pending. Peers forward this request to the app's steward.
     Explain,
-    /// The ledger, whole.
+    /// Read the whole ledger.
     ReadLedger,
-    /// What tasks print, and use.
+    /// Read the output and resource usage of tasks.
     ReadLogs,
-    /// Running commands in containers, and copying files out of them and into them.
+    /// Run commands in containers, and copy files to and from them.
     Enter,
-    /// Making, scaling and removing apps, and whatever else only people decide for the whole cluster.
+    /// Create, scale and remove apps, and make other cluster-wide changes that only users may make.
     ChangeApps,
-    /// Holding locks, and looking at them.
+    /// Acquire and inspect locks.
     Lock,
-    /// Draining a machine.
+    /// Operate on one machine, for example drain it.
     Operate,
-    /// Letting newcomers in.
+    /// Invite new machines.
     Invite,
     ImportImage,
-    /// A manifest or a blob.
+    /// Download a manifest or a blob.
     FetchImage,
 }
 
 impl Identity {
-    /// Refuses what it may not do. People have every right; a peer has those that forwarding needs: the logs of tasks here and
-    /// entering them, why tasks wait, locks, draining this machine, and images.
-    pub fn may(self, verb: Verb) -> Result<(), Problem> {
-        use Verb::{Enter, Explain, FetchImage, Lock, Operate, ReadLogs};
+    /// Checks a permission. Users have all permissions. A peer has only those that forwarding needs: task logs,
+    /// container access, explanations, locks, machine operations and image downloads.
+    pub fn may(self, permission: Permission) -> Result<(), Problem> {
+        use Permission::{Enter, Explain, FetchImage, Lock, Operate, ReadLogs};
         match self {
             Identity::Administrator(_) | Identity::Token => Ok(()),
-            Identity::Peer(_) if matches!(verb, ReadLogs | Enter | Explain | Lock | Operate | FetchImage) => Ok(()),
-            Identity::Peer(_) => Err(Problem::new(ErrorCode::Denied, format!("{} may not do this", self.name()))),
+            Identity::Peer(_) if matches!(permission, ReadLogs | Enter | Explain | Lock | Operate | FetchImage) => {
+                Ok(())
+            }
+            Identity::Peer(_) => {
+                Err(Problem::new(ErrorCode::Denied, format!("{} is not permitted to make this request", self.name())))
+            }
         }
     }
 
-    /// Comes when its rights end: those of a peer that is removed. People keep theirs.
+    /// Completes when the caller loses its permissions, which happens when a peer is removed. For users it never
+    /// completes.
     pub async fn departure(self, handle: &Handle) {
         let Identity::Peer(peer) = self else { return pending().await };
         handle.departure(peer).await;
     }
 
-    /// For the history of documents.
+    /// The author name recorded in a document's history.
     pub fn name(self) -> String {
         match self {
             Identity::Administrator(user) => user.into(),
@@ -89,24 +94,24 @@ impl Identity {
     }
 }
 
-/// The name of a user of this machine, or the number where there is no name to be had.
+/// Returns the name of a local user, or `uid N` if the user has no usable name.
 pub async fn user_name(uid: u32) -> &'static str {
     if uid == 0 {
         return "root";
     }
     let look_up = async {
-        // A directory that hangs holds up one thread, and not all that there are.
-        let turn = LOOK_UP.acquire().await.ok()?;
-        let found = spawn_blocking(move || (User::from_uid(Uid::from_raw(uid)), turn)).await;
+        // Run one lookup at a time, so that a hung directory service blocks only one thread.
+        let permit = LOOK_UP.acquire().await.ok()?;
+        let found = spawn_blocking(move || (User::from_uid(Uid::from_raw(uid)), permit)).await;
         found.ok()?.0.ok()?
     };
-    match timeout(NAMED_WITHIN, look_up).await {
-        Ok(Some(user)) if is_plain(&user.name) => keep(user.name),
-        _ => keep(format!("uid {uid}")),
+    match timeout(LOOKUP_TIMEOUT, look_up).await {
+        Ok(Some(user)) if is_plain(&user.name) => intern(user.name),
+        _ => intern(format!("uid {uid}")),
     }
 }
 
-/// Whether a name can be written down as it is: it is shown on terminals, and must not pass for another author's.
+/// Whether a name is safe to record. It is printed on terminals and must not impersonate another author.
 fn is_plain(name: &str) -> bool {
     (1..=USER_BYTES_MAX).contains(&name.len())
         && name.chars().all(|c| c.is_ascii_graphic() || c.is_alphanumeric())
@@ -114,8 +119,8 @@ fn is_plain(name: &str) -> bool {
         && name != Identity::Token.name()
 }
 
-/// Keeps a name for good, once: there are no more of them than users who may open the socket.
-fn keep(name: String) -> &'static str {
+/// Interns a name. The set is bounded by the number of users who may open the socket.
+fn intern(name: String) -> &'static str {
     static NAMES: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(kept) = names.get(name.as_str()).copied() {
@@ -130,9 +135,9 @@ impl<S: Send + Sync> FromRequestParts<S> for Identity {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        // The guard put it there; a request that went around the guard is nobody's.
+        // The authentication middleware inserts it. A request that bypassed the middleware is rejected.
         let identity = parts.extensions.get::<Identity>().copied();
-        identity.ok_or_else(|| Problem::new(ErrorCode::Unauthorized, "nobody vouches for this request"))
+        identity.ok_or_else(|| Problem::new(ErrorCode::Unauthorized, "the request is not authenticated"))
     }
 }
 
@@ -141,38 +146,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_may_do_what_forwarding_needs_and_no_more() {
+    fn peer_has_only_the_permissions_that_forwarding_needs() {
         let peer = Identity::Peer(PeerId([1; 32]));
         let all = [
-            (Verb::Look, false),
-            (Verb::Explain, true),
-            (Verb::ReadLedger, false),
-            (Verb::ReadLogs, true),
-            (Verb::Enter, true),
-            (Verb::ChangeApps, false),
-            (Verb::Lock, true),
-            (Verb::Operate, true),
-            (Verb::Invite, false),
-            (Verb::ImportImage, false),
-            (Verb::FetchImage, true),
+            (Permission::Look, false),
+            (Permission::Explain, true),
+            (Permission::ReadLedger, false),
+            (Permission::ReadLogs, true),
+            (Permission::Enter, true),
+            (Permission::ChangeApps, false),
+            (Permission::Lock, true),
+            (Permission::Operate, true),
+            (Permission::Invite, false),
+            (Permission::ImportImage, false),
+            (Permission::FetchImage, true),
         ];
-        for (verb, may) in all {
-            assert_eq!(peer.may(verb).is_ok(), may, "{verb:?}");
+        for (permission, may) in all {
+            assert_eq!(peer.may(permission).is_ok(), may, "{permission:?}");
             for person in [Identity::Administrator("root"), Identity::Token] {
-                assert!(person.may(verb).is_ok());
+                assert!(person.may(permission).is_ok());
             }
         }
     }
 
     #[tokio::test]
-    async fn a_user_without_a_name_goes_by_number() {
+    async fn user_without_a_name_is_shown_by_uid() {
         for (uid, name) in [(0, "root"), (u32::MAX, "uid 4294967295")] {
             assert_eq!(user_name(uid).await, name);
         }
     }
 
     #[test]
-    fn names_are_short_and_printable_and_no_other_authors() {
+    fn author_names_are_short_printable_and_not_reserved() {
         let (longest, too_long) = ("a".repeat(USER_BYTES_MAX), "a".repeat(USER_BYTES_MAX + 1));
         for name in ["alice", "jörg", "SHOP\\alice", longest.as_str()] {
             assert!(is_plain(name), "{name:?}");

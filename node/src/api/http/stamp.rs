@@ -1,4 +1,4 @@
-//! Every refusal says, as every answer does, how fresh the view is that it was made from.
+//! Middleware that adds freshness fields to error responses, as successful responses have them.
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::api::Shared;
 
-/// The most bytes of a refusal.
-const REFUSAL_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of an error body.
+const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// Adds `as_of` and `members_seen` to refusals, while the brain answers.
+/// Adds `as_of` and `members_seen` to a JSON error response, if the brain is still running.
 pub async fn stamp(State(api): State<Shared>, request: Request, next: Next) -> Response<Body> {
     let response = next.run(request).await;
     let kind = response.headers().get(header::CONTENT_TYPE);
@@ -21,16 +21,16 @@ pub async fn stamp(State(api): State<Shared>, request: Request, next: Next) -> R
         return response;
     }
     let (mut head, body) = response.into_parts();
-    let Ok(body) = Limited::new(body, REFUSAL_BYTES_MAX).collect().await else {
+    let Ok(body) = Limited::new(body, ERROR_BYTES_MAX).collect().await else {
         return Response::from_parts(head, Body::empty());
     };
     let bytes = body.to_bytes();
     let seen = api.handle.read(|brain, now| (now.wall, brain.view(now).members_seen())).await;
-    let (Ok(Value::Object(mut refusal)), Some((as_of, members_seen))) = (serde_json::from_slice(&bytes), seen) else {
+    let (Ok(Value::Object(mut error)), Some((as_of, members_seen))) = (serde_json::from_slice(&bytes), seen) else {
         return Response::from_parts(head, bytes.into());
     };
-    refusal.insert("as_of".into(), as_of.into());
-    refusal.insert("members_seen".into(), members_seen.into());
+    error.insert("as_of".into(), as_of.into());
+    error.insert("members_seen".into(), members_seen.into());
     head.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(head, Value::Object(refusal).to_string().into())
+    Response::from_parts(head, Value::Object(error).to_string().into())
 }

@@ -1,4 +1,4 @@
-//! The secret that opens the API over TCP.
+//! The bearer token that authenticates API requests over TCP.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -8,30 +8,35 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// The name of the token's file in the data folder.
+/// The name of the token file in the data directory.
 pub const TOKEN_FILE: &str = "api-token";
 
-/// The API token, kept as its hash.
+/// The API token, stored as a hash.
 #[derive(Clone)]
 pub struct Token(blake3::Hash);
 
 impl Token {
-    /// `None` where the text is no token: empty, or with characters that a header cannot carry.
+    /// Returns `None` if the text is empty or has characters that an HTTP header cannot carry.
     pub fn of(text: &str) -> Option<Self> {
         let text = text.trim();
         let sound = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
         sound.then(|| Self(blake3::hash(text.as_bytes())))
     }
 
-    /// Takes the same time whether it is or not: hashes are compared so.
+    /// Compares a presented token with this one in constant time.
     pub fn is(&self, shown: &str) -> bool {
         self.0 == blake3::hash(shown.as_bytes())
     }
 
-    /// The token in `given` (`RIALTO_API_TOKEN`), else the one in the data folder's file, which is made, with mode
-    /// 0600, where there is none.
+    /// Uses `given` (from `RIALTO_API_TOKEN`), or else the token file in the data directory. A missing file is created
+    /// with a random token and mode 0600.
     pub fn load(data: &Path, given: Option<&str>) -> io::Result<Self> {
-        let unsound = |whence: String| io::Error::new(io::ErrorKind::InvalidData, format!("{whence} is no token"));
+        let unsound = |whence: String| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{whence} does not contain a valid token; use printable ASCII without spaces"),
+            )
+        };
         if let Some(given) = given {
             return Self::of(given).ok_or_else(|| unsound("RIALTO_API_TOKEN".into()));
         }
@@ -68,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_made_once_and_for_its_owner_alone() {
+    fn token_is_created_once_with_mode_0600() {
         let data = tempfile::tempdir().unwrap();
         let made = Token::load(data.path(), None).unwrap();
         let path = data.path().join(TOKEN_FILE);
@@ -80,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_opens_nothing() {
+    fn invalid_token_is_rejected() {
         let data = tempfile::tempdir().unwrap();
         for bad in ["", "  ", "two words", "naïve"] {
             assert!(Token::load(data.path(), Some(bad)).is_err(), "{bad:?}");

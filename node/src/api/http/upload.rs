@@ -1,4 +1,4 @@
-//! What people send at length.
+//! Streams large request bodies.
 
 use std::io;
 use std::pin::Pin;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream, Bytes};
 use futures::{Stream, StreamExt};
 
-/// How much of a refused upload is still taken in,
-const REST_BYTES_MAX: usize = 1 << 30;
-/// and for how long.
-const REST_WITHIN: Duration = Duration::from_secs(10);
+/// Maximum number of bytes drained from a rejected upload.
+const DRAIN_BYTES_MAX: usize = 1 << 30;
+/// Maximum time spent draining a rejected upload.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The body of a request. Whoever refuses it before its end has the rest taken in all the same, for a while: a sender
-/// whose connection is closed under its hands never reads why.
+/// A streamed request body. If it is dropped early, the rest is drained for a limited time, because a client whose
+/// connection closes during an upload never reads the error response.
 pub struct Upload(Option<BodyDataStream>);
 
 impl Upload {
@@ -40,11 +40,11 @@ impl Stream for Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let (Some(mut rest), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) else { return };
-        runtime.spawn(tokio::time::timeout(REST_WITHIN, async move {
+        runtime.spawn(tokio::time::timeout(DRAIN_TIMEOUT, async move {
             let mut bytes = 0;
             while let Some(Ok(chunk)) = rest.next().await {
                 bytes += chunk.len();
-                if bytes > REST_BYTES_MAX {
+                if bytes > DRAIN_BYTES_MAX {
                     return;
                 }
             }

@@ -1,4 +1,4 @@
-//! What an image says of itself, told by a machine that has it.
+//! Shows an image's configuration, as reported by a machine that has the image.
 
 use axum::body::Body;
 use axum::http::Request as HttpRequest;
@@ -10,16 +10,16 @@ use super::pulls::holders_of;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::encode;
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{ImageError, Shared};
 
-/// `GET /v1/images/{name}`. What is not here another machine is asked for.
+/// `GET /v1/images/{name}`. The request is forwarded if this machine does not have the image.
 pub async fn inspect(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
-    identity.may(Verb::Look).or_else(|_| identity.may(Verb::FetchImage))?;
+    identity.may(Permission::Look).or_else(|_| identity.may(Permission::FetchImage))?;
     check_new_name(&name)?;
     let (says, digest) = match api.images.says(name.clone()).await {
         Ok(found) => found,
-        // What a peer asks is answered here: two peers that lack it must not hand it around.
+        // Never forward a peer's request: two peers that lack the image would loop.
         Err(ImageError::NotFound(_) | ImageError::Unavailable(_)) if !matches!(identity, Identity::Peer(_)) => {
             return elsewhere(&api, &name).await;
         }
@@ -45,5 +45,5 @@ async fn elsewhere(api: &Shared, name: &str) -> Result<Response, Problem> {
         }
     }
     let problem = Problem::not_found(format!("image {name}")).at("image");
-    Err(problem.hint("`rialto image ls` shows what machines have; `rialto image pull` brings it in"))
+    Err(problem.hint("list images with `rialto image ls`, or fetch this one with `rialto image pull`"))
 }

@@ -1,4 +1,4 @@
-//! Registries that people log in at: for the whole cluster, and never shown.
+//! Registry credentials. They apply to the whole cluster, and the API never returns passwords.
 
 use axum::Json;
 use rialto_protocol::api::{Answer, LoginBody, LoginRow, Logins, SecretSet};
@@ -7,47 +7,47 @@ use serde::Deserialize;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Nothing, Options, Segment, switch};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{self, NoOptions, Options, Segment, switch};
+use crate::api::http::principal::{Identity, Permission};
 
-/// The most bytes of a user's name, and of a password: tokens are passwords, too.
+/// Maximum length of a user name or password. It is large because a password may be a token.
 const BYTES_MAX: usize = 16 << 10;
 
-pub async fn list(api: Shared, who: Identity) -> Result<Json<Answer<Logins>>, Problem> {
-    who.may(Verb::Look)?;
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Logins>>, Problem> {
+    identity.may(Permission::Look)?;
     api.answer(|view| Ok(Logins { logins: view.logins() })).await
 }
 
-/// What `PUT /v1/logins/{registry}` can be told.
+/// The query of `PUT /v1/logins/{registry}`.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Setting {
-    /// The registry is not asked whether it opens.
+    /// Skips checking the credentials with the registry.
     #[serde(deserialize_with = "switch")]
     unchecked: bool,
 }
 
 pub async fn set(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(registry): Segment,
     Options(setting): Options<Setting>,
     extract::Json(body): extract::Json<LoginBody>,
 ) -> Result<Json<Answer<SecretSet>>, Problem> {
-    who.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     if let Some(fault) = login_fault(&registry) {
-        let way_out = "name it by an address that every machine reaches, or set 'registries.credentials' on each";
-        return Err(Problem::invalid(fault).at("registry").hint(way_out));
+        let next_step = "use an address that every machine can reach, or set 'registries.credentials' on each machine";
+        return Err(Problem::invalid(fault).at("registry").hint(next_step));
     }
     let registry = registry_asked(&registry).to_string();
     for (field, value) in [("user", &body.user), ("password", &body.password)] {
         if value.is_empty() || value.len() > BYTES_MAX {
-            return Err(Problem::invalid(format!("the {field} has 1 to {BYTES_MAX} bytes")).at(field));
+            return Err(Problem::invalid(format!("the {field} must be 1 to {BYTES_MAX} bytes long")).at(field));
         }
     }
     if !setting.unchecked {
         let opened = api.images.enter(registry.clone(), body.clone()).await;
-        opened.map_err(|error| Problem::invalid(format!("{registry} does not open: {error}")).at("registry"))?;
+        opened.map_err(|error| Problem::invalid(format!("cannot log in to {registry}: {error}")).at("registry"))?;
     }
     let login = serde_json::to_vec(&body).map_err(|error| Problem::invalid(error.to_string()))?;
     let changed = api.secrets.put(login_name(&registry), Some(login)).await?;
@@ -56,18 +56,18 @@ pub async fn set(
 
 pub async fn remove(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(registry): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Json<Answer<LoginRow>>, Problem> {
-    who.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     check(&registry)?;
     let registry = registry_asked(&registry).to_string();
     let asked = registry.clone();
     let found =
         api.handle.read(move |brain, now| brain.view(now).logins().into_iter().find(|row| row.registry == asked));
     let row = found.await.ok_or_else(Problem::going_down)?;
-    let row = row.ok_or_else(|| Problem::not_found(format!("login at {registry}")))?;
+    let row = row.ok_or_else(|| Problem::not_found(format!("login for {registry}")))?;
     api.secrets.put(login_name(&registry), None).await?;
     api.answer_with(row).await
 }

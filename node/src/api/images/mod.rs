@@ -1,4 +1,9 @@
-//! Images: imported by people, fetched by peers.
+//! Image endpoints: list and import for users, manifests and blobs for peers.
+//!
+//! - `pulls` pulls, removes and garbage-collects images, and `pull_progress` reports pulls in progress.
+//! - `inspect` shows an image's configuration.
+//! - `logins` stores registry credentials.
+//! - `peer_fetch` is the client side of the manifest and blob endpoints.
 
 pub mod inspect;
 pub mod logins;
@@ -27,80 +32,80 @@ use tokio::sync::watch;
 use crate::api::apps::validate::check_image_name;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::http::upload::Upload;
 use crate::api::{Api, Shared};
 use crate::executor::images::Digest;
 
-/// The machine's own image store, as the API needs it.
+/// The API's interface to the local image store.
 pub trait Images: Send + Sync + 'static {
-    /// Takes in a tar of an OCI image layout, or of what `docker save` writes; durable when it returns. Without a name
-    /// it keeps its own, or else has the `fallback`.
+    /// Imports a tar of an OCI image layout or of `docker save` output. The image is durable on return. Without `name`,
+    /// the image keeps the name in the archive, or else gets `fallback`.
     fn import(
         &self,
         name: Option<String>,
         fallback: Option<String>,
-        archive: Streamed,
+        archive: ByteStream,
     ) -> BoxFuture<'_, Result<Imported, ImageError>>;
-    /// Brings an image here as its registry has it, or else as `holders` have it. `told` is how far each layer is.
+    /// Pulls an image from its registry, or else from `holders`. Per-layer progress is sent to `progress_tx`.
     fn pull(
         &self,
         name: String,
         holders: Vec<PeerId>,
-        told: watch::Sender<Vec<LayerRow>>,
+        progress_tx: watch::Sender<Vec<LayerRow>>,
     ) -> BoxFuture<'_, Result<Imported, ImageError>>;
-    /// What an image that is named without a registry is called at the one that is asked for such; `None`: nobody is.
+    /// Qualifies a name that has no registry with the default registry. Returns `None` if that does not apply.
     fn whole_name(&self, name: &str) -> Option<String>;
-    /// The digest of what a name means at its registry now.
+    /// Resolves a name to its current digest at the registry.
     fn resolve(&self, name: String) -> BoxFuture<'_, Result<String, ImageError>>;
-    /// Images on their way here: of each its name, the bytes that are here, and how many it has.
+    /// Lists the pulls in progress as (name, bytes received, total bytes).
     fn pulls(&self) -> Vec<(String, u64, u64)>;
-    /// Whether a registry opens to a user.
+    /// Checks that a registry accepts the credentials.
     fn enter(&self, registry: String, login: LoginBody) -> BoxFuture<'_, Result<(), ImageError>>;
-    /// What an image that is here says of itself, and the digest that it is known by.
+    /// Returns the configuration and the digest of a local image.
     fn says(&self, name: String) -> BoxFuture<'_, Result<(ImageSays, String), ImageError>>;
-    /// Takes a name away, and what only it needed.
-    fn remove(&self, name: String) -> BoxFuture<'_, Result<Given, ImageError>>;
-    /// Gives back what nothing needs; with a time, also images that no task has used for so long.
-    fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Given, ImageError>>;
-    /// The manifest of an image by its name.
+    /// Removes a name, and the data that only this image used.
+    fn remove(&self, name: String) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
+    /// Deletes unreferenced data. With `unused_for`, also evicts images that no task has used for that long.
+    fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
+    /// Returns the manifest of the named image.
     fn manifest(&self, name: String) -> BoxFuture<'_, Result<Manifest, ImageError>>;
-    /// A blob by its digest, `sha256:` and 64 hexadecimal digits.
+    /// Returns a blob by its digest: `sha256:` and 64 hexadecimal digits.
     fn blob(&self, digest: String) -> BoxFuture<'_, Result<Blob, ImageError>>;
-    /// A blob of so many bytes of an image, fetched from the image's registry if it is not here.
+    /// Returns a blob of `image` with the given size, pulling it from the registry if it is not stored locally.
     fn blob_of(&self, image: String, digest: String, bytes: u64) -> BoxFuture<'_, Result<Blob, ImageError>>;
 }
 
-/// Bytes as they come.
-pub type Streamed = BoxStream<'static, io::Result<Bytes>>;
+/// A stream of byte chunks.
+pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 
-/// One blob of an image.
+/// An image blob: its size and its contents.
 pub struct Blob {
     pub bytes: u64,
-    pub data: Streamed,
+    pub data: ByteStream,
 }
 
-/// An image that was taken in.
+/// An image that was imported or pulled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
     pub name: String,
-    /// Of the manifest.
+    /// The manifest's digest.
     pub digest: String,
     pub bytes: u64,
-    /// What begins the digests of its packed layers.
+    /// The leading bits of the digest of each compressed layer.
     pub layers: Vec<u64>,
 }
 
-/// What was given back.
+/// The result of removing or garbage-collecting images.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
-    /// Names that mean nothing here any more, each with its digest.
+pub struct Reclaimed {
+    /// The removed images, as (name, digest).
     pub images: Vec<(String, String)>,
-    /// On the disk.
+    /// The disk space freed.
     pub bytes: u64,
 }
 
-/// The manifest of an image, byte for byte.
+/// The manifest of an image, with its original bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     pub digest: String,
@@ -108,15 +113,15 @@ pub struct Manifest {
     pub bytes: Bytes,
 }
 
-/// What the image store refuses.
+/// An error from the image store.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    #[error("{0} is not here")]
+    #[error("{0} is not on this machine")]
     NotFound(String),
-    /// Nobody who was asked gives it.
+    /// No registry or peer could provide the image.
     #[error("{0}")]
     Unavailable(String),
-    /// The archive is no sound image.
+    /// The archive is not a valid image.
     #[error("{0}")]
     Invalid(String),
     #[error(transparent)]
@@ -135,7 +140,7 @@ impl From<ImageError> for Problem {
 }
 
 pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<ImageRows>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     api.answer(|view| Ok(ImageRows { images: view.images() })).await
 }
 
@@ -143,7 +148,7 @@ pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<ImageRo
 #[serde(deny_unknown_fields)]
 pub struct ImportOptions {
     name: Option<String>,
-    /// For an archive that gives its image no name.
+    /// The name to use if the archive does not name its image.
     fallback: Option<String>,
 }
 
@@ -154,26 +159,28 @@ pub async fn import(
     body: Body,
 ) -> Result<Json<Answer<ImageRow>>, Problem> {
     let archive = Upload::new(body);
-    identity.may(Verb::ImportImage)?;
+    identity.may(Permission::ImportImage)?;
     for name in [&name, &fallback].into_iter().flatten() {
         check_new_name(name)?;
     }
     let imported = api.images.import(name, fallback, archive.boxed()).await?;
-    let row = told_of(&api, imported).await?;
+    let row = announce_image(&api, imported).await?;
     api.answer_with(row).await
 }
 
-/// Whether an image here can have this name.
+/// Validates the name of a stored image.
 pub fn check_new_name(name: &str) -> Result<(), Problem> {
     check_image_name(name)?;
     match name {
-        "host" => Err(Problem::invalid("`host` is the machine's own programs, and no image").at("name")),
+        "host" => {
+            Err(Problem::invalid("the image name `host` is reserved for running the machine's own programs").at("name"))
+        }
         _ => Ok(()),
     }
 }
 
-/// Tells the cluster of an image that is here now.
-pub async fn told_of(api: &Api, image: Imported) -> Result<ImageRow, Problem> {
+/// Records in the ledger that this machine now has the image.
+pub async fn announce_image(api: &Api, image: Imported) -> Result<ImageRow, Problem> {
     let Imported { name, digest, bytes, layers } = image;
     let (present, brought) = (true, true);
     let request = Request::Image { name: name.clone(), digest: digest.clone(), bytes, layers, present, brought };
@@ -182,7 +189,7 @@ pub async fn told_of(api: &Api, image: Imported) -> Result<ImageRow, Problem> {
 }
 
 pub async fn manifest(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
-    identity.may(Verb::FetchImage)?;
+    identity.may(Permission::FetchImage)?;
     check_image_name(&name)?;
     let Manifest { digest, media_type, bytes } = api.images.manifest(name).await?;
     Ok(([(header::CONTENT_TYPE.as_str(), media_type), ("digest", digest)], bytes).into_response())
@@ -201,7 +208,7 @@ pub async fn blob(
     Segment(digest): Segment,
     Options(BlobOptions { image, bytes }): Options<BlobOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::FetchImage)?;
+    identity.may(Permission::FetchImage)?;
     Digest::parse(&digest).ok_or_else(no_digest)?;
     let Blob { bytes, data } = match (image, bytes) {
         (Some(image), Some(bytes)) => {
@@ -209,7 +216,7 @@ pub async fn blob(
             api.images.blob_of(image, digest, bytes).await?
         }
         (None, None) => api.images.blob(digest).await?,
-        _ => return Err(Problem::invalid("`image` and `bytes` go together").at("query")),
+        _ => return Err(Problem::invalid("`image` and `bytes` must be given together").at("query")),
     };
     let kind = "application/octet-stream".to_string();
     let headers = [(header::CONTENT_TYPE, kind), (header::CONTENT_LENGTH, bytes.to_string())];
@@ -222,23 +229,23 @@ pub struct TurnOptions {
     failed: Option<String>,
 }
 
-/// `POST /v1/blobs/{digest}/turn`: who asks the registry for a blob that a peer needs.
+/// `POST /v1/blobs/{digest}/turn`: elects the peer that pulls a blob from the registry.
 pub async fn turn(
     api: Shared,
     identity: Identity,
     Segment(digest): Segment,
     Options(TurnOptions { failed }): Options<TurnOptions>,
 ) -> Result<Json<Answer<BlobTurn>>, Problem> {
-    identity.may(Verb::FetchImage)?;
+    identity.may(Permission::FetchImage)?;
     let digest = Digest::parse(&digest).ok_or_else(no_digest)?;
-    let asker = match identity {
+    let requester = match identity {
         Identity::Peer(peer) => peer,
         _ => api.me,
     };
-    let peer = api.turns.take(&digest, asker, failed.as_deref().and_then(PeerId::from_hex));
+    let peer = api.turns.take(&digest, requester, failed.as_deref().and_then(PeerId::from_hex));
     api.answer_with(BlobTurn { peer: peer.hex() }).await
 }
 
 fn no_digest() -> Problem {
-    Problem::invalid("a digest is `sha256:` and 64 hexadecimal digits").at("digest")
+    Problem::invalid("a digest must be `sha256:` followed by 64 hexadecimal digits").at("digest")
 }

@@ -1,4 +1,4 @@
-//! Fetches manifests and blobs from other peers.
+//! Fetches manifests and blobs from other peers through their API.
 
 use std::io;
 
@@ -11,12 +11,12 @@ use rialto_protocol::ids::PeerId;
 use super::{Blob, Manifest};
 use crate::api::http::forward::{CallError, Peers, SMALL_BYTES_MAX, encode, get, succeeded};
 
-/// A blob, `sha256:…`, from a peer that has it. The caller checks the digest.
+/// Fetches a blob (`sha256:…`) from a peer that has it. The caller verifies the digest.
 pub async fn fetch_blob(peers: &dyn Peers, peer: PeerId, digest: &str) -> Result<Blob, CallError> {
     blob_at(peers, peer, format!("/v1/blobs/{}", encode(digest))).await
 }
 
-/// A blob of so many bytes of an image, from a peer that may first have to fetch it from the image's registry.
+/// Fetches a blob of `image` from a peer, which may first pull it from the registry. `bytes` is the blob's size.
 pub async fn fetch_blob_of(
     peers: &dyn Peers,
     peer: PeerId,
@@ -28,17 +28,18 @@ pub async fn fetch_blob_of(
     blob_at(peers, peer, path).await
 }
 
-/// Who is to ask the registry for a blob, by the peer that keeps account of it. `failed`: who was to, and did not give it.
-pub async fn fetch_turn(
+/// Asks `coordinator` which peer should pull a blob from the registry. `failed` is a previously elected peer that did
+/// not deliver it.
+pub async fn fetch_puller(
     peers: &dyn Peers,
-    keeper: PeerId,
+    coordinator: PeerId,
     digest: &str,
     failed: Option<PeerId>,
 ) -> Result<PeerId, CallError> {
     let failed = failed.map(|peer| format!("?failed={}", peer.hex())).unwrap_or_default();
     let path = format!("/v1/blobs/{}/turn{failed}", encode(digest));
     let request = Request::post(path).body(Body::empty()).map_err(io::Error::other)?;
-    let body = succeeded(peers.call(keeper, request).await?).await?.into_body();
+    let body = succeeded(peers.call(coordinator, request).await?).await?.into_body();
     let bytes = axum::body::to_bytes(body, SMALL_BYTES_MAX).await.map_err(io::Error::other)?;
     let answer: Answer<BlobTurn> = serde_json::from_slice(&bytes).map_err(io::Error::other)?;
     PeerId::from_hex(&answer.data.peer).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData).into())
@@ -47,19 +48,21 @@ pub async fn fetch_turn(
 async fn blob_at(peers: &dyn Peers, peer: PeerId, path: String) -> Result<Blob, CallError> {
     let response = get(peers, peer, path).await?;
     let length = response.headers().get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let missing = || io::Error::new(io::ErrorKind::InvalidData, "a blob without its length");
+    let missing = || io::Error::new(io::ErrorKind::InvalidData, "the blob response has no Content-Length");
     let bytes = length.ok_or_else(missing)?;
     let data = response.into_body().into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
     Ok(Blob { bytes, data: data.boxed() })
 }
 
-/// The manifest of an image, from a peer that has it. The caller checks the digest.
+/// Fetches an image manifest from a peer that has it. The caller verifies the digest.
 pub async fn fetch_manifest(peers: &dyn Peers, peer: PeerId, name: &str) -> Result<Manifest, CallError> {
     let response = get(peers, peer, format!("/v1/images/{}/manifest", encode(name))).await?;
     let (head, body) = response.into_parts();
     let text = |name: &str| {
         let value = head.headers.get(name).and_then(|value| value.to_str().ok());
-        value.map(str::to_string).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no {name}")))
+        value.map(str::to_string).ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("the manifest response has no {name} header"))
+        })
     };
     let (digest, media_type) = (text("digest")?, text("content-type")?);
     let bytes = axum::body::to_bytes(body, SMALL_BYTES_MAX).await.map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! Images on their way to machines whose tasks wait for them.
+//! `GET /v1/pulls`: the progress of image pulls that tasks are waiting for.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +11,16 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
 use crate::api::http::forward::read;
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
-/// Machines that are asked, all at once: nobody reads of more.
-const ASKED_MAX: usize = 32;
+/// Maximum number of machines queried, all concurrently. A longer list would not be useful.
+const QUERIES_MAX: usize = 32;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListOptions {
-    /// On their way to whatever machine is to start a task of this app; without it to this one.
+    /// Reports the machines that are starting tasks of this app. The default is this machine.
     app: Option<String>,
 }
 
@@ -29,7 +29,7 @@ pub async fn list(
     identity: Identity,
     Options(ListOptions { app }): Options<ListOptions>,
 ) -> Result<Json<Answer<Pulls>>, Problem> {
-    identity.may(Verb::ReadLogs)?;
+    identity.may(Permission::ReadLogs)?;
     let pulls = match app {
         Some(app) => of_app(&api, app).await?,
         None => here(&api),
@@ -42,15 +42,15 @@ fn here(api: &Api) -> Vec<PullRow> {
     api.images.pulls().into_iter().map(row).collect()
 }
 
-/// Asks the machines themselves: how far an image is changes too often for the ledger. What a machine does not tell is
-/// not worth a failure.
+/// Queries the machines directly, because progress changes too often for the ledger. Machines that fail to respond are
+/// omitted.
 async fn of_app(api: &Api, app: String) -> Result<Vec<PullRow>, Problem> {
     let begins = |state: &str| matches!(state, "accepted" | "starting");
     let machines = api.handle.read(move |brain, now| {
         let view = brain.view(now);
         let claims = view.claims(&app).into_iter().filter(|claim| claim.reachable && begins(&claim.row.state));
         let owners: BTreeSet<PeerId> = claims.map(|claim| claim.owner).collect();
-        owners.into_iter().take(ASKED_MAX).collect::<Vec<_>>()
+        owners.into_iter().take(QUERIES_MAX).collect::<Vec<_>>()
     });
     let asked = machines.await.ok_or_else(Problem::going_down)?.into_iter().map(|peer| async move {
         if peer == api.me {
@@ -59,7 +59,7 @@ async fn of_app(api: &Api, app: String) -> Result<Vec<PullRow>, Problem> {
         let answer = read::<Answer<Pulls>>(&*api.peers, peer, "/v1/pulls".into()).await;
         answer.map(|answer| answer.data.pulls).unwrap_or_default()
     });
-    let mut pulls: Vec<PullRow> = stream::iter(asked).buffer_unordered(ASKED_MAX).concat().await;
+    let mut pulls: Vec<PullRow> = stream::iter(asked).buffer_unordered(QUERIES_MAX).concat().await;
     pulls.sort_by(|one, other| (&one.machine, &one.image).cmp(&(&other.machine, &other.image)));
     Ok(pulls)
 }

@@ -1,4 +1,4 @@
-//! Images come from registries, and go again.
+//! Pulls, removes and garbage-collects images.
 
 use std::time::Duration;
 
@@ -15,21 +15,21 @@ use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::{Given, check_new_name, told_of};
+use super::{Reclaimed, announce_image, check_new_name};
 use crate::api::apps::is_same_image;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{Nothing, Options, Segment, switch};
+use crate::api::http::extract::{NoOptions, Options, Segment, switch};
 use crate::api::http::forward::encode;
 use crate::api::http::ndjson::{Lines, stream_of};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
-/// Between two lines about one layer.
-const TELL_EVERY: Duration = Duration::from_millis(100);
-/// Machines that delete at once, and how long each may take.
+/// Interval between progress lines for a layer.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of machines that delete concurrently, and the timeout for each.
 const DELETING_MAX: usize = 32;
-const DELETED_WITHIN: Duration = Duration::from_secs(300);
-/// The most bytes of another machine's answer.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum size of another machine's response.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A machine of the cluster.
@@ -38,41 +38,42 @@ pub struct Machine {
     name: String,
 }
 
-/// `POST /v1/images/{name}/pull`: brings an image to this machine, and tells how far it is.
+/// `POST /v1/images/{name}/pull`: pulls an image to this machine and streams the progress.
 pub async fn pull(
     api: Shared,
     identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::ImportImage)?;
+    identity.may(Permission::ImportImage)?;
     check_new_name(&name)?;
     let permit = api.follower()?;
     let (me, whole) = (api.me, api.images.whole_name(&name));
     let looked = api.handle.read(move |brain, now| {
         let view = brain.view(now);
-        // What no machine has is the default registry's.
+        // A name that no machine has refers to the default registry.
         let name = whole.filter(|_| !view.has_image(&name)).unwrap_or(name);
         (holders_of(&view, &name), name)
     });
     let (holders, name) = looked.await.ok_or_else(Problem::going_down)?;
     let holders = holders.into_iter().map(|machine| machine.peer).filter(|peer| *peer != me).collect();
     let (lines, body) = Lines::open();
-    tokio::spawn(tell(api, name, holders, lines, permit));
+    tokio::spawn(stream_pull(api, name, holders, lines, permit));
     Ok(stream_of(body))
 }
 
-/// Ends with the pull, or when nobody reads any more: then the pull ends, too, and what has come is kept.
-async fn tell(api: Shared, name: String, holders: Vec<PeerId>, lines: Lines, _permit: OwnedSemaphorePermit) {
-    let (told, mut heard) = watch::channel(Vec::new());
-    let mut pulling = api.images.pull(name, holders, told);
-    let mut ticks = tokio::time::interval(TELL_EVERY);
+/// Runs the pull and streams its progress. If the client disconnects, the pull is cancelled and the data received so
+/// far is kept.
+async fn stream_pull(api: Shared, name: String, holders: Vec<PeerId>, lines: Lines, _permit: OwnedSemaphorePermit) {
+    let (progress_tx, mut progress) = watch::channel(Vec::new());
+    let mut pulling = api.images.pull(name, holders, progress_tx);
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut seen: Vec<LayerRow> = Vec::new();
     let done = loop {
         tokio::select! {
             done = &mut pulling => break done,
-            _ = ticks.tick() => if !tell_layers(&mut heard, &mut seen, &lines).await {
+            _ = ticks.tick() => if !send_layer_changes(&mut progress, &mut seen, &lines).await {
                 return;
             },
             () = lines.closed() => return,
@@ -83,17 +84,21 @@ async fn tell(api: Shared, name: String, holders: Vec<PeerId>, lines: Lines, _pe
         }
     };
     drop(pulling);
-    tell_layers(&mut heard, &mut seen, &lines).await;
+    send_layer_changes(&mut progress, &mut seen, &lines).await;
     let last = match done {
-        Ok(image) => told_of(&api, image).await,
+        Ok(image) => announce_image(&api, image).await,
         Err(error) => Err(error.into()),
     };
     send(&lines, &last.map_or_else(|problem| PullLine::Failed(problem.into_body()), PullLine::Pulled)).await;
 }
 
-/// Tells of the layers that have changed.
-async fn tell_layers(heard: &mut watch::Receiver<Vec<LayerRow>>, seen: &mut Vec<LayerRow>, lines: &Lines) -> bool {
-    let now = heard.borrow_and_update().clone();
+/// Sends a line for each layer whose progress has changed.
+async fn send_layer_changes(
+    progress: &mut watch::Receiver<Vec<LayerRow>>,
+    seen: &mut Vec<LayerRow>,
+    lines: &Lines,
+) -> bool {
+    let now = progress.borrow_and_update().clone();
     for (number, layer) in now.iter().enumerate() {
         if seen.get(number) != Some(layer) && !send(lines, &PullLine::Layer(layer.clone())).await {
             return false;
@@ -112,29 +117,29 @@ async fn send(lines: &Lines, line: &PullLine) -> bool {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveOptions {
-    /// At this machine only.
+    /// Removes the image from this machine only.
     #[serde(default, deserialize_with = "switch")]
     here: bool,
-    /// Even if an app wants it.
+    /// Removes the image even if an app uses it.
     #[serde(default, deserialize_with = "switch")]
     force: bool,
 }
 
-/// `DELETE /v1/images/{name}`: at every machine that has it.
+/// `DELETE /v1/images/{name}`: removes an image from every machine that has it.
 pub async fn remove(
     api: Shared,
     identity: Identity,
     Segment(name): Segment,
     Options(RemoveOptions { here, force }): Options<RemoveOptions>,
 ) -> Result<Json<Answer<Freed>>, Problem> {
-    identity.may(Verb::Operate)?;
+    identity.may(Permission::Operate)?;
     check_new_name(&name)?;
     if here {
-        let row = given(&api, api.images.remove(name).await?).await?;
+        let row = announce_removed(&api, api.images.remove(name).await?).await?;
         return api.answer_with(Freed { machines: vec![row] }).await;
     }
-    // A peer asks every machine itself.
-    identity.may(Verb::ChangeApps)?;
+    // Only users may fan out. A peer must contact each machine itself.
+    identity.may(Permission::ChangeApps)?;
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
@@ -142,9 +147,9 @@ pub async fn remove(
     });
     let (holders, user) = found.await.ok_or_else(Problem::going_down)?;
     if let Some(user) = user.filter(|_| !force) {
-        return Err(Problem::new(ErrorCode::Conflict, format!("{user} wants the image {name}"))
+        return Err(Problem::new(ErrorCode::Conflict, format!("the image {name} is in use by {user}"))
             .at("image")
-            .hint("remove the app first, or force it"));
+            .hint("remove the app first, or force the removal"));
     }
     if holders.is_empty() {
         return Err(Problem::not_found(format!("image {name}")).at("image"));
@@ -158,24 +163,24 @@ pub async fn remove(
 pub struct CollectOptions {
     #[serde(default, deserialize_with = "switch")]
     here: bool,
-    /// Images that no task has used for so long go, too.
+    /// Also evicts images that no task has used for this long.
     unused_ms: Option<u64>,
 }
 
-/// `POST /v1/blobs/gc`: at every machine.
+/// `POST /v1/blobs/gc`: garbage-collects images on every machine.
 pub async fn collect(
     api: Shared,
     identity: Identity,
     Options(CollectOptions { here, unused_ms }): Options<CollectOptions>,
 ) -> Result<Json<Answer<Freed>>, Problem> {
-    identity.may(Verb::Operate)?;
+    identity.may(Permission::Operate)?;
     let unused_for = unused_ms.map(Duration::from_millis);
     if here {
-        let row = given(&api, api.images.collect(unused_for).await?).await?;
+        let row = announce_removed(&api, api.images.collect(unused_for).await?).await?;
         return api.answer_with(Freed { machines: vec![row] }).await;
     }
-    // A peer asks every machine itself.
-    identity.may(Verb::ChangeApps)?;
+    // Only users may fan out. A peer must contact each machine itself.
+    identity.may(Permission::ChangeApps)?;
     let all = api.handle.read(|brain, now| {
         let view = brain.view(now);
         let keeping = view.machines().into_iter().filter(|row| !matches!(row.state.as_str(), "down" | "left"));
@@ -187,7 +192,7 @@ pub async fn collect(
     everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await
 }
 
-/// Does it here, and has the others do it.
+/// Runs an operation on the given machines: `own` locally, and the HTTP request on the others.
 async fn everywhere<'a, F>(
     api: &'a Api,
     machines: Vec<Machine>,
@@ -196,18 +201,18 @@ async fn everywhere<'a, F>(
     own: impl Fn() -> F,
 ) -> Result<Json<Answer<Freed>>, Problem>
 where
-    F: Future<Output = Result<Given, crate::api::ImageError>> + 'a,
+    F: Future<Output = Result<Reclaimed, crate::api::ImageError>> + 'a,
 {
     let asked = machines.into_iter().map(|Machine { peer, name }| {
         let (own, method) = (&own, method.clone());
         async move {
             let row = if peer == api.me {
                 match own().await {
-                    Ok(freed) => given(api, freed).await,
+                    Ok(freed) => announce_removed(api, freed).await,
                     Err(error) => Err(error.into()),
                 }
             } else {
-                ask(api, peer, method, path).await
+                call_peer(api, peer, method, path).await
             };
             row.unwrap_or_else(|problem| FreedRow {
                 machine: name,
@@ -221,33 +226,33 @@ where
     api.answer_with(Freed { machines }).await
 }
 
-async fn ask(api: &Api, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
+async fn call_peer(api: &Api, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
     let failed = |why: String| Problem::new(ErrorCode::Unreachable, why);
     let request = HttpRequest::builder().method(method).uri(path).body(Body::empty());
     let request = request.map_err(|error| failed(error.to_string()))?;
-    let response = api.peers.call_within(DELETED_WITHIN, peer, request).await;
+    let response = api.peers.call_within(DELETE_TIMEOUT, peer, request).await;
     let response = response.map_err(|error| failed(error.to_string()))?;
     if !response.status().is_success() {
-        return Err(crate::api::http::forward::refusal(response).await);
+        return Err(crate::api::http::forward::error_response(response).await);
     }
     let bytes = axum::body::to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
     let bytes = bytes.map_err(|error| failed(error.to_string()))?;
     let answer: Answer<Freed> = serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?;
-    answer.data.machines.into_iter().next().ok_or_else(|| failed("it has not said what it gave back".into()))
+    answer.data.machines.into_iter().next().ok_or_else(|| failed("the response does not list the freed images".into()))
 }
 
-/// Tells the cluster which images are here no more.
-async fn given(api: &Api, given: Given) -> Result<FreedRow, Problem> {
-    let mut images = Vec::with_capacity(given.images.len());
-    for (name, digest) in given.images {
+/// Records in the ledger that this machine no longer has these images.
+async fn announce_removed(api: &Api, reclaimed: Reclaimed) -> Result<FreedRow, Problem> {
+    let mut images = Vec::with_capacity(reclaimed.images.len());
+    for (name, digest) in reclaimed.images {
         let (bytes, layers, present, brought) = (0, Vec::new(), false, false);
         api.handle.request(Request::Image { name: name.clone(), digest, bytes, layers, present, brought }).await?;
         images.push(name);
     }
-    Ok(FreedRow { machine: api.machine.clone(), images, bytes: given.bytes, error: None })
+    Ok(FreedRow { machine: api.machine.clone(), images, bytes: reclaimed.bytes, error: None })
 }
 
-/// The machines that have the image of this name.
+/// Returns the machines that have the named image.
 pub fn holders_of(view: &View<'_>, image: &str) -> Vec<Machine> {
     let rows = view.images().into_iter().filter(|row| row.name == image);
     let mut machines: Vec<Machine> =
@@ -257,13 +262,14 @@ pub fn holders_of(view: &View<'_>, image: &str) -> Vec<Machine> {
     machines
 }
 
-/// A machine by its name or its id.
+/// Finds a machine by name or id.
 fn machine(view: &View<'_>, name: &str) -> Option<Machine> {
     let (peer, row) = view.machine(name)?;
     Some(Machine { peer, name: row.name })
 }
 
-/// A service that wants the image: an app's as long as it is deployed, a single run's as long as it runs.
+/// Finds a service that uses the image. A deployed service counts while it has replicas, a one-off run while it is
+/// running.
 fn user_of(view: &View<'_>, image: &str) -> Option<String> {
     view.apps().into_iter().find_map(|app| {
         let single = app.spec.single_run;

@@ -1,4 +1,7 @@
-//! The lock group, as people see it.
+//! Lock group endpoints: status and forced recovery.
+//!
+//! `sessions` manages leases and `queues` manages locks and elections. `proxy` forwards both kinds of request from a
+//! non-voter to a voter.
 
 pub mod proxy;
 pub mod queues;
@@ -13,9 +16,9 @@ use serde::Deserialize;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 
-/// `POST /v1/locks/force-new-group`.
+/// The query of `POST /v1/locks/force-new-group`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Force {
@@ -23,9 +26,9 @@ pub struct Force {
     lose_leases: bool,
 }
 
-/// Who votes and leads, and what the group holds, as this peer knows it.
+/// Reports the group's leader, voters and size, as this peer knows them.
 pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let locks = api.locks.clone().ok_or_else(no_group)?;
     let told = locks.told();
     let look = locks.look(|replica| {
@@ -33,7 +36,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks
         (keys as u64, bytes as u64, replica.store().leases().count() as u64)
     });
     let (keys, bytes, leases) = look.await.map_err(|_| no_group())?;
-    // Whoever leads steps down when a quorum is silent: who knows a leader knows a quorum.
+    // A leader steps down when it loses its quorum, so a known leader implies a quorum.
     let answer = api.answer(move |view| {
         let rows = view.machines();
         let name = |node: &u64| {
@@ -58,22 +61,25 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks
     answer.await
 }
 
-/// Makes the group anew from what this peer has, which is its only voter then.
+/// Creates a new group from this peer's state, with this peer as the only voter.
 pub async fn force(api: Shared, identity: Identity, options: Options<Force>) -> Result<Json<Answer<()>>, Problem> {
-    identity.may(Verb::ChangeApps)?;
+    identity.may(Permission::ChangeApps)?;
     if !options.0.lose_leases {
-        let message = "a new group forgets what the old one granted and this peer has not seen: two may hold one lock";
-        return Err(Problem::invalid(message).hint("say --yes-i-lose-leases when the old voters are gone for good"));
+        let message =
+            "a new lock group loses the grants that this peer has not seen, so two clients may hold the same lock";
+        return Err(Problem::invalid(message).hint("pass --yes-i-lose-leases if the old voters are permanently gone"));
     }
     let locks = api.locks.clone().ok_or_else(no_group)?;
     if locks.told().voters.is_empty() {
-        let message = "this peer has no part in the lock group, and nothing to make it anew from";
-        return Err(Problem::invalid(message).hint("ask a voter that is left: `rialto locks status` names them"));
+        let message = "this peer is not in the lock group, so it has no state to create a new group from";
+        return Err(
+            Problem::invalid(message).hint("run this on a remaining voter; `rialto locks status` lists the voters")
+        );
     }
     locks.force_new().await.map_err(|_| no_group())?;
     api.answer_with(()).await
 }
 
 fn no_group() -> Problem {
-    Problem::new(ErrorCode::Internal, "this peer's part in the lock group has failed: its log says why")
+    Problem::new(ErrorCode::Internal, "this peer's lock group replica has failed; see the peer's log for the cause")
 }

@@ -1,4 +1,4 @@
-//! Locks are kept by the peers that vote: what another is asked for about them it asks of one of those.
+//! Forwards lock requests from a non-voting peer to a voter of the lock group.
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
@@ -14,14 +14,14 @@ use crate::api::http::error::Problem;
 use crate::api::http::extract::BODY_BYTES_MAX;
 use crate::api::http::principal::Identity;
 
-/// Knows who votes.
+/// Finds the voters of the lock group.
 pub trait Voters: Send + Sync + 'static {
-    /// The voters that can be found; none where none is known.
+    /// Returns the voters that can be found, which may be none.
     fn find(&self) -> BoxFuture<'_, Vec<PeerId>>;
 }
 
-/// Lets a request pass where this peer votes, and carries it to one that does otherwise.
-pub async fn carry(State(api): State<Shared>, request: Request, next: Next) -> Response {
+/// Middleware that serves a request locally on a voter, and otherwise forwards it to one.
+pub async fn proxy_to_voter(State(api): State<Shared>, request: Request, next: Next) -> Response {
     if api.locks.as_ref().is_some_and(|locks| locks.told().votes()) {
         return next.run(request).await;
     }
@@ -30,24 +30,25 @@ pub async fn carry(State(api): State<Shared>, request: Request, next: Next) -> R
 
 async fn over(api: &Shared, request: Request) -> Result<Response, Problem> {
     if let Some(Identity::Peer(_)) = request.extensions().get::<Identity>() {
-        // Never hand a request around: whoever asked knows of others.
-        return Err(Problem::new(ErrorCode::Busy, "this peer does not vote on locks").at(&api.machine));
+        // Never forward a peer's request again. The caller tries its other voters.
+        return Err(Problem::new(ErrorCode::Busy, "this peer is not a voter of the lock group").at(&api.machine));
     }
     let (head, body) = request.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| Problem::invalid(error.to_string()).at("body"))?;
-    let mut why = "none is known".to_owned();
+    let mut why = "no voter is known".to_owned();
     for voter in api.voters.find().await.into_iter().filter(|voter| *voter != api.me) {
         let again = Request::builder().method(head.method.clone()).uri(head.uri.clone()).body(Body::from(body.clone()));
         let again = again.map_err(|error| Problem::invalid(error.to_string()))?;
         match api.peers.call(voter, again).await {
-            // It votes no more, or is on its way out.
+            // It is no longer a voter, or it is shutting down.
             Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => {
-                why = "the last one has no time".into()
+                why = "the last voter tried is busy".into()
             }
             Ok(response) => return Ok(response),
             Err(error) => why = error.to_string(),
         }
     }
     let message = format!("no voter of the lock group can be reached: {why}");
-    Err(Problem::new(ErrorCode::Unreachable, message).hint("'rialto locks status' at other peers says who votes"))
+    Err(Problem::new(ErrorCode::Unreachable, message)
+        .hint("list the voters by running `rialto locks status` on another peer"))
 }

@@ -1,4 +1,4 @@
-//! Locks and elections: taking a place in a queue and waiting there, looking at queues, and ending whoever holds.
+//! Lock and election queues: join a queue and wait, inspect queues, and evict a holder.
 
 use std::pin::pin;
 
@@ -15,18 +15,18 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::sessions::{group, number, refused};
+use super::sessions::{group, lease_id, lock_problem};
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Nothing, Options, Segment, switch};
+use crate::api::http::extract::{self, NoOptions, Options, Segment, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 
-/// Room for the lease's number behind the name.
+/// Maximum length of a lock name. The rest of the key holds the lease id.
 const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 17;
-/// So many leases are looked at at once.
-const LOOKS: usize = 32;
-/// A waiting that is longer is one for ever.
+/// Maximum number of concurrent lease lookups.
+const CONCURRENT_LOOKUPS_MAX: usize = 32;
+/// Longer waits are capped to this, which is effectively unlimited.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 #[derive(Deserialize)]
@@ -39,20 +39,23 @@ pub struct OneOptions {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EndOptions {
-    /// Of the holder that is meant: by now it may be another.
+    /// The fencing token of the holder to evict. It guards against evicting a successor.
     token: Option<i64>,
 }
 
 pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<LockQueues>>, Problem> {
-    identity.may(Verb::Lock)?;
+    identity.may(Permission::Lock)?;
     let group = group(&api)?;
-    group.fresh().await.map_err(refused)?;
+    group.fresh().await.map_err(lock_problem)?;
     let look = group.look(|replica| {
         let store = replica.store();
         queue::names(store).into_iter().map(|name| (queue::queue(store, &name), name)).collect::<Vec<_>>()
     });
-    let found = look.await.map_err(refused)?;
-    let queues = stream::iter(found).map(|(taken, name)| timed(group.clone(), name, taken)).buffered(LOOKS).collect();
+    let found = look.await.map_err(lock_problem)?;
+    let queues = stream::iter(found)
+        .map(|(taken, name)| timed(group.clone(), name, taken))
+        .buffered(CONCURRENT_LOOKUPS_MAX)
+        .collect();
     api.answer_with(LockQueues { queues: queues.await }).await
 }
 
@@ -62,13 +65,13 @@ pub async fn one(
     Segment(name): Segment,
     Options(options): Options<OneOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::Lock)?;
+    identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let name = named(name)?;
-    group.fresh().await.map_err(refused)?;
+    group.fresh().await.map_err(lock_problem)?;
     if !options.follow {
         let asked = name.clone();
-        let taken = group.look(move |replica| queue::queue(replica.store(), &asked)).await.map_err(refused)?;
+        let taken = group.look(move |replica| queue::queue(replica.store(), &asked)).await.map_err(lock_problem)?;
         return Ok(api.answer_with(timed(group, name, taken).await).await?.into_response());
     }
     let permit = api.follower()?;
@@ -85,19 +88,19 @@ pub async fn one(
     Ok(stream_of(body))
 }
 
-/// Takes a place, and tells how it fares. Whoever goes leaves the queue.
+/// Joins a queue and streams the progress. A client that disconnects leaves the queue.
 pub async fn wait(
     api: Shared,
     identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<LockPlaceBody>,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::Lock)?;
+    identity.may(Permission::Lock)?;
     let group = group(&api)?;
-    let (name, lease) = (named(name)?, number(&body.session)?);
+    let (name, lease) = (named(name)?, lease_id(&body.session)?);
     let permit = api.follower()?;
-    let place = group.enqueue(&name, lease, body.value.clone().into_bytes()).await.map_err(refused)?;
+    let place = group.enqueue(&name, lease, body.value.clone().into_bytes()).await.map_err(lock_problem)?;
     let (lines, sent) = mpsc::channel(LINES_MAX);
     let closing = api.closing.clone();
     tokio::spawn(async move {
@@ -110,27 +113,27 @@ pub async fn wait(
     Ok(stream_of(sent))
 }
 
-/// Ends the session of whoever holds, or leads; what else hangs on it ends, too.
+/// Revokes the session of the holder or leader, which also releases everything else that the session holds.
 pub async fn end(
     api: Shared,
     identity: Identity,
     Segment(name): Segment,
     Options(options): Options<EndOptions>,
 ) -> Result<Json<Answer<LockPlace>>, Problem> {
-    identity.may(Verb::Lock)?;
+    identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let name = named(name)?;
-    let (_, oldest) = group.oldest(&name).await.map_err(refused)?;
-    let holder = oldest.ok_or_else(|| Problem::not_found(format!("a holder of {}", String::from_utf8_lossy(&name))))?;
+    let (_, oldest) = group.oldest(&name).await.map_err(lock_problem)?;
+    let holder = oldest.ok_or_else(|| Problem::not_found(format!("holder of {}", String::from_utf8_lossy(&name))))?;
     let taken = Taken { lease: holder.lease, token: holder.create_revision, value: holder.value, ttl_seconds: 0 };
     let is_ended = match holder.lease {
         _ if options.token.is_some_and(|meant| meant != taken.token) => false,
-        0 => group.take_away(&holder.key, taken.token).await.map_err(refused)?,
-        lease => group.revoke(lease).await.map(|()| true).map_err(refused)?,
+        0 => group.take_away(&holder.key, taken.token).await.map_err(lock_problem)?,
+        lease => group.revoke(lease).await.map(|()| true).map_err(lock_problem)?,
     };
     if !is_ended {
-        let message = format!("{} has passed on to another holder", words(&name));
-        return Err(Problem::new(ErrorCode::Conflict, message).hint("look who holds it now"));
+        let message = format!("{} now has a different holder", lossy_text(&name));
+        return Err(Problem::new(ErrorCode::Conflict, message).hint("check the current holder and try again"));
     }
     api.answer_with(place_of(taken, None)).await
 }
@@ -138,11 +141,11 @@ pub async fn end(
 fn named(name: String) -> Result<Vec<u8>, Problem> {
     match name.len() {
         1..=NAME_BYTES_MAX => Ok(name.into_bytes()),
-        _ => Err(Problem::invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes")).at("name")),
+        _ => Err(Problem::invalid(format!("a lock name must be 1 to {NAME_BYTES_MAX} bytes long")).at("name")),
     }
 }
 
-/// Waits in the queue, as long as that may be; the last line.
+/// Waits in the queue until the lock is held or the wait fails. Returns the last line of the response.
 async fn held(
     group: &Group,
     place: &Place,
@@ -151,11 +154,11 @@ async fn held(
     closing: CancellationToken,
 ) -> LockLine {
     let until = body.wait_ms.map(|ms| Instant::now() + Duration::from_millis(ms).min(WAIT_MAX));
-    let (tell, mut before) = watch::channel(0);
+    let (position_tx, mut before) = watch::channel(0);
     let mut waiting = pin!(group.wait_at(place, move |count| {
-        tell.send_replace(count as u64);
+        position_tx.send_replace(count as u64);
     }));
-    let refusal = loop {
+    let error = loop {
         tokio::select! {
             biased;
             ended = &mut waiting => match ended {
@@ -164,7 +167,7 @@ async fn held(
                     let (session, token) = (body.session.clone(), place.token);
                     return LockLine::Held(LockPlace { session, token, value, ttl_seconds: 0, left_ms: None });
                 }
-                Err(refusal) => break refused(refusal),
+                Err(error) => break lock_problem(error),
             },
             Ok(()) = before.changed() => {
                 let count = *before.borrow_and_update();
@@ -176,34 +179,34 @@ async fn held(
                 }
             }
             () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some_and(|_| body.wait_ms != Some(0)) => {
-                break Problem::new(ErrorCode::TimedOut, format!("{} was not had in time", words(&place.name)));
+                break Problem::new(ErrorCode::TimedOut, format!("timed out waiting for {}", lossy_text(&place.name)));
             }
             () = closing.cancelled() => break Problem::going_down(),
         }
     };
-    LockLine::Failed(refusal.into_body())
+    LockLine::Failed(error.into_body())
 }
 
-/// Why whoever does not wait does not get it.
+/// Builds the error for a non-blocking attempt on a held lock.
 async fn taken_by(group: &Group, place: &Place) -> Problem {
     let name = place.name.clone();
     let holder = match group.look(move |replica| queue::queue(replica.store(), &name)).await {
         Ok(taken) => taken.into_iter().next().map(|taken| place_of(taken, None)),
-        Err(refusal) => return refused(refusal),
+        Err(error) => return lock_problem(error),
     };
     let by = match holder {
         Some(LockPlace { session, value, .. }) if value.is_empty() => format!(" by session {session}"),
         Some(LockPlace { value, .. }) => format!(" by {value}"),
         None => String::new(),
     };
-    Problem::new(ErrorCode::Conflict, format!("{} is held{by}", words(&place.name)))
+    Problem::new(ErrorCode::Conflict, format!("{} is held{by}", lossy_text(&place.name)))
 }
 
-fn words(name: &[u8]) -> String {
+fn lossy_text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-/// Tells of a queue whenever it has changed, as long as this peer votes.
+/// Sends the queue after every change, for as long as this peer is a voter.
 async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
     let (mut revisions, mut told) = (group.revisions(), group.changes());
     let mut last = None;
@@ -234,7 +237,7 @@ async fn send(lines: &mpsc::Sender<Bytes>, line: &impl Serialize) -> bool {
     lines.send(bytes.into()).await.is_ok()
 }
 
-/// A queue, with what is left of each lease.
+/// Returns a queue with the remaining time of each lease.
 async fn timed(group: Group, name: Vec<u8>, taken: Vec<Taken>) -> LockQueue {
     let places = stream::iter(taken).map(|taken| {
         let group = group.clone();
@@ -243,16 +246,16 @@ async fn timed(group: Group, name: Vec<u8>, taken: Vec<Taken>) -> LockQueue {
             place_of(taken, state.and_then(|state| u64::try_from(state.left_ms).ok()))
         }
     });
-    let places: Vec<LockPlace> = places.buffered(LOOKS).collect().await;
+    let places: Vec<LockPlace> = places.buffered(CONCURRENT_LOOKUPS_MAX).collect().await;
     queue_of(&name, places)
 }
 
 fn queue_of(name: &[u8], places: Vec<LockPlace>) -> LockQueue {
     let mut places = places.into_iter();
-    LockQueue { name: words(name), holder: places.next(), waiting: places.collect() }
+    LockQueue { name: lossy_text(name), holder: places.next(), waiting: places.collect() }
 }
 
 fn place_of(taken: Taken, left_ms: Option<u64>) -> LockPlace {
     let Taken { lease, token, value, ttl_seconds } = taken;
-    LockPlace { session: format!("{lease:x}"), token, value: words(&value), ttl_seconds, left_ms }
+    LockPlace { session: format!("{lease:x}"), token, value: lossy_text(&value), ttl_seconds, left_ms }
 }

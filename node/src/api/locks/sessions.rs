@@ -1,5 +1,5 @@
-//! Leases of those who wait for locks and hold them: granted, renewed and ended. A lease that nobody renews ends, and
-//! everything with it.
+//! Lock sessions: grants, renews and revokes the leases of lock clients. A lease that is not renewed expires and
+//! releases its locks.
 
 use axum::Json;
 use rialto_locks::Refusal;
@@ -8,23 +8,23 @@ use rialto_protocol::api::{Answer, ErrorCode, LockSession, LockSessionBody};
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Nothing, Options, Segment};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{self, NoOptions, Options, Segment};
+use crate::api::http::principal::{Identity, Permission};
 
-/// The longest lease that is granted here, seconds: who waits for more than a day for a dead one has it broken.
+/// Maximum lease TTL. It bounds how long a dead holder can block a lock to one day.
 const TTL_SECONDS_MAX: u32 = 86_400;
 
 pub async fn grant(
     api: Shared,
     identity: Identity,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
     extract::Json(body): extract::Json<LockSessionBody>,
 ) -> Result<Json<Answer<LockSession>>, Problem> {
-    identity.may(Verb::Lock)?;
+    identity.may(Permission::Lock)?;
     if !(1..=TTL_SECONDS_MAX).contains(&body.ttl_seconds) {
-        return Err(Problem::invalid(format!("a lease is for 1 to {TTL_SECONDS_MAX} seconds")).at("ttl_seconds"));
+        return Err(Problem::invalid(format!("the lease TTL must be 1 to {TTL_SECONDS_MAX} seconds")).at("ttl_seconds"));
     }
-    let (lease, ttl_seconds) = group(&api)?.grant(body.ttl_seconds.into()).await.map_err(refused)?;
+    let (lease, ttl_seconds) = group(&api)?.grant(body.ttl_seconds.into()).await.map_err(lock_problem)?;
     api.answer_with(session(lease, ttl_seconds)).await
 }
 
@@ -32,10 +32,10 @@ pub async fn renew(
     api: Shared,
     identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Json<Answer<LockSession>>, Problem> {
-    identity.may(Verb::Lock)?;
-    let state = group(&api)?.renew(number(&name)?).await.map_err(refused)?;
+    identity.may(Permission::Lock)?;
+    let state = group(&api)?.renew(lease_id(&name)?).await.map_err(lock_problem)?;
     api.answer_with(session(state.id, state.granted_seconds)).await
 }
 
@@ -43,43 +43,44 @@ pub async fn end(
     api: Shared,
     identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Json<Answer<()>>, Problem> {
-    identity.may(Verb::Lock)?;
-    match group(&api)?.revoke(number(&name)?).await {
-        // What has ended already has ended.
+    identity.may(Permission::Lock)?;
+    match group(&api)?.revoke(lease_id(&name)?).await {
+        // Ending a session is idempotent.
         Ok(()) | Err(Refusal::LeaseNotFound) => api.answer_with(()).await,
-        Err(refusal) => Err(refused(refusal)),
+        Err(error) => Err(lock_problem(error)),
     }
 }
 
 pub fn group(api: &Shared) -> Result<Group, Problem> {
-    let failed = "this peer's part in the lock group has failed: its log says why";
+    let failed = "this peer's lock group replica has failed; see the peer's log for the cause";
     api.locks.clone().ok_or_else(|| Problem::new(ErrorCode::Internal, failed))
 }
 
-/// A lease's number, as sessions are called.
-pub fn number(session: &str) -> Result<i64, Problem> {
-    let read = i64::from_str_radix(session, 16).ok().filter(|number| *number > 0);
-    read.ok_or_else(|| Problem::invalid(format!("no session is called `{session}`")).at("session"))
+/// Parses a session name into its lease id.
+pub fn lease_id(session: &str) -> Result<i64, Problem> {
+    let read = i64::from_str_radix(session, 16).ok().filter(|lease_id| *lease_id > 0);
+    read.ok_or_else(|| Problem::invalid(format!("`{session}` is not a valid session id")).at("session"))
 }
 
 fn session(lease: i64, ttl_seconds: i64) -> LockSession {
     LockSession { session: format!("{lease:x}"), ttl_seconds: u32::try_from(ttl_seconds).unwrap_or(u32::MAX) }
 }
 
-/// A refusal of the group, in words for people.
-pub fn refused(refusal: Refusal) -> Problem {
-    match refusal {
-        Refusal::LeaseNotFound => Problem::not_found("the session").hint("its time was over, or it was broken"),
+/// Converts an error of the lock group into an API error.
+pub fn lock_problem(error: Refusal) -> Problem {
+    match error {
+        Refusal::LeaseNotFound => Problem::not_found("lock session").hint("it has expired or was revoked"),
         Refusal::NoLeader | Refusal::NotLeader => {
-            Problem::new(ErrorCode::Unreachable, "no locks can be had now: too few voters can be reached")
-                .hint("'rialto locks status' says who votes")
+            Problem::new(ErrorCode::Unreachable, "locks are unavailable: too few voters are reachable")
+                .hint("list the voters with `rialto locks status`")
         }
-        Refusal::Unknown => {
-            Problem::new(ErrorCode::Unreachable, "the lock group's leader was lost: it may have been done")
-        }
-        Refusal::Busy | Refusal::NoSpace => Problem::new(ErrorCode::Busy, format!("the lock group: {refusal}")),
+        Refusal::Unknown => Problem::new(
+            ErrorCode::Unreachable,
+            "the lock group lost its leader; the operation may or may not have been applied",
+        ),
+        Refusal::Busy | Refusal::NoSpace => Problem::new(ErrorCode::Busy, format!("lock group: {error}")),
         other => Problem::invalid(other.to_string()),
     }
 }
@@ -89,10 +90,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_a_number_above_nothing() {
-        assert_eq!(number("1f").unwrap(), 31);
+    fn session_id_is_a_positive_hex_number() {
+        assert_eq!(lease_id("1f").unwrap(), 31);
         for bad in ["", "0", "-1", "x", "ffffffffffffffff", "1f "] {
-            assert!(number(bad).is_err(), "{bad}");
+            assert!(lease_id(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,4 +1,8 @@
-//! What runs, what waits, and waiting for it.
+//! Task endpoints: list tasks and wait for a task's state.
+//!
+//! - `logs` reads and follows output, `sessions` serves exec, copy and attach, and `stats` reports resource usage.
+//! - `restart` restarts one task.
+//! - `watch` shares app snapshots among waiting requests, and `progress` evaluates their conditions.
 
 pub mod logs;
 pub mod progress;
@@ -17,17 +21,17 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 use progress::{Target, is_final, is_up, present};
-use watch::Seen;
+use watch::AppSnapshot;
 
-/// How long a wait lasts when it does not say.
+/// Default timeout of a wait.
 const WAIT_MS: u64 = 60_000;
-/// The longest wait of one request.
+/// Maximum timeout of a wait.
 const WAIT_MS_MAX: u64 = 600_000;
 
-/// What a request may wait for.
+/// The condition that a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Until {
@@ -50,10 +54,10 @@ pub async fn list(
     identity: Identity,
     Options(options): Options<ListOptions>,
 ) -> Result<Json<Answer<Tasks>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let ListOptions { app, service, slot, all } = options;
     if service.is_some() && app.is_none() || slot.is_some() && service.is_none() {
-        return Err(Problem::invalid("`service` needs an `app`, and `slot` a `service`").at("query"));
+        return Err(Problem::invalid("`service` requires `app`, and `slot` requires `service`").at("query"));
     }
     api.answer(move |view| {
         let mut remarks = view.remarks();
@@ -76,12 +80,15 @@ pub async fn one(
     Segment(name): Segment,
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Answer<TaskRow>>, Problem> {
-    identity.may(Verb::Look)?;
+    identity.may(Permission::Look)?;
     let target = Target::of(&name);
     let Target::Tasks { slot: Some(_), .. } = target else {
-        return Err(Problem::invalid(format!("`{name}` is no task")).at("task").hint("a task is app.service.slot"));
+        return Err(Problem::invalid(format!("`{name}` is not a task name"))
+            .at("task")
+            .hint("name a task as APP.SERVICE.SLOT"));
     };
-    let row_of = |seen: &Seen| present(seen.rows.iter().filter(|row| target.means(row))).into_values().next().cloned();
+    let row_of =
+        |seen: &AppSnapshot| present(seen.rows.iter().filter(|row| target.means(row))).into_values().next().cloned();
     let row = match options.wait {
         None => row_of(&api.watches.watch(target.app()).await.ok_or_else(Problem::going_down)?.seen),
         Some(until) => {
@@ -99,25 +106,25 @@ pub async fn one(
     api.answer_with(row).await
 }
 
-/// Waits until `look` finds what it wants in an app, asked again whenever the app shows something else.
+/// Calls `check` on each new snapshot of an app until it returns a value or the wait times out.
 pub async fn wait<T>(
     api: &Api,
     app: &str,
     timeout_ms: Option<u64>,
-    mut look: impl FnMut(&Seen) -> Option<T>,
+    mut check: impl FnMut(&AppSnapshot) -> Option<T>,
 ) -> Result<T, Problem> {
     let _follower = api.follower()?;
     let deadline = Instant::now() + Duration::from_millis(timeout_ms.unwrap_or(WAIT_MS).min(WAIT_MS_MAX));
-    let mut watching = api.watches.watch(app).await.ok_or_else(Problem::going_down)?;
+    let mut watcher = api.watches.watch(app).await.ok_or_else(Problem::going_down)?;
     loop {
-        if let Some(found) = look(&watching.seen) {
+        if let Some(found) = check(&watcher.seen) {
             return Ok(found);
         }
         tokio::select! {
-            changed = timeout_at(deadline, watching.changed()) => match changed {
+            changed = timeout_at(deadline, watcher.changed()) => match changed {
                 Ok(true) => {}
                 Ok(false) => return Err(Problem::going_down()),
-                Err(_) => return Err(Problem::new(ErrorCode::TimedOut, "it has not come to that yet").at(app)),
+                Err(_) => return Err(Problem::new(ErrorCode::TimedOut, "timed out waiting for the requested state").at(app)),
             },
             () = api.closing.cancelled() => return Err(Problem::going_down()),
         }

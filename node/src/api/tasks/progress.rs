@@ -1,20 +1,20 @@
-//! Reads from an app's rows whether it runs, and whether it will still do anything.
+//! Derives from an app's task rows whether the app is running or has finished.
 
 use rialto_protocol::api::{App, TaskRow};
 pub use rialto_protocol::api::{has_ended, present};
 use rialto_protocol::model::{Mode, Restart, ServiceSpec};
 
-/// Which tasks are meant.
+/// The tasks that a request refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// An app; or one service of it; or one slot of that.
+    /// An app, one of its services, or one slot of a service.
     Tasks { app: String, service: Option<String>, slot: Option<String> },
-    /// One claim, in hexadecimal.
+    /// One claim, by its hexadecimal id.
     Claim { app: String, claim: String },
 }
 
 impl Target {
-    /// Reads `app`, `app.service` or `app.service.slot`.
+    /// Parses `app`, `app.service` or `app.service.slot`.
     pub fn of(name: &str) -> Self {
         let mut parts = name.splitn(3, '.').map(str::to_string);
         let app = parts.next().unwrap_or_default();
@@ -27,7 +27,7 @@ impl Target {
         }
     }
 
-    /// Whether the row is of a task that is meant.
+    /// Whether the row belongs to the target.
     pub fn means(&self, row: &TaskRow) -> bool {
         match self {
             Target::Tasks { app, service, slot } => {
@@ -40,7 +40,8 @@ impl Target {
     }
 }
 
-/// Whether the document wants the row's slot. A slot that is no number (an array's index, an instant) it does.
+/// Whether the document still specifies the row's slot. A non-numeric slot, such as an array index or a scheduled time,
+/// counts while its service has replicas.
 pub fn is_wanted(row: &TaskRow, app: Option<&App>) -> bool {
     let service = app.and_then(|app| app.spec.services.get(&row.service));
     service.is_some_and(|service| {
@@ -48,7 +49,7 @@ pub fn is_wanted(row: &TaskRow, app: Option<&App>) -> bool {
     })
 }
 
-/// Whether nothing more will come of the slot that this row shows.
+/// Whether the row's slot has reached its final state.
 pub fn is_final(row: &TaskRow, app: Option<&App>) -> bool {
     let service = app.and_then(|app| app.spec.services.get(&row.service));
     let Some(service) = service.filter(|_| is_wanted(row, app)) else {
@@ -58,43 +59,44 @@ pub fn is_final(row: &TaskRow, app: Option<&App>) -> bool {
         || row.done
         || match row.state.as_str() {
             "exited" => service.finishes(row.exit_code),
-            // One that had begun was interrupted, and its steward decides whether it is repeated.
+            // A task that had started was interrupted, and its steward decides whether to retry it.
             "failed" => service.restart == Restart::No && row.started_at.is_none(),
-            // A machine stopped it while it is still wanted (it drains, or a rival won): it comes back elsewhere.
+            // A machine stopped a task that is still desired (a drain, or a duplicate won). It restarts elsewhere.
             _ => false,
         }
 }
 
-/// Whether all tasks that are meant have come to their end, so that following them would show nothing more.
+/// Whether all tasks of the target have finished, so that following them would show nothing more.
 pub fn is_finished(target: &Target, app: Option<&App>, rows: &[TaskRow]) -> bool {
     let slots = present(rows.iter().filter(|row| target.means(row)));
     if !slots.values().all(|row| is_final(row, app)) {
         return false;
     }
-    // Where the document wants tasks of which nothing is known yet, they are still to come.
+    // Tasks that the document specifies but that have no row yet are still to come.
     !slots.is_empty() || app.is_none_or(|app| wanted(target, app).all(|(_, service)| service.replicas == 0))
 }
 
-/// Whether every service that is meant runs with all its replicas, healthy where that is checked; batches count when they have begun or ended.
+/// Whether every service of the target runs all its replicas, and they pass any health check. A batch task counts once
+/// it has started or finished.
 pub fn is_running(target: &Target, app: &App, rows: &[TaskRow]) -> bool {
     let slots = present(rows.iter().filter(|row| target.means(row)));
-    // What runs at given times need not run now.
+    // A scheduled service need not be running now.
     wanted(target, app).filter(|(_, service)| service.schedule.is_none()).all(|(name, service)| {
         let mut running = 0;
         for row in slots.values().filter(|row| row.service == *name) {
             match row.state.as_str() {
                 _ if is_up(row) => running += 1,
                 "pending" | "accepted" | "starting" => return false,
-                // Of a service on each machine nothing says how many there are to be: each that is there has to be fit.
+                // A global service has no replica count, so every task that exists must be healthy.
                 "running" if service.mode == Mode::Global && row.reason.is_none() => return false,
                 _ if service.is_batch() && is_final(row, Some(app)) => running += 1,
                 _ => {}
             }
         }
         let one_slot = matches!(target, Target::Tasks { slot: Some(_), .. });
-        // Of finished runs only the last thousand are shown: where nothing waits, the rest has run.
+        // Only the last thousand finished runs have rows. If none is pending, the rest have run.
         let enough = match service.mode {
-            // As many as there are machines that will do: each that waits has a row.
+            // One task per eligible machine. Each pending task has a row.
             Mode::Global => 0,
             Mode::Replicated if one_slot => service.replicas.min(1),
             Mode::Replicated => service.replicas,
@@ -103,10 +105,10 @@ pub fn is_running(target: &Target, app: &App, rows: &[TaskRow]) -> bool {
     })
 }
 
-/// Whether a task runs as it is wanted now, and nothing speaks against its health.
+/// Whether a task is running, up to date, and healthy if it has a health check.
 pub fn is_up(row: &TaskRow) -> bool {
     let is_fit = row.health.as_deref().is_none_or(|health| health == "healthy");
-    // One with a reason runs, as far as anybody knows, on a machine that is not heard.
+    // A running task with a reason is on an unresponsive machine.
     row.state == "running" && row.reason.is_none() && !row.outdated && is_fit
 }
 
@@ -156,7 +158,7 @@ pub mod tests {
     }
 
     #[test]
-    fn names_are_read_part_by_part() {
+    fn target_is_parsed_from_a_dotted_name() {
         let tasks = |service: Option<&str>, slot: Option<&str>| Target::Tasks {
             app: "shop".into(),
             service: service.map(Into::into),
@@ -182,7 +184,7 @@ pub mod tests {
             (vec![row("1", "preempted", 1)], false),
             (vec![row("1", "exited", 1), row("1", "pending", 0)], false),
             (vec![lost], true),
-            // Two machines ran it; the copy that gave way is listed first.
+            // Two machines ran it, and the superseded duplicate is listed first.
             (vec![row("1", "superseded", 1), row("1", "exited", 1)], true),
         ];
         for (rows, finished) in cases {
@@ -195,7 +197,7 @@ pub mod tests {
         assert!(!is_finished(&target, Some(&app(1, Restart::Always)), &[row("1", "exited", 1)]));
         let failed = TaskRow { exit_code: Some(1), ..row("1", "exited", 1) };
         assert!(!is_finished(&target, Some(&app(1, Restart::OnFailure)), std::slice::from_ref(&failed)));
-        // Its retries are spent, and its steward says so.
+        // The steward reports that its retries are exhausted.
         let spent = TaskRow { done: true, ..failed };
         assert!(is_finished(&target, Some(&app(1, Restart::OnFailure)), &[spent]));
     }

@@ -1,4 +1,4 @@
-//! One task starts anew. Only its own machine can end it.
+//! Restarts one task. The request is forwarded to the task's machine, because only that machine can stop it.
 
 use std::time::Duration;
 
@@ -13,29 +13,29 @@ use rialto_protocol::ids::ClaimId;
 use super::sessions::running;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{Nothing, Options, Segment};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::extract::{NoOptions, Options, Segment};
+use crate::api::http::principal::{Identity, Permission};
 
-/// What was written elsewhere is heard of sooner.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for the remote machine's state change to reach this peer.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// `POST /v1/tasks/{task}/restart`: answers with the row of what ends.
+/// `POST /v1/tasks/{task}/restart`: responds with the row of the claim that is being stopped.
 pub async fn restart(
     api: Shared,
-    who: Identity,
+    identity: Identity,
     Segment(name): Segment,
-    _: Options<Nothing>,
+    _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    who.may(Verb::Operate)?;
+    identity.may(Permission::Operate)?;
     let claim = running(&api, &name).await?;
     if claim.owner == api.me {
         api.handle.request(event::Request::Restart(claim.claim)).await?;
         let answer: Json<_> = api.answer_with(claim.row).await?;
         return Ok(answer.into_response());
     }
-    if matches!(who, Identity::Peer(_)) {
-        // A peer asks for what this machine has: never hand a request around.
-        return Err(Problem::not_found(format!("the task {name}")).at(&api.machine));
+    if matches!(identity, Identity::Peer(_)) {
+        // A peer may only restart local tasks. Its request is never forwarded again.
+        return Err(Problem::not_found(format!("task {name}")).at(&api.machine));
     }
     let unreachable = |why: String| {
         let (task, machine) = (&claim.row.task, &claim.owner_name);
@@ -49,13 +49,13 @@ pub async fn restart(
     let answer = api.peers.call(claim.owner, request).await;
     let answer = answer.map_err(|error| unreachable(format!(": {error}")))?;
     if answer.status().is_success() {
-        // Whoever looks here next is not to see the task as if nothing had been said.
-        let _ = tokio::time::timeout(HEARD_WITHIN, ends(&api, claim.claim)).await;
+        // Wait, so that the client's next read from this peer reflects the restart.
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, ends(&api, claim.claim)).await;
     }
     Ok(answer)
 }
 
-/// Comes when this peer has heard that a claim does not run any more.
+/// Completes when this peer sees that the claim is no longer running.
 async fn ends(api: &Shared, claim: ClaimId) {
     let mut changes = api.handle.changes();
     let runs = |row: &TaskRow| row.state == "running";

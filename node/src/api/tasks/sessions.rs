@@ -1,6 +1,7 @@
-//! Sessions with containers: commands, copies, and the task's own streams. The request asks to
-//! upgrade the connection; from then on it carries frames ([`rialto_protocol::session`]) between the
-//! client and a process on the task's machine, over the mesh where that is another one.
+//! Container sessions: exec, copy and attach.
+//!
+//! The request upgrades the connection. It then carries [`rialto_protocol::session`] frames between the client and a
+//! process on the task's machine, over the mesh if that machine is remote.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,27 +23,26 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::progress::has_ended;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
-use crate::api::http::forward::{Duplex, refusal};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::forward::{Duplex, error_response};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 use crate::executor::Usage;
 
-/// The machine's own containers, as the API needs them.
+/// The API's interface to the containers and volumes on this machine.
 pub trait Containers: Send + Sync + 'static {
-    /// A connection to a process that serves one session in a container.
+    /// Connects to a process that serves one exec or copy session in a container.
     fn enter(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
-    /// A connection to the streams of the container's first process.
+    /// Connects to the standard streams of the container's main process.
     fn attach(&self, claim: ClaimId) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
-    /// A connection to a process that serves one copy out of a volume of this machine, or into it; `user`: the task that
-    /// has it.
+    /// Connects to a process that serves one copy to or from a local volume. `user` is the task that uses the volume.
     fn copy_volume(&self, volume: &Volume, user: Option<String>) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
-    /// Writes down that a volume is about to be deleted, or that it stays.
+    /// Durably sets or clears the mark that a volume is about to be deleted.
     fn mark_volume(&self, id: VolumeId, leaving: bool) -> BoxFuture<'_, io::Result<()>>;
-    /// Deletes the data of a volume that is no more; it goes on though nobody waits for it.
+    /// Deletes the data of a removed volume. Deletion continues if the future is dropped.
     fn remove_volume(&self, id: VolumeId) -> BoxFuture<'_, io::Result<()>>;
-    /// The bytes of a volume, how many files it has, and where it lies.
+    /// Returns a volume's size in bytes, its number of files and its path.
     fn measure_volume(&self, id: VolumeId) -> BoxFuture<'_, io::Result<(u64, u64, PathBuf)>>;
-    /// What the running tasks of this machine use.
+    /// Returns the resource usage of the running tasks on this machine.
     fn usage(&self) -> BoxFuture<'_, Vec<Usage>>;
 }
 
@@ -63,61 +63,67 @@ impl Kind {
     }
 }
 
-pub async fn exec(api: Shared, who: Identity, task: Segment, request: Request) -> Result<Response, Problem> {
-    open(&api, who, task.0, Kind::Exec, request).await
+pub async fn exec(api: Shared, identity: Identity, task: Segment, request: Request) -> Result<Response, Problem> {
+    open(&api, identity, task.0, Kind::Exec, request).await
 }
 
-pub async fn copy(api: Shared, who: Identity, task: Segment, request: Request) -> Result<Response, Problem> {
-    open(&api, who, task.0, Kind::Copy, request).await
+pub async fn copy(api: Shared, identity: Identity, task: Segment, request: Request) -> Result<Response, Problem> {
+    open(&api, identity, task.0, Kind::Copy, request).await
 }
 
-pub async fn attach(api: Shared, who: Identity, task: Segment, request: Request) -> Result<Response, Problem> {
-    open(&api, who, task.0, Kind::Attach, request).await
+pub async fn attach(api: Shared, identity: Identity, task: Segment, request: Request) -> Result<Response, Problem> {
+    open(&api, identity, task.0, Kind::Attach, request).await
 }
 
-async fn open(api: &Shared, who: Identity, name: String, kind: Kind, request: Request) -> Result<Response, Problem> {
-    who.may(Verb::Enter)?;
-    wants_session(&request)?;
+async fn open(
+    api: &Shared,
+    identity: Identity,
+    name: String,
+    kind: Kind,
+    request: Request,
+) -> Result<Response, Problem> {
+    identity.may(Permission::Enter)?;
+    require_upgrade(&request)?;
     let permit = api.follower()?;
     let claim = running(api, &name).await?;
-    if matches!(who, Identity::Peer(_)) && claim.owner != api.me {
-        // A peer asks for what this machine has: never hand a request around.
-        return Err(Problem::not_found(format!("the task {name}")).at(&api.machine));
+    if matches!(identity, Identity::Peer(_)) && claim.owner != api.me {
+        // A peer may only access local tasks. Its request is never forwarded again.
+        return Err(Problem::not_found(format!("task {name}")).at(&api.machine));
     }
-    let there = match claim.owner == api.me {
+    let remote = match claim.owner == api.me {
         true => here(api, &claim, kind).await?,
-        false => over(api, &claim, kind).await?,
+        false => open_remote(api, &claim, kind).await?,
     };
-    Ok(bridge(api, who, permit, request, there))
+    Ok(bridge(api, identity, permit, request, remote))
 }
 
-/// Refuses a request that does not ask for a session.
-pub fn wants_session(request: &Request) -> Result<(), Problem> {
+/// Rejects a request that lacks the session upgrade header.
+pub fn require_upgrade(request: &Request) -> Result<(), Problem> {
     let asked = request.headers().get(header::UPGRADE).and_then(|value| value.to_str().ok());
     if asked.is_some_and(|protocol| protocol.eq_ignore_ascii_case(UPGRADE)) {
         return Ok(());
     }
-    let problem = Problem::invalid(format!("this needs a connection that upgrades to {UPGRADE}"));
+    let problem = Problem::invalid(format!("this endpoint requires a connection upgrade to {UPGRADE}"));
     Err(problem.at("upgrade").with_status(StatusCode::UPGRADE_REQUIRED))
 }
 
-/// Says yes to a session, and carries it between whoever asked and the other end until one of them ends it.
+/// Accepts the upgrade and relays bytes between the client and `remote` until either side closes.
 pub fn bridge(
     api: &Api,
-    who: Identity,
+    identity: Identity,
     permit: OwnedSemaphorePermit,
     request: Request,
-    mut there: Box<dyn Duplex>,
+    mut remote: Box<dyn Duplex>,
 ) -> Response {
     let (closing, handle) = (api.closing.clone(), api.handle.clone());
     tokio::spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
         let mut client = TokioIo::new(upgraded);
         tokio::select! {
-            // An end that breaks off ends the other; what is lost with it both know of.
-            _ = copy_bidirectional(&mut client, &mut there) => {}
-            // The connection has left its door: nobody else ends it.
-            () = who.departure(&handle) => {}
+            // A failure on one side closes the other, so both notice it.
+            _ = copy_bidirectional(&mut client, &mut remote) => {}
+            // An upgraded connection has left its listener, so it must be closed here.
+            () = identity.departure(&handle) => {}
             () = closing.cancelled() => {}
         }
         drop(permit);
@@ -129,7 +135,7 @@ pub fn bridge(
     response
 }
 
-/// Opens a session at another machine; `unreachable` says that it did not answer, and why.
+/// Opens a session on another machine. `unreachable` builds the error for a failed connection.
 pub async fn session_at(
     api: &Api,
     peer: PeerId,
@@ -143,35 +149,35 @@ pub async fn session_at(
         .map_err(|error| Problem::invalid(error.to_string()))?;
     let response = api.peers.call(peer, request).await.map_err(|error| unreachable(error.to_string()))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(refusal(response).await);
+        return Err(error_response(response).await);
     }
     let upgraded = hyper::upgrade::on(response).await.map_err(|error| unreachable(error.to_string()))?;
     Ok(Box::new(TokioIo::new(upgraded)))
 }
 
-/// The one running task that a name means: a task, a claim, or a service or app that has only one.
+/// Resolves a name to one running task. The name is a task, a claim, or a service or app with exactly one running task.
 pub async fn running(api: &Api, name: &str) -> Result<ClaimAt, Problem> {
     let asked = name.to_string();
     let claims = api.handle.read(move |brain, now| brain.view(now).claims(&asked));
     let claims = claims.await.ok_or_else(Problem::going_down)?;
     let Some(newest) = claims.first() else {
-        let hint = "a task is APP.SERVICE.SLOT; 'rialto ps' lists them";
+        let hint = "name a task as APP.SERVICE.SLOT; `rialto ps` lists the tasks";
         return Err(Problem::not_found(format!("task {name}")).at("task").hint(hint));
     };
     let mut live: Vec<&ClaimAt> = claims.iter().filter(|claim| claim.row.state == "running").collect();
-    // What a partition has doubled is one task, and what is heard of it is meant.
+    // Duplicates from a partition count as one task. Prefer the reachable claim.
     live.sort_by_key(|claim| (!claim.reachable, claim.row.task.clone()));
     match live[..] {
         [] => {
             let row = &newest.row;
             let state = if has_ended(row) { "has ended" } else { "has not started yet" };
-            let message = format!("{} {state}: it is {}", row.task, row.state);
+            let message = format!("{} {state} (state: {})", row.task, row.state);
             Err(Problem::new(ErrorCode::Conflict, message).at("task"))
         }
         [claim, ..] if live.iter().all(|other| other.row.task == claim.row.task) => Ok(claim.clone()),
         _ => {
             let names: Vec<&str> = live.iter().take(5).map(|claim| claim.row.task.as_str()).collect();
-            let message = format!("{name} has {} tasks: name one, as {}", live.len(), names.join(", "));
+            let message = format!("{name} has {} tasks; specify one, for example {}", live.len(), names.join(", "));
             Err(Problem::invalid(message).at("task"))
         }
     }
@@ -194,7 +200,7 @@ async fn here(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>,
     })
 }
 
-async fn over(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+async fn open_remote(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
     let unreachable = |why: String| {
         let (task, machine) = (&claim.row.task, &claim.owner_name);
         Problem::unreachable(machine, format!("{task} is on {machine}, which cannot be reached{why}"))

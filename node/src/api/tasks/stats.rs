@@ -1,4 +1,4 @@
-//! What running tasks use: read here, and asked of every other machine.
+//! `GET /v1/stats`: the resource usage of running tasks, collected from every machine.
 
 use axum::Json;
 use futures::stream::{self, StreamExt};
@@ -10,19 +10,19 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
 use crate::api::http::forward::{encode, read as read_of};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 use crate::executor::Usage;
 
-/// Machines asked at once.
-const ASKED_AT_ONCE: usize = 32;
+/// Maximum number of machines queried concurrently.
+const CONCURRENT_QUERIES_MAX: usize = 32;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReadOptions {
     app: Option<String>,
     service: Option<String>,
-    /// This machine's tasks alone.
+    /// Reports only this machine's tasks.
     #[serde(default, deserialize_with = "switch")]
     here: bool,
 }
@@ -32,16 +32,16 @@ pub async fn read(
     identity: Identity,
     Options(options): Options<ReadOptions>,
 ) -> Result<Json<Answer<Stats>>, Problem> {
-    identity.may(Verb::ReadLogs)?;
+    identity.may(Permission::ReadLogs)?;
     let ReadOptions { app, service, here } = options;
     if service.is_some() && app.is_none() {
-        return Err(Problem::invalid("`service` needs an `app`").at("query"));
+        return Err(Problem::invalid("`service` requires `app`").at("query"));
     }
     let filter = TaskFilter { app, service, slot: None, all: false };
     let mut stats = own(&api, filter.clone()).await?;
     if !here {
         if let Identity::Peer(_) = identity {
-            return Err(Problem::invalid("a peer asks for what this machine has: here=true").at("query"));
+            return Err(Problem::invalid("a peer may only request local statistics; add here=true").at("query"));
         }
         others(&api, filter, &mut stats).await?;
     }
@@ -103,10 +103,10 @@ async fn others(api: &Api, filter: TaskFilter, stats: &mut Stats) -> Result<(), 
         let path = path.clone();
         async move {
             let answer = read_of::<Answer<Stats>>(&*api.peers, peer, path).await;
-            answer.map(|answer| answer.data).map_err(|why| format!("{name} does not answer: {why}"))
+            answer.map(|answer| answer.data).map_err(|why| format!("cannot get statistics from {name}: {why}"))
         }
     });
-    let mut answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
+    let mut answers = stream::iter(asked).buffer_unordered(CONCURRENT_QUERIES_MAX);
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(theirs) => stats.stats.extend(theirs.stats),

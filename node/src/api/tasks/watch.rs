@@ -1,8 +1,8 @@
-//! Watching apps: one look at the brain per change, however many watch.
+//! Shares app snapshots among waiting requests, with one read of the brain per change.
 //!
-//! One task waits for the brain to change and then looks at those watched apps that may show something else, in a
-//! single read, so that a thousand waiting runs cost the brain one visit and not a thousand. Looks are numbered on the
-//! brain's thread: who begins to watch looks once by itself, and is never shown anything older than that.
+//! One task waits for changes and then snapshots all affected apps in a single read, so a thousand waiting requests
+//! cost one read. Snapshots are numbered on the brain's thread. A new watcher takes its own first snapshot and never
+//! receives an older one.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,32 +18,32 @@ use super::progress::{has_ended, is_wanted};
 use crate::handle::Handle;
 use crate::updates::Scope;
 
-/// An app as the brain shows it.
+/// A snapshot of one app.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
-    /// None where there is no such app (any more).
+pub struct AppSnapshot {
+    /// `None` if the app does not exist.
     pub app: Option<App>,
-    /// Also of earlier generations; newest first.
+    /// The task rows, including those of earlier generations, newest first.
     pub rows: Vec<TaskRow>,
-    /// The same: of the newest generation the newest attempt first.
+    /// The claims, newest generation and newest attempt first.
     pub claims: Vec<ClaimAt>,
-    /// The number of the look.
+    /// The snapshot's sequence number.
     pub at: u64,
 }
 
-impl Seen {
+impl AppSnapshot {
     fn of(view: View<'_>, app: &str, at: u64) -> Self {
         let filter = TaskFilter { app: Some(app.to_string()), all: true, ..Default::default() };
         let claims = view.claims(app);
         let mut rows = view.tasks(&filter);
-        // Attempts are counted anew in each generation; only the order of claims knows of those.
+        // Attempt numbers restart in each generation, so sort the rows by the order of the claims.
         let places: HashMap<String, usize> =
             claims.iter().enumerate().map(|(place, claim)| (claim.claim.hex(), place)).collect();
         let app = view.app(app);
         let absent: HashSet<String> =
             claims.iter().filter(|claim| !claim.reachable).map(|claim| claim.claim.hex()).collect();
         for row in rows.iter_mut().filter(|row| row.claim.as_ref().is_some_and(|claim| absent.contains(claim))) {
-            // Nobody waits for word of a task that nobody wants, from a machine that nobody hears.
+            // Do not wait for a task that is no longer desired and whose machine is unreachable.
             row.lost |= !has_ended(row) && !is_wanted(row, app.as_ref());
         }
         rows.sort_by_key(|row| row.claim.as_ref().and_then(|claim| places.get(claim)).copied().unwrap_or(usize::MAX));
@@ -51,9 +51,9 @@ impl Seen {
     }
 }
 
-type Shown = Option<Arc<Seen>>;
+type Latest = Option<Arc<AppSnapshot>>;
 
-/// All apps that are watched.
+/// The registry of watched apps.
 pub struct Watches {
     inner: Arc<Inner>,
     task: AbortHandle,
@@ -61,29 +61,29 @@ pub struct Watches {
 
 struct Inner {
     handle: Handle,
-    apps: Mutex<BTreeMap<String, watch::Sender<Shown>>>,
-    looks: Arc<AtomicU64>,
-    /// Somebody began to watch.
-    began: Notify,
+    apps: Mutex<BTreeMap<String, watch::Sender<Latest>>>,
+    snapshots: Arc<AtomicU64>,
+    /// Notified when a watcher is added.
+    subscribed: Notify,
 }
 
-/// One who watches an app.
+/// A subscription to one app.
 #[derive(Clone)]
-pub struct Watching {
-    /// What was last seen.
-    pub seen: Arc<Seen>,
-    shown: watch::Receiver<Shown>,
+pub struct Watcher {
+    /// The latest snapshot received.
+    pub seen: Arc<AppSnapshot>,
+    latest: watch::Receiver<Latest>,
 }
 
-impl Watching {
-    /// Waits until something else is to be seen; `false`: the peer is going down.
+impl Watcher {
+    /// Waits for a newer snapshot. Returns `false` if the peer is shutting down.
     pub async fn changed(&mut self) -> bool {
         loop {
-            if self.shown.changed().await.is_err() {
+            if self.latest.changed().await.is_err() {
                 return false;
             }
-            if let Some(news) = self.shown.borrow_and_update().clone().filter(|news| news.at > self.seen.at) {
-                self.seen = news;
+            if let Some(updates) = self.latest.borrow_and_update().clone().filter(|updates| updates.at > self.seen.at) {
+                self.seen = updates;
                 return true;
             }
         }
@@ -91,25 +91,25 @@ impl Watching {
 }
 
 impl Watches {
-    /// Starts the task that looks.
+    /// Starts the task that takes the snapshots.
     pub fn new(handle: Handle) -> Self {
-        let inner = Inner { handle, apps: Mutex::default(), looks: Arc::default(), began: Notify::new() };
+        let inner = Inner { handle, apps: Mutex::default(), snapshots: Arc::default(), subscribed: Notify::new() };
         let inner = Arc::new(inner);
-        let task = tokio::spawn(inner.clone().keep_looking()).abort_handle();
+        let task = tokio::spawn(inner.clone().run()).abort_handle();
         Self { inner, task }
     }
 
-    /// Watches an app from now on; `None`: the peer is going down.
-    pub async fn watch(&self, app: &str) -> Option<Watching> {
-        let shown = {
-            let mut apps = self.inner.apps.lock().expect("no holder panics");
+    /// Subscribes to an app. Returns `None` if the peer is shutting down.
+    pub async fn watch(&self, app: &str) -> Option<Watcher> {
+        let latest = {
+            let mut apps = self.inner.apps.lock().expect("the lock is not poisoned");
             let sender = apps.entry(app.to_string()).or_insert_with(|| watch::channel(None).0);
             sender.subscribe()
         };
-        self.inner.began.notify_one();
-        // Who has just begun does not look again and again: others need not wait longer for news.
-        let mut looks = self.inner.handle.read(self.inner.looking(vec![app.to_string()])).await?;
-        looks.pop().map(|seen| Watching { seen: Arc::new(seen), shown })
+        self.inner.subscribed.notify_one();
+        // This one-time read uses `read` instead of `watch`, so that it does not delay change notifications.
+        let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app.to_string()])).await?;
+        snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest })
     }
 }
 
@@ -120,49 +120,49 @@ impl Drop for Watches {
 }
 
 impl Inner {
-    /// A look at these apps.
-    fn looking(&self, apps: Vec<String>) -> impl FnOnce(&Brain, Now) -> Vec<Seen> + Send + use<> {
-        let looks = self.looks.clone();
+    /// Returns a closure that snapshots these apps.
+    fn snapshot_reader(&self, apps: Vec<String>) -> impl FnOnce(&Brain, Now) -> Vec<AppSnapshot> + Send + use<> {
+        let snapshots = self.snapshots.clone();
         move |brain, now| {
-            let at = looks.fetch_add(1, Ordering::Relaxed) + 1;
-            apps.iter().map(|app| Seen::of(brain.view(now), app, at)).collect()
+            let at = snapshots.fetch_add(1, Ordering::Relaxed) + 1;
+            apps.iter().map(|app| AppSnapshot::of(brain.view(now), app, at)).collect()
         }
     }
 
-    async fn keep_looking(self: Arc<Self>) {
+    async fn run(self: Arc<Self>) {
         let mut changes = self.handle.changes();
-        let mut heard = 0;
+        let mut last_count = 0;
         loop {
             let (scope, count) = {
-                let news = changes.borrow_and_update();
-                (news.since(heard), news.count())
+                let updates = changes.borrow_and_update();
+                (updates.since(last_count), updates.count())
             };
-            heard = count;
-            let (idle, stirred) = self.watched(&scope);
-            if !stirred.is_empty() {
-                let Some(looks) = self.handle.watch(self.looking(stirred.clone())).await else { break };
-                self.show(stirred, looks);
+            last_count = count;
+            let (idle, affected) = self.watched(&scope);
+            if !affected.is_empty() {
+                let Some(snapshots) = self.handle.watch(self.snapshot_reader(affected.clone())).await else { break };
+                self.publish(affected, snapshots);
             }
             tokio::select! {
-                // Who begins has looked by itself: only what changes from then on is news.
-                () = self.began.notified() => {}
+                // A new watcher has its own first snapshot and needs only later changes.
+                () = self.subscribed.notified() => {}
                 changed = changes.changed(), if !idle => if changed.is_err() { break },
             }
         }
-        // Whoever still watches learns by the end of the channel that nothing more will come.
-        self.apps.lock().expect("no holder panics").clear();
+        // Closing the channels notifies the remaining watchers of the shutdown.
+        self.apps.lock().expect("the lock is not poisoned").clear();
     }
 
-    /// Whether nobody watches anything, and those watched apps that may show something else.
+    /// Returns whether there are no watchers, and the watched apps that `scope` affects.
     fn watched(&self, scope: &Scope) -> (bool, Vec<String>) {
-        let mut apps = self.apps.lock().expect("no holder panics");
+        let mut apps = self.apps.lock().expect("the lock is not poisoned");
         apps.retain(|_, sender| sender.receiver_count() > 0);
         (apps.is_empty(), apps.keys().filter(|app| scope.holds(app)).cloned().collect())
     }
 
-    fn show(&self, watched: Vec<String>, looks: Vec<Seen>) {
-        let apps = self.apps.lock().expect("no holder panics");
-        for (app, now) in watched.iter().zip(looks) {
+    fn publish(&self, watched: Vec<String>, snapshots: Vec<AppSnapshot>) {
+        let apps = self.apps.lock().expect("the lock is not poisoned");
+        for (app, now) in watched.iter().zip(snapshots) {
             if let Some(sender) = apps.get(app) {
                 sender.send_replace(Some(Arc::new(now)));
             }

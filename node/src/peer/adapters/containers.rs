@@ -1,4 +1,4 @@
-//! The executor's containers, as the API reaches them.
+//! Exposes the executor's containers and volumes to the API.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::api::{self, Duplex};
 use crate::executor::{Sessions, Usage};
 use crate::handle::Handle;
 
-/// The containers behind the API; none where nothing runs.
+/// The API's access to containers. `None` if this machine runs no containers.
 pub struct ContainersForApi(pub Option<Sessions>);
 
 impl api::Containers for ContainersForApi {
@@ -44,7 +44,7 @@ impl api::Containers for ContainersForApi {
         async move {
             match &self.0 {
                 Some(sessions) => sessions.remove_volume(id).await,
-                // Where nothing runs nothing has been written.
+                // Without containers, no volume data exists.
                 None => Ok(()),
             }
         }
@@ -66,7 +66,7 @@ impl api::Containers for ContainersForApi {
     }
 }
 
-/// Has what earlier lives left of volumes deleted, in the background.
+/// Deletes, in the background, volume data that an earlier process left behind.
 pub fn sweep_volumes(sessions: &Sessions, handle: Handle) {
     sessions.sweep_volumes(move || async move {
         let own = handle.read(|brain, now| brain.view(now).own_volumes()).await;
@@ -76,7 +76,7 @@ pub fn sweep_volumes(sessions: &Sessions, handle: Handle) {
 
 impl ContainersForApi {
     fn sessions(&self) -> io::Result<&Sessions> {
-        let none = || io::Error::new(io::ErrorKind::Unsupported, "this machine only pretends to run tasks");
+        let none = || io::Error::new(io::ErrorKind::Unsupported, "this machine does not run containers");
         self.0.as_ref().ok_or_else(none)
     }
 }

@@ -1,4 +1,4 @@
-//! Events.
+//! Exposes the local event log to the API.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The executor's images: as the API shows them, and as other peers give them.
+//! Connects the image store to the API and to other peers, and runs its periodic maintenance.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,25 +17,25 @@ use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
 use super::network::Opener;
-use crate::api::{self, Blob, Forward, Given, ImageError, Imported, Manifest, Streamed};
-use crate::api::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_turn};
+use crate::api::{self, Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
+use crate::api::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 use crate::executor::images::{
     self as store, Bytes, Config, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, Naming, Pulling, Turns,
 };
 use crate::handle::Handle;
 
-/// Between two looks at the disk.
+/// Interval between checks for low disk space.
 const RELIEVE_EVERY: Duration = Duration::from_secs(60);
-/// Machines that are asked whose turn it is, one after the other, until one answers.
-const KEEPERS_MAX: usize = 2;
-/// The longest time between two looks for images that are too old.
+/// Number of pull election coordinators that are tried, in order, until one responds.
+const COORDINATORS_MAX: usize = 2;
+/// Maximum interval between checks for unused images.
 const COLLECT_EVERY: Duration = Duration::from_secs(3_600);
-/// The media type of a manifest that does not name its own.
+/// The media type assumed for a manifest that declares none.
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
-/// Why a machine without containers keeps no images.
-const NO_IMAGES: &str = "this machine runs no containers and keeps no images: import it at another one";
+/// The error on a machine that has no image store.
+const NO_IMAGES: &str = "this machine runs no containers and stores no images; import the image on another machine";
 
-/// The image store behind the API; without one everything is refused.
+/// The API's access to the image store. Without a store, image operations fail.
 pub struct ImagesForApi {
     pub store: Option<Images>,
     pub fetch: Arc<dyn Fetch>,
@@ -52,7 +52,7 @@ impl api::Images for ImagesForApi {
         &self,
         name: Option<String>,
         fallback: Option<String>,
-        archive: Streamed,
+        archive: ByteStream,
     ) -> BoxFuture<'_, Result<Imported, ImageError>> {
         Box::pin(async move {
             let images = self.store()?;
@@ -70,13 +70,13 @@ impl api::Images for ImagesForApi {
     }
 
     fn resolve(&self, name: String) -> BoxFuture<'_, Result<String, ImageError>> {
-        Box::pin(async move { self.store()?.resolve(&name).await.map_err(refused) })
+        Box::pin(async move { self.store()?.resolve(&name).await.map_err(api_error) })
     }
 
     fn enter(&self, registry: String, login: LoginBody) -> BoxFuture<'_, Result<(), ImageError>> {
         Box::pin(async move {
             let login = Login { user: login.user, password: login.password };
-            self.store()?.enter(&registry, login).await.map_err(refused)
+            self.store()?.enter(&registry, login).await.map_err(api_error)
         })
     }
 
@@ -84,7 +84,7 @@ impl api::Images for ImagesForApi {
         &self,
         name: String,
         holders: Vec<PeerId>,
-        told: watch::Sender<Vec<LayerRow>>,
+        progress_tx: watch::Sender<Vec<LayerRow>>,
     ) -> BoxFuture<'_, Result<Imported, ImageError>> {
         Box::pin(async move {
             let images = self.store()?;
@@ -95,9 +95,9 @@ impl api::Images for ImagesForApi {
                     done = &mut pulling => Some(done),
                     Ok(()) = progress.changed() => None,
                 };
-                told.send_replace(progress.borrow_and_update().layers.iter().map(row).collect());
+                progress_tx.send_replace(progress.borrow_and_update().layers.iter().map(row).collect());
                 if let Some(done) = done {
-                    return Ok(imported(done.map_err(refused)?));
+                    return Ok(imported(done.map_err(api_error)?));
                 }
             }
         })
@@ -122,19 +122,19 @@ impl api::Images for ImagesForApi {
         all.into_iter().map(row).collect()
     }
 
-    fn remove(&self, name: String) -> BoxFuture<'_, Result<Given, ImageError>> {
+    fn remove(&self, name: String) -> BoxFuture<'_, Result<Reclaimed, ImageError>> {
         Box::pin(async move {
             let images = self.store()?;
             let missing = ImageError::NotFound(format!("image {name}"));
-            blocking(move || images.remove(&name)).await?.map(given).ok_or(missing)
+            blocking(move || images.remove(&name)).await?.map(reclaimed).ok_or(missing)
         })
     }
 
-    fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Given, ImageError>> {
+    fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Reclaimed, ImageError>> {
         Box::pin(async move {
             match self.store.clone() {
-                Some(images) => blocking(move || images.collect(unused_for)).await.map(given),
-                None => Ok(Given::default()),
+                Some(images) => blocking(move || images.collect(unused_for)).await.map(reclaimed),
+                None => Ok(Reclaimed::default()),
             }
         })
     }
@@ -160,7 +160,7 @@ impl api::Images for ImagesForApi {
 
     fn blob_of(&self, image: String, digest: String, bytes: u64) -> BoxFuture<'_, Result<Blob, ImageError>> {
         Box::pin(async move {
-            let data = self.store()?.blob_of(&image, &digest, bytes).map_err(refused)?;
+            let data = self.store()?.blob_of(&image, &digest, bytes).map_err(api_error)?;
             Ok(Blob { bytes, data })
         })
     }
@@ -186,8 +186,8 @@ fn says(config: Config) -> ImageSays {
     }
 }
 
-fn given(freed: Freed) -> Given {
-    Given { images: freed.images.into_iter().map(|image| (image.name, image.digest)).collect(), bytes: freed.bytes }
+fn reclaimed(freed: Freed) -> Reclaimed {
+    Reclaimed { images: freed.images.into_iter().map(|image| (image.name, image.digest)).collect(), bytes: freed.bytes }
 }
 
 fn row(layer: &LayerAt) -> LayerRow {
@@ -199,10 +199,10 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, store::ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
     let done = tokio::task::spawn_blocking(work).await.map_err(|error| ImageError::Io(io::Error::other(error)))?;
-    done.map_err(refused)
+    done.map_err(api_error)
 }
 
-fn refused(error: store::ImageError) -> ImageError {
+fn api_error(error: store::ImageError) -> ImageError {
     match error {
         store::ImageError::Invalid(reason) => ImageError::Invalid(reason),
         store::ImageError::Missing(what) => ImageError::Unavailable(what),
@@ -220,7 +220,7 @@ fn media_type(manifest: &[u8]) -> String {
     named.unwrap_or_else(|| MANIFEST_TYPE.into())
 }
 
-/// Asks other peers for images, by their API over the mesh, which knows their addresses.
+/// Fetches images from other peers through their API over the mesh.
 pub struct FetchByMesh {
     me: PeerId,
     forward: Forward<Opener>,
@@ -272,12 +272,13 @@ impl Fetch for FetchByMesh {
     fn turn<'a>(&'a self, digest: &'a Digest, failed: Option<PeerId>) -> BoxFuture<'a, Option<PeerId>> {
         Box::pin(async move {
             let ring = digest.ring();
-            let keepers = self.handle.read(move |brain, now| brain.view(now).nearest(ring, KEEPERS_MAX)).await?;
-            for keeper in keepers {
-                let fetcher = if keeper == self.me {
+            let coordinators =
+                self.handle.read(move |brain, now| brain.view(now).nearest(ring, COORDINATORS_MAX)).await?;
+            for coordinator in coordinators {
+                let fetcher = if coordinator == self.me {
                     self.turns.take(digest, self.me, failed)
                 } else {
-                    match fetch_turn(&self.forward, keeper, &digest.to_string(), failed).await {
+                    match fetch_puller(&self.forward, coordinator, &digest.to_string(), failed).await {
                         Ok(fetcher) => fetcher,
                         Err(_) => continue,
                     }
@@ -289,27 +290,27 @@ impl Fetch for FetchByMesh {
     }
 }
 
-/// Keeps what the cluster is told of this machine's images true: some come with tasks, and some go for
-/// want of room. Ends with the peer.
+/// Keeps the ledger's list of this machine's images current as tasks pull images and the store evicts them. Runs until
+/// the peer shuts down.
 pub async fn announce(images: Images, machine: String, handle: Handle) {
     let mut changes = images.changes();
     loop {
         changes.borrow_and_update();
         let (store, name) = (images.clone(), machine.clone());
         let here = tokio::task::spawn_blocking(move || store.list()).await.unwrap_or_default();
-        let told = handle.read(move |brain, now| {
+        let announced = handle.read(move |brain, now| {
             let rows = brain.view(now).images().into_iter().filter(|row| row.machines.contains(&name));
             rows.map(|row| (row.name, row.digest)).collect::<BTreeSet<_>>()
         });
-        let Some(told) = told.await else { return };
+        let Some(announced) = announced.await else { return };
         let mut requests = Vec::new();
         for ImageInfo { name, digest, bytes, layers } in &here {
-            if !told.contains(&(name.clone(), digest.clone())) {
+            if !announced.contains(&(name.clone(), digest.clone())) {
                 let (name, digest, layers) = (name.clone(), digest.clone(), layers.clone());
                 requests.push(Request::Image { name, digest, bytes: *bytes, layers, present: true, brought: false });
             }
         }
-        for (name, digest) in told.into_iter().filter(|(name, _)| here.iter().all(|image| image.name != *name)) {
+        for (name, digest) in announced.into_iter().filter(|(name, _)| here.iter().all(|image| image.name != *name)) {
             let (bytes, layers) = (0, Vec::new());
             requests.push(Request::Image { name, digest, bytes, layers, present: false, brought: false });
         }
@@ -324,34 +325,34 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
     }
 }
 
-/// Makes room for as long as the disk is short of it.
+/// Periodically evicts images while disk space is low.
 pub async fn relieve(images: Images, closing: CancellationToken) {
     every(RELIEVE_EVERY, closing, move || images.relieve(0)).await;
 }
 
-/// Gives up what no task has used for longer than `keep`, and what a registry has.
+/// Periodically evicts images that a registry has and that no task has used for longer than `keep`.
 pub async fn collect(images: Images, keep: Duration, closing: CancellationToken) {
     every(keep.clamp(Duration::from_secs(1), COLLECT_EVERY), closing, move || {
         let freed = images.collect(Some(keep))?;
         for image in &freed.images {
-            tracing::info!(image = image.name, "no task has used it for long: it is given up");
+            tracing::info!(image = image.name, "evicted unused image");
         }
         Ok(freed)
     })
     .await;
 }
 
-/// Does something with the images again and again until the peer ends.
+/// Runs blocking image maintenance periodically until the peer shuts down.
 async fn every<W>(period: Duration, closing: CancellationToken, work: W)
 where
     W: Fn() -> Result<Freed, store::ImageError> + Clone + Send + 'static,
 {
-    // Not at once: what the last life ran may be about to start again.
+    // Delay the first run: tasks from before a restart may be about to use their images again.
     let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while closing.run_until_cancelled(ticks.tick()).await.is_some() {
         if let Err(error) = blocking(work.clone()).await {
-            tracing::warn!(%error, "what no task needs cannot be given up");
+            tracing::warn!(%error, "cannot evict unused images");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Invitations.
+//! Creates invitations for the API.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::identity::random;
 use crate::invitation::{Invitation, Secret};
 use crate::peer::services::host_monitor::Describe;
 
-/// Makes invitations in the name of this peer.
+/// Creates invitations with this peer as the inviter.
 pub struct Inviter {
     pub cluster: ClusterId,
     pub me: PeerId,
@@ -18,7 +18,7 @@ pub struct Inviter {
 
 impl api::Inviter for Inviter {
     fn draw(&self) -> api::Invitation {
-        let random_bytes = "the kernel gave random bytes when the identity was made";
+        let random_bytes = "the kernel's random source worked at startup";
         let id = InvitationId(random().expect(random_bytes));
         let secret = Secret(random().expect(random_bytes));
         let secret_hash = secret.hash();

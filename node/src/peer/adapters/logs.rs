@@ -1,4 +1,4 @@
-//! The executor's logs, as the API reads them.
+//! Exposes the executor's logs to the API.
 
 use std::io;
 
@@ -7,14 +7,14 @@ use futures::{Stream, StreamExt, stream};
 use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::Executor;
 
-use crate::api::{self, Chunk, LogStream, Part};
+use crate::api::{self, Chunk, LogRange, LogStream};
 use crate::executor::logs::{LogStore, Output, Stream as From};
 use crate::handle::Handle;
 
-/// The most bytes of one chunk.
+/// Maximum size of a chunk.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 
-/// The logs behind the API.
+/// The API's access to the log store.
 pub struct LogsForApi {
     pub store: Option<LogStore>,
     pub described: Executor,
@@ -22,7 +22,7 @@ pub struct LogsForApi {
 }
 
 impl api::Logs for LogsForApi {
-    fn read(&self, claim: ClaimId, part: Part) -> LogStream {
+    fn read(&self, claim: ClaimId, part: LogRange) -> LogStream {
         match self.store.clone() {
             Some(store) => {
                 stream::once(async move { store.read(claim, part.tail, part.times()).await }).flat_map(all).boxed()
@@ -31,7 +31,7 @@ impl api::Logs for LogsForApi {
         }
     }
 
-    fn follow(&self, claim: ClaimId, part: Part) -> LogStream {
+    fn follow(&self, claim: ClaimId, part: LogRange) -> LogStream {
         let Some(store) = self.store.clone() else { return self.nothing() };
         let handle = self.handle.clone();
         let begin = async move {
@@ -49,18 +49,18 @@ impl api::Logs for LogsForApi {
 }
 
 impl LogsForApi {
-    /// Tasks of the null executor print nothing; where nothing runs there is nothing to read.
+    /// The log on a machine without a log store: empty for the null executor, otherwise an error.
     fn nothing(&self) -> LogStream {
         if self.described == Executor::Null {
             return stream::empty().boxed();
         }
-        let error = io::Error::new(io::ErrorKind::NotFound, "this machine runs nothing and has no logs");
+        let error = io::Error::new(io::ErrorKind::NotFound, "this machine runs no tasks and has no logs");
         stream::iter([Err(error)]).boxed()
     }
 }
 
-/// Waits until the executor has heard of a claim: it does shortly after the claim is durable.
-/// `false`: the claim ended without ever having a log.
+/// Waits until the executor knows a claim, which happens shortly after the claim is durable. Returns `false` if the
+/// claim ended without a log.
 async fn begun(store: &LogStore, claim: ClaimId, handle: &Handle) -> bool {
     let mut changes = handle.changes();
     loop {
@@ -82,7 +82,7 @@ fn has_not_ended(state: &str) -> bool {
     ["accepted", "starting", "running", "stopping"].contains(&state)
 }
 
-/// Outputs as chunks of bounded size.
+/// Splits outputs into chunks of bounded size.
 fn all(outputs: io::Result<Vec<Output>>) -> impl Stream<Item = io::Result<Chunk>> {
     let chunks: Vec<io::Result<Chunk>> = match outputs {
         Err(error) => vec![Err(error)],
@@ -98,7 +98,7 @@ fn chunks(output: Output) -> Vec<Chunk> {
     };
     let at_ms = output.at;
     let bytes = Bytes::from(output.bytes);
-    // One without bytes has a meaning, and stays one.
+    // An empty output is a marker and must yield one chunk.
     let starts = (0..bytes.len().max(1)).step_by(CHUNK_BYTES_MAX);
     starts.map(|at| Chunk { stream, at: at_ms, data: bytes.slice(at..bytes.len().min(at + CHUNK_BYTES_MAX)) }).collect()
 }

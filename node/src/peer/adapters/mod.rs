@@ -1,4 +1,7 @@
-//! Adapters.
+//! Implements the traits of the API and the driver with the real executor and mesh.
+//!
+//! `containers`, `images` and `logs` wrap the executor. `network` and `metrics` wrap the mesh. `events` exposes the
+//! event log, and `inviter` creates join tokens.
 
 pub mod containers;
 mod events;

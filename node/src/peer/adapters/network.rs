@@ -1,4 +1,4 @@
-//! The mesh as the driver's network, and what it hears.
+//! Implements the driver's network port with the mesh, and dispatches the mesh's events.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,10 +32,10 @@ impl api::Open for Opener {
     }
 }
 
-/// The driver's way to other peers.
+/// The driver's network port.
 pub struct Net {
     mesh: Mesh,
-    /// The last frame: it goes to several links, one after the other, and is encoded once.
+    /// The last frame and its encoding. A frame goes to several links in a row and is encoded only once.
     last: Mutex<Option<(Arc<Frame>, Packet)>>,
 }
 
@@ -63,7 +63,7 @@ impl Network for Net {
             Message::Frame(frame) => self.packet(frame),
             other => Packet::of(&other),
         };
-        // What is dropped is counted by the mesh, and fetched again by anti-entropy.
+        // The mesh counts dropped messages, and anti-entropy repairs the loss.
         self.mesh.send(to, packet);
     }
 
@@ -76,20 +76,20 @@ impl Network for Net {
     }
 }
 
-/// Carries what the mesh hears to where it belongs, until the mesh ends.
+/// Dispatches mesh events to the brain, the API and the lock group until the mesh stops.
 pub async fn carry(
-    mut heard: mpsc::Receiver<MeshEvent>,
+    mut mesh_events: mpsc::Receiver<MeshEvent>,
     events: mpsc::Sender<Event>,
     handle: Handle,
     router: Router,
     locks: Option<Locks>,
     closing: CancellationToken,
 ) {
-    while let Some(event) = heard.recv().await {
+    while let Some(event) = mesh_events.recv().await {
         let event = match event {
             MeshEvent::Link { peer, up } => Event::Link { peer, up },
             MeshEvent::Message { from, message } => Event::Received { from, message, verified: false },
-            // The mesh has counted it and said so.
+            // The mesh has already counted and logged it.
             MeshEvent::Malformed { .. } => continue,
             MeshEvent::ApiStream { from, stream } => {
                 let (handle, router, closing) = (handle.clone(), router.clone(), closing.clone());
@@ -120,23 +120,23 @@ pub async fn carry(
                 tokio::spawn(async move {
                     let answer = match handle.request(request).await {
                         Ok(Reply::Admitted { chain }) => Ok(chain),
-                        Ok(_) => Err("the peer gave another answer than was asked for".to_owned()),
+                        Ok(_) => Err("unexpected internal reply to the admission request".to_owned()),
                         Err(refusal) => Err(refusal.to_string()),
                     };
-                    // A newcomer that has gone away asks again.
+                    // A joining machine that has disconnected will retry.
                     let _ = reply.send(answer);
                 });
                 continue;
             }
         };
-        // It fails only when the brain has ended, and then so does everything.
+        // Sending fails only after the brain has stopped, which ends the peer.
         if events.send(event).await.is_err() {
             return;
         }
     }
 }
 
-/// Who was removed may still knock, to hear that it was; nobody talks to it beyond that.
+/// A removed peer may still connect to learn of its removal, but it gets no other service.
 async fn is_member(handle: &Handle, peer: PeerId) -> bool {
     handle.read(move |brain, now| brain.view(now).has_departed(&peer)).await == Some(false)
 }

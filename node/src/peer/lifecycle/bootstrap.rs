@@ -1,4 +1,4 @@
-//! Which cluster a data folder belongs to: the one in it, a new one, or the one of a token.
+//! Decides at startup whether the peer resumes its cluster, creates a new one, or joins one with a token.
 
 use std::path::PathBuf;
 
@@ -7,85 +7,89 @@ use rialto_protocol::ids::PeerId;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_protocol::{Brain, Config as BrainConfig, FORGET_AFTER_MS};
 
-use super::data_dir::Folder;
+use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::driver::clock;
 use crate::handle::Handle;
-use crate::identity::{Belonging, Identity, random};
+use crate::identity::{ClusterMembership, Identity, random};
 use crate::invitation::Invitation;
 use crate::peer::PeerError;
 use crate::peer::warnings::{Warnings, warn};
 use crate::store::Store;
 
-/// The ledger's file in the data folder.
+/// The name of the ledger file in the data directory.
 pub const LEDGER_FILE: &str = "ledger.redb";
 
-/// What a data folder and a token come to.
-pub enum Standing {
-    /// A member of the cluster that the folder names; an invitation to it says where its inviter is now.
-    Member { identity: Identity, belonging: Belonging, invitation: Option<Invitation> },
-    /// About to found a cluster: nothing of it is on disk yet.
-    Founder { identity: Identity, belonging: Belonging },
-    /// Whoever wrote the invitation has to be asked first.
-    Newcomer { identity: Identity, invitation: Invitation },
+/// How the peer starts, given its data directory and join token.
+pub enum StartMode {
+    /// Resume the cluster in the data directory. An invitation to that cluster only supplies the inviter's address.
+    Member { identity: Identity, membership: ClusterMembership, invitation: Option<Invitation> },
+    /// Create a cluster. Nothing about it is on disk yet.
+    Founder { identity: Identity, membership: ClusterMembership },
+    /// Request admission from the inviter first.
+    Joiner { identity: Identity, invitation: Invitation },
 }
 
-/// Decides. The only thing that this changes is a cluster that is given up.
-pub fn settle(config: &Config, folder: &Folder) -> Result<Standing, PeerError> {
+/// Chooses the start mode. Archives the old cluster's files if the token names another cluster.
+pub fn start_mode(config: &Config, data_dir: &DataDir) -> Result<StartMode, PeerError> {
     let invitation = config.join.as_deref().map(Invitation::parse).transpose()?;
-    match (Belonging::load(folder.path())?, invitation) {
-        (Some(belonging), Some(invitation)) if invitation.cluster != belonging.cluster => {
-            give_up(config, folder, &belonging)?;
-            Ok(Standing::Newcomer { identity: Identity::load_or_create(folder.path())?, invitation })
+    match (ClusterMembership::load(data_dir.path())?, invitation) {
+        (Some(membership), Some(invitation)) if invitation.cluster != membership.cluster => {
+            abandon_cluster(config, data_dir, &membership)?;
+            Ok(StartMode::Joiner { identity: Identity::load_or_create(data_dir.path())?, invitation })
         }
-        (Some(belonging), invitation) => {
-            Ok(Standing::Member { identity: Identity::load_or_create(folder.path())?, belonging, invitation })
+        (Some(membership), invitation) => {
+            Ok(StartMode::Member { identity: Identity::load_or_create(data_dir.path())?, membership, invitation })
         }
-        (None, _) if folder.file(LEDGER_FILE).exists() => Err(PeerError::NoBelonging(folder.path().into())),
+        (None, _) if data_dir.file(LEDGER_FILE).exists() => Err(PeerError::NoBelonging(data_dir.path().into())),
         (None, Some(invitation)) => {
-            folder.forget_locks()?;
-            Ok(Standing::Newcomer { identity: Identity::load_or_create(folder.path())?, invitation })
+            data_dir.forget_locks()?;
+            Ok(StartMode::Joiner { identity: Identity::load_or_create(data_dir.path())?, invitation })
         }
         (None, None) => {
-            let identity = Identity::load_or_create(folder.path())?;
-            let belonging = Belonging::found(&identity.peer()).map_err(PeerError::Random)?;
-            Ok(Standing::Founder { identity, belonging })
+            let identity = Identity::load_or_create(data_dir.path())?;
+            let membership = ClusterMembership::found(&identity.peer()).map_err(PeerError::Random)?;
+            Ok(StartMode::Founder { identity, membership })
         }
     }
 }
 
-/// What a brain is told of itself.
-pub fn brain_config(config: &Config, identity: &Identity, belonging: &Belonging) -> Result<BrainConfig, PeerError> {
+/// Builds the brain's configuration.
+pub fn brain_config(
+    config: &Config,
+    identity: &Identity,
+    membership: &ClusterMembership,
+) -> Result<BrainConfig, PeerError> {
     Ok(BrainConfig {
         me: identity.peer(),
-        cluster: belonging.cluster,
-        founding: belonging.founding,
-        chain: belonging.chain.clone(),
+        cluster: membership.cluster,
+        founding: membership.founding,
+        chain: membership.chain.clone(),
         seed: u64::from_le_bytes(random().map_err(PeerError::Random)?),
         minority_hold_ms: config.minority_hold_ms,
         forget_after_ms: FORGET_AFTER_MS,
     })
 }
 
-/// Puts the folder's cluster aside, if this peer is all there is of it and nobody's work is in it.
-fn give_up(config: &Config, folder: &Folder, belonging: &Belonging) -> Result<(), PeerError> {
-    let identity = Identity::load_or_create(folder.path())?;
-    let (store, restored) = Store::open(&folder.file(LEDGER_FILE))?;
+/// Archives the current cluster's files. Fails unless this peer is the only machine and has no active apps.
+fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMembership) -> Result<(), PeerError> {
+    let identity = Identity::load_or_create(data_dir.path())?;
+    let (store, restored) = Store::open(&data_dir.file(LEDGER_FILE))?;
     drop(store);
-    let (brain, now) = (brain_config(config, &identity, belonging)?, clock::now());
+    let (brain, now) = (brain_config(config, &identity, membership)?, clock::now());
     let (brain, _) = Brain::new(brain, restored, now);
     let view = brain.view(now);
     if !is_alone(&view) {
         return Err(match view.has_departed(&identity.peer()) {
-            true => PeerError::Removed(belonging.cluster, folder.path().into()),
-            false => PeerError::OtherCluster(belonging.cluster),
+            true => PeerError::Removed(membership.cluster, data_dir.path().into()),
+            false => PeerError::OtherCluster(membership.cluster),
         });
     }
-    let aside = folder.put_aside(&belonging.cluster.hex()[..8])?;
+    let aside = data_dir.put_aside(&membership.cluster.hex()[..8])?;
     tracing::warn!(
-        cluster = %belonging.cluster,
-        kept = %aside.display(),
-        "this peer was alone in its cluster, without any app: it gives that cluster up to join another"
+        cluster = %membership.cluster,
+        archive = %aside.display(),
+        "abandoning the current cluster to join another; this peer was its only machine and had no apps"
     );
     Ok(())
 }
@@ -95,19 +99,20 @@ fn is_alone(view: &View<'_>) -> bool {
     others <= 1 && view.apps().iter().all(|app| is_over(view, app))
 }
 
-/// Whether it was a single run and has come to its end. It is shown for a while, and nobody's work any more.
+/// Whether the app is a finished one-off run. Such a run stays listed for a while but is not active.
 fn is_over(view: &View<'_>, app: &App) -> bool {
     let its_own = TaskFilter { app: Some(app.app.clone()), all: true, ..TaskFilter::default() };
     app.spec.single_run && view.tasks(&its_own).iter().all(has_ended)
 }
 
-/// Says so once this machine is a member no more: nobody else here would, and its token lets it in no more.
-pub async fn tell_of_removal(me: PeerId, data: PathBuf, handle: Handle, warnings: Warnings) {
+/// Adds a warning when this machine is removed from the cluster. Nothing else would report it, and the old token no
+/// longer works.
+pub async fn warn_on_removal(me: PeerId, data: PathBuf, handle: Handle, warnings: Warnings) {
     if !handle.departure(me).await {
         return;
     }
-    let way_out = format!("to come back, move {} away and join again", data.display());
-    warn(&warnings, format!("this machine was removed from the cluster; {way_out}"));
+    let next_step = format!("to rejoin, move {} away and join again", data.display());
+    warn(&warnings, format!("this machine was removed from the cluster; {next_step}"));
 }
 
 #[cfg(test)]
@@ -127,22 +132,22 @@ mod tests {
     use rialto_protocol::wire::encode;
     use tokio::sync::{mpsc, watch};
 
-    use crate::config::Surroundings;
-    use crate::handle::Ask;
+    use crate::config::Environment;
+    use crate::handle::Call;
     use crate::invitation::Secret;
-    use crate::updates::News;
+    use crate::updates::Updates;
 
     fn config(data: &Path, join: Option<&Invitation>) -> Config {
         let mut args = vec!["rialtod".to_string(), "--data".into(), data.display().to_string()];
         args.extend(join.into_iter().flat_map(|invitation| ["--join".into(), invitation.encode()]));
-        let around = Surroundings { variable: &|_| None, is_root: false, host_name: "m1".into() };
-        Config::read(&args, &around).unwrap()
+        let environment = Environment { variable: &|_| None, is_root: false, host_name: "m1".into() };
+        Config::read(&args, &environment).unwrap()
     }
 
     #[test]
-    fn a_token_makes_a_newcomer_and_tells_a_member_the_way() {
+    fn token_starts_a_join_or_gives_a_member_the_inviters_address() {
         let data = tempfile::tempdir().unwrap();
-        let folder = Folder::take(data.path()).unwrap();
+        let data_dir = DataDir::take(data.path()).unwrap();
         let token = Invitation {
             cluster: ClusterId([1; 16]),
             inviter: PeerId([2; 32]),
@@ -150,19 +155,19 @@ mod tests {
             secret: Secret([4; 32]),
             addresses: vec!["10.0.0.1:7400".into()],
         };
-        let newcomer = settle(&config(data.path(), Some(&token)), &folder).unwrap();
-        assert!(matches!(newcomer, Standing::Newcomer { .. }));
+        let joiner = start_mode(&config(data.path(), Some(&token)), &data_dir).unwrap();
+        assert!(matches!(joiner, StartMode::Joiner { .. }));
 
-        Belonging { cluster: token.cluster, founding: None, chain: Vec::new() }.save(data.path()).unwrap();
+        ClusterMembership { cluster: token.cluster, founding: None, chain: Vec::new() }.save(data.path()).unwrap();
         for given in [Some(token), None] {
-            match settle(&config(data.path(), given.as_ref()), &folder).unwrap() {
-                Standing::Member { invitation, .. } => assert_eq!(invitation, given),
-                _ => panic!("the folder is a member's"),
+            match start_mode(&config(data.path(), given.as_ref()), &data_dir).unwrap() {
+                StartMode::Member { invitation, .. } => assert_eq!(invitation, given),
+                _ => panic!("the data directory belongs to a member"),
             }
         }
     }
 
-    /// What the founder of a cluster wrote: itself, another whom it let in, and that this one is a member no more.
+    /// The founder's records: its own admission, another machine's admission, and that machine's removal.
     fn written(founder: &Identity, other: PeerId, cluster: ClusterId, nonce: [u8; 16]) -> Vec<Arc<Stored>> {
         let admission = |peer, nonce| encode(&Admission { peer, cluster, invitation: None, nonce, at: 0 });
         let values = [
@@ -183,9 +188,14 @@ mod tests {
         draft.seal(signature).1
     }
 
-    /// The ledger of a founder with one app, whose only task is in this state.
-    fn with_app(me: &Identity, belonging: &Belonging, single_run: bool, state: ClaimState) -> Vec<Arc<Stored>> {
-        let (peer, cluster, nonce) = (me.peer(), belonging.cluster, belonging.founding);
+    /// The ledger of a founder with one app whose only task is in `state`.
+    fn with_app(
+        me: &Identity,
+        membership: &ClusterMembership,
+        single_run: bool,
+        state: ClaimState,
+    ) -> Vec<Arc<Stored>> {
+        let (peer, cluster, nonce) = (me.peer(), membership.cluster, membership.founding);
         let app = AppId { namespace: "default".into(), name: "job".into(), generation: 1 };
         let service = ServiceSpec { image: "host".into(), replicas: 1, restart: Restart::No, ..Default::default() };
         let spec = AppSpec { services: BTreeMap::from([("run".into(), service)]), single_run };
@@ -204,18 +214,18 @@ mod tests {
     }
 
     #[test]
-    fn a_single_run_that_has_ended_is_nobodys_work() {
+    fn finished_one_off_run_does_not_block_joining_another_cluster() {
         let me = Identity::from_secret([1; 32]);
-        let belonging = Belonging::found(&me.peer()).unwrap();
+        let membership = ClusterMembership::found(&me.peer()).unwrap();
         for (single_run, state, alone) in [
             (true, ClaimState::Exited, true),
             (true, ClaimState::Running, false),
             (true, ClaimState::Stopped, false),
             (false, ClaimState::Exited, false),
         ] {
-            let records = with_app(&me, &belonging, single_run, state);
+            let records = with_app(&me, &membership, single_run, state);
             let restored = Restored { owners: vec![(me.peer(), 3, 0)], records, local: Vec::new() };
-            let (config, now) = (brain_config(&config(Path::new("/d"), None), &me, &belonging).unwrap(), clock::now());
+            let (config, now) = (brain_config(&config(Path::new("/d"), None), &me, &membership).unwrap(), clock::now());
             let (brain, _) = Brain::new(config, restored, now);
             let view = brain.view(now);
             assert_eq!(view.apps().len(), 1);
@@ -224,24 +234,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_machine_that_was_removed_says_so_and_names_its_folder() {
+    async fn removed_machine_warns_and_names_its_data_directory() {
         let (founder, me, nonce) = (Identity::from_secret([1; 32]), Identity::from_secret([2; 32]), [3; 16]);
-        let belonging =
-            Belonging { cluster: ClusterId::of_founder(&founder.peer(), &nonce), founding: None, chain: Vec::new() };
-        let records = written(&founder, me.peer(), belonging.cluster, nonce);
+        let membership = ClusterMembership {
+            cluster: ClusterId::of_founder(&founder.peer(), &nonce),
+            founding: None,
+            chain: Vec::new(),
+        };
+        let records = written(&founder, me.peer(), membership.cluster, nonce);
         let restored = Restored { owners: vec![(founder.peer(), 3, 0)], records, local: Vec::new() };
-        let brain = brain_config(&config(Path::new("/d"), None), &me, &belonging).unwrap();
+        let brain = brain_config(&config(Path::new("/d"), None), &me, &membership).unwrap();
         let (brain, _) = Brain::new(brain, restored, clock::now());
 
-        let (asks, mut asked) = mpsc::channel(1);
-        let (_news, changes) = watch::channel(News::default());
+        let (calls, mut asked) = mpsc::channel(1);
+        let (_news, changes) = watch::channel(Updates::default());
         tokio::spawn(async move {
-            while let Some(Ask::Watch(look)) = asked.recv().await {
+            while let Some(Call::Watch(look)) = asked.recv().await {
                 look(&brain, clock::now());
             }
         });
         let warnings = Warnings::default();
-        tell_of_removal(me.peer(), "/srv/rialto".into(), Handle::new(asks, changes), warnings.clone()).await;
+        warn_on_removal(me.peer(), "/srv/rialto".into(), Handle::new(calls, changes), warnings.clone()).await;
         let said = warnings.lock().unwrap().concat();
         assert!(said.contains("was removed") && said.contains("move /srv/rialto away"), "{said}");
     }

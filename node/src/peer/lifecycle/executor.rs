@@ -1,4 +1,4 @@
-//! What runs tasks on this machine, or why nothing does.
+//! Starts the configured executor, or a stub that reports why this machine cannot run tasks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rialto_protocol::ids::{ClaimId, PeerId};
 use rialto_protocol::model::{Executor as Described, TaskSpec};
 use tokio::sync::mpsc;
 
-use super::data_dir::Folder;
+use super::data_dir::DataDir;
 use crate::config::{Config, ExecutorKind};
 use crate::driver::ports::Tasks;
 use crate::executor::deadlines::Deadlines;
@@ -17,60 +17,59 @@ use crate::executor::images::{Fetch, Images, Logins, Settings};
 use crate::executor::logs::LogStore;
 use crate::executor::network::{self, Network};
 use crate::executor::{self, Executor, Order, Provisions, Sessions, Told};
-use crate::peer::services::secrets::Vault;
+use crate::peer::services::secrets::SecretManager;
 use crate::peer::warnings::{Warnings, warn};
 
-/// Reports of the executor that wait to be carried to the brain.
+/// Maximum number of executor reports queued for the brain.
 const REPORTS_QUEUED_MAX: usize = 1_024;
 
-/// The executor, and what it is called.
-pub struct Machinery {
+/// The started executor and the handles that the rest of the peer uses.
+pub struct ExecutorSetup {
     pub tasks: Arc<dyn Tasks>,
     pub described: Described,
-    /// Of a machine that runs containers.
+    /// Present if the machine runs containers.
     pub images: Option<Images>,
-    /// Of a machine that runs containers.
+    /// Present if the machine runs containers.
     pub logs: Option<LogStore>,
-    /// Of a machine whose tasks have addresses of their own.
+    /// Present if tasks have their own addresses.
     pub network: Option<Network>,
-    /// Whether no task lives here.
+    /// Returns whether no task is running here.
     pub is_idle: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Of a machine that runs containers.
+    /// Present if the machine runs containers.
     pub sessions: Option<Sessions>,
-    /// Nothing comes of it where nothing runs.
+    /// The executor's reports.
     pub reports: mpsc::Receiver<Told>,
 }
 
-/// What the rest of the peer has for tasks.
-pub struct Lent {
-    /// Until when they may run.
+/// The executor's dependencies on the rest of the peer.
+pub struct ExecutorDeps {
+    /// The lease deadlines until which tasks may run.
     pub deadlines: Deadlines,
-    /// Where the lock group is served.
+    /// The address of the etcd API.
     pub etcd: Option<SocketAddr>,
 }
 
-/// Starts the executor that is configured, if this process may run it. What it finds and tells
-/// waits in `reports`.
+/// Starts the configured executor, if this process has the required privileges. Its reports queue up in `reports`.
 pub fn start(
     config: &Config,
-    folder: &Folder,
+    data_dir: &DataDir,
     me: PeerId,
     fetch: &Arc<dyn Fetch>,
-    secrets: Arc<Vault>,
+    secrets: Arc<SecretManager>,
     warnings: &Warnings,
-    lent: Lent,
-) -> Machinery {
-    let (tell, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
+    deps: ExecutorDeps,
+) -> ExecutorSetup {
+    let (reports_tx, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
     let (executor, described, network) = match config.executor {
-        ExecutorKind::Null => (Executor::null(tell), Described::Null, None),
+        ExecutorKind::Null => (Executor::null(reports_tx), Described::Null, None),
         ExecutorKind::Container => {
-            match containers(config, folder, me, fetch.clone(), secrets, tell.clone(), warnings, lent) {
+            match containers(config, data_dir, me, fetch.clone(), secrets, reports_tx.clone(), warnings, deps) {
                 Ok((executor, network)) => (executor, Described::Container, network),
                 Err(reason) => {
-                    tracing::warn!("this machine offers no room: {reason}");
-                    let tasks = Arc::new(NoTasks { reason: reason.clone(), tell: tell.clone() });
-                    let _ = tell.try_send(Told::Found);
-                    return Machinery {
+                    tracing::warn!("this machine cannot run tasks and offers no capacity: {reason}");
+                    let tasks = Arc::new(NoTasks { reason: reason.clone(), reports_tx: reports_tx.clone() });
+                    let _ = reports_tx.try_send(Told::Found);
+                    return ExecutorSetup {
                         tasks,
                         described: Described::None(reason),
                         images: None,
@@ -88,60 +87,63 @@ pub fn start(
     let executor = Arc::new(executor);
     let looked_at = Arc::downgrade(&executor);
     let is_idle = Arc::new(move || looked_at.upgrade().is_none_or(|executor| executor.is_idle()));
-    Machinery { tasks: executor, described, images, logs, network, sessions, is_idle, reports }
+    ExecutorSetup { tasks: executor, described, images, logs, network, sessions, is_idle, reports }
 }
 
 #[allow(clippy::too_many_arguments)]
 fn containers(
     config: &Config,
-    folder: &Folder,
+    data_dir: &DataDir,
     me: PeerId,
     fetch: Arc<dyn Fetch>,
-    secrets: Arc<Vault>,
-    tell: mpsc::Sender<Told>,
+    secrets: Arc<SecretManager>,
+    reports_tx: mpsc::Sender<Told>,
     warnings: &Warnings,
-    lent: Lent,
+    deps: ExecutorDeps,
 ) -> Result<(Executor, Option<Network>), String> {
     executor::probe()?;
     let logins: Arc<dyn Logins> = secrets.clone();
     let settings = Settings { registries: config.registries.clone(), logins: Some(logins), ..Default::default() };
     let images =
-        Images::with(folder.path(), settings).map_err(|error| format!("the images cannot be opened: {error}"))?;
+        Images::with(data_dir.path(), settings).map_err(|error| format!("cannot open the image store: {error}"))?;
     let network = network(config, me, warnings);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
     let provisions = Provisions { allows, devices, secrets: Some(secrets) };
     let config = executor::Config {
-        data: folder.path().into(),
+        data: data_dir.path().into(),
         prefix: format!("rialto/{}", &me.hex()[..12]),
         hide: Vec::new(),
         network: network.clone(),
         provisions,
         remap: config.userns_remap,
-        deadlines: lent.deadlines,
-        etcd: lent.etcd,
+        deadlines: deps.deadlines,
+        etcd: deps.etcd,
         shim: "/proc/self/exe".into(),
     };
-    let executor = Executor::container(config, images, fetch, tell);
-    Ok((executor.map_err(|error| format!("the executor cannot start: {error}"))?, network))
+    let executor = Executor::container(config, images, fetch, reports_tx);
+    Ok((executor.map_err(|error| format!("cannot start the executor: {error}"))?, network))
 }
 
-/// The network of this machine's tasks, where one is wanted and can be.
+/// Opens the task network, if it is configured and the host supports it.
 fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> {
     let settings = network::Settings { me, range: config.task_range?, overlay: config.overlay };
     match Network::open(settings) {
         Ok(network) => Some(network),
         Err(error) => {
-            let way_out = "--task-range none says that this is as it should be";
-            warn(warnings, format!("tasks here have no networks of their own, but the machine's: {error}; {way_out}"));
+            let next_step = "pass --task-range none if this is intended";
+            warn(
+                warnings,
+                format!("cannot set up the task network, so tasks use the host network: {error}; {next_step}"),
+            );
             None
         }
     }
 }
 
-/// Carries what the executor tells to the brain.
+/// Forwards the executor's reports to the brain.
 pub async fn carry(mut reports: mpsc::Receiver<Told>, events: mpsc::Sender<Event>) {
-    while let Some(told) = reports.recv().await {
-        let event = match told {
+    while let Some(report) = reports.recv().await {
+        let event = match report {
             Told::Task { claim, report } => Event::Task { claim, report },
             Told::Found => Event::TasksFound,
         };
@@ -165,17 +167,17 @@ impl Tasks for Executor {
     }
 }
 
-/// Runs nothing, and says so. Without room on offer there are no new claims; those of an earlier
-/// life, when something ran here, end this way.
+/// A stub executor that fails every task. The machine offers no capacity, so this affects only claims from an earlier
+/// run that had a working executor.
 struct NoTasks {
     reason: String,
-    tell: mpsc::Sender<Told>,
+    reports_tx: mpsc::Sender<Told>,
 }
 
 impl NoTasks {
     fn fail(&self, claim: ClaimId) {
-        let report = TaskReport::Failed { reason: format!("this machine runs nothing: {}", self.reason) };
-        let _ = self.tell.try_send(Told::Task { claim, report });
+        let report = TaskReport::Failed { reason: format!("this machine cannot run tasks: {}", self.reason) };
+        let _ = self.reports_tx.try_send(Told::Task { claim, report });
     }
 }
 

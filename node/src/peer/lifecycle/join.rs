@@ -1,73 +1,76 @@
-//! Joining: the newcomer shows its invitation until it is admitted. Who is a member learns from one where its inviter is.
+//! Joins a cluster by presenting an invitation until it is accepted. A member uses an invitation only to locate the
+//! inviter.
 
 use std::time::Duration;
 
 use rialto_protocol::ids::ClusterId;
 
-use super::data_dir::Folder;
+use super::data_dir::DataDir;
 use crate::config::Config;
-use crate::identity::Belonging;
+use crate::identity::ClusterMembership;
 use crate::invitation::Invitation;
 use crate::mesh::{Mesh, OpenError};
 use crate::peer::PeerError;
 use crate::verify::proved;
 
-/// Asks the inviter for ever; what it is given is on disk before this returns.
-pub async fn join(mesh: &Mesh, invitation: &Invitation, folder: &Folder) -> Result<Belonging, PeerError> {
+/// Requests admission, retrying indefinitely. The membership is on disk when this returns.
+pub async fn join(mesh: &Mesh, invitation: &Invitation, data_dir: &DataDir) -> Result<ClusterMembership, PeerError> {
     tracing::info!(cluster = %invitation.cluster, inviter = %invitation.inviter, "joining");
-    // The mesh remembers where members were reached: a start that fails after the admission leaves the next one a way.
+    // The mesh caches the addresses of members. If startup fails after admission, the next start can still find the
+    // inviter.
     mesh.set_members(vec![(invitation.inviter, invitation.addresses.clone())]);
     let mut attempt = 0;
     let chain = loop {
         let why = match mesh.hello(invitation).await {
             Ok(answer) if proved(&answer.chain) && !answer.chain.is_empty() => break answer.chain,
-            Ok(_) => "the admissions that it sent prove nothing".to_owned(),
+            Ok(_) => "the inviter's admission records are missing or have invalid signatures".to_owned(),
             Err(error) => error.to_string(),
         };
         if attempt == 0 {
-            // It is up, as far as whoever started it is concerned, and goes on trying.
+            // Report readiness to the service manager, and keep retrying.
             let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
         }
-        let wait = patience(attempt);
+        let wait = retry_delay(attempt);
         attempt += 1;
-        tracing::warn!(cluster = %invitation.cluster, attempt, again_in_ms = wait.as_millis() as u64, "not admitted yet: {why}");
+        tracing::warn!(cluster = %invitation.cluster, attempt, retry_in_ms = wait.as_millis() as u64, "not admitted yet: {why}");
         tokio::time::sleep(wait).await;
     };
-    let belonging = Belonging { cluster: invitation.cluster, founding: None, chain };
-    belonging.save(folder.path())?;
-    mesh.set_cluster(belonging.cluster);
-    tracing::info!(cluster = %belonging.cluster, "admitted");
-    Ok(belonging)
+    let membership = ClusterMembership { cluster: invitation.cluster, founding: None, chain };
+    membership.save(data_dir.path())?;
+    mesh.set_cluster(membership.cluster);
+    tracing::info!(cluster = %membership.cluster, "admitted");
+    Ok(membership)
 }
 
-/// Looks for the inviter where a member's token says, until it is there. Where all machines have moved nothing else leads from
-/// one to another. To be called before the brain has told the mesh who the members are.
+/// Dials the inviter at the token's addresses until it is reached. This reconnects a cluster in which every address has
+/// changed. Must be called before the brain gives the mesh its member list.
 pub fn find_inviter(mesh: &Mesh, invitation: Invitation) {
     let Invitation { cluster, inviter, addresses, .. } = invitation;
     if inviter == mesh.peer() {
         return;
     }
-    let why = "the data folder belongs to the token's cluster already: the token only says where its inviter is";
+    let why = "already a member of the token's cluster; using the token only to locate the inviter";
     tracing::info!(%cluster, %inviter, ?addresses, "{why}");
     mesh.set_members(vec![(inviter, addresses.clone())]);
     let mesh = mesh.clone();
     tokio::spawn(async move {
         let mut attempt = 0;
-        // One that is there and does not listen has been found all the same. Where another answers the token is out of date.
+        // A peer that rejects the stream has still been reached. If a different peer responds, the token is out of
+        // date.
         while let Err(OpenError::Unreachable(why)) = mesh.open(inviter, &addresses).await {
-            tracing::debug!(%inviter, attempt, "not found yet: {why}");
-            tokio::time::sleep(patience(attempt)).await;
+            tracing::debug!(%inviter, attempt, "inviter not reached yet: {why}");
+            tokio::time::sleep(retry_delay(attempt)).await;
             attempt += 1;
         }
     });
 }
 
-/// How long to wait before the next attempt: half a second, doubling, at most half a minute.
-fn patience(attempt: u32) -> Duration {
+/// Returns the delay before the next attempt: half a second, doubling up to 30 seconds.
+fn retry_delay(attempt: u32) -> Duration {
     Duration::from_millis(500).saturating_mul(1 << attempt.min(6)).min(Duration::from_secs(30))
 }
 
-/// How a cluster of one machine grows: for whoever founded it.
+/// Returns the message that shows the founder how to add a machine.
 pub fn greeting(config: &Config, cluster: ClusterId) -> String {
     let default = "/run/rialto/rialto.sock";
     let socket = match config.socket.to_str() {
@@ -75,8 +78,8 @@ pub fn greeting(config: &Config, cluster: ClusterId) -> String {
         _ => String::new(),
     };
     format!(
-        "Cluster {cluster} is founded; {} is its only machine.\n\
-         To add one: `rialto{socket} invite` here prints a token, and `rialtod --join TOKEN` there joins with it.",
+        "Created cluster {cluster}; {} is its only machine.\nTo add a machine, run `rialto{socket} invite` here \
+             to get a token, then `rialtod --join TOKEN` there.",
         config.name
     )
 }
@@ -113,24 +116,24 @@ mod tests {
         }
     }
 
-    /// The peer book, as the next start finds it.
-    async fn remembered(mesh: &Mesh, data: &Path) -> String {
+    /// Returns the address cache as the next start would find it.
+    async fn cached_addresses(mesh: &Mesh, data: &Path) -> String {
         mesh.shutdown().await;
         std::fs::read_to_string(data.join("peers.json")).unwrap_or_default()
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_member_finds_its_inviter_where_the_token_says() {
+    async fn member_finds_its_inviter_at_the_tokens_address() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (inviter, mut heard) = mesh(1, Some(CLUSTER), one.path()).await;
-        let (member, _unheard) = mesh(2, Some(CLUSTER), two.path()).await;
+        let (inviter, mut events) = mesh(1, Some(CLUSTER), one.path()).await;
+        let (member, _events) = mesh(2, Some(CLUSTER), two.path()).await;
         inviter.set_members(vec![(member.peer(), Vec::new())]);
         let token = invitation(&inviter);
         find_inviter(&member, token.clone());
-        // All that the ledger knows is an address of before.
+        // The ledger has only an outdated address.
         member.set_members(vec![(inviter.peer(), vec!["127.0.0.1:1".into()])]);
-        assert!(matches!(heard.recv().await, Some(MeshEvent::ApiStream { .. })), "it is there");
-        assert!(remembered(&member, two.path()).await.contains(&token.addresses[0]));
+        assert!(matches!(events.recv().await, Some(MeshEvent::ApiStream { .. })), "the inviter was reached");
+        assert!(cached_addresses(&member, two.path()).await.contains(&token.addresses[0]));
         inviter.shutdown().await;
     }
 
@@ -143,21 +146,21 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_is_admitted_remembers_the_way_though_its_start_fails_after_that() {
+    async fn inviters_address_is_cached_even_if_startup_fails_after_admission() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (inviter, mut heard) = mesh(1, Some(CLUSTER), one.path()).await;
+        let (inviter, mut events) = mesh(1, Some(CLUSTER), one.path()).await;
         tokio::spawn(async move {
-            while let Some(event) = heard.recv().await {
+            while let Some(event) = events.recv().await {
                 if let MeshEvent::Hello { reply, .. } = event {
                     let _ = reply.send(Ok(chain(&Identity::from_secret([1; 32]))));
                 }
             }
         });
-        let (newcomer, _unheard) = mesh(2, None, two.path()).await;
-        let (token, folder) = (invitation(&inviter), Folder::take(two.path()).unwrap());
-        let belonging = join(&newcomer, &token, &folder).await.unwrap();
-        assert_eq!(Belonging::load(two.path()).unwrap(), Some(belonging));
-        assert!(remembered(&newcomer, two.path()).await.contains(&token.addresses[0]));
+        let (joiner, _events) = mesh(2, None, two.path()).await;
+        let (token, data_dir) = (invitation(&inviter), DataDir::take(two.path()).unwrap());
+        let membership = join(&joiner, &token, &data_dir).await.unwrap();
+        assert_eq!(ClusterMembership::load(two.path()).unwrap(), Some(membership));
+        assert!(cached_addresses(&joiner, two.path()).await.contains(&token.addresses[0]));
         inviter.shutdown().await;
     }
 }

@@ -1,4 +1,4 @@
-//! What people and programs come in by: the API's sockets and DNS.
+//! Binds and serves the peer's client-facing sockets: the API, DNS and etcd.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::data_dir::Folder;
+use super::data_dir::DataDir;
 use crate::api::{self, Token};
 use crate::config::Config;
 use crate::dns::Dns;
@@ -16,28 +16,28 @@ use crate::handle::Handle;
 use crate::peer::PeerError;
 use crate::peer::warnings::{Warnings, warn};
 
-/// Doors that are taken and not open yet.
-pub struct Doors {
+/// Sockets that are bound but not yet served.
+pub struct Listeners {
     socket: UnixListener,
     tcp: Option<(TcpListener, Token)>,
     dns: Option<Dns>,
     etcd: Option<TcpListener>,
 }
 
-impl Doors {
-    /// Takes the sockets. A port for DNS or etcd's clients that cannot be had is a warning, any other a failed start.
-    pub async fn take(config: &Config, folder: &Folder, warnings: &Warnings) -> Result<Self, PeerError> {
+impl Listeners {
+    /// Binds the sockets. A failure for DNS or etcd is a warning; a failure for the API aborts the start.
+    pub async fn take(config: &Config, data_dir: &DataDir, warnings: &Warnings) -> Result<Self, PeerError> {
         let path = &config.socket;
         let taken = |what: String, flag: &str, error: std::io::Error| {
-            PeerError::Door(format!("the API cannot be served at {what}: {error}; give another place with {flag}"))
+            PeerError::Door(format!("cannot serve the API on {what}: {error}; choose another address with {flag}"))
         };
         let socket = api::bind_socket(path).map_err(|e| taken(path.display().to_string(), "--socket", e))?;
         let tcp = match config.api {
             None => None,
             Some(address) => {
                 let given = std::env::var("RIALTO_API_TOKEN").ok();
-                let token = Token::load(folder.path(), given.as_deref())
-                    .map_err(|error| PeerError::Door(format!("the API's token: {error}")))?;
+                let token = Token::load(data_dir.path(), given.as_deref())
+                    .map_err(|error| PeerError::Door(format!("cannot load the API token: {error}")))?;
                 let listener = TcpListener::bind(address).await.map_err(|e| taken(address.to_string(), "--api", e))?;
                 Some((listener, token))
             }
@@ -47,7 +47,10 @@ impl Doors {
             Some(address) => match Dns::bind(address).await {
                 Ok(dns) => Some(dns),
                 Err(error) => {
-                    warn(warnings, format!("DNS does not answer here: {address}: {error}; choose another with --dns"));
+                    warn(
+                        warnings,
+                        format!("cannot serve DNS on {address}: {error}; choose another address with --dns"),
+                    );
                     None
                 }
             },
@@ -57,7 +60,10 @@ impl Doors {
             Some(address) => match TcpListener::bind(address).await {
                 Ok(listener) => Some(listener),
                 Err(error) => {
-                    warn(warnings, format!("etcd's API is not served: {address}: {error}; choose another with --etcd"));
+                    warn(
+                        warnings,
+                        format!("cannot serve the etcd API on {address}: {error}; choose another address with --etcd"),
+                    );
                     None
                 }
             },
@@ -65,27 +71,27 @@ impl Doors {
         Ok(Self { socket, tcp, dns, etcd })
     }
 
-    /// Where etcd's clients come in.
+    /// Takes the listener for etcd clients.
     pub fn take_etcd(&mut self) -> Option<TcpListener> {
         self.etcd.take()
     }
 
-    /// Where that is.
+    /// The address of the etcd listener.
     pub fn etcd(&self) -> Option<SocketAddr> {
         self.etcd.as_ref().and_then(|listener| listener.local_addr().ok())
     }
 
-    /// What opens the TCP door.
+    /// The token of the TCP listener.
     pub fn token(&self) -> Option<Token> {
         self.tcp.as_ref().map(|(_, token)| token.clone())
     }
 
-    /// Where DNS answers.
+    /// The address of the DNS server.
     pub fn dns(&self) -> Option<SocketAddr> {
         self.dns.as_ref().map(Dns::address)
     }
 
-    /// Serves at all doors until `closing`. What is waited for at the end is in the tracker.
+    /// Serves the API and DNS until `closing` is cancelled. Shutdown waits on the returned tracker.
     pub fn open(self, router: &Router, handle: &Handle, machine: &str, closing: &CancellationToken) -> TaskTracker {
         let serving = TaskTracker::new();
         serving.spawn(api::serve_socket(router.clone(), self.socket, closing.clone()));

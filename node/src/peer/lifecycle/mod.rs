@@ -1,4 +1,10 @@
-//! Lifecycle.
+//! The steps of starting and stopping a peer, in order.
+//!
+//! 1. `data_dir` locks the data directory.
+//! 2. `bootstrap` decides whether to resume, create or join a cluster, and `join` requests admission.
+//! 3. `listeners` binds the API, DNS and etcd sockets.
+//! 4. `executor` starts the executor.
+//! 5. `shutdown` announces a restart or stops the tasks.
 
 pub mod bootstrap;
 pub mod data_dir;

@@ -1,4 +1,4 @@
-//! Going down in good order.
+//! Graceful shutdown: announces a restart or stops the tasks, and cleans up orphaned tasks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,54 +18,54 @@ use crate::executor::images::Images;
 use crate::executor::{self, Executor, Order, Provisions};
 use crate::handle::Handle;
 
-/// How long an announced restart may take.
+/// How long an announced restart may take before the tasks are replaced.
 const BACK_WITHIN_MS: u64 = 60_000;
-/// A goodbye that takes longer goes without saying.
-const GOODBYE_MAX: Duration = Duration::from_secs(1);
-/// After its grace, a task is given so long to be gone.
+/// Timeout for making a shutdown announcement durable.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that a task gets to exit after its grace period.
 const KILL_MAX: Duration = Duration::from_secs(5);
-/// What a task has between its stop signal and its end where nobody is left who knows its service, ms: a service's default.
+/// Grace period for orphaned tasks, whose service is unknown. It equals the default for services.
 const ORPHAN_GRACE_MS: u64 = 10_000;
-/// Longer than the executor needs for one whose shim is stuck.
+/// Timeout for stopping orphaned tasks. It exceeds the time that the executor needs for a stuck shim.
 const ORPHANS_MAX: Duration = Duration::from_secs(30);
 
-/// Says that this peer will be back soon: nobody replaces its tasks meanwhile.
+/// Announces that this peer will be back soon, so that its tasks are not replaced meanwhile.
 pub async fn announce_restart(handle: &Handle) {
     let until = clock::now().wall + BACK_WITHIN_MS;
-    if timeout(GOODBYE_MAX, handle.request(Request::Restarting { until })).await.is_err() {
-        tracing::warn!("the goodbye did not become durable in time");
+    if timeout(SHUTDOWN_TIMEOUT, handle.request(Request::Restarting { until })).await.is_err() {
+        tracing::warn!("timed out writing the restart announcement");
     }
 }
 
-/// Ends all tasks of this machine, each with its grace, and takes no new ones meanwhile. The claims
-/// say how they ended before this returns, so that others replace them at once.
+/// Stops all tasks on this machine, each with its grace period, and accepts no new ones. Their final states are
+/// recorded before this returns, so other machines replace them immediately.
 pub async fn end_tasks(me: PeerId, handle: &Handle) {
-    let _ = timeout(GOODBYE_MAX, handle.request(Request::ShutDown)).await;
-    let mut patience = KILL_MAX;
+    let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
+    let mut time_limit = KILL_MAX;
     let started = tokio::time::Instant::now();
     let mut changes = handle.changes();
     loop {
         changes.borrow_and_update();
         let Some(live) = handle.read(move |brain, now| live_tasks(brain.view(now), &me)).await else { return };
         if live.is_empty() {
-            // Said before, so this changes nothing: it is answered when all claims are durable.
-            let _ = timeout(GOODBYE_MAX, handle.request(Request::ShutDown)).await;
+            // Repeating the request changes nothing. Its reply arrives when all claims are durable.
+            let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
             return;
         }
         let longest = live.into_iter().max().unwrap_or_default();
-        patience = patience.max(Duration::from_millis(longest) + KILL_MAX);
-        match timeout(patience.saturating_sub(started.elapsed()), changes.changed()).await {
+        time_limit = time_limit.max(Duration::from_millis(longest) + KILL_MAX);
+        match timeout(time_limit.saturating_sub(started.elapsed()), changes.changed()).await {
             Ok(Ok(())) => (),
             Ok(Err(_)) => return,
             Err(_) => {
-                tracing::warn!("some tasks have not ended in time; they are left to their shims");
+                tracing::warn!("some tasks did not stop in time; leaving them to their shims");
                 return;
             }
         }
     }
 }
 
-/// Ends the tasks in a data folder that no peer will look after any more. To be called within a tokio runtime.
+/// Stops the tasks of a data directory that no peer will manage again. Must be called within a tokio runtime.
 pub async fn end_orphans(data: &Path) -> io::Result<()> {
     let orphans = orphans(data)?;
     if orphans.is_empty() {
@@ -73,7 +73,7 @@ pub async fn end_orphans(data: &Path) -> io::Result<()> {
     }
     let config = executor::Config {
         data: data.into(),
-        // Of new tasks, and there will be none.
+        // Applies only to new tasks, and none will start.
         prefix: "rialto".into(),
         hide: Vec::new(),
         network: None,
@@ -83,28 +83,28 @@ pub async fn end_orphans(data: &Path) -> io::Result<()> {
         etcd: None,
         shim: "/proc/self/exe".into(),
     };
-    // Nobody wants to know what becomes of them.
-    let (tell, _) = mpsc::channel(1);
-    let executor = Executor::container(config, Images::open(data)?, Arc::new(()), tell)?;
+    // The task reports are not needed.
+    let (reports, _) = mpsc::channel(1);
+    let executor = Executor::container(config, Images::open(data)?, Arc::new(()), reports)?;
     for claim in orphans {
-        // All at once, so that each has its whole grace.
+        // Stop all at once, so that each gets its full grace period.
         executor.order(Order::Stop { claim, grace_ms: ORPHAN_GRACE_MS });
     }
     let ended = timeout(ORPHANS_MAX, executor.stop_all(ORPHAN_GRACE_MS)).await;
-    ended.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "some have not ended in time"))
+    ended.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "some tasks did not stop in time"))
 }
 
-/// The tasks in a data folder of which nobody has written down that they ended. The folder of one that has stays for its log.
+/// Lists the tasks in a data directory that have no recorded exit. An exited task keeps its directory for its log.
 pub fn orphans(data: &Path) -> io::Result<Vec<ClaimId>> {
-    let folders = match std::fs::read_dir(data.join("executor/tasks")) {
+    let dirs = match std::fs::read_dir(data.join("executor/tasks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        folders => folders?,
+        dirs => dirs?,
     };
-    let left = folders.flatten().filter(|folder| !folder.path().join("exit.json").exists());
-    Ok(left.filter_map(|folder| ClaimId::from_hex(folder.file_name().to_str()?)).collect())
+    let left = dirs.flatten().filter(|dir| !dir.path().join("exit.json").exists());
+    Ok(left.filter_map(|dir| ClaimId::from_hex(dir.file_name().to_str()?)).collect())
 }
 
-/// Of each claim of this machine whose container may live its service's grace, ms.
+/// Returns the grace period, in milliseconds, of each local claim whose container may be running.
 fn live_tasks(view: View<'_>, me: &PeerId) -> Vec<u64> {
     let apps: BTreeSet<String> = view.tasks(&TaskFilter::default()).into_iter().map(|row| row.app).collect();
     let mut live = Vec::new();
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_earlier_peer_left_running_is_found_where_the_executor_keeps_it() {
+    fn orphans_are_tasks_without_an_exit_record() {
         let data = tempfile::tempdir().unwrap();
         assert!(orphans(data.path()).unwrap().is_empty(), "no peer ever ran here");
         let (runs, ended) = (ClaimId([1; 16]), ClaimId([2; 16]));

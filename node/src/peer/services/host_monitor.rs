@@ -1,4 +1,4 @@
-//! What the machine is and does, told to the brain at start and now and then.
+//! Reports the machine's description, load and disk state to the brain, at startup and periodically.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -15,21 +15,21 @@ use crate::config::Config;
 use crate::handle::Handle;
 use crate::machine::{self, Load};
 
-/// Between two looks.
-const EVERY: Duration = Duration::from_secs(10);
+/// Interval between measurements.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What this machine says of itself.
+/// Builds this machine's description.
 pub struct Describe {
     config: Config,
     listen: SocketAddr,
     capacity: Resources,
     executor: Executor,
-    /// Of whose addresses tasks have theirs.
+    /// The range that task addresses come from.
     network: Option<Range>,
 }
 
 impl Describe {
-    /// `port` is the one that the mesh listens at.
+    /// `port` is the port that the mesh has bound.
     pub fn new(config: &Config, port: u16, executor: Executor, network: Option<Range>) -> Self {
         let listen = SocketAddr::new(config.listen.ip(), port);
         let capacity = match executor {
@@ -39,7 +39,7 @@ impl Describe {
         Self { config: config.clone(), listen, capacity, executor, network }
     }
 
-    /// The description as of now: addresses come and go.
+    /// Returns the current description. Addresses can change while the peer runs.
     pub fn now(&self) -> Description {
         Description {
             name: self.config.name.clone(),
@@ -54,11 +54,11 @@ impl Describe {
     }
 }
 
-/// So much has to be free on the disk, bytes, and of a small one this part, where tasks are to start.
+/// New tasks need this many free bytes, or this fraction of the disk if that is less.
 const DISK_BYTES_MIN: u64 = 64 << 20;
 const DISK_PART_MIN: u64 = 20;
 
-/// Whether what is started here would soon fail for want of room.
+/// Whether the disk is so full that a new task would soon fail.
 fn is_full(data: &Path) -> bool {
     nix::sys::statvfs::statvfs(data).is_ok_and(|disk| {
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
@@ -66,7 +66,7 @@ fn is_full(data: &Path) -> bool {
     })
 }
 
-/// Measures for as long as the brain listens. `each` does what else is to be done at each look.
+/// Measures periodically until the brain stops. `each` is called on every tick.
 pub async fn measure(
     describe: Arc<Describe>,
     images: impl Fn() -> Vec<String> + Send + 'static,
@@ -75,8 +75,8 @@ pub async fn measure(
     events: mpsc::Sender<Event>,
 ) {
     let mut load = Load::default();
-    let mut said = describe.now();
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut reported = describe.now();
+    let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -87,9 +87,9 @@ pub async fn measure(
             return;
         }
         let description = describe.now();
-        if description != said {
-            said = description.clone();
-            tracing::info!(addresses = ?said.addresses, "the machine describes itself anew");
+        if description != reported {
+            reported = description.clone();
+            tracing::info!(addresses = ?reported.addresses, "machine description changed");
             let _ = handle.request(Request::Describe(description)).await;
         }
     }

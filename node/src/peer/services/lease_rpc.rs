@@ -1,4 +1,4 @@
-//! What a keeper of leases asks is answered by a peer that votes: here, or there over the mesh.
+//! Executes the lease requests of tasks on a voter of the lock group, locally or over the mesh.
 
 use std::io;
 use std::time::Duration;
@@ -13,41 +13,41 @@ use rialto_protocol::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::locks::{ANSWER_WITHIN, KEEPER, Locks};
+use super::locks::{LEASE, Locks, REQUEST_TIMEOUT};
 use crate::mesh::PeerStream;
 
-/// The longest question or answer, bytes.
+/// Maximum size of a request or response.
 const BYTES_MAX: u64 = 64 << 10;
-/// Nobody is let wait longer for its turn than this, ms: whoever wants to asks again.
+/// Maximum duration of one wait for a lock. The client repeats the request to wait longer.
 const WAIT_MS_MAX: u64 = 10_000;
-/// Where the leases of singletons lie among the locks, and the runs that were claimed among the keys.
+/// Key prefixes of singleton locks and of claimed exactly-once runs.
 const SINGLETONS: &str = "_rialto/singleton/";
 const ONCE: &str = "_rialto/once/";
 
-type Told = Result<Answer, String>;
+type LeaseResult = Result<Answer, String>;
 
 impl Locks {
-    /// Asks the lock group, wherever it is.
-    pub async fn tend(&self, ask: Ask) -> Told {
+    /// Sends a request to the lock group, with a timeout.
+    pub async fn lease_request(&self, ask: Ask) -> LeaseResult {
         let waits =
             if let Ask::Await { wait_ms, .. } = &ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
-        let late = |_| Err("nobody answered in time".to_string());
-        timeout(ANSWER_WITHIN + waits, self.tend_somewhere(&ask)).await.unwrap_or_else(late)
+        let late = |_| Err("the request timed out".to_string());
+        timeout(REQUEST_TIMEOUT + waits, self.lease_request_any(&ask)).await.unwrap_or_else(late)
     }
 
-    async fn tend_somewhere(&self, ask: &Ask) -> Told {
+    async fn lease_request_any(&self, ask: &Ask) -> LeaseResult {
         if self.group.told().votes() {
             return answer(&self.group, ask).await;
         }
         let mut why = "no voter can be reached".to_string();
-        let known = self.heard_of();
+        let known = self.cached_voter_peers();
         let mut voters = if known.is_empty() { self.voting().await } else { known };
         for again in [true, false] {
             for voter in voters {
-                match self.tend_at(voter, ask).await {
+                match self.lease_request_at(voter, ask).await {
                     Ok(Ok(answer)) => return Ok(answer),
-                    // What it says of the group another would say as well; but it may vote no more.
-                    Ok(Err(said)) => why = said,
+                    // Another voter would report the same group state, but this one may no longer be a voter.
+                    Ok(Err(reason)) => why = reason,
                     Err(error) => why = format!("no voter can be reached: {error}"),
                 }
             }
@@ -59,53 +59,53 @@ impl Locks {
         Err(why)
     }
 
-    async fn tend_at(&self, voter: PeerId, ask: &Ask) -> io::Result<Told> {
+    async fn lease_request_at(&self, voter: PeerId, ask: &Ask) -> io::Result<LeaseResult> {
         let waits = if let Ask::Await { wait_ms, .. } = ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
-        let talk = async {
+        let exchange = async {
             let mut stream = self.open(voter).await?;
-            let question = wire::encode(ask);
-            stream.write_all(&[KEEPER]).await?;
-            stream.write_all(&(question.len() as u32).to_be_bytes()).await?;
-            stream.write_all(&question).await?;
+            let request = wire::encode(ask);
+            stream.write_all(&[LEASE]).await?;
+            stream.write_all(&(request.len() as u32).to_be_bytes()).await?;
+            stream.write_all(&request).await?;
             stream.flush().await?;
             let mut answer = Vec::new();
             stream.take(BYTES_MAX).read_to_end(&mut answer).await?;
             wire::decode(&answer).map_err(io::Error::other)
         };
-        timeout(ANSWER_WITHIN / 2 + waits, talk).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        timeout(REQUEST_TIMEOUT / 2 + waits, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// A peer that does not vote asks for one of its tasks.
-    pub async fn hear_keeper(&self, mut stream: PeerStream) -> io::Result<()> {
+    /// Serves a lease request from a non-voting peer.
+    pub async fn serve_lease_request(&self, mut stream: PeerStream) -> io::Result<()> {
         let length = u64::from(stream.read_u32().await?);
         if length > BYTES_MAX {
-            return Err(io::Error::other(format!("a question of {length} bytes")));
+            return Err(io::Error::other(format!("lease request of {length} bytes is too large")));
         }
-        let mut question = vec![0; length as usize];
-        stream.read_exact(&mut question).await?;
-        let ask: Ask = wire::decode(&question).map_err(io::Error::other)?;
-        let told: Told = match self.group.told().votes() {
+        let mut request = vec![0; length as usize];
+        stream.read_exact(&mut request).await?;
+        let ask: Ask = wire::decode(&request).map_err(io::Error::other)?;
+        let told: LeaseResult = match self.group.told().votes() {
             true => answer(&self.group, &ask).await,
-            false => Err("this peer does not vote".into()),
+            false => Err("this peer is not a voter".into()),
         };
         stream.write_all(&wire::encode(&told)).await?;
         stream.shutdown().await
     }
 }
 
-/// Asks this peer's own replica.
-async fn answer(group: &Group, ask: &Ask) -> Told {
-    match tried(group, ask).await {
+/// Executes a request on this peer's replica.
+async fn answer(group: &Group, ask: &Ask) -> LeaseResult {
+    match execute(group, ask).await {
         Ok(answer) => Ok(answer),
         Err(Refusal::LeaseNotFound) => Ok(Answer::Gone),
         Err(Refusal::LeaseExists) => Ok(Answer::Exists),
-        Err(Refusal::NoLeader | Refusal::NotLeader) => Err("too few of its voters can be reached".into()),
-        Err(Refusal::Unknown) => Err("its leader was lost".into()),
+        Err(Refusal::NoLeader | Refusal::NotLeader) => Err("too few voters are reachable".into()),
+        Err(Refusal::Unknown) => Err("the leader was lost".into()),
         Err(other) => Err(other.to_string()),
     }
 }
 
-async fn tried(group: &Group, ask: &Ask) -> Result<Answer, Refusal> {
+async fn execute(group: &Group, ask: &Ask) -> Result<Answer, Refusal> {
     match ask {
         Ask::Grant { lease, ttl_seconds } => group.grant_as(*lease, *ttl_seconds).await.map(|_| Answer::Lives),
         Ask::Renew { lease } => group.renew(*lease).await.map(|_| Answer::Lives),
@@ -118,7 +118,7 @@ async fn tried(group: &Group, ask: &Ask) -> Result<Answer, Refusal> {
             let wait = Duration::from_millis((*wait_ms).min(WAIT_MS_MAX));
             match timeout(wait, group.until_first(&place, |_| {})).await {
                 Ok(first) => first.map(|_| Answer::First),
-                Err(_) => before(group, place).await,
+                Err(_) => current_holder(group, place).await,
             }
         }
         Ask::Revoke { lease } => group.revoke(*lease).await.map(|()| Answer::Gone),
@@ -132,15 +132,15 @@ async fn tried(group: &Group, ask: &Ask) -> Result<Answer, Refusal> {
     }
 }
 
-/// Who holds what somebody has waited for in vain.
-async fn before(group: &Group, place: Place) -> Result<Answer, Refusal> {
+/// Returns the current holder after a wait has timed out.
+async fn current_holder(group: &Group, place: Place) -> Result<Answer, Refusal> {
     let token = place.token;
     let taken = group.look(move |replica| queue(replica.store(), &place.name)).await?;
     match taken.into_iter().next() {
         Some(first) if first.token != token => {
             Ok(Answer::Behind { holder: String::from_utf8_lossy(&first.value).into_owned() })
         }
-        // It is its turn, and nobody is there to say so for certain.
+        // The client is first in the queue, but no leader can confirm it.
         _ => Err(Refusal::NoLeader),
     }
 }

@@ -1,5 +1,7 @@
-//! Keeps what tasks need of the lock group: a keeper for each, which asks until it has it, and goes on asking while the
-//! task runs. What follows from answers is for [`Keeper`] to say; here it is only done.
+//! Acquires and renews the leases that tasks need from the lock group.
+//!
+//! Each task has a [`Keeper`], the state machine that decides on requests and deadlines. This module performs its
+//! actions.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -20,75 +22,79 @@ use crate::driver::clock;
 use crate::driver::ports::Leases;
 use crate::executor::deadlines::Deadlines;
 
-/// Leases that are given up at the end of a peer have so long, until they end by themselves.
-const FAREWELL_MAX: Duration = Duration::from_secs(2);
+/// Timeout for revoking leases at shutdown. Leases that remain expire by themselves.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-enum Order {
+enum Command {
     Acquire(ClaimId, Need),
     Release(ClaimId),
 }
 
-/// Where leases are asked for: made before there is a lock group.
+/// The driver's handle for acquiring and releasing leases. It is created before the lock group starts.
 #[derive(Clone)]
-pub struct Desk {
-    // Its length is bounded by the claims of this machine, as the market bounds them.
-    orders: mpsc::UnboundedSender<Order>,
+pub struct LeaseManager {
+    // The queue is bounded by this machine's claims, which the market limits.
+    commands: mpsc::UnboundedSender<Command>,
     keepers: TaskTracker,
 }
 
-/// What was ordered at the desk.
-pub struct Orders(mpsc::UnboundedReceiver<Order>);
+/// The receiving end of the manager's commands.
+pub struct Commands(mpsc::UnboundedReceiver<Command>);
 
-impl Leases for Desk {
+impl Leases for LeaseManager {
     fn acquire(&self, claim: ClaimId, need: Need) {
-        // Nobody takes orders only when everything ends.
-        let _ = self.orders.send(Order::Acquire(claim, need));
+        // Sending fails only during shutdown.
+        let _ = self.commands.send(Command::Acquire(claim, need));
     }
 
     fn release(&self, claim: ClaimId) {
-        let _ = self.orders.send(Order::Release(claim));
+        let _ = self.commands.send(Command::Release(claim));
     }
 }
 
-impl Desk {
-    pub fn new() -> (Self, Orders) {
-        let (orders, taken) = mpsc::unbounded_channel();
-        (Self { orders, keepers: TaskTracker::new() }, Orders(taken))
+impl LeaseManager {
+    pub fn new() -> (Self, Commands) {
+        let (commands, taken) = mpsc::unbounded_channel();
+        (Self { commands, keepers: TaskTracker::new() }, Commands(taken))
     }
 
-    /// Waits until what was released has been given up, where all of it was; others may have it at once then.
-    pub async fn farewell(&self) {
+    /// Waits until the released leases are revoked, so that other machines can acquire them immediately.
+    pub async fn wait_for_revocations(&self) {
         self.keepers.close();
-        if timeout(FAREWELL_MAX, self.keepers.wait()).await.is_err() {
-            tracing::debug!("some leases are left to end by themselves");
+        if timeout(SHUTDOWN_TIMEOUT, self.keepers.wait()).await.is_err() {
+            tracing::debug!("some leases were not revoked in time and will expire");
         }
     }
 
-    /// Keeps what is ordered, until `closing`: leases live on, for the next life of this peer to keep. Without a part in
-    /// the lock group nothing is had.
+    /// Executes commands until `closing` is cancelled. Leases stay valid after that, so a restarted peer can renew
+    /// them. Without a lock group replica, every request fails.
     pub async fn run(
         self,
-        Orders(mut orders): Orders,
+        Commands(mut commands): Commands,
         locks: Option<Locks>,
         deadlines: Deadlines,
         events: mpsc::Sender<Event>,
         closing: CancellationToken,
     ) {
         let mut kept: HashMap<ClaimId, CancellationToken> = HashMap::new();
-        while let Some(Some(order)) = closing.run_until_cancelled(orders.recv()).await {
-            match order {
-                Order::Acquire(claim, need) => {
+        while let Some(Some(command)) = closing.run_until_cancelled(commands.recv()).await {
+            match command {
+                Command::Acquire(claim, need) => {
                     let released = CancellationToken::new();
                     kept.insert(claim, released.clone());
-                    let kept =
-                        Kept { claim, locks: locks.clone(), deadlines: deadlines.clone(), events: events.clone() };
+                    let kept = LeaseRunner {
+                        claim,
+                        locks: locks.clone(),
+                        deadlines: deadlines.clone(),
+                        events: events.clone(),
+                    };
                     let closing = closing.clone();
                     self.keepers.spawn(async move {
                         let keeper = Keeper::new(&claim, need);
                         closing.run_until_cancelled(kept.keep(keeper, released)).await;
                     });
                 }
-                Order::Release(claim) => {
+                Command::Release(claim) => {
                     kept.remove(&claim).inspect(CancellationToken::cancel);
                 }
             }
@@ -96,15 +102,15 @@ impl Desk {
     }
 }
 
-/// One task's lease.
-struct Kept {
+/// The runner of one task's lease.
+struct LeaseRunner {
     claim: ClaimId,
     locks: Option<Locks>,
     deadlines: Deadlines,
     events: mpsc::Sender<Event>,
 }
 
-impl Kept {
+impl LeaseRunner {
     async fn keep(self, mut keeper: Keeper, released: CancellationToken) {
         let mut asking: Option<BoxFuture<'_, Result<Answer, String>>> = None;
         let mut is_released = false;
@@ -114,12 +120,15 @@ impl Kept {
                 match act {
                     Act::Ask(ask) => {
                         asking = Some(match &self.locks {
-                            Some(locks) => locks.tend(ask).boxed(),
-                            None => async { Err("this peer has no part in it: its log says why".into()) }.boxed(),
+                            Some(locks) => locks.lease_request(ask).boxed(),
+                            None => {
+                                async { Err("this peer's replica has failed; see the peer's log for the cause".into()) }
+                                    .boxed()
+                            }
                         });
                     }
                     Act::Until(until_ms) => self.deadlines.set(self.claim, until_ms),
-                    // The brain ends with the peer.
+                    // Sending fails only during shutdown.
                     Act::Say(word) => drop(self.events.send(Event::Lease { claim: self.claim, word }).await),
                 }
             }

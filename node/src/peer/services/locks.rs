@@ -1,7 +1,7 @@
-//! The lock group's way to other peers, and its clients' way to it.
+//! Connects the lock group's replica to other peers and to its clients.
 //!
-//! Replicas speak over streams of the mesh that are open as long as they are used, one each way; so do the clients of a
-//! peer that does not vote: their connections are carried to one that does, byte by byte.
+//! Replicas communicate over mesh streams, one per direction, that stay open while in use. A non-voting peer proxies
+//! the connections of its clients to a voter, byte for byte.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
@@ -27,30 +27,30 @@ use crate::handle::Handle;
 use crate::identity::random;
 use crate::mesh::{Mesh, PeerStream};
 
-/// Messages that wait for one peer; more are dropped, and sent again.
+/// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;
-/// The most bytes of one message: a snapshot of a full store.
+/// Maximum size of a message: a snapshot of a full store.
 const MESSAGE_BYTES_MAX: usize = rialto_locks::wire::PARCEL_BYTES_MAX;
-/// News of who lives are looked at so often.
-const NEWS_EVERY: Duration = Duration::from_millis(500);
-/// A peer that could not be reached is left alone for so long.
+/// Interval between membership updates to the replica.
+const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay before retrying an unreachable peer.
 const BACKOFF: Duration = Duration::from_millis(250);
-/// A stream must be open, and a question answered, within this.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// A port that is taken is tried again after this.
-const BIND_AGAIN: Duration = Duration::from_secs(10);
-/// The most clients at once.
+/// Timeout for opening a stream and for a request.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before retrying a failed bind.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of concurrent clients.
 const CLIENTS_MAX: usize = 1024;
-/// So many peers are asked who votes.
-const ASKED_MAX: usize = 8;
+/// Maximum number of peers queried for the voter list.
+const QUERIES_MAX: usize = 8;
 
-/// What a stream is for: its first byte.
+/// The first byte of a stream, which states its purpose.
 const REPLICA: u8 = b'r';
 const CLIENT: u8 = b'c';
-const WHO_VOTES: u8 = b'w';
-pub(super) const KEEPER: u8 = b'k';
+const LIST_VOTERS: u8 = b'w';
+pub(super) const LEASE: u8 = b'k';
 
-/// The lock group of this peer, and everything around it.
+/// This peer's lock group replica and its networking.
 #[derive(Clone)]
 pub struct Locks {
     pub group: Group,
@@ -60,14 +60,14 @@ pub struct Locks {
     closing: CancellationToken,
 }
 
-/// Who is who.
+/// Maps replica ids to peers and their links.
 #[derive(Default)]
 struct Directory {
     peers: Mutex<HashMap<u64, (PeerId, String)>>,
     links: Mutex<HashMap<u64, mpsc::Sender<Vec<u8>>>>,
-    /// Voters that a peer named that was asked.
-    heard: Mutex<Vec<u64>>,
-    /// Who was a member and is none any more.
+    /// The voter list most recently received from another peer.
+    cached_voters: Mutex<Vec<u64>>,
+    /// Peers that were removed from the cluster.
     removed: watch::Sender<BTreeSet<PeerId>>,
 }
 
@@ -85,7 +85,7 @@ impl Directory {
     }
 }
 
-/// Carries messages over the mesh.
+/// Sends replica messages over the mesh.
 struct Wire {
     mesh: Mesh,
     directory: Arc<Directory>,
@@ -93,7 +93,7 @@ struct Wire {
     group: OnceLock<Group>,
 }
 
-/// A hold on it, for the group.
+/// The group's handle on the transport.
 struct Carrier(Arc<Wire>);
 
 impl Carry for Carrier {
@@ -116,12 +116,12 @@ impl Carry for Carrier {
 }
 
 impl Wire {
-    /// Sends what waits for a peer, until that fails.
+    /// Sends the queued messages to a peer until an error occurs.
     async fn empty(self: Arc<Self>, to: u64, peer: PeerId, mut queue: mpsc::Receiver<Vec<u8>>) {
         if let Err(error) = self.send(peer, &mut queue).await {
-            tracing::debug!(%peer, %error, "the lock group does not reach a peer");
+            tracing::debug!(%peer, %error, "lock group cannot reach a peer");
         }
-        // Until it is tried again everything to it counts as lost.
+        // Messages to this peer count as lost until the retry.
         sleep(BACKOFF).await;
         self.directory.links.lock().unwrap_or_else(PoisonError::into_inner).remove(&to);
         if let Some(group) = self.group.get() {
@@ -130,8 +130,8 @@ impl Wire {
     }
 
     async fn send(&self, peer: PeerId, queue: &mut mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no stream in time");
-        let stream = timeout(ANSWER_WITHIN, self.mesh.open_locks(peer)).await.map_err(late)?;
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out opening a stream");
+        let stream = timeout(REQUEST_TIMEOUT, self.mesh.open_locks(peer)).await.map_err(late)?;
         let mut stream = stream.map_err(io::Error::other)?;
         stream.write_all(&[REPLICA]).await?;
         while let Some(bytes) = queue.recv().await {
@@ -167,27 +167,27 @@ impl Locks {
         let settings =
             Settings { node: node_id(&me.0), cluster: u64::from_be_bytes(first), folder: folder.to_owned(), seed };
         let group = start(settings, Arc::new(Carrier(wire.clone())), closing.clone())?;
-        // It is set once, here.
+        // This is the only place that sets it.
         let _ = wire.group.set(group.clone());
         let locks = Self { group, mesh, handle, directory, closing };
-        tokio::spawn(locks.clone().bring_news());
+        tokio::spawn(locks.clone().report_membership());
         Ok(locks)
     }
 
-    /// Serves etcd's clients.
+    /// Serves etcd clients.
     pub async fn serve(self, listener: TcpListener) {
-        let room = Arc::new(Semaphore::new(CLIENTS_MAX));
+        let slots = Arc::new(Semaphore::new(CLIENTS_MAX));
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 () = self.closing.cancelled() => return,
             };
             let Ok((stream, _)) = accepted else {
-                // No more files can be open, or the client went at once.
+                // File descriptors are exhausted, or the client disconnected immediately.
                 sleep(BACKOFF).await;
                 continue;
             };
-            let Ok(place) = room.clone().try_acquire_owned() else { continue };
+            let Ok(place) = slots.clone().try_acquire_owned() else { continue };
             let _ = stream.set_nodelay(true);
             let locks = self.clone();
             tokio::spawn(async move {
@@ -197,35 +197,36 @@ impl Locks {
         }
     }
 
-    /// Serves the tasks of this machine at their machine's address among them, whichever that is.
+    /// Serves local tasks at the gateway address, and follows changes of that address.
     pub async fn serve_tasks(self, gateway: Gateway, port: u16) {
         let serving = gateway.serve(|address| self.clone().serve_at((address, port).into()));
         self.closing.run_until_cancelled(serving).await;
     }
 
-    /// Serves at an address, as soon as it can be had.
+    /// Serves at an address, retrying until the bind succeeds.
     async fn serve_at(self, address: SocketAddr) {
         loop {
             match TcpListener::bind(address).await {
                 Ok(listener) => return self.serve(listener).await,
-                Err(error) => tracing::warn!(%error, %address, "tasks cannot reach etcd's API; trying again"),
+                Err(error) => tracing::warn!(%error, %address, "cannot bind the etcd API for tasks; retrying"),
             }
-            sleep(BIND_AGAIN).await;
+            sleep(BIND_RETRY_INTERVAL).await;
         }
     }
 
-    /// One client: served here, or carried to whoever votes.
+    /// Serves one client locally, or proxies it to a voter.
     async fn client(&self, mut stream: tokio::net::TcpStream) {
         if self.group.told().votes() {
             return self.serve_here(stream).await;
         }
         for voter in self.voters().await {
             let Some(peer) = self.directory.peer(voter) else { continue };
-            // One whose disk is full has no vote for the time being, and serves nobody.
-            if !matches!(timeout(ANSWER_WITHIN, self.ask_voters(peer)).await, Ok(Ok(named)) if named.contains(&voter)) {
+            // A voter with a full disk temporarily stops voting and serves no clients.
+            if !matches!(timeout(REQUEST_TIMEOUT, self.query_voters(peer)).await, Ok(Ok(named)) if named.contains(&voter))
+            {
                 continue;
             }
-            let Ok(Ok(mut there)) = timeout(ANSWER_WITHIN, self.mesh.open_locks(peer)).await else { continue };
+            let Ok(Ok(mut there)) = timeout(REQUEST_TIMEOUT, self.mesh.open_locks(peer)).await else { continue };
             if there.write_all(&[CLIENT]).await.is_err() {
                 continue;
             }
@@ -235,11 +236,11 @@ impl Locks {
             }
             return;
         }
-        // The connection ends without a word: clients take that for a server that is away, and try again.
-        tracing::debug!("no voter of the lock group can be reached for a client");
+        // Close the connection silently. Clients treat that as an unavailable server and retry.
+        tracing::debug!("no voter of the lock group is reachable; closing the client's connection");
     }
 
-    /// Serves a client for as long as this peer votes: who does not hears nothing new, and the client is to go elsewhere.
+    /// Serves a client while this peer is a voter. A non-voter's state goes stale, so the client must then reconnect.
     async fn serve_here(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         let mut told = self.group.changes();
         tokio::select! {
@@ -248,41 +249,41 @@ impl Locks {
         }
     }
 
-    /// A stream that a peer has opened; it ends when the peer is removed.
+    /// Serves a stream that a peer has opened. The stream is closed if that peer is removed.
     pub async fn stream(self, from: PeerId, stream: PeerStream) {
         let mut removed = self.directory.removed.subscribe();
         tokio::select! {
-            () = self.talk(from, stream) => {}
+            () = self.exchange(from, stream) => {}
             _ = removed.wait_for(|removed| removed.contains(&from)) => {}
         }
     }
 
-    async fn talk(&self, from: PeerId, mut stream: PeerStream) {
+    async fn exchange(&self, from: PeerId, mut stream: PeerStream) {
         self.directory.learn(from, None);
         let ended = match stream.read_u8().await {
-            Ok(REPLICA) => self.hear(node_id(&from.0), stream).await,
+            Ok(REPLICA) => self.receive_messages(node_id(&from.0), stream).await,
             Ok(CLIENT) => {
                 self.serve_here(stream).await;
                 Ok(())
             }
-            Ok(KEEPER) => self.hear_keeper(stream).await,
-            Ok(WHO_VOTES) => self.tell_voters(stream).await,
-            Ok(_) => Err(io::Error::other("a stream for what nobody here knows")),
+            Ok(LEASE) => self.serve_lease_request(stream).await,
+            Ok(LIST_VOTERS) => self.send_voters(stream).await,
+            Ok(_) => Err(io::Error::other("unknown stream type")),
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
-            tracing::debug!(peer = %from, %error, "a stream of the lock group ended");
+            tracing::debug!(peer = %from, %error, "lock group stream ended");
         }
     }
 
-    async fn hear(&self, from: u64, stream: PeerStream) -> io::Result<()> {
+    async fn receive_messages(&self, from: u64, stream: PeerStream) -> io::Result<()> {
         let mut stream = tokio::io::BufReader::new(stream);
         loop {
             let bytes = stream.read_u32().await? as usize;
             if bytes > MESSAGE_BYTES_MAX {
-                return Err(io::Error::other(format!("a message of {bytes} bytes")));
+                return Err(io::Error::other(format!("message of {bytes} bytes is too large")));
             }
-            // Room is taken as it fills: a length alone costs nothing.
+            // Grow the buffer as data arrives, so that a bare length prefix allocates nothing.
             let mut message = Vec::new();
             (&mut stream).take(bytes as u64).read_to_end(&mut message).await?;
             if message.len() < bytes {
@@ -292,20 +293,20 @@ impl Locks {
         }
     }
 
-    async fn tell_voters(&self, mut stream: PeerStream) -> io::Result<()> {
+    async fn send_voters(&self, mut stream: PeerStream) -> io::Result<()> {
         let told = self.group.told().voters;
-        let voters = if told.is_empty() { self.heard() } else { told };
+        let voters = if told.is_empty() { self.cached_voters() } else { told };
         let bytes: Vec<u8> = voters.iter().take(16).flat_map(|node| node.to_be_bytes()).collect();
         stream.write_all(&bytes).await?;
         stream.shutdown().await
     }
 
-    fn heard(&self) -> Vec<u64> {
-        self.directory.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn cached_voters(&self) -> Vec<u64> {
+        self.directory.cached_voters.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Who votes, as far as this peer can find out. Only who votes itself is believed: others may have heard of it long ago,
-    /// and say whom to ask next. Then the oldest peers are the likeliest to know.
+    /// Discovers the current voters. Only a voter's own list is trusted; lists from other peers may be stale and only
+    /// suggest whom to query next. After those, the oldest peers are queried first.
     pub async fn voters(&self) -> Vec<u64> {
         let told = self.group.told();
         if told.votes() {
@@ -319,17 +320,18 @@ impl Locks {
         }
         let live: Vec<u64> =
             rows.iter().filter_map(|row| PeerId::from_hex(&row.id)).map(|peer| node_id(&peer.0)).collect();
-        let mut next: VecDeque<u64> = told.voters.into_iter().chain(self.heard()).chain(live.iter().copied()).collect();
+        let mut next: VecDeque<u64> =
+            told.voters.into_iter().chain(self.cached_voters()).chain(live.iter().copied()).collect();
         let mut asked = BTreeSet::new();
-        while asked.len() < ASKED_MAX
+        while asked.len() < QUERIES_MAX
             && let Some(node) = next.pop_front()
         {
             let Some(peer) = self.directory.peer(node).filter(|_| live.contains(&node) && asked.insert(node)) else {
                 continue;
             };
-            let Ok(Ok(voters)) = timeout(ANSWER_WITHIN, self.ask_voters(peer)).await else { continue };
+            let Ok(Ok(voters)) = timeout(REQUEST_TIMEOUT, self.query_voters(peer)).await else { continue };
             if voters.contains(&node) {
-                *self.directory.heard.lock().unwrap_or_else(PoisonError::into_inner) = voters.clone();
+                *self.directory.cached_voters.lock().unwrap_or_else(PoisonError::into_inner) = voters.clone();
                 return voters;
             }
             voters.into_iter().for_each(|hint| next.push_front(hint));
@@ -337,9 +339,9 @@ impl Locks {
         Vec::new()
     }
 
-    async fn ask_voters(&self, peer: PeerId) -> io::Result<Vec<u64>> {
+    async fn query_voters(&self, peer: PeerId) -> io::Result<Vec<u64>> {
         let mut stream = self.mesh.open_locks(peer).await.map_err(io::Error::other)?;
-        stream.write_all(&[WHO_VOTES]).await?;
+        stream.write_all(&[LIST_VOTERS]).await?;
         stream.flush().await?;
         let mut bytes = Vec::new();
         stream.take(16 * 8).read_to_end(&mut bytes).await?;
@@ -347,28 +349,28 @@ impl Locks {
         Ok(bytes.chunks_exact(8).filter_map(node).collect())
     }
 
-    /// The voters that a peer named that was asked last; perhaps they are no more.
-    pub(super) fn heard_of(&self) -> Vec<PeerId> {
-        self.heard().into_iter().filter_map(|node| self.directory.peer(node)).collect()
+    /// Returns the cached voters, which may be out of date.
+    pub(super) fn cached_voter_peers(&self) -> Vec<PeerId> {
+        self.cached_voters().into_iter().filter_map(|node| self.directory.peer(node)).collect()
     }
 
     pub(super) async fn open(&self, peer: PeerId) -> io::Result<PeerStream> {
         self.mesh.open_locks(peer).await.map_err(io::Error::other)
     }
 
-    /// The peers that vote, as far as this peer can find out.
+    /// Discovers the current voters and returns their peer ids.
     pub(super) async fn voting(&self) -> Vec<PeerId> {
         self.voters().await.into_iter().filter_map(|node| self.directory.peer(node)).collect()
     }
 
-    /// Tells the replica who lives, while it has a part in the group.
-    async fn bring_news(self) {
+    /// Reports the machines' liveness to the replica while it is part of the group.
+    async fn report_membership(self) {
         let mut since: HashMap<u64, (bool, Instant)> = HashMap::new();
         let mut changes = self.group.changes();
         loop {
             let takes_part = !changes.borrow_and_update().voters.is_empty();
             tokio::select! {
-                () = sleep(NEWS_EVERY), if takes_part => {}
+                () = sleep(MEMBERSHIP_INTERVAL), if takes_part => {}
                 changed = changes.changed(), if !takes_part => if changed.is_err() { return },
                 () = self.closing.cancelled() => return,
             }
@@ -404,10 +406,10 @@ impl Locks {
     }
 }
 
-/// Who votes, for the API; nobody where this peer's part in the group has failed.
-pub struct Known(pub Option<Locks>);
+/// Voter discovery for the API. It finds none if this peer's replica has failed.
+pub struct VoterFinder(pub Option<Locks>);
 
-impl Voters for Known {
+impl Voters for VoterFinder {
     fn find(&self) -> BoxFuture<'_, Vec<PeerId>> {
         Box::pin(async move {
             match &self.0 {

@@ -1,4 +1,10 @@
-//! Services.
+//! Background tasks that run for as long as the peer does.
+//!
+//! - `host_monitor` reports the machine's description and load to the brain.
+//! - `task_network` reconciles the task network and serves DNS to tasks.
+//! - `secrets` encrypts secrets and distributes their keys.
+//! - `locks` connects the lock group to the mesh.
+//! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 
 pub mod host_monitor;
 mod lease_rpc;

@@ -1,5 +1,7 @@
-//! This peer's hand in the cluster's secrets: it seals what people set, opens what its tasks need, and seals keys for
-//! others where that is its duty. Nothing that it opens is kept.
+//! Manages the cluster's secrets on this peer.
+//!
+//! It encrypts the secrets that users set, decrypts those that local tasks need, and seals the cluster key to other
+//! members when this peer is responsible for that. It never stores plaintext.
 
 use std::time::Duration;
 
@@ -19,81 +21,81 @@ use crate::handle::Handle;
 use crate::identity::{Identity, random};
 use crate::sealing::{SealError, SecretKey};
 
-/// After a duty that could not be done it is tried again, at the earliest.
-const AGAIN: Duration = Duration::from_secs(5);
+/// Retry delay after key maintenance fails.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Changes are gathered for so long before they are looked at.
-const GATHER: Duration = Duration::from_millis(500);
+/// Changes are batched for this long before they are checked.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 
-/// See the module.
-pub struct Vault {
+/// Encrypts and decrypts secrets with this peer's identity.
+pub struct SecretManager {
     identity: Identity,
     handle: Handle,
 }
 
-/// Why a secret cannot be had or set.
+/// The reason why a secret cannot be read or set.
 #[derive(Debug, thiserror::Error)]
-enum VaultError {
+enum SecretError {
     #[error(transparent)]
     Seal(#[from] SealError),
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("the peer is going down")]
+    #[error("the peer is shutting down")]
     GoingDown,
-    #[error("the key that it lies under is not sealed to this machine yet; try again in a moment")]
+    #[error("this machine has not received the secret's encryption key yet; try again in a moment")]
     NoKey,
-    #[error("it is not set: `rialto secret set` sets it")]
+    #[error("the secret is not set; set it with `rialto secret set`")]
     NotSet,
 }
 
-impl Vault {
+impl SecretManager {
     pub fn new(identity: Identity, handle: Handle) -> Self {
         Self { identity, handle }
     }
 
-    fn open_key(&self, sealed: Option<&Sealed>) -> Result<SecretKey, VaultError> {
-        Ok(SecretKey::open(sealed.ok_or(VaultError::NoKey)?, &self.identity)?)
+    fn open_key(&self, sealed: Option<&Sealed>) -> Result<SecretKey, SecretError> {
+        Ok(SecretKey::open(sealed.ok_or(SecretError::NoKey)?, &self.identity)?)
     }
 
-    async fn key(&self, id: KeyId) -> Result<SecretKey, VaultError> {
+    async fn key(&self, id: KeyId) -> Result<SecretKey, SecretError> {
         let sealed = self.handle.read(move |brain, now| brain.view(now).sealed_key(&id));
-        self.open_key(sealed.await.ok_or(VaultError::GoingDown)?.as_ref())
+        self.open_key(sealed.await.ok_or(SecretError::GoingDown)?.as_ref())
     }
 
-    /// The key to seal under; made where there is none.
-    async fn current(&self) -> Result<(KeyId, SecretKey), VaultError> {
+    /// Returns the current encryption key, creating one if none exists.
+    async fn current(&self) -> Result<(KeyId, SecretKey), SecretError> {
         let found = self.handle.read(|brain, now| {
             let view = brain.view(now);
             (view.secret_key(), view.secret_readers())
         });
-        let (id, readers) = found.await.ok_or(VaultError::GoingDown)?;
+        let (id, readers) = found.await.ok_or(SecretError::GoingDown)?;
         match id {
             Some(id) => Ok((id, self.key(id).await?)),
             None => self.new_key(&readers).await,
         }
     }
 
-    async fn new_key(&self, readers: &[rialto_protocol::ids::PeerId]) -> Result<(KeyId, SecretKey), VaultError> {
+    async fn new_key(&self, readers: &[rialto_protocol::ids::PeerId]) -> Result<(KeyId, SecretKey), SecretError> {
         let (id, key) = (KeyId(random().map_err(SealError::Random)?), SecretKey::draw()?);
         self.seal_for(id, &key, readers).await?;
         Ok((id, key))
     }
 
-    /// A member whose identity can be sealed to by nobody reads no secrets; the others do.
+    /// Seals a key to each reader. A member with an unusable public key is skipped and cannot read secrets.
     async fn seal_for(
         &self,
         id: KeyId,
         key: &SecretKey,
         readers: &[rialto_protocol::ids::PeerId],
-    ) -> Result<(), VaultError> {
+    ) -> Result<(), SecretError> {
         let sealed = readers.iter().filter_map(|peer| Some((*peer, key.seal_to(peer).ok()?))).collect();
         let at = self.handle.read(move |brain, now| brain.view(now).secret_key_made(&id));
-        let at = at.await.ok_or(VaultError::GoingDown)?;
+        let at = at.await.ok_or(SecretError::GoingDown)?;
         self.handle.request(Request::Seal(Seal { key: id, at, sealed })).await?;
         Ok(())
     }
 
-    async fn put(&self, name: String, value: Option<Vec<u8>>) -> Result<bool, VaultError> {
+    async fn put(&self, name: String, value: Option<Vec<u8>>) -> Result<bool, SecretError> {
         if let (Some(value), Ok(held)) = (&value, self.get(&name).await)
             && *value == held
         {
@@ -111,15 +113,15 @@ impl Vault {
         Ok(true)
     }
 
-    async fn get(&self, name: &str) -> Result<Vec<u8>, VaultError> {
+    async fn get(&self, name: &str) -> Result<Vec<u8>, SecretError> {
         let asked = name.to_string();
         let found = self.handle.read(move |brain, now| brain.view(now).secret(&asked));
-        let (secret, key) = found.await.ok_or(VaultError::GoingDown)?.ok_or(VaultError::NotSet)?;
-        let sealed = secret.sealed.ok_or(VaultError::NotSet)?;
+        let (secret, key) = found.await.ok_or(SecretError::GoingDown)?.ok_or(SecretError::NotSet)?;
+        let sealed = secret.sealed.ok_or(SecretError::NotSet)?;
         Ok(self.open_key(key.as_ref())?.unseal(name, &sealed)?)
     }
 
-    /// Does what there is to do for the others, until the peer goes down.
+    /// Distributes and rotates keys when this peer is responsible, until the peer shuts down.
     pub async fn keep(self: std::sync::Arc<Self>, closing: CancellationToken) {
         let mut changes = self.handle.changes();
         loop {
@@ -130,18 +132,18 @@ impl Vault {
                 Some(duty) => match self.serve(duty).await {
                     Ok(()) => false,
                     Err(error) => {
-                        tracing::warn!(%error, "secrets cannot be sealed for all who may read them");
+                        tracing::warn!(%error, "cannot distribute or rotate the secret key; retrying");
                         true
                     }
                 },
             };
             let again = async {
                 match failed {
-                    true => tokio::time::sleep(AGAIN).await,
+                    true => tokio::time::sleep(RETRY_INTERVAL).await,
                     false => {
                         drop(changes.changed().await);
-                        // Of many changes few are about secrets.
-                        tokio::time::sleep(GATHER).await;
+                        // Few changes concern secrets, so batch them.
+                        tokio::time::sleep(BATCH_DELAY).await;
                     }
                 }
             };
@@ -155,7 +157,7 @@ impl Vault {
         }
     }
 
-    async fn serve(&self, duty: Duty) -> Result<(), VaultError> {
+    async fn serve(&self, duty: Duty) -> Result<(), SecretError> {
         if let Some(readers) = duty.new_key {
             self.new_key(&readers).await?;
             return Ok(());
@@ -166,13 +168,13 @@ impl Vault {
         }
         let mut served = Ok(());
         for secret in duty.stale {
-            // One that is damaged keeps no other from being sealed anew.
-            served = served.and(self.seal_anew(id, &key, secret).await);
+            // A damaged secret does not stop the others from being re-encrypted.
+            served = served.and(self.reencrypt(id, &key, secret).await);
         }
         served
     }
 
-    async fn seal_anew(&self, id: KeyId, key: &SecretKey, secret: Secret) -> Result<(), VaultError> {
+    async fn reencrypt(&self, id: KeyId, key: &SecretKey, secret: Secret) -> Result<(), SecretError> {
         let Some(sealed) = &secret.sealed else { return Ok(()) };
         let text = self.key(secret.key).await?.unseal(&secret.name, sealed)?;
         let sealed = Some(key.seal(&secret.name, &text)?);
@@ -181,24 +183,24 @@ impl Vault {
     }
 }
 
-impl Unseal for Vault {
+impl Unseal for SecretManager {
     fn unseal(&self, name: &str) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         let name = name.to_string();
         async move { self.get(&name).await.map_err(|error| error.to_string()) }.boxed()
     }
 }
 
-impl Logins for Vault {
+impl Logins for SecretManager {
     fn login(&self, registry: &str) -> BoxFuture<'_, Result<Option<Login>, String>> {
         let name = login_name(registry);
         async move {
             match self.get(&name).await {
                 Ok(text) => match serde_json::from_slice(&text) {
                     Ok(LoginBody { user, password }) => Ok(Some(Login { user, password })),
-                    // The parser's own words could quote it.
-                    Err(_) => Err("it is not as this version keeps logins".into()),
+                    // Omit the parser's error, which could quote the password.
+                    Err(_) => Err("the stored login has a format that this version cannot parse".into()),
                 },
-                Err(VaultError::NotSet) => Ok(None),
+                Err(SecretError::NotSet) => Ok(None),
                 Err(error) => Err(error.to_string()),
             }
         }
@@ -206,11 +208,11 @@ impl Logins for Vault {
     }
 }
 
-impl api::SecretKeeper for Vault {
+impl api::SecretStore for SecretManager {
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, Refusal>> {
         async move {
             self.put(name, value).await.map_err(|error| match error {
-                VaultError::Refused(refusal) => refusal,
+                SecretError::Refused(refusal) => refusal,
                 other => Refusal::Denied(other.to_string()),
             })
         }

@@ -1,4 +1,4 @@
-//! Keeps the network of this machine's tasks as the brain believes that it should be.
+//! Reconciles this machine's task network with the brain's view, and serves DNS to the tasks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,30 +16,30 @@ use crate::executor::network::{Keeper, Network};
 use crate::handle::Handle;
 use crate::updates::Scope;
 
-/// Between two looks at whether the kernel is still as it was made.
-const EVERY: Duration = Duration::from_secs(10);
-/// After a failure it is tried again so soon.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Interval between checks that the kernel's state has not drifted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Retry interval after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps it until `closing`, and answers its tasks' questions for names.
+/// Starts the reconciler and the tasks' DNS server. Both run until `closing` is cancelled.
 pub fn keep(network: Network, handle: Handle, closing: CancellationToken, machine: &str) -> JoinHandle<()> {
-    tokio::spawn(answer_names(network.clone(), handle.clone(), closing.clone(), machine.to_owned()));
+    tokio::spawn(serve_dns(network.clone(), handle.clone(), closing.clone(), machine.to_owned()));
     tokio::spawn(async move {
         closing.run_until_cancelled(follow(network, handle)).await;
     })
 }
 
 async fn follow(network: Network, handle: Handle) {
-    let mut keeper = Keeper::new(network);
+    let mut reconciler = Keeper::new(network);
     let mut changes = handle.changes();
-    let mut told = changes.borrow_and_update().count();
+    let mut last_count = changes.borrow_and_update().count();
     let mut scope = Scope::Everything;
     let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
     let mut machines = Machines::default();
-    let mut ticks = interval(EVERY);
+    let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // What cannot be made is tried again each second, and told once.
-    let mut said: Option<String> = None;
+    // A failure is retried every second but logged only once.
+    let mut last_error: Option<String> = None;
     loop {
         let only = match &scope {
             Scope::Everything => None,
@@ -58,24 +58,24 @@ async fn follow(network: Network, handle: Handle) {
             }
         }
         machines = seen.unwrap_or(machines);
-        let failed = keeper.update(&machines, &apps).await.err().map(|error| error.to_string());
-        if let Some(error) = failed.as_ref().filter(|_| failed != said) {
-            tracing::warn!(error, "the network of this machine's tasks is not as it should be");
+        let failed = reconciler.update(&machines, &apps).await.err().map(|error| error.to_string());
+        if let Some(error) = failed.as_ref().filter(|_| failed != last_error) {
+            tracing::warn!(error, "cannot configure the task network; retrying");
         }
-        said.clone_from(&failed);
+        last_error.clone_from(&failed);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            _ = ticks.tick() => keeper.look_again().await,
-            () = sleep(AGAIN), if failed.is_some() => {}
+            _ = ticks.tick() => reconciler.look_again().await,
+            () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
         }
-        let news = changes.borrow_and_update();
-        scope = news.since(told);
-        told = news.count();
+        let updates = changes.borrow_and_update();
+        scope = updates.since(last_count);
+        last_count = updates.count();
     }
 }
 
-/// Tasks ask at their machine's own address among them, on the port that all programs know.
-async fn answer_names(network: Network, handle: Handle, closing: CancellationToken, machine: String) {
+/// Serves DNS to tasks on port 53 of the gateway address.
+async fn serve_dns(network: Network, handle: Handle, closing: CancellationToken, machine: String) {
     const PORT: u16 = 53;
     let directory = Arc::new(handle);
     let serving = network.gateway().serve(|gateway| {
@@ -88,13 +88,13 @@ async fn answer_names(network: Network, handle: Handle, closing: CancellationTok
     closing.run_until_cancelled(serving).await;
 }
 
-/// Takes the address, as soon as it can be had.
+/// Binds the address, retrying until it succeeds.
 async fn bind(address: SocketAddr) -> Dns {
     loop {
         match Dns::share(address) {
             Ok(dns) => return dns,
-            Err(error) => tracing::warn!(%error, %address, "tasks cannot ask for names; trying again"),
+            Err(error) => tracing::warn!(%error, %address, "cannot bind the DNS server for tasks; retrying"),
         }
-        sleep(EVERY).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The API as clients meet it: over the socket, over TCP, and from peer to peer.
+//! Tests the API as clients use it: over the Unix socket, over TCP and between peers.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -16,9 +16,9 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::fixture::{BLOB, Corridor, TOKEN, Town, call, call_with, digest_of};
+use super::fixture::{BLOB, SinglePeerMesh, TOKEN, TestApi, call, call_with, digest_of};
 
-/// A method, a path and a body; the status, code and place that come of it.
+/// A request's method, path and body, and the expected status, error code and place.
 type Wrong = (&'static str, &'static str, String, u16, ErrorCode, Option<&'static str>);
 
 const CHANGE: &str = "00112233445566778899aabbccddeeff";
@@ -43,17 +43,17 @@ fn changed(request: &Request) -> Result<Reply, Refusal> {
 }
 
 #[tokio::test]
-async fn every_answer_says_how_fresh_it_is() {
-    let town = Town::new(changed);
+async fn every_response_has_freshness_fields() {
+    let server = TestApi::new(changed);
     for path in ["/v1/healthz", "/v1/version", "/v1/machines", "/v1/tasks?all", "/v1/apps", "/v1/images", "/v1/events"]
     {
-        let (status, answer) = town.get(path).await;
+        let (status, answer) = server.get(path).await;
         assert_eq!(status, 200, "{path}: {answer}");
         assert!(answer["as_of"].is_u64() && answer["members_seen"].is_u64(), "{path}: {answer}");
     }
-    let (_, version) = town.get("/v1/version").await;
+    let (_, version) = server.get("/v1/version").await;
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
-    let (_, doctor) = town.get("/v1/doctor").await;
+    let (_, doctor) = server.get("/v1/doctor").await;
     let names: Vec<&str> =
         doctor["checks"].as_array().unwrap().iter().map(|check| check["name"].as_str().unwrap()).collect();
     for name in ["rights", "cgroups", "disk", "clock", "executor", "peers", "dns", "warning"] {
@@ -62,9 +62,9 @@ async fn every_answer_says_how_fresh_it_is() {
 }
 
 #[tokio::test]
-async fn what_a_peer_counts_is_there_for_prometheus_and_for_nobody_without_a_right() {
-    let town = Town::new(changed);
-    let answer = town.respond("GET", "/metrics", String::new()).await;
+async fn metrics_are_served_only_to_authorized_callers() {
+    let server = TestApi::new(changed);
+    let answer = server.respond("GET", "/metrics", String::new()).await;
     assert_eq!(answer.status(), 200);
     let text = answer.into_body().collect().await.unwrap().to_bytes();
     let text = std::str::from_utf8(&text).unwrap();
@@ -77,16 +77,17 @@ async fn what_a_peer_counts_is_there_for_prometheus_and_for_nobody_without_a_rig
     ] {
         assert!(text.lines().any(|one| one == line), "{line} in {text}");
     }
-    for (door, status) in [(api::Door::Mesh(PeerId([7; 32])), 403), (api::Door::Tcp, 403)] {
-        let request = axum::http::Request::builder().uri("/metrics").extension(door).body(axum::body::Body::empty());
-        let answer = town.router.clone().oneshot(request.unwrap()).await.unwrap();
-        assert_eq!(answer.status(), status, "{door:?}");
+    for (transport, status) in [(api::Transport::Mesh(PeerId([7; 32])), 403), (api::Transport::Tcp, 403)] {
+        let request =
+            axum::http::Request::builder().uri("/metrics").extension(transport).body(axum::body::Body::empty());
+        let answer = server.router.clone().oneshot(request.unwrap()).await.unwrap();
+        assert_eq!(answer.status(), status, "{transport:?}");
     }
 }
 
 #[tokio::test]
-async fn wrong_requests_are_refused_with_what_is_wrong() {
-    let town = Town::new(changed);
+async fn invalid_requests_are_rejected_with_code_and_place() {
+    let server = TestApi::new(changed);
     let with = |change: fn(&mut Value)| {
         let mut body = deploy_body();
         change(&mut body);
@@ -206,7 +207,7 @@ async fn wrong_requests_are_refused_with_what_is_wrong() {
         ),
     ];
     for (method, path, body, status, code, place) in cases {
-        let (got, answer) = town.send(method, path, body).await;
+        let (got, answer) = server.send(method, path, body).await;
         let refusal: ErrorBody =
             serde_json::from_value(answer.clone()).unwrap_or_else(|_| panic!("{method} {path}: {answer}"));
         assert_eq!((got, refusal.code, refusal.place.as_deref()), (status, code, place), "{method} {path}: {answer}");
@@ -219,19 +220,19 @@ fn api_body_max() -> usize {
 }
 
 #[tokio::test]
-async fn changes_reach_the_brain_as_they_were_asked() {
-    let town = Town::new(changed);
-    let (status, answer) = town.send("PUT", "/v1/apps/shop", deploy_body().to_string()).await;
+async fn changes_reach_the_brain_unaltered() {
+    let server = TestApi::new(changed);
+    let (status, answer) = server.send("PUT", "/v1/apps/shop", deploy_body().to_string()).await;
     assert_eq!((status, &answer["app"], &answer["copies"]), (200, &json!("shop"), &json!(1)), "{answer}");
     let scale = json!({"change": CHANGE, "service": "web", "replicas": 5});
-    assert_eq!(town.send("POST", "/v1/apps/shop/scale", scale.to_string()).await.0, 200);
+    assert_eq!(server.send("POST", "/v1/apps/shop/scale", scale.to_string()).await.0, 200);
     let restart = format!("/v1/apps/shop/restart?change={CHANGE}&service=web");
-    assert_eq!(town.send("POST", &restart, String::new()).await.0, 200);
-    assert_eq!(town.send("DELETE", &format!("/v1/apps/shop?change={CHANGE}"), String::new()).await.0, 200);
+    assert_eq!(server.send("POST", &restart, String::new()).await.0, 200);
+    assert_eq!(server.send("DELETE", &format!("/v1/apps/shop?change={CHANGE}"), String::new()).await.0, 200);
     let invite = json!({"ttl_seconds": 60, "uses": 3});
-    let (status, answer) = town.send("POST", "/v1/invitations", invite.to_string()).await;
+    let (status, answer) = server.send("POST", "/v1/invitations", invite.to_string()).await;
     assert_eq!((status, &answer["token"], &answer["uses"]), (200, &json!("rialto1.test"), &json!(3)));
-    let asked = town.asked();
+    let asked = server.asked();
     assert!(
         matches!(&asked[..], [
             Request::Deploy { app, spec, author, .. },
@@ -245,77 +246,77 @@ async fn changes_reach_the_brain_as_they_were_asked() {
 }
 
 #[tokio::test]
-async fn an_image_goes_in_as_a_stream_and_out_by_its_digest() {
-    let town = Town::new(changed);
-    let (status, answer) = town.send("POST", "/v1/images?name=web:1", "x".repeat(3 << 20)).await;
+async fn image_import_is_streamed_and_recorded() {
+    let server = TestApi::new(changed);
+    let (status, answer) = server.send("POST", "/v1/images?name=web:1", "x".repeat(3 << 20)).await;
     assert_eq!((status, &answer["bytes"], &answer["machines"]), (200, &json!(3 << 20), &json!(["m1"])), "{answer}");
-    assert!(matches!(&town.asked()[..], [Request::Image { name, present: true, .. }] if name == "web:1"));
+    assert!(matches!(&server.asked()[..], [Request::Image { name, present: true, .. }] if name == "web:1"));
 }
 
 #[tokio::test]
-async fn images_on_their_way_are_told_of() {
-    let town = Town::new(changed);
-    let (status, answer) = town.get("/v1/pulls").await;
+async fn pulls_in_progress_are_listed() {
+    let server = TestApi::new(changed);
+    let (status, answer) = server.get("/v1/pulls").await;
     let web = json!([{ "machine": "m1", "image": "web", "bytes": 2, "bytes_total": 5 }]);
     assert_eq!((status, &answer["pulls"]), (200, &web), "{answer}");
-    // No machine is about to start anything of it.
-    assert_eq!(town.get("/v1/pulls?app=shop").await.1["pulls"], json!([]));
+    // No machine is starting a task of this app.
+    assert_eq!(server.get("/v1/pulls?app=shop").await.1["pulls"], json!([]));
 }
 
 #[tokio::test]
-async fn an_image_is_pulled_before_ones_eyes_and_goes_again() {
-    let town = Town::new(changed);
+async fn image_pull_streams_progress_and_removal_is_recorded() {
+    let server = TestApi::new(changed);
     for (asked, name) in [("r.example%2Fweb", "r.example/web"), ("redis:7", "r.example/redis:7")] {
-        let mut lines = town.lines_of("POST", &format!("/v1/images/{asked}/pull"), String::new()).await;
-        let mut told = Vec::new();
+        let mut lines = server.lines_of("POST", &format!("/v1/images/{asked}/pull"), String::new()).await;
+        let mut received = Vec::new();
         while let Some(line) = lines.next().await {
-            told.push(line);
+            received.push(line);
         }
-        assert_eq!(told[0]["layer"]["state"], "ready");
-        assert_eq!((told.len(), &told[1]["pulled"]["name"]), (2, &json!(name)), "{told:?}");
+        assert_eq!(received[0]["layer"]["state"], "ready");
+        assert_eq!((received.len(), &received[1]["pulled"]["name"]), (2, &json!(name)), "{received:?}");
     }
-    let mut lines = town.lines_of("POST", "/v1/images/nosuch/pull", String::new()).await;
+    let mut lines = server.lines_of("POST", "/v1/images/nosuch/pull", String::new()).await;
     let last = loop {
-        let line = lines.next().await.expect("it says how it ended");
+        let line = lines.next().await.expect("the stream ends with a result");
         if line.get("layer").is_none() {
             break line;
         }
     };
     assert_eq!(last["failed"]["code"], "not_found");
-    let (status, answer) = town.send("DELETE", "/v1/images/web?here=true", String::new()).await;
+    let (status, answer) = server.send("DELETE", "/v1/images/web?here=true", String::new()).await;
     assert_eq!((status, &answer["machines"][0]["images"][0]), (200, &json!("web")), "{answer}");
-    let (status, answer) = town.send("POST", "/v1/blobs/gc?here=true&unused_ms=5", String::new()).await;
+    let (status, answer) = server.send("POST", "/v1/blobs/gc?here=true&unused_ms=5", String::new()).await;
     assert_eq!((status, &answer["machines"][0]["bytes"]), (200, &json!(7)), "{answer}");
-    let told: Vec<_> = town.asked().into_iter().map(|request| format!("{request:?}")).collect();
-    assert!(told[1].contains("present: true") && told[2].contains("present: false"), "{told:?}");
+    let received: Vec<_> = server.asked().into_iter().map(|request| format!("{request:?}")).collect();
+    assert!(received[1].contains("present: true") && received[2].contains("present: false"), "{received:?}");
 }
 
 #[tokio::test]
 async fn events_are_followed_as_they_happen() {
-    let town = Town::new(changed);
-    let (_, answer) = town.get("/v1/events?after=1").await;
+    let server = TestApi::new(changed);
+    let (_, answer) = server.get("/v1/events?after=1").await;
     assert_eq!(answer["events"].as_array().unwrap().len(), 1);
-    let mut lines = town.lines("/v1/events?follow=true").await;
+    let mut lines = server.lines("/v1/events?follow=true").await;
     assert_eq!(lines.next().await.unwrap()["id"], 1);
     assert_eq!(lines.next().await.unwrap()["id"], 2);
-    town.happen("placed");
+    server.happen("placed");
     assert_eq!(lines.next().await.unwrap()["what"], "placed");
-    town.closing.cancel();
+    server.closing.cancel();
     assert!(lines.next().await.is_none());
 }
 
 #[tokio::test]
 async fn the_socket_needs_no_token_and_tcp_does() {
-    let town = Town::new(changed);
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rialto.sock");
+    let server = TestApi::new(changed);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rialto.sock");
     let listener = api::bind_socket(&path).unwrap();
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
     let closing = CancellationToken::new();
-    let socket = tokio::spawn(api::serve_socket(town.router.clone(), listener, closing.clone()));
+    let socket = tokio::spawn(api::serve_socket(server.router.clone(), listener, closing.clone()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let tcp = tokio::spawn(api::serve_tcp(town.router.clone(), listener, closing.clone()));
+    let tcp = tokio::spawn(api::serve_tcp(server.router.clone(), listener, closing.clone()));
 
     let (status, _) = call(UnixStream::connect(&path).await.unwrap(), "GET", "/v1/machines", &[]).await;
     assert_eq!(status, 200);
@@ -342,23 +343,23 @@ async fn the_socket_needs_no_token_and_tcp_does() {
 }
 
 #[tokio::test]
-async fn who_changes_an_app_by_the_socket_is_known_by_name() {
-    let town = Town::new(changed);
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rialto.sock");
-    tokio::spawn(api::serve_socket(town.router.clone(), api::bind_socket(&path).unwrap(), town.closing.clone()));
+async fn socket_user_is_recorded_as_the_author() {
+    let server = TestApi::new(changed);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rialto.sock");
+    tokio::spawn(api::serve_socket(server.router.clone(), api::bind_socket(&path).unwrap(), server.closing.clone()));
     let stream = UnixStream::connect(&path).await.unwrap();
     let body = Bytes::from(deploy_body().to_string());
     assert_eq!(call_with(stream, "PUT", "/v1/apps/shop", &[], body).await.0, 200);
     let me = User::from_uid(geteuid()).unwrap().map_or(format!("uid {}", geteuid()), |user| user.name);
-    let asked = town.asked();
+    let asked = server.asked();
     assert!(matches!(&asked[..], [Request::Deploy { author, .. }] if *author == me), "{me}: {asked:?}");
 }
 
 #[tokio::test]
 async fn peers_fetch_images_and_may_not_change_apps() {
-    let town = Town::new(changed);
-    let peers = Forward::new(Corridor::to(&town));
+    let server = TestApi::new(changed);
+    let peers = Forward::new(SinglePeerMesh::to(&server));
     let there = PeerId([2; 32]);
     let digest = digest_of(BLOB);
     let mut blob = fetch_blob(&peers, there, &digest).await.unwrap();
@@ -391,18 +392,18 @@ async fn peers_fetch_images_and_may_not_change_apps() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_not_there_is_an_error() {
-    let peers = Forward::new(Corridor::nowhere());
+async fn unreachable_peer_is_an_error() {
+    let peers = Forward::new(SinglePeerMesh::nowhere());
     let failed = fetch_blob(&peers, PeerId([2; 32]), &digest_of(BLOB)).await.err();
     assert!(matches!(failed, Some(CallError::Open(_))));
 }
 
 #[tokio::test]
-async fn nonsense_over_a_connection_ends_it_and_nothing_else() {
-    let town = Town::new(changed);
+async fn malformed_http_affects_only_its_own_connection() {
+    let server = TestApi::new(changed);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(api::serve_tcp(town.router.clone(), listener, town.closing.clone()));
+    tokio::spawn(api::serve_tcp(server.router.clone(), listener, server.closing.clone()));
     let nonsense: [&[u8]; 5] = [
         b"\0\0\0\0\r\n\r\n",
         b"GET\r\n\r\n",

@@ -1,4 +1,4 @@
-//! Why tasks wait, asked of any of three peers with real brains; and the ledger, whole.
+//! Tests the explain and ledger endpoints on three peers with real brains.
 
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ use rialto_protocol::ids::ChangeId;
 use rialto_protocol::snapshot::Snapshot;
 use serde_json::{Value, json};
 
-use super::fixture::Town;
-use super::fixture::cluster::{Peer, Roads};
+use super::fixture::TestApi;
+use super::fixture::cluster::{Peer, TestMesh};
 
 fn change() -> String {
     ChangeId(*uuid::Uuid::now_v7().as_bytes()).hex()
@@ -21,20 +21,20 @@ fn deploy(cpus: u64, replicas: u32) -> String {
     json!({"change": change(), "spec": {"services": {"web": service}}}).to_string()
 }
 
-/// Machines of 4, 2 and 8 cores, in one cluster.
-async fn three() -> (Vec<Town>, Vec<Peer>) {
-    let roads = Roads::default();
-    let first = Peer::found(&roads, 4).await;
+/// Starts a cluster of machines with 4, 2 and 8 cores.
+async fn three() -> (Vec<TestApi>, Vec<Peer>) {
+    let mesh = TestMesh::default();
+    let first = Peer::found(&mesh, 4).await;
     let second = first.join(2, 2).await;
     let third = first.join(3, 8).await;
     let peers = vec![first, second, third];
-    (peers.iter().map(Town::of_peer).collect(), peers)
+    (peers.iter().map(TestApi::of_peer).collect(), peers)
 }
 
-async fn explained(town: &Town, name: &str, so: impl Fn(&Value) -> bool) -> Value {
+async fn explained(server: &TestApi, name: &str, so: impl Fn(&Value) -> bool) -> Value {
     let began = Instant::now();
     loop {
-        let (status, answer) = town.get(&format!("/v1/explain/{name}")).await;
+        let (status, answer) = server.get(&format!("/v1/explain/{name}")).await;
         assert_eq!(status, 200, "{answer}");
         if so(&answer) {
             return answer;
@@ -50,55 +50,55 @@ fn reasons(answer: &Value) -> Vec<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_peer_tells_what_the_steward_knows() {
-    let (towns, peers) = three().await;
-    let (status, answer) = towns[0].send("PUT", "/v1/apps/shop", deploy(3, 3)).await;
+async fn any_peer_returns_the_stewards_explanation() {
+    let (servers, peers) = three().await;
+    let (status, answer) = servers[0].send("PUT", "/v1/apps/shop", deploy(3, 3)).await;
     assert_eq!(status, 200, "{answer}");
-    let mut told = Vec::new();
-    for town in &towns {
-        // The steward alone has asked machines: its word comes from whichever peer is asked.
+    let mut received = Vec::new();
+    for server in &servers {
+        // Only the steward has solicited bids, so every peer must return its explanation.
         let full = |answer: &Value| {
             let one = &answer["services"][0];
             answer["by_steward"] == true && one["running"] == 1 && one["waiting"] == 2 && reasons(answer).len() == 3
         };
-        let answer = explained(town, "shop.web", full).await;
+        let answer = explained(server, "shop.web", full).await;
         assert_eq!(answer["told_by"], answer["steward"]);
         assert_eq!(answer["services"][0]["tasks"][0]["why"], "no machine takes it");
-        told.push(reasons(&answer));
+        received.push(reasons(&answer));
     }
     let wanted = [
         ("not enough cpu: needs 3 cores, at most 1 core free", r#"["m1"]"#),
         ("too small: needs 3 cores, has at most 2 cores", r#"["m2"]"#),
         ("node.hostname != m3 does not hold", r#"["m3"]"#),
     ];
-    for told in told {
-        assert_eq!(told, wanted.map(|(text, names)| (text.to_string(), names.to_string())));
+    for received in received {
+        assert_eq!(received, wanted.map(|(text, names)| (text.to_string(), names.to_string())));
     }
     let ready = Request::Drain { on: true };
     peers[0].handle.request(ready).await.unwrap();
     let draining = |answer: &Value| reasons(answer).iter().any(|(text, at)| text == "draining" && at == r#"["m1"]"#);
-    explained(&towns[1], "shop.web", draining).await;
+    explained(&servers[1], "shop.web", draining).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_steward_that_cannot_be_asked_is_named() {
-    let (towns, peers) = three().await;
-    assert_eq!(towns[0].send("PUT", "/v1/apps/shop", deploy(9, 1)).await.0, 200);
-    let steward = explained(&towns[0], "shop", |answer| answer["by_steward"] == true).await["steward"].clone();
+async fn unreachable_steward_is_named_in_a_remark() {
+    let (servers, peers) = three().await;
+    assert_eq!(servers[0].send("PUT", "/v1/apps/shop", deploy(9, 1)).await.0, 200);
+    let steward = explained(&servers[0], "shop", |answer| answer["by_steward"] == true).await["steward"].clone();
     let at = peers.iter().position(|peer| steward == format!("m{}", peer.id.0[0])).unwrap();
-    peers[at].roads.lose(&peers[at].id);
-    let other = &towns[(at + 1) % 3];
+    peers[at].mesh.lose(&peers[at].id);
+    let other = &servers[(at + 1) % 3];
     let (status, answer) = other.get("/v1/explain/shop").await;
     assert_eq!((status, &answer["by_steward"]), (200, &json!(false)), "{answer}");
     let remark = answer["remarks"][0].as_str().unwrap();
-    assert!(remark.contains(steward.as_str().unwrap()) && remark.contains("cannot be asked"), "{remark}");
+    assert!(remark.contains(steward.as_str().unwrap()) && remark.contains("cannot query"), "{remark}");
     assert_eq!(answer["services"][0]["machines"][0]["code"], "too-small");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_there_cannot_be_explained() {
-    let (towns, _peers) = three().await;
-    assert_eq!(towns[0].send("PUT", "/v1/apps/shop", deploy(1, 2)).await.0, 200);
+async fn unknown_subject_is_not_found() {
+    let (servers, _peers) = three().await;
+    assert_eq!(servers[0].send("PUT", "/v1/apps/shop", deploy(1, 2)).await.0, 200);
     for (name, place) in [
         ("nosuch", "app"),
         ("shop.nosuch", "service"),
@@ -107,11 +107,11 @@ async fn what_is_not_there_cannot_be_explained() {
         ("shop.web.x", "task"),
         ("%2e%2e", "app"),
     ] {
-        for town in &towns {
+        for server in &servers {
             let began = Instant::now();
             loop {
-                // The app may still be on its way to this peer.
-                let (status, answer) = town.get(&format!("/v1/explain/{name}")).await;
+                // The app may not have reached this peer yet.
+                let (status, answer) = server.get(&format!("/v1/explain/{name}")).await;
                 assert_eq!(status, 404, "{name}: {answer}");
                 if answer["where"] == place {
                     break;
@@ -124,10 +124,10 @@ async fn what_is_not_there_cannot_be_explained() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_ledger_is_given_whole_to_people_and_not_to_peers() {
-    let (towns, peers) = three().await;
-    assert_eq!(towns[0].send("PUT", "/v1/apps/shop", deploy(1, 2)).await.0, 200);
-    let response = towns[0].respond("GET", "/v1/ledger", String::new()).await;
+async fn ledger_snapshot_is_served_to_users_but_not_to_peers() {
+    let (servers, peers) = three().await;
+    assert_eq!(servers[0].send("PUT", "/v1/apps/shop", deploy(1, 2)).await.0, 200);
+    let response = servers[0].respond("GET", "/v1/ledger", String::new()).await;
     assert_eq!(response.status(), 200);
     assert_eq!(response.headers()["content-type"], "application/cbor");
     let bytes = response.into_body().collect().await.unwrap().to_bytes();

@@ -1,4 +1,4 @@
-//! The API over real brains.
+//! Tests of the HTTP API with real brains.
 
 mod calls;
 mod explain;

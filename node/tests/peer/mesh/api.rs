@@ -1,4 +1,4 @@
-//! Byte streams.
+//! Tests byte streams between peers.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -18,7 +18,7 @@ async fn incoming(node: &mut Node) -> PeerStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_written_comes_back() {
+async fn concurrent_streams_echo_their_data() {
     let one = Node::start(1).await;
     let mut two = Node::start(2).await;
     let (_, addresses) = two.entry();
@@ -60,7 +60,7 @@ async fn what_is_written_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_many_open_waits_for_its_turn() {
+async fn opening_waits_at_the_stream_limit() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await];
     admit(&nodes);
     let to = nodes[1].peer();
@@ -71,14 +71,14 @@ async fn who_has_many_open_waits_for_its_turn() {
     }
     let mesh = nodes[0].mesh.clone();
     let mut opening = pin!(mesh.open(to, &[]));
-    assert!(timeout(Duration::from_millis(200), &mut opening).await.is_err(), "there is no room for one more");
+    assert!(timeout(Duration::from_millis(200), &mut opening).await.is_err(), "the stream limit is reached");
     drop((theirs.pop(), ours.pop()));
     let mut again = opening.await.unwrap();
     let mut stream = incoming(&mut nodes[1]).await;
     again.write_all(b"hello").await.unwrap();
     again.flush().await.unwrap();
-    let mut heard = [0; 5];
-    stream.read_exact(&mut heard).await.unwrap();
-    assert_eq!(&heard, b"hello");
+    let mut received = [0; 5];
+    stream.read_exact(&mut received).await.unwrap();
+    assert_eq!(&received, b"hello");
     assert_eq!(nodes[1].mesh.counters().streams_refused, 0);
 }

@@ -1,4 +1,4 @@
-//! What is not one of our peers, or not a healthy one: another implementation on the same wire.
+//! Tests the mesh against another libp2p implementation that is outdated, newer or faulty.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const LINK: StreamProtocol = StreamProtocol::new("/rialto/link/1");
 const API: StreamProtocol = StreamProtocol::new("/rialto/api/1");
 const OLDER: StreamProtocol = StreamProtocol::new("/rialto/link/0");
 
-/// A peer that speaks libp2p but is not ours.
+/// A libp2p peer that is not a Rialto mesh.
 struct Foreign {
     peer: PeerId,
     control: Control,
@@ -26,7 +26,7 @@ struct Foreign {
 }
 
 impl Foreign {
-    /// Connects to a node, which knows it as a member.
+    /// Connects to a node and registers there as a member.
     async fn connect(number: u8, to: &Node) -> Foreign {
         let peer = Identity::from_secret([number; 32]).peer();
         to.mesh.set_members(vec![(peer, Vec::new())]);
@@ -90,13 +90,13 @@ async fn a_malformed_message_closes_its_stream_and_no_other() {
     let nameless = frame(&wire::encode(&7u8));
     for (n, bad) in [frame(b"\xff\x00"), frame(b""), too_long, nameless].into_iter().enumerate() {
         let mut stream = foreign.write(&[&good[..], &bad].concat()).await;
-        assert_eq!(node.message(foreign.peer).await, beat(1), "what came before it counts");
+        assert_eq!(node.message(foreign.peer).await, beat(1), "earlier messages are delivered");
         let why = malformed(&mut node).await;
         assert!(!why.is_empty());
         assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)), "{why}");
         assert_eq!(node.mesh.counters().malformed, n as u64 + 1);
     }
-    // Half a message, and gone: no fault, for connections break.
+    // A partial message followed by a disconnect is not malformed, because connections can break.
     drop(foreign.write(&good[..3]).await);
     healthy.write_all(&frame(&wire::encode(&beat(2)))).await.unwrap();
     healthy.flush().await.unwrap();
@@ -105,18 +105,18 @@ async fn a_malformed_message_closes_its_stream_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_wait_for_its_turn_is_refused() {
+async fn stream_over_the_limit_is_rejected() {
     let node = Node::start(1).await;
     let foreign = Foreign::connect(2, &node).await;
     let mut open = Vec::new();
     for _ in 0..=320 {
         open.push(foreign.open(API).await.unwrap());
     }
-    counted(&node.mesh, "the refusal", |counters| counters.streams_refused == 1).await;
+    counted(&node.mesh, "the rejection", |counters| counters.streams_refused == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_later_version_says_is_passed_over() {
+async fn messages_of_a_newer_version_are_ignored() {
     let mut node = Node::start(1).await;
     let foreign = Foreign::connect(2, &node).await;
     let song: std::collections::BTreeMap<&str, Vec<u64>> = [("sing", vec![1, 2])].into();
@@ -135,21 +135,21 @@ async fn what_a_later_version_says_is_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_peer_is_refused_and_told() {
+async fn older_protocol_version_is_rejected_and_reported() {
     let node = Node::start(1).await;
     let foreign = Foreign::connect(2, &node).await;
     let refused = foreign.open(OLDER).await.unwrap_err();
     assert!(matches!(refused, OpenStreamError::UnsupportedProtocol(protocol) if protocol == OLDER));
-    // The other way round: we speak to it, and it has only the older version.
+    // The other direction: this peer sends to one that has only the older version.
     let _older = foreign.control.clone().accept(OLDER).unwrap();
     assert!(node.mesh.send(foreign.peer, beat(1)));
-    counted(&node.mesh, "the refusal", |counters| counters.unsupported == 1 && counters.dropped == 1).await;
+    counted(&node.mesh, "the rejection", |counters| counters.unsupported == 1 && counters.dropped == 1).await;
     let refused = node.mesh.open(foreign.peer, &[]).await.unwrap_err();
     assert!(refused.to_string().contains("another version"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_reads_no_more_loses_its_link() {
+async fn peer_that_stops_reading_loses_its_link() {
     let mut node = Node::start(1).await;
     let foreign = Foreign::connect(2, &node).await;
     let mut accepted = foreign.control.clone().accept(LINK).unwrap();

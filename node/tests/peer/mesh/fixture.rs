@@ -1,4 +1,4 @@
-//! A few peers, and ways to wait for what they hear.
+//! Test nodes and helpers that wait for their mesh events.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -15,22 +15,22 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
 
 pub const CLUSTER: ClusterId = ClusterId([9; 16]);
-/// Longer than anything takes, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// A timeout that is generous even on a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Node {
     pub identity: Identity,
-    /// Before the folder: its last page is written there.
+    /// Declared before `data`, because shutdown writes the address cache there.
     _end: End,
     pub data: TempDir,
     pub address: SocketAddr,
     pub mesh: Mesh,
     events: mpsc::Receiver<MeshEvent>,
-    /// Heard while something else was waited for.
-    heard: VecDeque<MeshEvent>,
+    /// Events received while waiting for a different one.
+    received: VecDeque<MeshEvent>,
 }
 
-/// Ends a mesh when it is dropped.
+/// Shuts a mesh down when dropped.
 struct End(Mesh);
 
 impl Drop for End {
@@ -56,10 +56,10 @@ impl Node {
             Config { identity: identity.clone(), listen, cluster: Some(CLUSTER), data: data.path().to_path_buf() };
         let (mesh, events) = Mesh::start(config).await.unwrap();
         let address = mesh.listening()[0];
-        Node { identity, _end: End(mesh.clone()), data, address, mesh, events, heard: VecDeque::new() }
+        Node { identity, _end: End(mesh.clone()), data, address, mesh, events, received: VecDeque::new() }
     }
 
-    /// The same peer again, with the same folder, at the same address.
+    /// Restarts the peer with the same data directory and address.
     pub async fn restart(self) -> Node {
         let address = self.address;
         self.restart_at(address).await
@@ -78,29 +78,31 @@ impl Node {
         (self.peer(), vec![self.address.to_string()])
     }
 
-    /// Waits for an event that `wanted` takes; the others stay for later, in order.
+    /// Waits for an event that `wanted` accepts. Other events are kept, in order.
     pub async fn until<T>(&mut self, what: &str, mut wanted: impl FnMut(MeshEvent) -> Result<T, MeshEvent>) -> T {
         let mut others = VecDeque::new();
-        while let Some(event) = self.heard.pop_front() {
+        while let Some(event) = self.received.pop_front() {
             match wanted(event) {
                 Ok(found) => {
-                    others.extend(self.heard.drain(..));
-                    self.heard = others;
+                    others.extend(self.received.drain(..));
+                    self.received = others;
                     return found;
                 }
                 Err(event) => others.push_back(event),
             }
         }
-        self.heard = others;
-        let end = Instant::now() + PATIENCE;
+        self.received = others;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let event = match timeout_at(end, self.events.recv()).await {
                 Ok(event) => event.expect("the mesh runs"),
-                Err(_) => panic!("waited in vain for {what}; heard {:?}; {:?}", self.heard, self.mesh.counters()),
+                Err(_) => {
+                    panic!("timed out waiting for {what}; received {:?}; {:?}", self.received, self.mesh.counters())
+                }
             };
             match wanted(event) {
                 Ok(found) => return found,
-                Err(event) => self.heard.push_back(event),
+                Err(event) => self.received.push_back(event),
             }
         }
     }
@@ -113,7 +115,7 @@ impl Node {
         .await;
     }
 
-    /// The next message of a peer.
+    /// Waits for the next message from a peer.
     pub async fn message(&mut self, of: PeerId) -> Message {
         self.until(&format!("a message of {of}"), |event| match event {
             MeshEvent::Message { from, message } if from == of => Ok(message),
@@ -122,13 +124,13 @@ impl Node {
         .await
     }
 
-    /// The next event, whatever it is.
+    /// Waits for the next event of any kind.
     pub async fn event(&mut self) -> MeshEvent {
         self.until("any event", Ok).await
     }
 }
 
-/// Everybody is a member to everybody, and linked.
+/// Makes all nodes members and links them with each other.
 pub async fn introduce(nodes: &mut [Node]) {
     admit(nodes);
     for node in nodes.iter() {
@@ -154,16 +156,16 @@ pub async fn all_linked(nodes: &mut [Node]) {
     }
 }
 
-/// Counters make no events: they are looked at until they say so.
+/// Polls the counters until the condition holds, because counters emit no events.
 pub async fn counted(mesh: &Mesh, what: &str, is_so: impl Fn(&rialto_node::mesh::MeshCounters) -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !is_so(&mesh.counters()) {
-        assert!(Instant::now() < end, "waited in vain for {what}: {:?}", mesh.counters());
+        assert!(Instant::now() < end, "timed out waiting for {what}: {:?}", mesh.counters());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// The smallest message, with a number.
+/// Returns a minimal numbered message.
 pub fn beat(life: u64) -> Message {
     Message::Heartbeat { life, clock: Default::default() }
 }

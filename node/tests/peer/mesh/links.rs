@@ -1,4 +1,4 @@
-//! Standing links and messages.
+//! Tests persistent links and message delivery.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::{CLUSTER, Node, admit, all_linked, beat, counted, introduce};
 
-async fn everybody_hears_everybody_in_order(count: u8) {
+async fn exchange_messages_in_order(count: u8) {
     const EACH: u64 = 300;
     let mut nodes = Vec::new();
     for number in 1..=count {
@@ -24,7 +24,7 @@ async fn everybody_hears_everybody_in_order(count: u8) {
                 assert!(node.mesh.send(other.peer(), packet.clone()));
             }
         }
-        assert!(!node.mesh.send(node.peer(), beat(0)), "nobody writes to itself");
+        assert!(!node.mesh.send(node.peer(), beat(0)), "a peer cannot send to itself");
     }
     let peers: Vec<_> = nodes.iter().map(Node::peer).collect();
     for node in &mut nodes {
@@ -41,23 +41,23 @@ async fn everybody_hears_everybody_in_order(count: u8) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_peer_is_at_peace() {
-    everybody_hears_everybody_in_order(1).await;
+async fn single_peer_starts_and_stops() {
+    exchange_messages_in_order(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_peers_hear_each_other() {
-    everybody_hears_everybody_in_order(2).await;
+async fn two_peers_exchange_messages_in_order() {
+    exchange_messages_in_order(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_peers_hear_each_other() {
-    everybody_hears_everybody_in_order(3).await;
+async fn three_peers_exchange_messages_in_order() {
+    exchange_messages_in_order(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_peers_hear_each_other() {
-    everybody_hears_everybody_in_order(5).await;
+async fn five_peers_exchange_messages_in_order() {
+    exchange_messages_in_order(5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,11 +92,11 @@ async fn a_peer_that_restarts_is_linked_again_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_moved_finds_the_others_by_its_book() {
+async fn moved_peer_finds_the_others_by_its_address_cache() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await];
     introduce(&mut nodes).await;
-    // The one with the lower key dialled, and knows the other's address for certain. It forgets
-    // everything but its book.
+    // The peer with the lower key dialled, so it has cached the other's address. After the restart it has only that
+    // cache.
     let moved = nodes.remove(if nodes[0].peer() < nodes[1].peer() { 0 } else { 1 });
     let dialled = nodes[0].entry();
     let moved = moved.restart_at(([127, 0, 0, 1], 0).into()).await;
@@ -109,17 +109,17 @@ async fn a_peer_that_moved_finds_the_others_by_its_book() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_is_found_though_another_answers_first_at_one_of_its_addresses() {
+async fn peer_is_found_although_a_different_peer_responds_first() {
     let (one, two, other) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
     two.mesh.set_members(vec![one.entry()]);
-    let door = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (wrong, right) = (door().await, door().await);
-    let addresses = [&wrong, &right].map(|door| door.local_addr().unwrap().to_string());
-    // The way to the right one opens when the other has been left.
+    let listener = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (wrong, right) = (listener().await, listener().await);
+    let addresses = [&wrong, &right].map(|listener| listener.local_addr().unwrap().to_string());
+    // The proxy to the right peer starts only after the wrong connection has closed.
     let ways = [(wrong, other.address), (right, two.address)];
     let passing_on = tokio::spawn(async move {
-        for (door, to) in ways {
-            let (mut dialled, _) = door.accept().await.unwrap();
+        for (listener, to) in ways {
+            let (mut dialled, _) = listener.accept().await.unwrap();
             let _ = copy_bidirectional(&mut dialled, &mut TcpStream::connect(to).await.unwrap()).await;
         }
     });
@@ -128,7 +128,7 @@ async fn a_peer_is_found_though_another_answers_first_at_one_of_its_addresses() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_comes_up_late_is_dialled_until_it_is_there() {
+async fn late_peer_is_redialled_until_it_is_up() {
     let mut early = Node::start(1).await;
     let late = Node::start(2).await;
     let entries = vec![early.entry(), late.entry()];
@@ -138,7 +138,7 @@ async fn a_peer_that_comes_up_late_is_dialled_until_it_is_there() {
     counted(&early.mesh, "nothing yet", |counters| counters.sent == 0).await;
     let mut late = late.restart().await;
     late.mesh.set_members(entries.clone());
-    // Only one end wants the link: the other makes it whole all the same.
+    // Only one end wants the link, and the other still completes it.
     early.link(late.peer(), true).await;
     early.mesh.send(late.peer(), beat(1));
     assert_eq!(late.message(early.peer()).await, beat(1));
@@ -147,7 +147,7 @@ async fn a_peer_that_comes_up_late_is_dialled_until_it_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_go_without_a_link_too_and_large_ones() {
+async fn messages_including_large_ones_need_no_link() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await];
     admit(&nodes);
     let (one, two) = (nodes[0].peer(), nodes[1].peer());
@@ -159,29 +159,29 @@ async fn messages_go_without_a_link_too_and_large_ones() {
     assert_eq!(nodes[1].message(one).await, beat(2));
     assert_eq!(nodes[0].message(two).await, beat(3));
     let huge = Message::Pull { after: vec![(one, u64::MAX); 40_000], on: false };
-    assert!(!nodes[0].mesh.send(two, huge), "nobody would take it");
+    assert!(!nodes[0].mesh.send(two, huge), "the message exceeds the size limit");
     assert_eq!(nodes[0].mesh.counters().dropped, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_sent_is_dropped_and_counted() {
+async fn undeliverable_messages_are_dropped_and_counted() {
     let one = Node::start(1).await;
     let gone = Node::start(2).await;
     one.mesh.set_members(vec![gone.entry()]);
     gone.mesh.shutdown().await;
-    assert!(!one.mesh.send(Identity::from_secret([7; 32]).peer(), beat(1)), "no member");
+    assert!(!one.mesh.send(Identity::from_secret([7; 32]).peer(), beat(1)), "not a member");
     assert!(one.mesh.send(gone.peer(), beat(2)));
     counted(&one.mesh, "two dropped messages", |counters| counters.dropped == 2).await;
-    // Something that takes connections and says nothing: messages wait for the handshake's end.
+    // A listener that accepts connections and stays silent, so messages queue until the handshake times out.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     one.mesh.set_members(vec![(gone.peer(), vec![silent.local_addr().unwrap().to_string()])]);
     let sent = (0..5_000).filter(|number| one.mesh.send(gone.peer(), beat(*number))).count();
-    assert!((1_000..1_100).contains(&sent), "the queue has an end: {sent}");
+    assert!((1_000..1_100).contains(&sent), "the queue is bounded: {sent}");
     counted(&one.mesh, "all of them dropped", |counters| counters.dropped == 5_002).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_none_any_more_is_cut_off() {
+async fn removed_member_is_disconnected() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await];
     introduce(&mut nodes).await;
     let (one, two) = (nodes[0].peer(), nodes[1].peer());
@@ -190,7 +190,7 @@ async fn a_member_that_is_none_any_more_is_cut_off() {
     nodes[0].link(two, false).await;
     nodes[1].link(one, false).await;
     assert!(!nodes[0].mesh.send(two, beat(1)));
-    // The connection of before may just be closing.
+    // The old connection may still be closing.
     let refused = async {
         loop {
             let refused = nodes[1].mesh.open(one, &[]).await.unwrap_err().to_string();
@@ -199,16 +199,16 @@ async fn a_member_that_is_none_any_more_is_cut_off() {
             }
         }
     };
-    let refused = tokio::time::timeout(Duration::from_secs(20), refused).await.expect("a lasting refusal");
+    let refused = tokio::time::timeout(Duration::from_secs(20), refused).await.expect("a permanent rejection");
     assert!(refused.contains("/rialto/api/1"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_is_sent_before_a_peer_goes_down() {
+async fn queued_messages_are_flushed_at_shutdown() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await];
     introduce(&mut nodes).await;
     let (one, two) = (nodes[0].peer(), nodes[1].peer());
-    // More than is written at once, and little enough for the time that a goodbye has, on any machine.
+    // More than one write, but little enough to flush within the shutdown timeout on any machine.
     let goodbye = Message::Pull { after: vec![(one, 1); 500], on: false };
     (0..20).for_each(|_| assert!(nodes[0].mesh.send(two, goodbye.clone())));
     nodes[0].mesh.shutdown().await;
@@ -218,7 +218,7 @@ async fn what_waits_is_sent_before_a_peer_goes_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_that_is_taken_is_told() {
+async fn port_in_use_is_an_error() {
     let first = Node::start(1).await;
     let data = tempfile::tempdir().unwrap();
     let config = Config {
@@ -241,7 +241,7 @@ async fn a_peer_listens_on_all_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_that_is_no_link_ends_soon_and_is_made_again_for_the_next_message() {
+async fn idle_connection_closes_and_reopens_for_the_next_message() {
     let mut nodes = [Node::start(1).await, Node::start(2).await];
     admit(&nodes);
     let [one, other] = &mut nodes;

@@ -1,6 +1,6 @@
-//! Real meshes in one process, over loopback.
+//! Tests of real meshes in one process, over loopback.
 
-// An event that is not the one waited for is handed back in an `Err`: it is no error.
+// Event filters return unmatched events in `Err`, which is not a real error.
 #![allow(clippy::result_large_err)]
 
 mod api;

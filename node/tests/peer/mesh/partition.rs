@@ -1,4 +1,4 @@
-//! A cable that is cut without a word: two network namespaces, and a filter that drops everything.
+//! Tests a silent network partition, with two network namespaces and a filter that drops all packets.
 
 use std::process::Command;
 use std::sync::mpsc;
@@ -22,7 +22,7 @@ fn run(line: &str) -> Result<(), String> {
     }
 }
 
-/// Runs a peer that lives in a namespace of its own, which vanishes with the thread.
+/// Runs a peer on a thread with its own network namespace, which disappears with the thread.
 fn in_namespace<T: Send + 'static>(
     life: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> thread::JoinHandle<Result<T, String>> {
@@ -38,7 +38,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[test]
-fn a_cut_cable_is_noticed_and_its_mending_too() {
+fn partition_and_its_repair_are_detected() {
     let (tell_thread, thread_of_two) = mpsc::channel();
     let (tell_wired, wired) = mpsc::channel::<()>();
     let (tell_two, two_entry) = mpsc::channel::<(PeerId, Vec<String>)>();
@@ -56,7 +56,7 @@ fn a_cut_cable_is_noticed_and_its_mending_too() {
             let entries = vec![one_entry.recv().map_err(|error| error.to_string())?];
             node.mesh.set_members(entries.clone());
             node.mesh.set_links(entries);
-            // The peer lives on as long as the first one needs it.
+            // Keep this peer running until the first one has finished.
             tokio::task::spawn_blocking(move || end.recv()).await.unwrap().map_err(|error| error.to_string())
         })
     });
@@ -92,19 +92,19 @@ fn a_cut_cable_is_noticed_and_its_mending_too() {
             run("nft delete table inet cut")?;
             let since = Instant::now();
             node.link(two.0, true).await;
-            let mended = since.elapsed();
+            let repaired = since.elapsed();
             beating.abort();
             tell_end.send(()).map_err(|error| error.to_string())?;
-            Ok((noticed, mended))
+            Ok((noticed, repaired))
         })
     });
     let first = first.join().unwrap();
     let second = second.join().unwrap();
     match (first, second) {
-        (Ok((noticed, mended)), Ok(())) => {
-            println!("noticed after {noticed:?}, linked again {mended:?} after it was mended");
+        (Ok((noticed, repaired)), Ok(())) => {
+            println!("detected after {noticed:?}, linked again {repaired:?} after the repair");
             assert!(noticed < Duration::from_secs(12), "{noticed:?}");
-            assert!(mended < Duration::from_secs(12), "{mended:?}");
+            assert!(repaired < Duration::from_secs(12), "{repaired:?}");
         }
         (first, second) => rialto_test_support::skip(format!("{:?} {:?}", first.err(), second.err())),
     }

@@ -1,4 +1,4 @@
-//! What a link costs. Run with `--ignored --nocapture`.
+//! Benchmarks of mesh links. Run with `--ignored --nocapture`.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use rialto_protocol::wire::Message;
 use super::fixture::{Node, beat, introduce};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "prints figures"]
+#[ignore = "benchmark"]
 async fn round_trip_and_throughput_of_a_link() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await];
     introduce(&mut nodes).await;
@@ -70,7 +70,7 @@ async fn round_trip_and_throughput_of_a_link() {
 }
 
 #[tokio::test]
-#[ignore = "prints figures"]
+#[ignore = "benchmark"]
 async fn three_idle_peers() {
     const SECONDS: u64 = 20;
     let mut nodes = vec![Node::start(1).await, Node::start(2).await, Node::start(3).await];

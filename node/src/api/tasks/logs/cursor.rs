@@ -1,35 +1,35 @@
-//! How far the log of a claim on another machine was told. That machine's peer may be started anew, or be away for a
-//! while; its task writes on, and is read on from here when the peer is back.
+//! Tracks how much of a remote log has been sent. The remote peer may restart or be unreachable while its task keeps
+//! writing; reading then resumes without gaps or duplicates.
 
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use serde::Deserialize;
 
-use super::store::Part;
+use super::store::LogRange;
 use crate::api::http::error::Problem;
 
-/// What is still wanted of a log.
+/// A resumable position in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    part: Part,
-    /// So many lines of the first moment that is wanted were told.
-    told: usize,
-    /// So many of them are still to come once more.
-    again: usize,
-    /// All that was printed before it was followed was told.
+pub struct LogCursor {
+    part: LogRange,
+    /// The number of lines already sent whose timestamp equals `part.since`.
+    sent: usize,
+    /// The number of those lines that the current request will repeat.
+    repeats: usize,
+    /// Whether all output from before the request began has been sent.
     follows: bool,
 }
 
-/// What is to be done with a line.
+/// How to handle a received line.
 #[derive(Debug, PartialEq)]
 pub enum Line {
     New,
-    /// It was told before the log was lost.
+    /// The line was already sent before the connection was lost.
     Known,
-    /// There is no more for now.
+    /// The line reports a transient failure.
     Lost(Problem),
 }
 
-/// What is read of a line on its way.
+/// The fields of a forwarded line that the cursor needs.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Head<'a> {
@@ -41,42 +41,42 @@ enum Head<'a> {
     Failed(ErrorBody),
 }
 
-impl Place {
-    pub fn at_the_beginning_of(part: Part) -> Self {
-        Self { part, told: 0, again: 0, follows: false }
+impl LogCursor {
+    pub fn start_of(part: LogRange) -> Self {
+        Self { part, sent: 0, repeats: 0, follows: false }
     }
 
-    /// Whether nothing was told yet.
+    /// Whether nothing has been sent yet.
     pub fn is_untouched(&self) -> bool {
-        self.told == 0 && !self.follows
+        self.sent == 0 && !self.follows
     }
 
-    /// Whether more was told than before.
+    /// Whether the cursor has advanced since `before`.
     pub fn is_beyond(&self, before: &Self) -> bool {
-        (self.part, self.told, self.follows) != (before.part, before.told, before.follows)
+        (self.part, self.sent, self.follows) != (before.part, before.sent, before.follows)
     }
 
-    /// The part to ask for now.
-    pub fn ask(&mut self) -> Part {
-        self.again = self.told;
+    /// Returns the range for the next request.
+    pub fn next_range(&mut self) -> LogRange {
+        self.repeats = self.sent;
         self.part
     }
 
-    /// Goes past a line of what was asked for.
+    /// Advances past a received line.
     pub fn pass(&mut self, line: &[u8]) -> Line {
         match serde_json::from_slice(line) {
             Ok(Head::Output { at, data: "" }) => self.begin(at),
             Ok(Head::Output { at, .. }) => self.step(at),
-            Ok(Head::Failed(body)) if is_passing(body.code) => Line::Lost(body.into()),
-            // Whoever reads it may know what it is.
+            Ok(Head::Failed(body)) if is_transient(body.code) => Line::Lost(body.into()),
+            // Pass unknown lines on: the client may understand them.
             _ => Line::New,
         }
     }
 
-    /// All until then was printed before it was followed.
+    /// Handles the marker that separates past output from live output.
     fn begin(&mut self, at: u64) -> Line {
-        if self.told == 0 {
-            // None of it was wanted.
+        if self.sent == 0 {
+            // No past output was in range.
             self.part.since = self.part.since.max(Some(at.saturating_add(1)));
         }
         self.part.tail = None;
@@ -85,19 +85,19 @@ impl Place {
 
     fn step(&mut self, at: u64) -> Line {
         let is_of_first_moment = self.part.since == Some(at);
-        if is_of_first_moment && self.again > 0 {
-            self.again -= 1;
+        if is_of_first_moment && self.repeats > 0 {
+            self.repeats -= 1;
             return Line::Known;
         }
-        self.again = 0;
-        self.told = if is_of_first_moment { self.told + 1 } else { 1 };
+        self.repeats = 0;
+        self.sent = if is_of_first_moment { self.sent + 1 } else { 1 };
         (self.part.since, self.part.tail) = (Some(at), None);
         Line::New
     }
 }
 
-/// Whether what is refused so may be granted a moment later.
-pub fn is_passing(code: ErrorCode) -> bool {
+/// Whether a retry may succeed after this error.
+pub fn is_transient(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::Busy | ErrorCode::Unreachable)
 }
 
@@ -111,13 +111,13 @@ mod tests {
         serde_json::to_vec(&LogLine::Output { task, stream, at, data: data.into() }).unwrap()
     }
 
-    /// What of a log is told by a place, of which `before` lines come before the log is lost; a mark is at `past`.
-    fn told(part: Part, log: &[(u64, &str)], past: usize, before: usize) -> String {
-        let mut place = Place::at_the_beginning_of(part);
-        let mut told = String::new();
+    /// Returns the output sent when the connection is lost after `before` lines. The live marker is at `past`.
+    fn sent(part: LogRange, log: &[(u64, &str)], past: usize, before: usize) -> String {
+        let mut cursor = LogCursor::start_of(part);
+        let mut sent = String::new();
         for most in [before, usize::MAX] {
-            let asked = place.ask();
-            // As a machine's own log gives it: the past, cut, and a mark.
+            let asked = cursor.next_range();
+            // Mimic a local log: the selected past output, then the marker.
             let past = if most == before { past } else { log.len() };
             let from = past.saturating_sub(asked.tail.unwrap_or(usize::MAX));
             let wanted = |(at, _): &&(u64, &str)| asked.times().contains(at);
@@ -125,39 +125,39 @@ mod tests {
             lines.push((log[..past].last().map_or(0, |(at, _)| *at), ""));
             lines.extend(log[past..].iter().filter(wanted));
             for (at, data) in lines.into_iter().take(most) {
-                match place.pass(&line(at, data)) {
-                    Line::New => told += if data.is_empty() { "|" } else { data },
+                match cursor.pass(&line(at, data)) {
+                    Line::New => sent += if data.is_empty() { "|" } else { data },
                     Line::Known => {}
                     Line::Lost(problem) => panic!("{problem:?}"),
                 }
             }
         }
-        told
+        sent
     }
 
     #[test]
-    fn whenever_a_log_is_lost_nothing_is_left_out_and_nothing_told_twice() {
+    fn resuming_neither_skips_nor_repeats_lines() {
         let log = [(5, "a"), (5, "b"), (6, "c"), (6, "d"), (6, "e"), (9, "f")];
-        let (all, tail) = (Part::default(), |lines| Part { tail: Some(lines), ..Part::default() });
+        let (all, tail) = (LogRange::default(), |lines| LogRange { tail: Some(lines), ..LogRange::default() });
         for before in 0..=log.len() + 1 {
             let wanted = if before <= 2 { "abcdef|" } else { "ab|cdef" };
-            assert_eq!(told(all, &log, 2, before), wanted, "{before}");
-            let since = Part { since: Some(6), ..all };
+            assert_eq!(sent(all, &log, 2, before), wanted, "{before}");
+            let since = LogRange { since: Some(6), ..all };
             let wanted = if before == 0 { "cdef|" } else { "|cdef" };
-            assert_eq!(told(since, &log, 2, before), wanted, "{before}");
+            assert_eq!(sent(since, &log, 2, before), wanted, "{before}");
         }
         for before in 1..=5 {
-            assert_eq!(told(tail(0), &log, 2, before), "|cdef", "{before}");
+            assert_eq!(sent(tail(0), &log, 2, before), "|cdef", "{before}");
         }
     }
 
     #[test]
-    fn a_peer_that_goes_down_has_not_said_everything() {
-        let mut place = Place::at_the_beginning_of(Part::default());
+    fn peer_shutdown_is_a_transient_failure() {
+        let mut cursor = LogCursor::start_of(LogRange::default());
         let failed = |problem: Problem| serde_json::to_vec(&LogLine::Failed(problem.into_body())).unwrap();
-        assert!(matches!(place.pass(&failed(Problem::going_down())), Line::Lost(_)));
-        assert_eq!(place.pass(&failed(Problem::not_found("the log"))), Line::New);
-        assert_eq!(place.pass(b"something new"), Line::New);
-        assert!(place.is_untouched());
+        assert!(matches!(cursor.pass(&failed(Problem::going_down())), Line::Lost(_)));
+        assert_eq!(cursor.pass(&failed(Problem::not_found("the log"))), Line::New);
+        assert_eq!(cursor.pass(b"something new"), Line::New);
+        assert!(cursor.is_untouched());
     }
 }

@@ -1,4 +1,4 @@
-//! Following tasks: their states and what they print, on whatever machine they run.
+//! Follows the output and state changes of a set of tasks, on any machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -14,64 +14,64 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::cursor::Place;
-use super::reader::{Away, print};
-use super::store::Part;
+use super::cursor::LogCursor;
+use super::reader::{SuspendedLog, print};
+use super::store::LogRange;
 use crate::api::Api;
 use crate::api::http::error::Problem;
 use crate::api::http::ndjson::Lines;
 use crate::api::tasks::progress::{Target, has_ended, is_finished, present};
-use crate::api::tasks::watch::{Seen, Watching};
+use crate::api::tasks::watch::{AppSnapshot, Watcher};
 
-/// So many logs of claims that have ended are read at once.
-const ENDED_AT_ONCE: usize = 8;
+/// Maximum number of logs of ended claims that are read concurrently.
+const ENDED_READS_MAX: usize = 8;
 
-/// What to follow, and how.
+/// The parameters of a follow request.
 pub struct Follow {
     pub target: Target,
-    /// What is wanted of what they print.
-    pub part: Part,
-    /// Whether changes of state are lines, too.
+    /// The range of output to send.
+    pub part: LogRange,
+    /// Whether to send state changes as well.
     pub states: bool,
-    /// Comes when the app is deployed: until then that there is none of it means nothing.
+    /// Fires when the app is deployed. Until then, a missing app does not end the stream.
     pub deployed: Option<oneshot::Receiver<()>>,
 }
 
-/// Follows until nothing more can come, nobody listens, or the peer goes down.
-pub async fn follow(api: Arc<Api>, what: Follow, mut watching: Watching, lines: Lines, _permit: OwnedSemaphorePermit) {
+/// Streams until all tasks have finished, the client disconnects or the peer shuts down.
+pub async fn follow(api: Arc<Api>, what: Follow, mut watcher: Watcher, lines: Lines, _permit: OwnedSemaphorePermit) {
     let Follow { target, part, states, mut deployed } = what;
-    let mut chosen = Chosen::new(target.clone(), part);
-    if deployed.is_some() && watching.seen.app.is_none() {
-        // Whatever is left of an earlier app of that name is none of this run's.
-        chosen.pass_over(&watching.seen);
+    let mut selector = ClaimSelector::new(target.clone(), part);
+    if deployed.is_some() && watcher.seen.app.is_none() {
+        // Claims of an earlier app with the same name do not belong to this run.
+        selector.skip_existing(&watcher.seen);
     }
-    let mut told = Told::default();
-    let mut printing: JoinSet<(String, Option<Away>)> = JoinSet::new();
-    let turns = Arc::new(Semaphore::new(ENDED_AT_ONCE));
-    let mut away: Vec<Away> = Vec::new();
+    let mut sent = SentStates::default();
+    let mut printing: JoinSet<(String, Option<SuspendedLog>)> = JoinSet::new();
+    let slots = Arc::new(Semaphore::new(ENDED_READS_MAX));
+    let mut suspended: Vec<SuspendedLog> = Vec::new();
     let mut unfinished: BTreeSet<String> = BTreeSet::new();
-    let mut over = pin!(time_is_over(&api, part.until));
+    let mut over = pin!(sleep_until_wall(&api, part.until));
     loop {
-        let fresh = chosen.fresh(&watching.seen).into_iter();
-        let fresh = fresh.map(|(claim, part)| (claim, Place::at_the_beginning_of(part)));
-        for (claim, place) in fresh.chain(returned(&mut away, &watching.seen)) {
+        let fresh = selector.fresh(&watcher.seen).into_iter();
+        let fresh = fresh.map(|(claim, part)| (claim, LogCursor::start_of(part)));
+        for (claim, cursor) in fresh.chain(take_resumable(&mut suspended, &watcher.seen)) {
             let name = claim.claim.hex();
             unfinished.insert(name.clone());
-            let (api, watching, lines) = (api.clone(), watching.clone(), lines.clone());
-            // Of what has ended there may be a thousand logs: all at once would leave others no place, and no memory.
-            let turn = has_ended(&claim.row).then(|| turns.clone().acquire_owned());
+            let (api, watcher, lines) = (api.clone(), watcher.clone(), lines.clone());
+            // There may be a thousand ended logs. Reading all at once would exhaust follower slots and memory.
+            let slot = has_ended(&claim.row).then(|| slots.clone().acquire_owned());
             printing.spawn(async move {
-                let _turn = OptionFuture::from(turn).await;
-                let away = print(&api, &claim, place, Some(watching), &lines).await;
-                (name, away)
+                let _slot = OptionFuture::from(slot).await;
+                let suspended = print(&api, &claim, cursor, Some(watcher), &lines).await;
+                (name, suspended)
             });
         }
-        let is_there = deployed.is_none() || watching.seen.app.is_some();
-        if states && is_there && !told.tell(&watching.seen, &target, &unfinished, &lines).await {
+        let is_there = deployed.is_none() || watcher.seen.app.is_some();
+        if states && is_there && !sent.send_changes(&watcher.seen, &target, &unfinished, &lines).await {
             return;
         }
-        let seen = &watching.seen;
-        if deployed.is_none() && printing.is_empty() && is_over(&target, seen) {
+        let seen = &watcher.seen;
+        if deployed.is_none() && printing.is_empty() && is_complete(&target, seen) {
             let present = present(seen.rows.iter().filter(|row| target.means(row)));
             if states && present.is_empty() {
                 let message = format!("{} was removed before any of its tasks was placed", target.app());
@@ -80,27 +80,27 @@ pub async fn follow(api: Arc<Api>, what: Follow, mut watching: Watching, lines: 
             return;
         }
         tokio::select! {
-            changed = watching.changed() => if !changed {
+            changed = watcher.changed() => if !changed {
                 lines.fail(Problem::going_down()).await;
                 return;
             },
             Some(printed) = printing.join_next(), if !printing.is_empty() => match printed {
                 Ok((claim, left)) => {
                     unfinished.remove(&claim);
-                    away.extend(left);
+                    suspended.extend(left);
                 }
                 Err(_) => unfinished.clear(),
             },
-            answered = async { deployed.as_mut().expect("it is asked for only where there is one").await },
+            answered = async { deployed.as_mut().expect("the branch is enabled only if it is set").await },
                 if deployed.is_some() =>
             {
                 if answered.is_err() {
                     return;
                 }
                 deployed = None;
-                // What was seen before the deploy is no ground to call anything finished.
+                // A snapshot from before the deploy cannot show that the run has finished, so take a new one.
                 match api.watches.watch(target.app()).await {
-                    Some(fresh) => watching = fresh,
+                    Some(fresh) => watcher = fresh,
                     None => return,
                 }
             }
@@ -114,27 +114,29 @@ pub async fn follow(api: Arc<Api>, what: Follow, mut watching: Watching, lines: 
     }
 }
 
-/// Takes out those whose machines have come back since they were down.
-fn returned(away: &mut Vec<Away>, seen: &Seen) -> Vec<(ClaimAt, Place)> {
-    let is_back = |away: &Away, claim: &ClaimAt| claim.claim == away.claim && claim.reachable && seen.at > away.seen_at;
+/// Removes and returns the suspended logs whose machines are reachable again.
+fn take_resumable(suspended: &mut Vec<SuspendedLog>, seen: &AppSnapshot) -> Vec<(ClaimAt, LogCursor)> {
+    let is_back = |suspended: &SuspendedLog, claim: &ClaimAt| {
+        claim.claim == suspended.claim && claim.reachable && seen.at > suspended.seen_at
+    };
     let mut back = Vec::new();
-    away.retain(|away| {
-        let claim = seen.claims.iter().find(|claim| is_back(away, claim));
-        back.extend(claim.map(|claim| (claim.clone(), away.place)));
+    suspended.retain(|suspended| {
+        let claim = seen.claims.iter().find(|claim| is_back(suspended, claim));
+        back.extend(claim.map(|claim| (claim.clone(), suspended.cursor)));
         claim.is_none()
     });
     back
 }
 
-/// Waits until this moment of this peer's clock, ms; for ever where there is none.
-async fn time_is_over(api: &Api, until: Option<u64>) {
+/// Sleeps until the given wall-clock time of this peer, in milliseconds. Without a time it never returns.
+async fn sleep_until_wall(api: &Api, until: Option<u64>) {
     let Some(until) = until else { return pending().await };
     let wall = api.handle.read(|_, now| now.wall).await.unwrap_or(until);
     sleep(Duration::from_millis(until.saturating_sub(wall))).await;
 }
 
-/// Whether nothing more will come.
-fn is_over(target: &Target, seen: &Seen) -> bool {
+/// Whether the target will produce no more output.
+fn is_complete(target: &Target, seen: &AppSnapshot) -> bool {
     match target {
         Target::Tasks { .. } => is_finished(target, seen.app.as_ref(), &seen.rows),
         Target::Claim { claim, .. } => {
@@ -144,46 +146,46 @@ fn is_over(target: &Target, seen: &Seen) -> bool {
     }
 }
 
-/// Which claims' output is wanted: of each task those that live and the newest that has begun when the following
-/// begins, and every later one.
-pub struct Chosen {
+/// Selects the claims whose output is sent. For each task these are the live claims, the newest claim that had started
+/// when the request began, and all later claims.
+pub struct ClaimSelector {
     target: Target,
-    part: Part,
+    part: LogRange,
     seen: BTreeSet<ClaimId>,
     begun: bool,
 }
 
-impl Chosen {
-    pub fn new(target: Target, part: Part) -> Self {
+impl ClaimSelector {
+    pub fn new(target: Target, part: LogRange) -> Self {
         Self { target, part, seen: BTreeSet::new(), begun: false }
     }
 
-    /// Takes everything that there is for read.
-    fn pass_over(&mut self, seen: &Seen) {
+    /// Marks all current claims as already read.
+    fn skip_existing(&mut self, seen: &AppSnapshot) {
         self.begun = true;
         self.seen.extend(seen.claims.iter().map(|claim| claim.claim));
     }
 
-    /// Claims that are to be read and were not yet, each with what is wanted of it.
-    pub fn fresh(&mut self, seen: &Seen) -> Vec<(ClaimAt, Part)> {
+    /// Returns the selected claims that were not returned before, each with the range to read.
+    pub fn fresh(&mut self, seen: &AppSnapshot) -> Vec<(ClaimAt, LogRange)> {
         let first = !std::mem::replace(&mut self.begun, true);
         let mut settled = BTreeSet::new();
-        let mut fresh: Vec<(ClaimAt, Part)> = Vec::new();
+        let mut fresh: Vec<(ClaimAt, LogRange)> = Vec::new();
         let is_one = matches!(self.target, Target::Claim { .. });
         let counts = |row: &TaskRow| row.started_at.is_some() && row.state != "superseded";
         let others: BTreeSet<&str> =
             seen.claims.iter().filter(|claim| counts(&claim.row)).map(|claim| claim.row.task.as_str()).collect();
         for claim in seen.claims.iter().filter(|claim| self.target.means(&claim.row)) {
             let (ended, begun) = (has_ended(&claim.row), claim.row.started_at.is_some());
-            // A claim that ended without having begun never printed anything; a copy that gave way says nothing of the
-            // task that another does not, unless that very copy is meant.
-            let gave_way = claim.row.state == "superseded" && others.contains(claim.row.task.as_str()) && !is_one;
-            if ended && (!begun || gave_way) || !self.seen.insert(claim.claim) {
+            // A claim that ended before it started has no output. A superseded duplicate is skipped if the task has
+            // another claim, unless the request names that duplicate.
+            let is_superseded = claim.row.state == "superseded" && others.contains(claim.row.task.as_str()) && !is_one;
+            if ended && (!begun || is_superseded) || !self.seen.insert(claim.claim) {
                 continue;
             }
             let newest = !begun || settled.insert(&claim.row.task);
             if !first {
-                fresh.push((claim.clone(), Part { tail: None, ..self.part }));
+                fresh.push((claim.clone(), LogRange { tail: None, ..self.part }));
             } else if newest || !ended && claim.reachable {
                 fresh.push((claim.clone(), self.part));
             }
@@ -193,13 +195,19 @@ impl Chosen {
     }
 }
 
-/// What was told of each task.
+/// The last state sent for each task.
 #[derive(Default)]
-struct Told(BTreeMap<String, TaskRow>);
+struct SentStates(BTreeMap<String, TaskRow>);
 
-impl Told {
-    /// Tells what is new; that a claim has ended is told after everything it printed.
-    async fn tell(&mut self, seen: &Seen, target: &Target, printing: &BTreeSet<String>, lines: &Lines) -> bool {
+impl SentStates {
+    /// Sends the states that changed. The end of a claim is held back until all its output has been sent.
+    async fn send_changes(
+        &mut self,
+        seen: &AppSnapshot,
+        target: &Target,
+        printing: &BTreeSet<String>,
+        lines: &Lines,
+    ) -> bool {
         for (task, row) in present(seen.rows.iter().filter(|row| target.means(row))) {
             let ended = has_ended(row) || row.lost;
             let held_back = ended && row.claim.as_ref().is_some_and(|claim| printing.contains(claim));
@@ -228,65 +236,68 @@ mod tests {
         ClaimAt { claim, owner: PeerId([1; 32]), owner_name: "m1".into(), reachable: true, row }
     }
 
-    fn numbers(chosen: &mut Chosen, claims: &[ClaimAt]) -> Vec<(u8, Option<usize>)> {
-        let seen = Seen { claims: claims.to_vec(), ..Default::default() };
-        chosen.fresh(&seen).into_iter().map(|(claim, part)| (claim.claim.0[0], part.tail)).collect()
+    fn numbers(selector: &mut ClaimSelector, claims: &[ClaimAt]) -> Vec<(u8, Option<usize>)> {
+        let seen = AppSnapshot { claims: claims.to_vec(), ..Default::default() };
+        selector.fresh(&seen).into_iter().map(|(claim, part)| (claim.claim.0[0], part.tail)).collect()
     }
 
     #[test]
-    fn the_newest_that_has_begun_is_read_and_everything_after_it() {
-        let mut chosen = Chosen::new(Target::of("shop"), Part { tail: Some(5), ..Part::default() });
+    fn newest_started_claim_and_all_later_ones_are_read() {
+        let mut selector = ClaimSelector::new(Target::of("shop"), LogRange { tail: Some(5), ..LogRange::default() });
         let old = [claim(1, 1, "exited", true), claim(2, 2, "exited", true), claim(3, 3, "failed", false)];
         let mut now = vec![claim(4, 4, "accepted", false), old[2].clone(), old[1].clone(), old[0].clone()];
-        assert_eq!(numbers(&mut chosen, &now), [(2, Some(5)), (4, Some(5))]);
+        assert_eq!(numbers(&mut selector, &now), [(2, Some(5)), (4, Some(5))]);
         now.insert(0, claim(5, 5, "running", true));
-        assert_eq!(numbers(&mut chosen, &now), [(5, None)]);
-        assert_eq!(numbers(&mut chosen, &now), []);
+        assert_eq!(numbers(&mut selector, &now), [(5, None)]);
+        assert_eq!(numbers(&mut selector, &now), []);
     }
 
     #[test]
-    fn a_copy_that_gave_way_is_not_read_beside_the_one_that_counts() {
+    fn superseded_duplicate_is_skipped() {
         let claims = [claim(2, 2, "superseded", true), claim(1, 1, "exited", true)];
-        assert_eq!(numbers(&mut Chosen::new(Target::of("shop"), Part::default()), &claims), [(1, None)]);
-        assert_eq!(numbers(&mut Chosen::new(Target::of("shop"), Part::default()), &claims[..1]), [(2, None)]);
+        assert_eq!(numbers(&mut ClaimSelector::new(Target::of("shop"), LogRange::default()), &claims), [(1, None)]);
+        assert_eq!(
+            numbers(&mut ClaimSelector::new(Target::of("shop"), LogRange::default()), &claims[..1]),
+            [(2, None)]
+        );
         let named = Target::Claim { app: "shop".into(), claim: claims[0].claim.hex() };
-        assert_eq!(numbers(&mut Chosen::new(named, Part::default()), &claims), [(2, None)]);
+        assert_eq!(numbers(&mut ClaimSelector::new(named, LogRange::default()), &claims), [(2, None)]);
     }
 
     #[test]
-    fn both_of_a_pair_are_read() {
-        let mut chosen = Chosen::new(Target::of("shop.web.1"), Part::default());
+    fn both_live_duplicates_are_read() {
+        let mut selector = ClaimSelector::new(Target::of("shop.web.1"), LogRange::default());
         let pair = [claim(1, 2, "running", true), claim(2, 2, "running", true), claim(3, 1, "exited", true)];
-        assert_eq!(numbers(&mut chosen, &pair).len(), 2);
+        assert_eq!(numbers(&mut selector, &pair).len(), 2);
     }
 
     #[test]
-    fn a_lost_claim_is_read_only_while_nothing_has_taken_its_place() {
+    fn lost_claim_is_read_only_until_it_is_replaced() {
         let lost = ClaimAt { reachable: false, ..claim(1, 1, "running", true) };
         let next = |begun| claim(2, 2, if begun { "running" } else { "accepted" }, begun);
-        let mut chosen = Chosen::new(Target::of("shop"), Part::default());
-        assert_eq!(numbers(&mut chosen, &[next(false), lost.clone()]).len(), 2);
-        let mut chosen = Chosen::new(Target::of("shop"), Part::default());
-        assert_eq!(numbers(&mut chosen, &[next(true), lost]), [(2, None)]);
+        let mut selector = ClaimSelector::new(Target::of("shop"), LogRange::default());
+        assert_eq!(numbers(&mut selector, &[next(false), lost.clone()]).len(), 2);
+        let mut selector = ClaimSelector::new(Target::of("shop"), LogRange::default());
+        assert_eq!(numbers(&mut selector, &[next(true), lost]), [(2, None)]);
     }
 
     #[test]
-    fn a_log_is_read_on_when_its_machine_is_seen_again() {
-        let place = Place::at_the_beginning_of(Part::default());
-        let mut away = vec![Away { claim: ClaimId([1; 16]), place, seen_at: 5 }];
+    fn log_resumes_when_its_machine_returns() {
+        let cursor = LogCursor::start_of(LogRange::default());
+        let mut suspended = vec![SuspendedLog { claim: ClaimId([1; 16]), cursor, seen_at: 5 }];
         let back = claim(1, 1, "running", true);
         let down = ClaimAt { reachable: false, ..back.clone() };
         for (at, claim, count) in [(5, &back, 0), (6, &down, 0), (7, &back, 1), (8, &back, 0)] {
-            let seen = Seen { claims: vec![claim.clone()], at, ..Default::default() };
-            assert_eq!(returned(&mut away, &seen).len(), count, "{at}");
+            let seen = AppSnapshot { claims: vec![claim.clone()], at, ..Default::default() };
+            assert_eq!(take_resumable(&mut suspended, &seen).len(), count, "{at}");
         }
     }
 
     #[test]
-    fn a_new_run_does_not_tell_of_an_old_one_of_its_name() {
-        let mut chosen = Chosen::new(Target::of("shop"), Part::default());
+    fn new_run_ignores_an_old_run_with_the_same_name() {
+        let mut selector = ClaimSelector::new(Target::of("shop"), LogRange::default());
         let old = claim(1, 7, "exited", true);
-        chosen.pass_over(&Seen { claims: vec![old.clone()], ..Default::default() });
-        assert_eq!(numbers(&mut chosen, &[claim(2, 1, "running", true), old]), [(2, None)]);
+        selector.skip_existing(&AppSnapshot { claims: vec![old.clone()], ..Default::default() });
+        assert_eq!(numbers(&mut selector, &[claim(2, 1, "running", true), old]), [(2, None)]);
     }
 }

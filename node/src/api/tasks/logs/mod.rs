@@ -1,4 +1,7 @@
-//! What tasks print: read here, or asked of the machine that has it.
+//! `GET /v1/logs/{name}`: reads or follows task output, locally or from the task's machine.
+//!
+//! `store` is the interface to local logs. `reader` reads one claim's log and uses `cursor` to resume it. `follow`
+//! merges the logs and states of many claims.
 
 mod cursor;
 pub mod follow;
@@ -12,15 +15,15 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{Lines, stream_of};
-use crate::api::http::principal::{Identity, Verb};
+use crate::api::http::principal::{Identity, Permission};
 use crate::api::tasks::progress::Target;
 use crate::api::{Api, Shared};
-use cursor::Place;
-use follow::{Chosen, Follow, follow};
-use reader::{Poured, check_reachable, open, pour, print};
-use store::Part;
+use cursor::LogCursor;
+use follow::{ClaimSelector, Follow, follow};
+use reader::{RelayEnd, check_reachable, open, print, relay};
+use store::LogRange;
 
-/// The most lines of the past that can be asked for.
+/// Maximum value of `tail`.
 const TAIL_MAX: usize = 1_000_000;
 
 #[derive(Deserialize)]
@@ -31,7 +34,7 @@ pub struct ReadOptions {
     tail: Option<usize>,
     since: Option<u64>,
     until: Option<u64>,
-    /// Changes of state are lines, too; for followers.
+    /// Includes state changes when following.
     #[serde(default, deserialize_with = "switch")]
     states: bool,
 }
@@ -42,38 +45,38 @@ pub async fn read(
     Segment(name): Segment,
     Options(options): Options<ReadOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Verb::ReadLogs)?;
+    identity.may(Permission::ReadLogs)?;
     let ReadOptions { follow: following, tail, since, until, states } = options;
-    let part = Part { tail: tail.map(|tail| tail.min(TAIL_MAX)), since, until };
-    // What has an end in the past is over.
+    let part = LogRange { tail: tail.map(|tail| tail.min(TAIL_MAX)), since, until };
+    // A range that ends in the past cannot be followed.
     let wall = api.handle.read(|_, now| now.wall).await.ok_or_else(Problem::going_down)?;
     let following = following && until.is_none_or(|until| until > wall);
     let permit = api.follower()?;
     let target = find(&api, &name).await?;
-    let watching = api.watches.watch(target.app()).await.ok_or_else(Problem::going_down)?;
-    let fresh = Chosen::new(target.clone(), part).fresh(&watching.seen);
+    let watcher = api.watches.watch(target.app()).await.ok_or_else(Problem::going_down)?;
+    let fresh = ClaimSelector::new(target.clone(), part).fresh(&watcher.seen);
     if let Identity::Peer(_) = identity {
-        // A peer asks for what this machine has: never hand a request around.
+        // A peer may only request local logs. Its request is never forwarded again.
         if fresh.iter().any(|(claim, _)| claim.owner != api.me) {
-            return Err(Problem::not_found(format!("the log of {name}")).at(&api.machine));
+            return Err(Problem::not_found(format!("log of {name}")).at(&api.machine));
         }
     }
     let (lines, body) = Lines::open();
     let api = api.0.clone();
     if following {
-        // Where a single claim is meant and cannot be read, that is the answer, and not a line of it.
+        // If the request names one unreadable claim, fail the request itself instead of streaming an error line.
         if let (Target::Claim { .. }, [(claim, _)]) = (&target, &fresh[..]) {
             check_reachable(&api, claim)?;
         }
-        tokio::spawn(follow(api, Follow { target, part, states, deployed: None }, watching, lines, permit));
+        tokio::spawn(follow(api, Follow { target, part, states, deployed: None }, watcher, lines, permit));
         return Ok(stream_of(body));
     }
     if let [(claim, part)] = &fresh[..] {
         let source = open(&api, claim, *part, false).await?;
         let claim = claim.clone();
-        let mut place = Place::at_the_beginning_of(*part);
+        let mut cursor = LogCursor::start_of(*part);
         tokio::spawn(async move {
-            if let Poured::Lost(problem) = pour(&api, &claim, source, &mut place, &mut None, &lines).await {
+            if let RelayEnd::Lost(problem) = relay(&api, &claim, source, &mut cursor, &mut None, &lines).await {
                 lines.fail(problem).await;
             }
             drop(permit);
@@ -82,14 +85,14 @@ pub async fn read(
     }
     tokio::spawn(async move {
         for (claim, part) in fresh {
-            print(&api, &claim, Place::at_the_beginning_of(part), None, &lines).await;
+            print(&api, &claim, LogCursor::start_of(part), None, &lines).await;
         }
         drop(permit);
     });
     Ok(stream_of(body))
 }
 
-/// What a name means: an app, a service, a task, or a claim by (a beginning of) its number.
+/// Resolves a name to an app, a service, a task, or a claim by a prefix of its id.
 async fn find(api: &Api, name: &str) -> Result<Target, Problem> {
     let tasks = Target::of(name);
     let Target::Tasks { app, service, slot } = tasks.clone() else { return Ok(tasks) };
@@ -110,5 +113,5 @@ async fn find(api: &Api, name: &str) -> Result<Target, Problem> {
         (wanted || !claims.is_empty() || !view.tasks(&filter).is_empty()).then_some(tasks)
     });
     let found = found.await.ok_or_else(Problem::going_down)?;
-    found.ok_or_else(|| Problem::not_found(name).hint("a name is APP, APP.SERVICE or APP.SERVICE.SLOT"))
+    found.ok_or_else(|| Problem::not_found(name).hint("use APP, APP.SERVICE or APP.SERVICE.SLOT"))
 }

@@ -1,4 +1,4 @@
-//! Reads one log.
+//! Streams the log of one claim from this machine or from its owner, and resumes after interruptions.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -15,43 +15,43 @@ use tokio::time::sleep;
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::StreamReader;
 
-use super::cursor::{Line, Place, is_passing};
-use super::store::{LogStream, Part};
+use super::cursor::{Line, LogCursor, is_transient};
+use super::store::{LogRange, LogStream};
 use crate::api::Api;
 use crate::api::http::error::Problem;
-use crate::api::http::forward::refusal;
+use crate::api::http::forward::error_response;
 use crate::api::http::ndjson::Lines;
 use crate::api::tasks::progress::has_ended;
-use crate::api::tasks::watch::Watching;
+use crate::api::tasks::watch::Watcher;
 
-/// The longest line that another peer may send.
+/// Maximum length of a line from another peer.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// How long a log that has ended may keep its reader waiting for the next piece.
-const REST_WITHIN: Duration = Duration::from_secs(10);
-/// A log that was lost on its way is asked for again so often,
-const LOST_AGAIN: Duration = Duration::from_secs(1);
-/// and after so long it is said that it is lost.
-const LOST_MAX: Duration = Duration::from_secs(60);
+/// Timeout for the next chunk of the log of an ended claim.
+const ENDED_LOG_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between attempts to resume an interrupted log.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// An interruption that lasts this long is reported to the client.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
-/// Where a claim's output comes from.
+/// The source of a claim's output.
 pub enum Source {
-    Here(LogStream),
-    /// Lines as they are to be sent on.
-    There(BoxStream<'static, io::Result<String>>),
+    Local(LogStream),
+    /// Encoded lines from another peer, ready to pass on.
+    Remote(BoxStream<'static, io::Result<String>>),
 }
 
-/// Opens a claim's log. That it cannot be read is told here, and not by silence.
-pub async fn open(api: &Api, claim: &ClaimAt, part: Part, following: bool) -> Result<Source, Problem> {
+/// Opens a claim's log. An unreadable log is an error, not an empty stream.
+pub async fn open(api: &Api, claim: &ClaimAt, part: LogRange, following: bool) -> Result<Source, Problem> {
     if claim.owner == api.me {
         if following {
-            return Ok(Source::Here(api.logs.follow(claim.claim, part)));
+            return Ok(Source::Local(api.logs.follow(claim.claim, part)));
         }
         let mut stream = api.logs.read(claim.claim, part);
         return match stream.next().await {
-            None => Ok(Source::Here(futures::stream::empty().boxed())),
-            Some(Ok(first)) => Ok(Source::Here(futures::stream::iter([Ok(first)]).chain(stream).boxed())),
+            None => Ok(Source::Local(futures::stream::empty().boxed())),
+            Some(Ok(first)) => Ok(Source::Local(futures::stream::iter([Ok(first)]).chain(stream).boxed())),
             Some(Err(error)) if error.kind() == io::ErrorKind::NotFound && claim.row.started_at.is_none() => {
-                Ok(Source::Here(futures::stream::empty().boxed()))
+                Ok(Source::Local(futures::stream::empty().boxed()))
             }
             Some(Err(error)) => Err(unreadable(claim, &error)),
         };
@@ -66,11 +66,11 @@ pub async fn open(api: &Api, claim: &ClaimAt, part: Part, following: bool) -> Re
         Problem::unreachable(&claim.owner_name, format!("{} cannot be reached: {error}", claim.owner_name))
     })?;
     if !response.status().is_success() {
-        return Err(refusal(response).await);
+        return Err(error_response(response).await);
     }
     let bytes = response.into_body().into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
     let lines = FramedRead::new(StreamReader::new(bytes), LinesCodec::new_with_max_length(LINE_BYTES_MAX));
-    Ok(Source::There(lines.map(|line| line.map_err(io::Error::other)).boxed()))
+    Ok(Source::Remote(lines.map(|line| line.map_err(io::Error::other)).boxed()))
 }
 
 pub fn check_reachable(api: &Api, claim: &ClaimAt) -> Result<(), Problem> {
@@ -84,62 +84,62 @@ pub fn check_reachable(api: &Api, claim: &ClaimAt) -> Result<(), Problem> {
 fn unreadable(claim: &ClaimAt, error: &io::Error) -> Problem {
     let (task, machine) = (&claim.row.task, &claim.owner_name);
     let problem = match error.kind() {
-        io::ErrorKind::NotFound => Problem::not_found(format!("{machine} keeps the log of {task} no longer: it was")),
-        _ => Problem::unreachable(machine, format!("the log of {task} on {machine} cannot be read: {error}")),
+        io::ErrorKind::NotFound => Problem::not_found(format!("log of {task} (no longer kept on {machine})")),
+        _ => Problem::unreachable(machine, format!("cannot read the log of {task} on {machine}: {error}")),
     };
     problem.at(machine)
 }
 
-/// A log that is read on when its machine is back.
-pub struct Away {
+/// A log that is resumed when its machine is reachable again.
+pub struct SuspendedLog {
     pub claim: ClaimId,
-    pub place: Place,
-    /// The look that showed its machine as down.
+    pub cursor: LogCursor,
+    /// The number of the snapshot that showed the machine as down.
     pub seen_at: u64,
 }
 
-/// Sends everything that a claim prints, and follows it where it is `watching`: also past a new start of its machine's
-/// peer. A machine that is down is not waited for here.
+/// Sends a claim's output. With a watcher it follows the log, even across a restart of the remote peer. If the machine
+/// is down, it returns the position to resume from.
 pub async fn print(
     api: &Api,
     claim: &ClaimAt,
-    mut place: Place,
-    mut watching: Option<Watching>,
+    mut cursor: LogCursor,
+    mut watcher: Option<Watcher>,
     lines: &Lines,
-) -> Option<Away> {
-    // Since when nothing new has come.
+) -> Option<SuspendedLog> {
+    // The start of the current interruption.
     let mut lost: Option<Instant> = None;
     loop {
-        let part = place.ask();
-        let before = place;
-        let poured = match open(api, claim, part, watching.is_some()).await {
-            Ok(source) => pour(api, claim, source, &mut place, &mut watching, lines).await,
-            Err(problem) => Poured::Lost(problem),
+        let part = cursor.next_range();
+        let before = cursor;
+        let relayed = match open(api, claim, part, watcher.is_some()).await {
+            Ok(source) => relay(api, claim, source, &mut cursor, &mut watcher, lines).await,
+            Err(problem) => RelayEnd::Lost(problem),
         };
-        let problem = match poured {
-            Poured::All => return None,
-            // The claim is known before its log is made: whatever happens to it next may bring the log.
-            Poured::NotYet => match changed(&mut watching).await {
+        let problem = match relayed {
+            RelayEnd::All => return None,
+            // A claim is known before its log exists. Retry after the claim's next change.
+            RelayEnd::NotYet => match changed(&mut watcher).await {
                 true => continue,
                 false => return None,
             },
-            Poured::Lost(problem) => problem,
+            RelayEnd::Lost(problem) => problem,
         };
-        let now = watching.as_ref().and_then(|watching| Some((watching.seen.at, claim_of(watching, claim)?)));
-        let Some((seen_at, now)) = now.filter(|_| is_passing(problem.body().code)) else {
+        let now = watcher.as_ref().and_then(|watcher| Some((watcher.seen.at, claim_of(watcher, claim)?)));
+        let Some((seen_at, now)) = now.filter(|_| is_transient(problem.body().code)) else {
             lines.fail(problem).await;
             return None;
         };
         if !now.reachable {
             lines.fail(problem).await;
-            return Some(Away { claim: claim.claim, place, seen_at });
+            return Some(SuspendedLog { claim: claim.claim, cursor, seen_at });
         }
         let has_ended = has_ended(&now.row);
-        if place.is_beyond(&before) {
+        if cursor.is_beyond(&before) {
             lost = None;
         }
-        let is_long = lost.get_or_insert_with(Instant::now).elapsed() > LOST_MAX;
-        if is_long || has_ended && place.is_untouched() {
+        let is_long = lost.get_or_insert_with(Instant::now).elapsed() > OUTAGE_MAX;
+        if is_long || has_ended && cursor.is_untouched() {
             lines.fail(problem).await;
             if has_ended {
                 return None;
@@ -147,101 +147,102 @@ pub async fn print(
             lost = None;
         }
         tokio::select! {
-            () = sleep(LOST_AGAIN) => {}
-            () = last_news(&mut watching) => return None,
+            () = sleep(RETRY_INTERVAL) => {}
+            () = watch_until_closed(&mut watcher) => return None,
             () = lines.closed() => return None,
         }
     }
 }
 
-pub enum Poured {
-    /// Everything that will ever come, or that anybody wants.
+pub enum RelayEnd {
+    /// The log is complete, or the client has disconnected.
     All,
-    /// Nothing: there is no log yet.
+    /// The log does not exist yet.
     NotYet,
-    /// There is more, and it does not come.
+    /// The log was interrupted.
     Lost(Problem),
 }
 
-/// Sends what comes from a source. While it is followed, its end and its machine's are looked out for.
-pub async fn pour(
+/// Copies lines from a source to the client. When following, it also watches for the end of the claim and the loss of
+/// its machine.
+pub async fn relay(
     api: &Api,
     claim: &ClaimAt,
     mut source: Source,
-    place: &mut Place,
-    watching: &mut Option<Watching>,
+    cursor: &mut LogCursor,
+    watcher: &mut Option<Watcher>,
     lines: &Lines,
-) -> Poured {
+) -> RelayEnd {
     loop {
-        let now = watching.as_ref().and_then(|watching| claim_of(watching, claim)).cloned();
+        let now = watcher.as_ref().and_then(|watcher| claim_of(watcher, claim)).cloned();
         let has_ended = now.as_ref().is_none_or(|now| has_ended(&now.row));
         if let Some(problem) = now.as_ref().and_then(|now| check_reachable(api, now).err()) {
-            return Poured::Lost(problem);
+            return RelayEnd::Lost(problem);
         }
         let line = tokio::select! {
             line = source.next(claim) => line,
-            // Without its peer's brain nothing is known of the claim any more: the stream goes on by itself.
-            changed = changed(watching) => {
+            // Once the brain has stopped, the claim's state is unknown. Keep streaming without it.
+            changed = changed(watcher) => {
                 if !changed {
-                    *watching = None;
+                    *watcher = None;
                 }
                 continue;
             }
-            // A log that goes on may be silent for years; one that has ended may not.
-            () = sleep(REST_WITHIN), if has_ended => {
-                let message = format!("the rest of what {} printed did not arrive in time", claim.row.task);
+            // A running task may be silent indefinitely, but the log of an ended task must arrive promptly.
+            () = sleep(ENDED_LOG_TIMEOUT), if has_ended => {
+                let message = format!("timed out waiting for the remaining output of {}", claim.row.task);
                 lines.fail(Problem::new(ErrorCode::TimedOut, message).at(&claim.owner_name)).await;
-                return Poured::All;
+                return RelayEnd::All;
             }
-            () = lines.closed() => return Poured::All,
+            () = lines.closed() => return RelayEnd::All,
         };
-        let is_far = matches!(source, Source::There(_));
+        let is_remote = matches!(source, Source::Remote(_));
         match line {
-            None => return Poured::All,
+            None => return RelayEnd::All,
             Some(Ok(line)) => {
-                let passed = if is_far { place.pass(&line) } else { Line::New };
+                let passed = if is_remote { cursor.pass(&line) } else { Line::New };
                 match passed {
                     Line::New if lines.send_raw(line).await => {}
-                    Line::New => return Poured::All,
+                    Line::New => return RelayEnd::All,
                     Line::Known => {}
-                    Line::Lost(problem) => return Poured::Lost(problem),
+                    Line::Lost(problem) => return RelayEnd::Lost(problem),
                 }
             }
-            Some(Err(error)) if is_far => return Poured::Lost(unreadable(claim, &error)),
+            Some(Err(error)) if is_remote => return RelayEnd::Lost(unreadable(claim, &error)),
             Some(Err(error)) => {
                 let no_log = error.kind() == io::ErrorKind::NotFound;
                 match now {
-                    Some(_) if no_log && !has_ended => return Poured::NotYet,
-                    // It never began, and so never printed anything.
+                    Some(_) if no_log && !has_ended => return RelayEnd::NotYet,
+                    // The task never started, so it has no output.
                     Some(now) if no_log && now.row.started_at.is_none() => {}
                     _ => {
                         lines.fail(unreadable(claim, &error)).await;
                     }
                 }
-                return Poured::All;
+                return RelayEnd::All;
             }
         }
     }
 }
 
-/// Waits for news of what is watched; for ever where nothing is.
-async fn changed(watching: &mut Option<Watching>) -> bool {
-    match watching {
-        Some(watching) => watching.changed().await,
+/// Waits for the watcher's next snapshot. Without a watcher it never returns.
+async fn changed(watcher: &mut Option<Watcher>) -> bool {
+    match watcher {
+        Some(watcher) => watcher.changed().await,
         None => std::future::pending().await,
     }
 }
 
-/// Keeps up with what is watched, until nothing more will come of it.
-async fn last_news(watching: &mut Option<Watching>) {
-    while changed(watching).await {}
+/// Keeps the watcher current until the peer shuts down.
+async fn watch_until_closed(watcher: &mut Option<Watcher>) {
+    while changed(watcher).await {}
 }
 
 impl Source {
-    /// The next line, its end included.
+    /// Returns the next line, including its newline.
     async fn next(&mut self, claim: &ClaimAt) -> Option<io::Result<Bytes>> {
         match self {
-            Source::Here(stream) => {
+            Source::Local(stream) => {
                 let chunk = match stream.next().await? {
                     Ok(chunk) => chunk,
                     Err(error) => return Some(Err(error)),
@@ -253,7 +254,7 @@ impl Source {
                     line.into()
                 }))
             }
-            Source::There(lines) => Some(lines.next().await?.map(|mut line| {
+            Source::Remote(lines) => Some(lines.next().await?.map(|mut line| {
                 line.push('\n');
                 line.into()
             })),
@@ -261,7 +262,7 @@ impl Source {
     }
 }
 
-/// What a watching reader needs to know of one claim.
-fn claim_of<'a>(watching: &'a Watching, claim: &ClaimAt) -> Option<&'a ClaimAt> {
-    watching.seen.claims.iter().find(|other| other.claim == claim.claim)
+/// Finds a claim in the watcher's current snapshot.
+fn claim_of<'a>(watcher: &'a Watcher, claim: &ClaimAt) -> Option<&'a ClaimAt> {
+    watcher.seen.claims.iter().find(|other| other.claim == claim.claim)
 }

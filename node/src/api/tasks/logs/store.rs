@@ -1,4 +1,4 @@
-//! The interface to local logs.
+//! The interface through which the API reads the logs on this machine.
 
 use std::io;
 use std::ops::Range;
@@ -7,41 +7,40 @@ use axum::body::Bytes;
 use futures::stream::BoxStream;
 use rialto_protocol::ids::ClaimId;
 
-/// The machine's own logs, as the API needs them.
+/// The API's interface to the logs on this machine.
 pub trait Logs: Send + Sync + 'static {
-    /// That part of what a claim's task has printed, or everything that is kept. Where there is no
-    /// log, the first item is an error of kind `NotFound`.
-    fn read(&self, claim: ClaimId, part: Part) -> LogStream;
-    /// The same, then a chunk without data, and then what the task goes on to print; it ends when the task has and
-    /// everything was given, or with its time.
-    fn follow(&self, claim: ClaimId, part: Part) -> LogStream;
+    /// Reads a range of a claim's retained output. If there is no log, the first item is an error of kind `NotFound`.
+    fn read(&self, claim: ClaimId, part: LogRange) -> LogStream;
+    /// Like [`Logs::read`], followed by an empty chunk as a marker and then by live output. The stream ends after the
+    /// task's last output, or at the end of the range.
+    fn follow(&self, claim: ClaimId, part: LogRange) -> LogStream;
 }
 
 pub type LogStream = BoxStream<'static, io::Result<Chunk>>;
 
-/// Some of what a task printed.
+/// A piece of a task's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
     /// `stdout` or `stderr`.
     pub stream: &'static str,
-    /// Wall clock, ms.
+    /// Wall-clock time, in Unix milliseconds.
     pub at: u64,
     /// At most 64 KiB.
     pub data: Bytes,
 }
 
-/// Which part of what tasks print is wanted.
+/// Selects a range of task output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Part {
-    /// Of the past only so many lines of each task, the last ones of its time.
+pub struct LogRange {
+    /// Limits past output to the last lines of each task within the time range.
     pub tail: Option<usize>,
-    /// Wall clock of the task's machine, ms: what was printed from then on,
+    /// Inclusive start, in Unix milliseconds by the clock of the task's machine.
     pub since: Option<u64>,
-    /// and before then.
+    /// Exclusive end, in the same unit.
     pub until: Option<u64>,
 }
 
-impl Part {
+impl LogRange {
     pub fn times(&self) -> Range<u64> {
         self.since.unwrap_or(0)..self.until.unwrap_or(u64::MAX)
     }
