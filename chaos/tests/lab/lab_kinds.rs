@@ -79,7 +79,7 @@ fn timed_an_update_under_load_fails_no_request_and_a_bad_update_is_rolled_back()
     let kept = claims(&rows).iter().filter(|claim| claims(&before).contains(claim)).count();
     assert!(kept >= 2, "two were changed at most: {rows:?}");
     let events = lab.machine(1).done(&["events", "shop"]).unwrap().stdout;
-    assert!(events.contains("tasks failed: what ran before comes back"), "{events}");
+    assert!(events.contains("tasks failed; rolling back to the previous revision"), "{events}");
     let refused = lab.machine(0).cli(&["rollout", "pause", "shop"]).unwrap();
     assert_eq!(refused.code, 4, "{refused:?}");
 }

@@ -151,14 +151,14 @@ fn timed_a_strict_singleton_never_runs_twice() {
     others.iter().for_each(|at| lab.machine_mut(*at).kill_peer());
     let waits = |rows: &[rialto_protocol::api::TaskRow]| {
         let of = live(rows, "shop");
-        of.iter().any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waits for the lock group")))
+        of.iter().any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waiting for the lock group")))
     };
     lab.machine(fifth).ps_until("it to wait", Duration::from_secs(40), waits).unwrap();
     let ended = judge(&out).last().unwrap().2;
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(judge(&out).last().unwrap().2, ended, "it goes on without a lease");
     let reported = lab.machine(fifth).done(&["explain", "shop.db"]).unwrap().stdout;
-    assert!(reported.contains("waits for the lock group"), "{reported}");
+    assert!(reported.contains("waiting for the lock group"), "{reported}");
     for at in others {
         lab.machine_mut(at).start(&[]).unwrap();
     }

@@ -47,9 +47,9 @@ impl Brain {
         }
     }
 
-    /// A steward's own machine bids like any other: what is sent to oneself is received at once.
+    /// Delivers the messages that this peer sent to itself. A steward's own machine bids like any other.
     pub(super) fn hear_oneself(&mut self) {
-        // Solicit, bid, award and verdict are the longest conversation one has with oneself.
+        // The longest exchange with itself is solicitation, bid, award and result.
         for _ in 0..16 {
             let me = self.cx.me();
             let own = self.cx.take_loopback();
@@ -65,7 +65,7 @@ impl Brain {
         }
     }
 
-    /// Own records are durable: they join the ledger, are pushed, and free what waited for them.
+    /// Handles a durable commit: adds the records to the ledger, pushes them, and releases the effects that waited.
     pub(super) fn committed(&mut self, commit: u64, signatures: &[Signature]) {
         let Some(durable) = self.cx.complete_commit(commit, signatures) else { return };
         let forgotten = self.state.insert_own(&durable.stored);

@@ -14,35 +14,37 @@ use crate::membership::Membership;
 use crate::wire::Message;
 
 impl Brain {
-    /// Whether a message holds anything that is not known yet: asked before its signatures are
-    /// checked, for that is what costs. What is no news is handed in unverified: it tells which links are of use.
+    /// Whether a message contains anything new.
+    ///
+    /// The driver calls this before the expensive signature check. It passes a message with nothing new to the brain
+    /// unverified, because duplicates show which links are redundant.
     pub fn is_news(&self, message: &Message) -> bool {
         match message {
             Message::Frame(frame) => self.state.ledger().is_news(frame),
-            // What others hold of this identity may be what an earlier life of it wrote: known or not, it is looked at.
+            // Records of this identity may come from another run of this peer, so they are always examined.
             Message::Records(answer) => self.state.ledger().is_news_in(answer),
             Message::Vitals(all) => all.iter().any(|signed| self.gossip.is_newer(&self.cx, &self.state, signed)),
             _ => true,
         }
     }
 
-    /// Owners of whose writing something was refused lately, and how often.
+    /// Owners that recently exceeded their write budget, with the number of rejections.
     pub(crate) fn over_budget(&self, now: Now) -> impl Iterator<Item = (PeerId, u64)> {
         self.gossip.over_budget(now.ms)
     }
 
-    /// How many standing links bring everything, and how many only numbers.
+    /// The numbers of eager links, which carry whole frames, and of lazy links, which carry only announcements.
     pub fn eager_and_lazy(&self) -> (usize, usize) {
         self.gossip.eager_and_lazy()
     }
 
-    /// How many records and tombstones this peer holds, and roughly how many bytes they take.
+    /// The number of records and tombstones that this peer holds, and their approximate size in bytes.
     pub fn held(&self) -> (u64, u64) {
         let each = self.state.ledger().owners().map(|owner| (owner.len() as u64, owner.bytes));
         each.fold((0, 0), |(records, bytes), (more, size)| (records + more, bytes + size))
     }
 
-    /// Hashes over everything that this peer holds: two with the same hold the same.
+    /// Hashes of the whole ledger. Two peers with equal hashes hold the same records.
     pub fn sums(&self) -> Vec<u64> {
         self.state.ledger().sums()
     }

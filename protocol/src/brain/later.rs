@@ -1,14 +1,14 @@
-//! How a later version might speak: for the simulator, which has some peers speak so.
+//! Imitates a future protocol version, so that the simulator can test forward compatibility.
 
 use crate::ledger::record::{Kind, RecordKey};
 
-/// A kind that no version knows yet.
+/// A record kind that no version defines.
 const NEW_KIND: Kind = Kind(200);
-/// The CBOR head of a map of few fields is this and their number (RFC 8949, section 3).
+/// The CBOR header of a small map is this value plus the number of fields (RFC 8949, section 3).
 const MAP: u8 = 0xa0;
 const MAP_FIELDS_MAX: u8 = 23;
 
-/// A value with one more field than this version knows; what is no map of few fields stays as it is.
+/// Adds an unknown field to an encoded value. A value that is not a small map is left unchanged.
 pub(super) fn with_a_new_field(mut value: Vec<u8>) -> Vec<u8> {
     if let Some(head) = value.first_mut().filter(|head| (MAP..MAP + MAP_FIELDS_MAX).contains(*head)) {
         *head += 1;
@@ -18,7 +18,7 @@ pub(super) fn with_a_new_field(mut value: Vec<u8>) -> Vec<u8> {
     value
 }
 
-/// The record of a kind that is not known here which goes with a record.
+/// The key of a record of an unknown kind to write next to the given record.
 pub(super) fn new_record(kind: Kind, id: &str) -> RecordKey {
     let id = id.get(..2).unwrap_or(id);
     RecordKey { kind: NEW_KIND, id: format!("{}/{id}", kind.name()).into() }
@@ -32,7 +32,7 @@ mod tests {
     use crate::ledger::index::SuspicionRecord;
 
     #[test]
-    fn a_new_field_is_passed_over() {
+    fn unknown_field_is_ignored() {
         let verdict = SuspicionRecord { subject: PeerId([7; 32]), life: 3 };
         let later = with_a_new_field(encode(&verdict));
         assert_ne!(later, encode(&verdict));

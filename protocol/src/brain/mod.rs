@@ -61,32 +61,33 @@ use crate::membership::{Membership, Tuning};
 pub use retention::FORGET_AFTER_MS;
 pub(crate) use steward::{Efforts, revision_of};
 
-/// Who a brain is, and the only randomness it will ever have.
+/// The identity and settings of a brain, including the seed for all its randomness.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub me: PeerId,
     pub cluster: ClusterId,
-    /// Of the founder alone: what makes [`ClusterId::of_founder`] this cluster.
+    /// Set on the founder only: the nonce from which [`ClusterId::of_founder`] derives this cluster's id.
     pub founding: Option<[u8; 16]>,
-    /// Of a newcomer: the admissions from the founder's to its own, as `hello` gave them.
+    /// Set on a joining machine: the chain of admissions from the founder's to its own, received in the `hello`
+    /// handshake.
     pub chain: Vec<Arc<Stored>>,
     pub seed: u64,
-    /// How long a minority holds replacements back, ms; `None`: for ever.
+    /// How long a minority partition holds back replacements, in ms. `None` means indefinitely.
     pub minority_hold_ms: Option<u64>,
-    /// How long what is left of a removed app is kept, ms: [`FORGET_AFTER_MS`].
+    /// How long the records of a removed app are kept, in ms. The default is [`FORGET_AFTER_MS`].
     pub forget_after_ms: u64,
 }
 
-/// What a store gives back when a peer starts.
+/// The contents of the store when a peer starts.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     pub records: Vec<Arc<Stored>>,
-    /// Owner, complete through, floor.
+    /// For each owner: its id, the sequence number through which its records are complete, and its floor.
     pub owners: Vec<(PeerId, u64, u64)>,
     pub local: Vec<(String, Vec<u8>)>,
 }
 
-/// One peer's beliefs and decisions.
+/// The state machine of one peer. It holds the peer's view of the cluster and makes all its decisions.
 #[derive(Debug)]
 pub struct Brain {
     cx: Context,
@@ -101,7 +102,7 @@ pub struct Brain {
     retention: Retention,
 }
 
-/// The number of the last record that this identity wrote, by everything its disk tells.
+/// The last sequence number that this identity used, according to its disk.
 fn last_own(me: &PeerId, restored: &Restored) -> u64 {
     let numbers =
         restored.owners.iter().filter(|(owner, ..)| owner == me).map(|(_, complete, floor)| *complete.max(floor));
@@ -110,7 +111,7 @@ fn last_own(me: &PeerId, restored: &Restored) -> u64 {
 }
 
 impl Brain {
-    /// A brain with everything its disk remembers, and what it wants done first.
+    /// Creates a brain from the contents of its store. Also returns the first effects to perform.
     pub fn new(config: Config, mut restored: Restored, now: Now) -> (Self, Vec<Effect>) {
         let last = last_own(&config.me, &restored);
         let local = std::mem::take(&mut restored.local);
@@ -159,7 +160,7 @@ impl Brain {
         (brain, first)
     }
 
-    /// Takes one event; the effects are to be performed in order.
+    /// Handles one event. The caller must perform the returned effects in order.
     pub fn handle(&mut self, now: Now, event: Event) -> Vec<Effect> {
         self.cx.advance(now);
         if self.cx.is_retired() {
@@ -189,7 +190,7 @@ impl Brain {
         self.cx.take_effects()
     }
 
-    /// The monotonic time, ms, at which [`Event::Woke`] is due; `None`: nothing is.
+    /// The monotonic time in ms at which [`Event::Woke`] is due, or `None` if nothing is scheduled.
     pub fn next_deadline(&self) -> Option<u64> {
         if self.cx.is_retired() {
             return None;

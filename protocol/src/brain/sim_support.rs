@@ -7,8 +7,10 @@ use crate::effect::Effect;
 use crate::membership::Membership;
 
 impl Brain {
-    /// Another peer's brain, whose disk remembers the same ledger as this brain holds: what both hold alike is held
-    /// once, until either changes it. So a thousand peers live in one process. `local`: what that disk holds beside.
+    /// Creates the brain of another peer whose disk holds the same ledger as this one.
+    ///
+    /// The two share memory until either changes it, which lets a thousand peers run in one process. `local` holds that
+    /// disk's unreplicated values.
     pub fn beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Effect>) {
         let last = self.state.ledger().owner(&config.me).map_or(0, crate::ledger::Owner::top);
         let members = |me, tuning, remembered: Option<&[u8]>, now| {
@@ -17,19 +19,19 @@ impl Brain {
         Self::start(config, last, local, now, members, |brain| brain.read_beside(self))
     }
 
-    /// What this brain and another hold alike, though each has read it for itself, they hold once from now on.
+    /// Deduplicates the memory of equal state in this brain and another brain in the same process.
     pub fn share(&mut self, other: &Brain) {
         self.state.share(&other.state);
         self.steward.share(&other.steward);
     }
 
-    /// Throws a switch of the simulator's, right after the brain was made.
+    /// Injects a bug for the simulator. Call it right after creating the brain.
     #[doc(hidden)]
     pub fn plant(&mut self, plant: InjectedBug) {
         self.cx.inject(plant);
     }
 
-    /// Takes over what another brain, which has only just begun, has read of the same ledger.
+    /// Takes over the state that another newly started brain has built from the same ledger.
     fn read_beside(&mut self, other: &Brain) {
         self.state.start_from(&other.state);
         self.state.documents().keys().for_each(|app| self.dirty.touch(app.clone()));

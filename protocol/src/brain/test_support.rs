@@ -13,7 +13,7 @@ use crate::membership::Membership;
 use crate::model::{Executor, Machine, Resources};
 use crate::wire::Stamp;
 
-/// The first peer of a cluster, alone.
+/// The founder of a cluster with no other members.
 pub(super) fn founder() -> Brain {
     let (me, nonce) = (PeerId([1; 32]), [1; 16]);
     let config = Config {
@@ -32,7 +32,7 @@ pub(super) fn app(name: &str) -> AppId {
     AppId { namespace: "default".into(), name: name.into(), generation: 1 }
 }
 
-/// A machine whose present life began then: wall clock, ms.
+/// A machine whose incarnation began at the wall-clock time `life_since`, in ms.
 pub(super) fn machine(life_since: u64) -> Machine {
     let mut capacity = Resources::of(1_000, 1 << 30);
     capacity.set("gpu_milli:0", 1_000);

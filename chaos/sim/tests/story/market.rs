@@ -314,7 +314,11 @@ fn on_heal_decides_which_copy_stays() {
             (before.iter().enumerate().find(|(of, count)| *of != at && **count == 1), usize::from(!stays));
         let on = [at, other.unwrap().0];
         assert_eq!(reported("placed"), on.map(|at| format!("on m{at}")), "{events:#?}");
-        assert_eq!(reported("superseded"), [format!("it ran twice: the copy on m{} stays", on[stayed])], "{events:#?}");
+        assert_eq!(
+            reported("superseded"),
+            [format!("duplicate task stopped; the copy on m{} is kept", on[stayed])],
+            "{events:#?}"
+        );
     }
 }
 

@@ -174,7 +174,7 @@ fn without_a_quorum_no_singleton_runs_and_the_reason_is_shown() {
     let reported = cluster.view(at).tasks(&TaskFilter::default());
     let waits = reported
         .iter()
-        .any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waits for the lock group: too few")));
+        .any(|row| row.reason.as_ref().is_some_and(|why| why.contains("waiting for the lock group: too few")));
     assert!(waits, "{reported:?}");
     others[..3].iter().for_each(|other| cluster.world.start(*other));
     cluster.wait("another run", 30_000, |cluster| cluster.place().is_some());

@@ -212,8 +212,9 @@ fn a_task_does_not_keep_using_a_released_volume() {
         let counts = cluster.view(0).volume(NAME, None).unwrap().volume.id;
         assert_eq!(live, [[(NAME.to_string(), counts)].into()], "round {round}");
         let rows = cluster.view(0).tasks(&TaskFilter { all: true, ..TaskFilter::default() });
-        let why =
-            |row: &rialto_protocol::api::TaskRow| row.reason.as_deref().is_some_and(|why| why.contains("volume was released"));
+        let why = |row: &rialto_protocol::api::TaskRow| {
+            row.reason.as_deref().is_some_and(|why| why.contains("volume was released"))
+        };
         assert!(rows.iter().any(why), "{rows:?}");
     }
 

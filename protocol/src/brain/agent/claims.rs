@@ -1,5 +1,6 @@
-//! The machine's side of a bid: what it answers a steward, and an award made a durable claim, which follows what its app
-//! changes without a restart.
+//! This machine's side of an auction: answers solicitations and turns awards into durable claims.
+//!
+//! Claims also follow the changes to a service that need no restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,14 +27,14 @@ use crate::steward::{array, cron};
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
 use crate::wire::{Message, StopReason};
 
-/// No steward waits longer than this for a bid, ms.
+/// Upper bound on the time that a steward waits for a bid, in ms.
 const DEADLINE_MS_MAX: u64 = 1_000;
-/// Claims made within this are neighbours in a ledger, ms.
+/// Claims created within this interval get adjacent ids, in ms.
 const CLAIMS_APART_MS: u64 = 16;
 
 impl Agent {
-    /// Whether the image can be had, and whether it is here. What a registry has is for the machine to find out that
-    /// wins: a name that says where to ask counts as known.
+    /// Returns whether the image is obtainable and whether it is present on this machine. A name that includes a
+    /// registry counts as obtainable; the winning machine finds out whether the registry has it.
     fn images_of(&self, state: &State, image: &str) -> (bool, bool) {
         let name = state.index().image_name(image);
         let own = name.is_some_and(|name| self.images.contains(name));
@@ -41,8 +42,8 @@ impl Agent {
         (present || name.is_some() || registry_of(image).is_some(), present)
     }
 
-    /// Starts an accepted claim when this is durable, unless it waits for its gang or for others to end; or asks for what
-    /// it needs before that.
+    /// Starts an accepted claim once it is durable, unless it waits for its gang or for preempted tasks to end. A
+    /// guarded task requests its lease first.
     pub(super) fn start_if_due(&mut self, cx: &mut Context, state: &State, id: &ClaimId) {
         let spec = self.bidder.claims.get(id).and_then(|mine| mine.spec.clone());
         if let Some(spec) = spec
@@ -70,7 +71,7 @@ impl Brain {
         }
     }
 
-    /// What this machine's account says to a solicitation.
+    /// Computes this machine's bid or decline for a solicitation.
     pub(super) fn answer_to(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
         let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
         if let Some(reason) = astray.or_else(|| self.has_too_many_volumes(solicit)) {
@@ -85,7 +86,7 @@ impl Brain {
         self.agent.bidder.solicited(self.cx.now(), steward, solicit, until_ms, images, bid)
     }
 
-    /// Why the volumes that a task would be the first to use cannot be made here; `None`: they can, or there are none.
+    /// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
     fn has_too_many_volumes(&self, solicit: &Solicit) -> Option<DeclineReason> {
         let new = solicit.volumes.iter().filter(|(name, _)| self.holder(name).is_none()).count();
         let is_full = new > 0 && self.state.index().volumes.of(&self.cx.me()).count() + new > VOLUMES_MAX;
@@ -103,7 +104,7 @@ impl Brain {
         }
     }
 
-    /// An award: claims first, durable; then the answer, and then the start.
+    /// Handles an award. The claims become durable first; then the steward gets the result and the tasks start.
     pub(in crate::brain) fn awarded(&mut self, from: PeerId, award: &Arc<Award>) {
         let (auction, bid) = (award.auction, award.bid);
         let nack = |reason| Message::Verdict(AwardResult { auction, bid, answer: Err(reason) });
@@ -116,7 +117,7 @@ impl Brain {
         else {
             return self.cx.send(from, nack(NackReason::Expired));
         };
-        // The bid was for what the solicitation said: a key that was stolen says one thing there and another here.
+        // The bid covered the solicitation. A peer with a stolen key could request more privileges in the award.
         let is_allowed = unallowed(&award.container.asks(), &self.agent.bidder.allows).is_none();
         if award.slots.len() > reservation.count as usize || reservation.steward != from || !is_allowed {
             return self.cx.send(from, nack(NackReason::TooMany));
@@ -129,8 +130,8 @@ impl Brain {
             return self.cx.send(from, nack(NackReason::NoRoom));
         }
         if award.container.mounts.has_named() && !self.knows_of(&award.app, &award.service) {
-            // Who is to leave its volumes first is told by the change that it came with. That is on its way, and the award
-            // will be sent again.
+            // The change that defines the service determines which old tasks must release its volumes first. That
+            // change is in transit, and the steward will resend the award.
             return self.gossip.request_sync(from);
         }
         let Some(volumes) = self.own_volumes(&award.app, &award.container) else {
@@ -149,7 +150,7 @@ impl Brain {
         let waits = award.gang && !self.cx.has(InjectedBug::StartHalfGangs);
         let hold_until_ms = waits.then_some(self.cx.now().ms + GANG_HOLD_MS);
         self.agent.bidder.accept(award, claims, hold_until_ms);
-        // What was offered was taken: of more room more may be offered at once.
+        // The offer was accepted, so further capacity may be offered immediately.
         self.agent.offered.remove(&(award.app.clone(), award.service.clone()));
         let started: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
         for (claim, spec) in records {
@@ -160,7 +161,7 @@ impl Brain {
         let verdict = Message::Verdict(AwardResult { auction, bid, answer: Ok(answer) });
         self.cx.hold(Effect::Send { to: from, message: verdict });
         for claim in &started {
-            // A gang may not come together: nobody ends for it before that.
+            // A gang may never be complete, so it preempts nothing until it is.
             if !waits {
                 self.displace(claim);
             }
@@ -174,14 +175,14 @@ impl Brain {
         self.state.documents().get(app).is_some_and(|document| document.spec.services.contains_key(service))
     }
 
-    /// Ends those whose room a claim takes over; it starts when they are gone.
+    /// Stops the tasks whose capacity a claim takes over. The claim starts after they have ended.
     pub(super) fn displace(&mut self, heir: &ClaimId) {
         let waits = |mine: &&LocalClaim| mine.claim.state <= ClaimState::Starting;
         let victims = self.agent.bidder.claims.get(heir).filter(waits).map(|mine| mine.claim.takes_over.clone());
         victims.into_iter().flatten().for_each(|victim| self.stop_asked(victim, StopReason::Preempted));
     }
 
-    /// The gang of a claim is complete.
+    /// Starts a claim whose gang is complete.
     pub(in crate::brain) fn gang_goes(&mut self, id: ClaimId) {
         self.displace(&id);
         if self.agent.bidder.go(&id) {
@@ -214,9 +215,8 @@ impl Brain {
         Ok(claims)
     }
 
-    /// Tasks that nobody wants any more, and which still have a volume that is used now: of an app that was removed,
-    /// and made anew under its name, or of a service that its app has no more, perhaps because it has another name. Two
-    /// would write to it.
+    /// Returns the obsolete claims that still use one of `volumes`. They belong to an earlier generation of the app, or
+    /// to a service that was removed or renamed. They must end first, or two tasks would write to one volume.
     fn left_in(&self, volumes: &BTreeMap<String, VolumeId>, app: &AppId) -> Vec<ClaimId> {
         if volumes.is_empty() {
             return Vec::new();
@@ -236,7 +236,7 @@ impl Brain {
     fn claim_for(&mut self, award: &Award, slot: &Slot, mut need: Resources, doors: NetworkAllocation) -> Claim {
         let NetworkAllocation { address, ports } = doors;
         ports.iter().filter(|port| !port.ingress).for_each(|port| need.set(Resources::port(port.host), 1));
-        // Of two copies the older one stays: by a clock that was put back this one would be it.
+        // The older of two duplicates survives. A clock that was set back must not make this claim the older one.
         let others = self.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
         let last = others.into_iter().flatten().map(|entry| entry.claim.accepted_at).max();
         Claim {
@@ -256,7 +256,7 @@ impl Brain {
         }
     }
 
-    /// A service's priority, and when and how its tasks are stopped, may change while these run: their claims follow.
+    /// Updates running claims when a service's priority, isolation timeout, drain period or retry policy changes.
     pub(super) fn follow_apps(&mut self) {
         if !self.dirty.take_specs() {
             return;
@@ -293,9 +293,9 @@ impl Brain {
         }
     }
 
-    /// The service of a live claim as its app wants it, where that is what the claim runs.
+    /// Returns the current spec of a live claim's service, if the claim runs that revision.
     fn service_run_by(&self, claim: &Claim) -> Option<&ServiceSpec> {
-        // Of a thousand claims most have ended, and this is asked of each whenever any app changes.
+        // Fast path: most claims have ended, and this runs for every claim whenever any app changes.
         if claim.state >= ClaimState::Stopping {
             return None;
         }
@@ -305,22 +305,22 @@ impl Brain {
         (revision_of(document, name, service) == claim.revision).then_some(service)
     }
 
-    /// Drawn, but for two bytes of the clock: claims that are made together, and change together, are then neighbours in
-    /// every ledger, where each would otherwise be a page of its own to write.
+    /// Draws a claim id that starts with two bytes of the clock. Claims that are created together also change together,
+    /// and adjacent ids let them share a database page on every peer.
     fn new_claim_id(&mut self) -> ClaimId {
         let mut id = self.cx.draw16();
         id[..2].copy_from_slice(&((self.cx.now().wall / CLAIMS_APART_MS) as u16).to_be_bytes());
         ClaimId(id)
     }
 
-    /// What the executor runs: the award's command, and an environment that tells the task who and
-    /// where it is.
+    /// Builds the executor's task spec: the award's command, plus environment variables that identify the task and its
+    /// address.
     fn spec_for(&self, award: &Award, claim: &Claim) -> TaskSpec {
         let mut environment = award.environment.clone();
         let mut set = |name: String, value: String| {
             environment.insert(name, value);
         };
-        // With an address of its own a task listens where its file says, without one where the machine says.
+        // A task with its own address listens on the container port. Any other task listens on the assigned host port.
         let listens = |port: &PortBinding| if claim.address.is_some() { port.container } else { port.host };
         let is_told = claim.address.is_none() || !award.environment.contains_key("PORT");
         if let Some(first) = claim.ports.first().filter(|_| is_told) {
@@ -375,7 +375,7 @@ impl Brain {
     }
 }
 
-/// What a claim takes of the machine's devices, if it has any for it.
+/// Returns the device resources in `need`: everything except CPU, memory, disk and ports.
 fn counted(need: &Resources) -> BTreeMap<String, u64> {
     let is_device =
         |name: &str| !matches!(name, CPU_MILLIS | MEMORY_BYTES | DISK_BYTES) && !name.starts_with(PORT_PREFIX);
@@ -393,7 +393,7 @@ mod tests {
     use crate::model::{AppSpec, Container, Volume};
 
     #[test]
-    fn a_file_says_where_its_task_listens_unless_the_machine_has_to() {
+    fn port_variable_comes_from_the_spec_unless_the_task_uses_the_host_network() {
         let brain = founder();
         let port = PortBinding { container: 80, host: 20_001, ..PortBinding::default() };
         for (own, address, told) in [
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn an_award_gives_no_task_more_than_its_machine_allows() {
+    fn award_is_rejected_if_it_needs_privileges_that_the_machine_forbids() {
         for (privileged, claims) in [(false, 1), (true, 0)] {
             let mut brain = founder();
             brain.agent.bidder.closed = None;
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_without_a_restart_changes_for_what_runs() {
+    fn running_claims_follow_changes_that_need_no_restart() {
         let (priority, stop_when_isolated_ms, drain_ms) = (50, Some(7), Some(9));
         let service = ServiceSpec { priority, stop_when_isolated_ms, drain_ms, ..ServiceSpec::default() };
         let (now, earlier) = (service.revision(), service.revision() ^ 1);
@@ -440,13 +440,15 @@ mod tests {
             let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
             brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
             brain.machine_turn();
-            let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else { panic!("it runs") };
+            let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else {
+                panic!("the claim has no spec")
+            };
             assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
         }
     }
 
     #[test]
-    fn who_cannot_make_a_tasks_volumes_does_not_bid_for_it() {
+    fn machine_at_its_volume_limit_does_not_bid_for_new_volumes() {
         let mut brain = founder();
         brain.agent.bidder.closed = None;
         let me = brain.cx.me();

@@ -1,4 +1,6 @@
-//! A machine that hears no other. It stops nothing by default; a service may want its tasks ended then.
+//! Behaviour of a machine that has lost contact with all other members.
+//!
+//! Tasks keep running by default. A service can ask for its tasks to be stopped after a period of isolation.
 
 use super::Agent;
 use crate::base::ids::ClaimId;
@@ -7,13 +9,13 @@ use crate::model::ClaimState;
 use crate::wire::StopReason;
 
 impl Agent {
-    /// When the next task has to end because nobody is heard: monotonic, ms.
+    /// The monotonic time at which isolation next stops a task, in ms.
     pub(in crate::brain) fn isolation_deadline(&self) -> Option<u64> {
         self.isolated_since_ms?;
         self.must_end().map(|(until_ms, _)| until_ms).min()
     }
 
-    /// Tasks that have to end while nobody is heard, and when: monotonic, ms.
+    /// The tasks that isolation will stop, each with its monotonic deadline in ms.
     fn must_end(&self) -> impl Iterator<Item = (u64, ClaimId)> {
         let since = self.isolated_since_ms;
         let live = self.bidder.claims.values().filter(|mine| mine.claim.state < ClaimState::Stopping);
@@ -24,7 +26,7 @@ impl Agent {
 }
 
 impl Brain {
-    /// Takes note of whether others are heard of, and ends what may run no longer without.
+    /// Tracks whether this machine is isolated, and stops the tasks whose isolation timeout has passed.
     pub(super) fn isolation_turn(&mut self) {
         let now = self.cx.now().ms;
         let alone = self.cluster.members().live_count() <= 1 && self.has_others();
@@ -42,7 +44,7 @@ impl Brain {
         over.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Isolated));
     }
 
-    /// Whether there are members other than this one that have not left.
+    /// Whether any other member is admitted and has not been removed.
     fn has_others(&self) -> bool {
         let mut others = self.state.index().admissions.keys();
         others.any(|peer| *peer != self.cx.me() && !self.state.index().departed.contains_key(peer))

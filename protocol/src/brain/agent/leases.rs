@@ -1,6 +1,7 @@
-//! Tasks that need something of the lock group before they start: it is asked for when their claim is durable, and what
-//! comes of it is a word from outside. The brain knows no locks: while none is heard the claim waits, and so nothing of
-//! what is ordinary waits for a lock.
+//! Tasks that need a lease from the lock group before they start.
+//!
+//! The agent requests the lease once the claim is durable, and the result arrives as an event. The brain does not
+//! implement locks. Only the guarded claim waits for the result, so ordinary tasks never depend on the lock group.
 
 use std::sync::Arc;
 
@@ -16,13 +17,13 @@ use crate::model::volume::{Content, FileMount};
 use crate::model::{Claim, ClaimState, TaskSpec};
 use crate::wire::StopReason;
 
-/// Where a task finds its fencing token, beside its environment.
+/// The file in which a task finds its fencing token. The token is also in its environment.
 const FENCE_TOKEN_FILE: &str = "/run/rialto/fence-token";
-/// Why the end of a task's lease ended it.
-const ENDED: &str = "its lease of the lock group ended";
+/// The reason recorded for a task that was stopped because its lease ended.
+const ENDED: &str = "its lease from the lock group ended";
 
 impl Agent {
-    /// Asks for what a task needs before it starts. Once is enough.
+    /// Requests the lease that a task needs before it starts, at most once per claim.
     pub(super) fn ask_for_lease(&mut self, cx: &mut Context, state: &State, id: &ClaimId, guard: Guard) {
         if self.leases.insert(*id)
             && let Some(need) = self.need_of(cx, state, id, guard)
@@ -31,7 +32,7 @@ impl Agent {
         }
     }
 
-    /// What runs from an earlier life of this peer goes on under the lease that it has.
+    /// Resumes renewing the leases of tasks that survived a restart of this peer.
     pub(super) fn keep_leases(&mut self, cx: &mut Context, state: &State) {
         let runs = self.bidder.claims.values().filter(|mine| !mine.claim.state.has_ended());
         let leased = runs.filter(|mine| mine.claim.fence.is_some());
@@ -50,7 +51,7 @@ impl Agent {
         Some(Need::of(guard, &claim.task, id, &state.machine_name(&cx.me()), claim.fence))
     }
 
-    /// A task is gone: what it had is another's.
+    /// Releases the lease of a task that has ended.
     pub(super) fn give_lease_up(&mut self, cx: &mut Context, id: &ClaimId) {
         if self.leases.remove(id) {
             cx.emit(Effect::Release { claim: *id });
@@ -59,7 +60,7 @@ impl Agent {
 }
 
 impl Brain {
-    /// Something is heard of what a task needs.
+    /// Handles a report about a task's lease.
     pub(in crate::brain) fn lease_told(&mut self, id: ClaimId, word: LeaseReport) {
         let Some(mine) = self.agent.bidder.claims.get(&id) else { return };
         let state = mine.claim.state;
@@ -69,7 +70,7 @@ impl Brain {
                 self.start_fenced(id, token)
             }
             LeaseReport::Waits(why) if !has_begun && state == ClaimState::Accepted => {
-                self.say_of(id, Some(format!("waits for the lock group: {why}")));
+                self.say_of(id, Some(format!("waiting for the lock group: {why}")));
             }
             LeaseReport::Lost(_) if !state.has_ended() => self.stop_asked(id, StopReason::Unleased),
             LeaseReport::Spent(by) if !has_begun && state == ClaimState::Accepted => self.never_runs(id, &by),
@@ -77,7 +78,8 @@ impl Brain {
         }
     }
 
-    /// Starts a task that has what it needs. That it may have run is durable before it does.
+    /// Starts a task that holds its lease. The fencing token becomes durable first, as evidence that the task may have
+    /// run.
     fn start_fenced(&mut self, id: ClaimId, token: u64) {
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
         let Some(spec) = mine.spec.take() else { return };
@@ -106,20 +108,20 @@ impl Brain {
         self.write_claim(&claim, Urgency::Ordinary);
     }
 
-    /// Another has the run of this claim, or had it.
+    /// Fails a claim for an exactly-once run that another claim holds or has held.
     fn never_runs(&mut self, id: ClaimId, by: &str) {
         let wall = self.cx.now().wall;
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
         mine.claim.state = ClaimState::Failed;
         mine.claim.ended_at = Some(wall);
-        mine.claim.reason = Some(format!("it runs exactly once, and that run is of claim {by}"));
+        mine.claim.reason = Some(format!("this task runs exactly once, and claim {by} has already taken the run"));
         let claim = mine.claim.clone();
         self.end(&claim);
         self.write_claim(&claim, Urgency::Now);
     }
 }
 
-/// What becomes of the claim of a task that its shim ended because its lease did.
+/// Updates the claim of a task that its shim stopped because the lease expired.
 pub(super) fn expired(claim: &mut Claim, exit_code: i32, ended_at: u64) {
     claim.state = ClaimState::Stopped;
     claim.started_at = claim.started_at.or(Some(ended_at));

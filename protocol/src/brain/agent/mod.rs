@@ -19,40 +19,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::ids::{AppId, ClaimId};
 use crate::market::bidder::Bidder;
 
-/// The name of the image that is the machine itself.
+/// The image name that stands for the host's own file system.
 pub(super) const HOST_IMAGE: &str = "host";
 
-/// A claim of a gang waits so long for the word to start, ms.
+/// How long a gang's claim waits for the command to start, in ms.
 const GANG_HOLD_MS: u64 = 30_000;
 
-/// What the brain knows of its own machine beside the account.
+/// The state of this machine's tasks and of its executor.
 #[derive(Debug, Default)]
 pub(super) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
-    /// Images that are here.
+    /// Images that are present on this machine.
     images: BTreeSet<String>,
-    /// What is started here would fail, for want of room on the disk.
+    /// The disk is full, so new tasks would fail.
     disk_full: bool,
     null: bool,
-    /// The executor has found everything that earlier lives left.
+    /// The executor has reported all tasks left by earlier runs of this peer.
     found: bool,
     tidy_ms: u64,
-    /// Containers for which no claim stands, being stopped: they take room that nobody accounts for.
+    /// Containers without a claim that are being stopped. They use capacity that is not accounted for.
     strays: BTreeSet<ClaimId>,
-    /// Why this machine takes nothing, from its description.
+    /// The reason why this machine cannot run tasks, from its description.
     no_executor: Option<String>,
-    /// Claims to be stopped to which nobody is sent any more, and when they are: monotonic, ms.
+    /// Stopping claims that receive no new traffic, each with the monotonic end of its drain period in ms.
     draining: BTreeMap<ClaimId, u64>,
-    /// Claims for which something was asked of the lock group, and not given up.
+    /// Claims with a lease that was requested and not yet released.
     leases: BTreeSet<ClaimId>,
-    /// When the first task has run for as long as it may: monotonic, ms.
+    /// The earliest run-time deadline of any task, as monotonic time in ms.
     overdue_ms: Option<u64>,
-    /// Room has become free that may be what others wait for.
+    /// Capacity was freed, and pending services may fit now.
     room_freed: bool,
-    /// Since when no other member is heard of: monotonic, ms.
+    /// The monotonic time since which this machine has been isolated, in ms.
     isolated_since_ms: Option<u64>,
-    /// What was offered lately to stewards, and until when it is not offered again: monotonic, ms.
+    /// Services that recently got an offer, each with the monotonic time before which it gets no other, in ms.
     offered: BTreeMap<(AppId, String), u64>,
 }
 

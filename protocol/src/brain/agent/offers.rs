@@ -1,8 +1,8 @@
-//! Room that comes free, and who gets it: the order of what waits is enforced here, at the machine, the only place
-//! where it can be.
+//! Offers freed capacity to pending services in priority order.
 //!
-//! Every steward writes down what it could not place. A machine with room for some of that keeps the room for a moment
-//! and offers it to the steward of what goes first; work that goes after it gets what is left, or waits.
+//! Only the machine can enforce this order, because stewards do not coordinate. Each steward records the services that
+//! it could not place. A machine with capacity for one of them reserves it briefly and offers it to the steward of the
+//! first in the queue. Work further back in the queue gets the remainder or waits.
 
 use std::sync::Arc;
 
@@ -17,22 +17,23 @@ use crate::model::{Machine, Mode, ServiceRef, ServiceSpec};
 use crate::wire::Message;
 use crate::wire::market::{Offer, Solicit};
 
-/// The most of what waits that is looked at, at once,
+/// Maximum number of pending services considered in one pass.
 const LOOKED_AT_MAX: usize = 64;
-/// and how far into the queue: what is there by the word of one who stewards it no more does not count.
+/// Maximum number of queue entries scanned in one pass. Entries of former stewards are skipped.
 const SEARCHED_MAX: usize = 1_024;
-/// The most offers at once.
+/// Maximum number of offers in one pass.
 const OFFERS_MAX: usize = 8;
-/// What was offered is not offered again by this machine before this, ms: its steward has something in the way.
+/// Minimum interval between offers for one service, in ms. If an offer was not taken, something else blocks its
+/// steward.
 const OFFER_AGAIN_MS: u64 = 2_000;
 
 impl Brain {
-    /// Offers free room to what waits for it.
+    /// Offers free capacity to pending services.
     pub(super) fn offer_room(&mut self) {
         self.offer(None);
     }
 
-    /// Offers room to what goes before a solicitation; what is left is for that.
+    /// Offers capacity to the pending services that outrank a solicitation. The solicitation gets the remainder.
     pub(super) fn offer_before(&mut self, solicit: &Solicit) {
         self.offer(Some(solicit));
     }
@@ -67,7 +68,8 @@ impl Brain {
         }
     }
 
-    /// What waits by the word of who stewards it, and goes before a solicitation.
+    /// Returns the pending services that their current steward recorded and that outrank the solicitation, if one is
+    /// given.
     fn first_in_queue(&mut self, before: Option<&Solicit>) -> Vec<Queued> {
         let goes_before = |(rank, app, service, _): &&Queued| {
             before.is_none_or(|solicit| *rank < solicit.rank && (solicit.app != *app || solicit.service != *service))
@@ -90,7 +92,8 @@ impl Brain {
         waits
     }
 
-    /// Room for what waits, kept for a moment; `None` where it does not fit, or has to be asked for in another way.
+    /// Reserves capacity for a pending service. Returns `None` if the service does not fit or must be placed in another
+    /// way.
     fn offer_to(&mut self, steward: PeerId, rank: Rank, app: &AppId, service: &str) -> Option<Offer> {
         let document = self.state.documents().get(app).filter(|document| !document.deleted)?;
         let spec = document.spec.clone();
@@ -101,18 +104,18 @@ impl Brain {
         if !self.agent.bidder.has_room(&spec.need()) || self.cluster.members().state(&steward) != State::Alive {
             return None;
         }
-        // A gang needs all its room at once: its steward is told that some is free, and asks everybody.
+        // A gang needs all its capacity at once. The offer only prompts its steward to solicit every machine.
         let pending = self.state.index().stewardships.get(app)?.get(&steward)?.pending.iter();
         let count = pending.filter(|pending| pending.service == service).map(|pending| pending.count).next()?;
         let auction = self.cx.draw() | 1 << 63;
-        // Nobody is ended for work that did not ask for it.
+        // An unsolicited offer never preempts.
         let solicit = Solicit { priority: i32::MIN, rank, ..self.solicit_for(auction, app, service, spec, count) };
         let BidResponse::Bid(bid) = self.answer_to(steward, &Arc::new(solicit), self.cx.now().ms) else { return None };
         self.agent.bidder.keep_for_offer(&bid.bid, self.cx.now().ms);
         Some(Offer { app: app.clone(), service: service.to_string(), revision: spec.revision(), bid })
     }
 
-    /// Whether a service that is to be on each machine is not on this one, and would be taken.
+    /// Whether this machine is eligible for a global service and has none of its tasks.
     fn lacks_own(&self, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
         let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
         let takes = |machine: &Arc<Machine>| self.passed_over(app, &self.cx.me(), machine, service, 0).is_none();
@@ -132,7 +135,7 @@ mod tests {
     use crate::ledger::index::{Pending, Stewardship};
     use crate::model::{AppSpec, Resources};
 
-    /// Services that wait since then.
+    /// A stewardship record with services that have been pending since `since`.
     fn waits(services: impl Iterator<Item = String>, since: u64) -> Stewardship {
         let (need, rank) = (Resources::of(100, 1), Rank::of(0, since, since));
         let pending = |service| Pending { service, count: 1, need: need.clone(), priority: 0, rank, reasons: vec![] };
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_dead_steward_left_waiting_is_in_nobodys_way() {
+    fn pending_services_of_a_dead_steward_do_not_block_offers() {
         let mut brain = founder();
         brain.agent.bidder.closed = None;
         brain.agent.bidder.capacity = Resources::of(1_000, 1 << 30);
@@ -151,12 +154,12 @@ mod tests {
         brain.index_mut().stewardship(PeerId([9; 32]), app("old"), waits(left_behind, 1));
         let me = brain.me();
         brain.index_mut().stewardship(me, app("shop"), waits(["web".to_string()].into_iter(), 2));
-        // One look passes over so many at most.
+        // One pass skips at most `SEARCHED_MAX` entries.
         (0..2).for_each(|_| brain.offer_room());
         let is_offer = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Offer(_), .. });
         assert_eq!(brain.cx.take_effects().iter().filter(is_offer).count(), 1);
 
-        // It has returned, and that is seen when somebody has.
+        // The steward is back. The queue notices that only when the membership epoch changes.
         let epoch = brain.cluster.members().epoch();
         for (epoch, waiting) in [(epoch, 1), (epoch + 1, 1 + SEARCHED_MAX)] {
             brain.index_mut().look_again(epoch, |_| true);

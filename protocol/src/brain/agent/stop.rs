@@ -1,4 +1,4 @@
-//! How this machine's tasks are ended: whose word counts, and how long nobody new is sent to one before.
+//! Stops this machine's tasks: checks who may request a stop, and drains traffic first.
 
 use super::Agent;
 use crate::base::ids::{ClaimId, PeerId};
@@ -12,8 +12,7 @@ use crate::model::{ClaimState, ServiceSpec};
 use crate::wire::StopReason;
 
 impl Agent {
-    /// How long the word that a claim is about to be stopped has to go before it is: long enough to reach all that may
-    /// send somebody to it.
+    /// The drain period before a task is stopped, in ms. It gives every client time to learn that the task is stopping.
     fn drain_ms(&self, state: &State, id: &ClaimId, why: StopReason) -> u64 {
         let Some(mine) = self.bidder.claims.get(id) else { return 0 };
         let is_wanted = state.documents().get(&mine.claim.task.app).is_some_and(|document| !document.deleted);
@@ -26,8 +25,8 @@ impl Agent {
 }
 
 impl Brain {
-    /// A peer says, as its steward, that a claim is to end. The steward says it again for as long as it runs; whoever
-    /// cannot be the steward is not heard.
+    /// Handles a steward's stop command. Commands from a peer that cannot be the app's steward are rejected. The real
+    /// steward repeats its command for as long as the task runs.
     pub(in crate::brain) fn stop_told(&mut self, by: PeerId, id: ClaimId, why: StopReason) {
         let app = self.agent.bidder.claims.get(&id).map(|mine| mine.claim.task.app.clone());
         if by == self.cx.me()
@@ -40,7 +39,7 @@ impl Brain {
         }
     }
 
-    /// A claim is to end.
+    /// Begins to stop a claim.
     pub(in crate::brain) fn stop_asked(&mut self, id: ClaimId, why: StopReason) {
         let drain_ms = self.agent.drain_ms(&self.state, &id, why);
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
@@ -64,8 +63,9 @@ impl Brain {
         }
     }
 
-    /// Has a task stopped once it is durable that it is to be: a peer that starts in between would take its end for
-    /// that of its work. A full disk keeps nothing, perhaps because of this very task: there only such work waits.
+    /// Has the executor stop a task once the stopping state is durable. Otherwise a restart in between would mistake
+    /// the exit for completed work. A full disk persists nothing, possibly because of this task, so in that case only
+    /// batch tasks wait.
     fn order_stop(&mut self, id: &ClaimId) {
         let Some(mine) = self.agent.bidder.claims.get(id) else { return };
         let stop = Effect::Stop { claim: *id, grace_ms: mine.spec.as_ref().map_or(0, |spec| spec.grace_ms) };
@@ -75,7 +75,8 @@ impl Brain {
         }
     }
 
-    /// Whether a task was started whose end nobody takes for finished work: it is kept up, or its app was removed.
+    /// Whether the task has started and its exit cannot be mistaken for completed work, because it is long-running or
+    /// its app was removed.
     fn leaves_no_work(&self, mine: &LocalClaim) -> bool {
         let task = &mine.claim.task;
         let document = self.state.documents().get(&task.app).filter(|document| !document.deleted);
@@ -83,8 +84,8 @@ impl Brain {
         mine.started && !service.is_some_and(ServiceSpec::is_batch)
     }
 
-    /// The disk is full. What was told to stop before that was known stops now; and so does what was removed, for its
-    /// steward may be this peer, which says nothing before it is durable.
+    /// Frees space on a full disk. Releases the stop commands that wait for a write, and stops the tasks of removed
+    /// apps. This peer may be their steward, and a steward sends no command until its writes are durable.
     pub(super) fn stop_for_room(&mut self) {
         let all: Vec<ClaimId> = self.agent.bidder.claims.keys().copied().collect();
         for id in all {
@@ -102,18 +103,18 @@ impl Brain {
         }
     }
 
-    /// Somebody wants a task started anew. It is still wanted when it has ended, and so its steward places it again.
+    /// Restarts a task by stopping it. The task is still desired, so its steward places it again.
     pub(in crate::brain) fn restart(&mut self, request: u64, id: ClaimId) -> Result<(), RequestError> {
         let lives = |mine: &&LocalClaim| mine.claim.state < ClaimState::Stopping;
         if self.agent.bidder.claims.get(&id).filter(lives).is_none() {
-            return Err(RequestError::NotFound(format!("the task of claim {id} here")));
+            return Err(RequestError::NotFound(format!("running task with claim {id} on this machine")));
         }
         self.stop_asked(id, StopReason::Restarted);
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
 
-    /// What has run for longer than its service allows has failed.
+    /// Stops the tasks that have exceeded their run-time deadline. They count as failed.
     pub(super) fn stop_overdue(&mut self) {
         let now = self.cx.now().ms;
         self.agent.overdue_ms = None;
@@ -130,7 +131,7 @@ impl Brain {
         over.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Overdue));
     }
 
-    /// Nobody is sent to these any more: they are stopped.
+    /// Stops the tasks whose drain period has ended.
     pub(super) fn stop_drained(&mut self) {
         let now = self.cx.now().ms;
         let over: Vec<ClaimId> =
@@ -143,7 +144,7 @@ impl Brain {
         }
     }
 
-    /// This machine is no member any more: what it runs ends, and it takes nothing new.
+    /// Stops all tasks and accepts no new ones, because this machine was removed from the cluster.
     pub(in crate::brain) fn stop_everything(&mut self) {
         self.agent.no_executor = Some("this machine has left the cluster".into());
         self.settle_closed(false);
@@ -164,7 +165,7 @@ mod tests {
     use crate::ledger::Edit;
     use crate::model::{AppSpec, Claim, Restart};
 
-    /// An app whose only task runs here.
+    /// Deploys an app whose only task runs on this machine.
     fn run(brain: &mut Brain, name: &str, restart: Restart, number: u8) -> ClaimId {
         let web = ServiceSpec { image: "host".into(), replicas: 1, restart, ..ServiceSpec::default() };
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
@@ -175,7 +176,7 @@ mod tests {
         id
     }
 
-    /// What the executor is told to stop once the machine has measured its disk.
+    /// The tasks that the executor is told to stop after a disk measurement.
     fn stops(brain: &mut Brain, disk_full: bool) -> Vec<ClaimId> {
         brain.measured(0, Vec::new(), disk_full);
         let stop = |effect| if let Effect::Stop { claim, .. } = effect { Some(claim) } else { None };
@@ -183,16 +184,16 @@ mod tests {
     }
 
     #[test]
-    fn what_fills_the_disk_can_be_stopped() {
+    fn tasks_can_be_stopped_on_a_full_disk() {
         let mut brain = founder();
         let kept_up = run(&mut brain, "shop", Restart::Always, 1);
         let work = run(&mut brain, "job", Restart::No, 2);
         let removed = run(&mut brain, "cache", Restart::Always, 3);
-        // Nothing that is written here ever becomes durable.
+        // No write ever becomes durable in this test.
         [kept_up, work].into_iter().for_each(|id| brain.stop_asked(id, StopReason::Restarted));
         assert!(stops(&mut brain, false).is_empty());
-        assert_eq!(stops(&mut brain, true), [kept_up], "work is not lost for it");
-        assert!(stops(&mut brain, true).is_empty(), "who is told twice is in a hurry");
+        assert_eq!(stops(&mut brain, true), [kept_up], "the batch task must keep running");
+        assert!(stops(&mut brain, true).is_empty(), "a second stop command would cut the grace period short");
         for (name, number) in [("job", 4), ("cache", 5)] {
             brain.edit(&app(name), &Edit::Delete, "test", ChangeId([number; 16]), Urgency::Now);
         }

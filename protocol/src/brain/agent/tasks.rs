@@ -1,5 +1,6 @@
-//! The machine's own tasks: what the executor tells of them, their ends, and what a restart finds again. How they are won
-//! is in `claims`, how they are stopped in `stop`.
+//! The life cycle of this machine's tasks: executor reports, task exits, recovery after a restart, and cleanup.
+//!
+//! `claims` creates the claims, and `stop` stops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,36 +22,38 @@ use crate::steward::array;
 use crate::wire::market::DeclineReason;
 use crate::wire::{Message, StopReason};
 
-/// Finished claims are kept so long, ms,
+/// How long finished claims are kept, in ms.
 const FINISHED_MS: u64 = 3_600_000;
-/// and at most so many.
+/// Maximum number of finished claims kept.
 const FINISHED_MAX: usize = 1_000;
-/// The exit code of a task that ran past its deadline: that of timeout(1).
+/// The exit code of a task that ran past its deadline, as in timeout(1).
 const OVERDUE_CODE: i32 = 124;
-/// How often finished claims are looked through, ms;
+/// Interval between cleanups of finished claims, in ms.
 const TIDY_MS: u64 = 5_000;
-/// and again so soon where some are to be dropped, each time this share of them and at least so many: each is a write at
-/// every peer, and all at once would keep what people wait for. Under a steady stream as many go as come.
+/// Interval between cleanups while there is a backlog, in ms. Each pass drops the fraction `1 / TIDY_SHARE` of the
+/// backlog, and at least `TIDY_AT_LEAST` claims. Every drop is a write on every peer, so dropping all at once would
+/// delay client requests. Under steady load, claims are dropped as fast as they finish.
 const TIDY_AGAIN_MS: u64 = 100;
 const TIDY_SHARE: usize = 50;
 const TIDY_AT_LEAST: usize = 10;
-/// Said of a task that its check finds unhealthy,
-const CHECK_FAILS: &str = "its health check fails";
-/// with so much of what the check found, in characters.
+/// The reason recorded for an unhealthy task.
+const CHECK_FAILS: &str = "health check failed";
+/// Maximum number of characters of health check output in that reason.
 const AILMENT_MAX: usize = 200;
 
 impl Agent {
-    /// Whether what the claims say of this machine's tasks is true: not right after a start.
+    /// Whether the claims reflect this machine's actual tasks. After a restart they do not until the executor has
+    /// reported.
     pub(in crate::brain) fn knows_its_tasks(&self) -> bool {
         self.found || self.bidder.claims.values().all(|mine| mine.claim.state.has_ended())
     }
 
-    /// Whether nothing would be forgotten with this claim.
+    /// Whether the claim can be dropped without losing an outcome.
     fn is_recorded(&self, cx: &Context, state: &State, id: &ClaimId) -> bool {
         let Some(mine) = self.bidder.claims.get(id) else { return true };
         let claim = &mine.claim;
         let Some(document) = state.documents().get(&claim.task.app) else {
-            // It may be on its way, or be forgotten.
+            // The document is either in transit or garbage-collected.
             return cx.now().wall.saturating_sub(claim.ended_at.unwrap_or(0)) > FINISHED_MS;
         };
         let Some(service) = document.spec.services.get(&claim.task.service) else { return true };
@@ -59,7 +62,7 @@ impl Agent {
             let since = service.schedule.as_ref().map_or(u64::MAX, |schedule| schedule.since);
             return document.deleted || instant <= cursor.max(since);
         }
-        // What may fail so often is counted.
+        // With a retry limit, every exit must be counted.
         let counts = service.batch.retries.is_some() && claim.exit_code.is_some();
         let finishing = claim.state == ClaimState::Exited && (service.finishes(claim.exit_code) || counts);
         let outcome = document.outcomes.get(&claim.task.service).and_then(|slots| slots.get(&claim.task.slot));
@@ -71,7 +74,7 @@ impl Agent {
 }
 
 impl Brain {
-    /// The account follows what the machine record says.
+    /// Applies the machine record to the bidder.
     pub(in crate::brain) fn take_description(&mut self, machine: &Machine) {
         self.agent.bidder.describe(machine);
         self.gossip.machine_described(self.cx.now().ms);
@@ -89,11 +92,11 @@ impl Brain {
         } else if draining {
             Some(DeclineReason::Draining)
         } else if !self.agent.found {
-            Some(DeclineReason::NoExecutor("it is still looking for the tasks of its last life".into()))
+            Some(DeclineReason::NoExecutor("still recovering its tasks after a restart".into()))
         } else if self.resources.range().is_some() && self.agent.bidder.subnet.is_none() {
-            Some(DeclineReason::NoExecutor("it has no addresses for tasks".into()))
+            Some(DeclineReason::NoExecutor("no subnet is available for its tasks".into()))
         } else if !self.agent.strays.is_empty() {
-            Some(DeclineReason::NoExecutor("it is still stopping tasks of an identity that it has lost".into()))
+            Some(DeclineReason::NoExecutor("still stopping the tasks of its previous identity".into()))
         } else {
             self.agent.disk_full.then(|| DeclineReason::Full("disk".into()))
         };
@@ -105,7 +108,7 @@ impl Brain {
         self.cx.write(Kind::CLAIM, &claim.id.hex(), Some(value), urgency);
     }
 
-    /// The executor tells what became of a task.
+    /// Applies the executor's report about a task.
     pub(in crate::brain) fn reported(&mut self, id: ClaimId, report: TaskReport) {
         let ended = report.is_end();
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else {
@@ -134,9 +137,9 @@ impl Brain {
             }
             TaskReport::Running { image_digest, started_at, health, ailment } => {
                 match (claim.health, health) {
-                    // Why it is stopped says more.
+                    // Keep the stop reason, which is more informative.
                     _ if stopping => {}
-                    // A daemon that has just started has not looked itself.
+                    // A daemon that has just started has no check output yet, so keep the earlier reason.
                     (_, Health::Unhealthy) => claim.reason = ailment.map(says_check).or(claim.reason.take()),
                     (Health::Unhealthy, _) => claim.reason = None,
                     _ => {}
@@ -150,12 +153,12 @@ impl Brain {
                 Urgency::Urgent
             }
             TaskReport::Exited { exit_code, oom_killed, ended_at } => {
-                // What was stopped before it ran has not run.
+                // A task that was stopped before it started gets no start time.
                 claim.started_at = claim.started_at.or((!stopping).then_some(ended_at));
                 (claim.exit_code, claim.oom_killed, claim.ended_at) = (Some(exit_code), oom_killed, Some(ended_at));
                 claim.state = if stopping { stopped } else { ClaimState::Exited };
                 if mine.stopping == Some(StopReason::Overdue) {
-                    // However it went when it was told to: as timeout(1) says it.
+                    // Report the exit code of timeout(1), whatever the task returned when it was stopped.
                     (claim.state, claim.exit_code) = (ClaimState::Exited, Some(OVERDUE_CODE));
                 }
                 Urgency::Now
@@ -176,7 +179,7 @@ impl Brain {
         };
         if ended {
             if !stopping && claim.state == ClaimState::Exited && claim.health == Health::Unhealthy {
-                // How it has ended says more.
+                // The exit status is more informative than the last health check.
                 claim.reason = None;
             }
             claim.health = Health::None;
@@ -194,7 +197,7 @@ impl Brain {
         self.write_claim(&claim, urgency);
     }
 
-    /// Only a turn for the worse, and the recovery from it, are events.
+    /// Logs an event when a task becomes unhealthy or recovers.
     fn note_health(&mut self, claim: &Claim, before: Health) {
         match (before, claim.health) {
             (_, Health::Unhealthy) => {
@@ -202,14 +205,14 @@ impl Brain {
                 self.note("unhealthy", claim.task.to_string(), why);
             }
             (Health::Unhealthy, Health::Healthy) => {
-                self.note("healthy", claim.task.to_string(), "its health check succeeds again");
+                self.note("healthy", claim.task.to_string(), "health check passed again");
             }
             _ => {}
         }
     }
 
-    /// A container that no claim stands for: of an older identity, or of a claim long gone. It is stopped, and nothing
-    /// new is taken before it is gone.
+    /// Handles a container without a claim, left by an older identity or a dropped claim. The container is stopped, and
+    /// the machine accepts no tasks until it is gone.
     fn stray(&mut self, id: ClaimId, ended: bool) {
         if !ended {
             self.agent.strays.insert(id);
@@ -222,7 +225,7 @@ impl Brain {
         self.steward.room_may_be_free();
     }
 
-    /// A claim has ended: the room is free, and whoever waits for it is asked again.
+    /// Releases the resources of a claim that has ended, and retries the work that waited for them.
     pub(super) fn end(&mut self, claim: &Claim) {
         let freed = self.agent.bidder.ended(&claim.id);
         self.agent.give_lease_up(&mut self.cx, &claim.id);
@@ -242,7 +245,7 @@ impl Brain {
         self.solicited_again(again);
     }
 
-    /// A task ran twice, and this copy is the one that ended.
+    /// The event text for a duplicate task that was stopped in favour of another copy.
     fn says_who_stays(&self, claim: &Claim) -> String {
         let copies =
             self.state.index().slots(&claim.task.app, &claim.task.service).and_then(|all| all.get(&claim.task.slot));
@@ -252,12 +255,15 @@ impl Brain {
         let on: BTreeSet<String> =
             copies.into_iter().flatten().filter(stays).map(|entry| self.state.machine_name(&entry.owner)).collect();
         match on.is_empty() {
-            true => "it ran twice: another copy stays".into(),
-            false => format!("it ran twice: the copy on {} stays", on.into_iter().collect::<Vec<_>>().join(" and ")),
+            true => "duplicate task stopped; another copy is kept".into(),
+            false => format!(
+                "duplicate task stopped; the copy on {} is kept",
+                on.into_iter().collect::<Vec<_>>().join(" and ")
+            ),
         }
     }
 
-    /// Takes back the claims of the last life: the account is right before the first bid.
+    /// Restores this machine's claims after a restart, so that capacity is accounted for before the first bid.
     pub(in crate::brain) fn restore_claims(&mut self, local: &BTreeMap<String, Vec<u8>>) {
         let own: Vec<Claim> = self.state.index().claims_of(&self.cx.me()).map(|claim| Claim::clone(claim)).collect();
         for claim in own {
@@ -270,8 +276,8 @@ impl Brain {
         self.agent.tidy_ms = self.cx.now().ms + TIDY_MS;
     }
 
-    /// The executor has found all that lives. What it did not name has no container: what never ran
-    /// is started, and what ran is gone.
+    /// Handles the end of the executor's startup scan. A claim that the scan did not report has no container. It is
+    /// started if it never ran, and ends otherwise.
     pub(in crate::brain) fn tasks_found(&mut self) {
         self.agent.found = true;
         self.revive_planted();
@@ -288,9 +294,9 @@ impl Brain {
                 }
                 continue;
             }
-            // What had its lease may have run: it does not run again under the same.
+            // A task that held its lease may have run, and must not run again under the same lease.
             if state <= ClaimState::Starting && mine.spec.is_some() && mine.claim.fence.is_none() {
-                // Whether its gang has been told to start may have been forgotten: its steward tells it again.
+                // The gang's start command may have been lost in the restart. Its steward will repeat it.
                 if state == ClaimState::Accepted && mine.claim.gang {
                     self.agent.bidder.hold(&id, self.cx.now().ms + GANG_HOLD_MS);
                 } else {
@@ -307,7 +313,7 @@ impl Brain {
             if mine.claim.fence.is_some() {
                 mine.claim.started_at.get_or_insert(mine.claim.accepted_at);
             }
-            mine.claim.reason = Some("its container was gone when the machine came back".into());
+            mine.claim.reason = Some("its container no longer existed when the machine restarted".into());
             let claim = mine.claim.clone();
             self.end(&claim);
             self.write_claim(&claim, Urgency::Now);
@@ -318,7 +324,7 @@ impl Brain {
         self.refute_when_known();
     }
 
-    /// Of the simulator alone.
+    /// Injected bug: marks ended claims as running again.
     fn revive_planted(&mut self) {
         if self.cx.has(InjectedBug::ReviveEnded) {
             let ended = self.agent.bidder.claims.values().filter(|mine| mine.claim.state.has_ended());
@@ -334,7 +340,7 @@ impl Brain {
         self.agent.images = images.into_iter().collect();
         if std::mem::replace(&mut self.agent.disk_full, disk_full) != disk_full {
             self.settle_closed(self.drains());
-            // What was turned away meanwhile may come.
+            // Work that was declined while the disk was full may fit now.
             self.agent.room_freed |= !disk_full;
             self.steward.room_may_be_free();
         }
@@ -373,8 +379,8 @@ impl Brain {
         }
     }
 
-    /// Drops finished claims that are old, or more than [`FINISHED_MAX`]; never one whose outcome
-    /// the document does not have yet. Whether that were all: many go bit by bit.
+    /// Drops finished claims that are old or exceed [`FINISHED_MAX`], except those whose outcome is not in the document
+    /// yet. Returns `false` if a backlog remains.
     fn tidy(&mut self) -> bool {
         let mut finished: Vec<(u64, ClaimId)> = self
             .agent
@@ -407,7 +413,7 @@ pub(super) fn spec_key(claim: &ClaimId) -> String {
     format!("task/{claim}")
 }
 
-/// Why a task is unhealthy, for people.
+/// Formats the reason for an unhealthy task from the check's output.
 fn says_check(ailment: String) -> String {
     format!("{CHECK_FAILS}: {}", ailment.chars().take(AILMENT_MAX).collect::<String>())
 }

@@ -1,4 +1,4 @@
-//! Who is let in: invitations that this peer gives, and the newcomers that show them.
+//! Admission: the invitations that this peer issues, and the joining machines that present them.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +15,23 @@ use crate::ledger::index::Admission;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 
-/// The most invitations that are kept.
+/// Maximum number of open invitations.
 const INVITATIONS_MAX: usize = 1_000;
 
-/// An invitation that this peer gave.
+/// An invitation that this peer issued.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Invitation {
     secret_hash: [u8; 32],
     uses: u32,
-    /// Wall clock, ms.
+    /// Wall-clock time, in ms.
     expires: u64,
 }
 
-/// Who may come, and who is on the way in.
+/// Open invitations and admissions in progress.
 #[derive(Debug, Default)]
 pub(super) struct Admitting {
     invitations: BTreeMap<InvitationId, Invitation>,
-    /// Admissions that wait to be durable: the request and the newcomer.
+    /// Admissions that are not durable yet, as request id and joining peer.
     waiting: Vec<(u64, PeerId)>,
 }
 
@@ -45,7 +45,7 @@ impl Cluster {
         }
     }
 
-    /// Newcomers whose admissions are durable here are told so.
+    /// Replies to the joining peers whose admission chain is durable here.
     pub(in crate::brain) fn answer_admitted(&mut self, cx: &mut Context, state: &State) {
         for (request, peer) in std::mem::take(&mut self.admitting.waiting) {
             match state.chain_of(&peer) {
@@ -66,7 +66,9 @@ impl Brain {
         ttl_ms: u64,
     ) -> Result<(), RequestError> {
         if uses == 0 || ttl_ms == 0 {
-            return Err(RequestError::Invalid("an invitation needs at least one use and some time".into()));
+            return Err(RequestError::Invalid(
+                "an invitation must allow at least one use and have a lifetime greater than zero".into(),
+            ));
         }
         let now = self.cx.now().wall;
         let stale: Vec<InvitationId> = self
@@ -82,7 +84,9 @@ impl Brain {
             self.write_invitation(&id, None);
         }
         if self.cluster.admitting.invitations.len() >= INVITATIONS_MAX {
-            return Err(RequestError::Denied(format!("{INVITATIONS_MAX} invitations are open; let some expire")));
+            return Err(RequestError::Denied(format!(
+                "the limit of {INVITATIONS_MAX} open invitations is reached; wait until some expire"
+            )));
         }
         let invitation = Invitation { secret_hash, uses, expires: now.saturating_add(ttl_ms) };
         self.write_invitation(&id, Some(&invitation));
@@ -109,20 +113,23 @@ impl Brain {
             return denied("the invitation is for another cluster");
         }
         if self.state.ledger().is_admitted(&key) {
-            // It asks again: the first answer was lost.
+            // The joining peer is retrying because the first reply was lost.
             self.cluster.admitting.waiting.push((request, key));
             self.cluster.answer_admitted(&mut self.cx, &self.state);
             return Ok(());
         }
         let now = self.cx.now().wall;
         let Some(invitation) = self.cluster.admitting.invitations.get_mut(&id) else {
-            return denied("the invitation is unknown here: it was used up, has expired, or another peer gave it");
+            return denied(
+                "unknown invitation: it was used up, has expired, or was issued by another peer; create a new one \
+                 with `rialto invite`",
+            );
         };
         if invitation.secret_hash != secret_hash {
-            return denied("the invitation's secret is wrong");
+            return denied("the invitation's secret is wrong; check that the invitation was copied in full");
         }
         if invitation.expires <= now {
-            return denied("the invitation has expired; ask for a new one with `rialto invite`");
+            return denied("the invitation has expired; create a new one with `rialto invite`");
         }
         invitation.uses -= 1;
         let left = (invitation.uses > 0).then(|| invitation.clone());

@@ -1,10 +1,9 @@
-//! How far wall clocks are off: this peer measures its neighbours' against its own, and takes for right what most show.
-//! How far its own is off from that its vitals tell everybody else.
+//! Estimates wall-clock offsets. This peer measures its neighbours' clocks against its own and takes the majority as
+//! correct. It publishes its own offset from that majority in its clock report.
 //!
-//! A heartbeat carries its sender's clocks, and returns the last stamp that came from its receiver with
-//! the time for which it was kept. So whoever gets it knows how long both ways took together, takes half
-//! of that for the way back, and compares. (As NTP does, RFC 5905: of some samples the one whose way was
-//! the shortest is the best.)
+//! A heartbeat carries the sender's clocks. It also echoes the receiver's last timestamp, with the time for which the
+//! sender held it. The receiver computes the round-trip time from these, and takes half of it as the one-way delay. As
+//! in NTP (RFC 5905), the sample with the shortest round trip is the best.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,46 +16,46 @@ use crate::brain::state::State;
 use crate::membership;
 use crate::wire::Stamp;
 
-/// The best of so many samples counts.
+/// Number of recent samples from which the best is chosen.
 const SAMPLES: usize = 8;
-/// A way that took longer than this tells nothing, ms.
+/// Samples with a longer round trip are discarded, in ms.
 const WAY_MS_MAX: u64 = 10_000;
-/// Whoever was not heard for so long counts no more, ms: heartbeats come each second.
+/// A neighbour that is silent for this long is dropped, in ms. Heartbeats arrive every second.
 const SILENT_MS: u64 = 10_000;
-/// Clocks that are no further apart than this agree, ms.
+/// Clocks within this distance of each other agree, in ms.
 pub(in crate::brain) const ALIKE_WITHIN_MS: u64 = 10_000;
-/// What most clocks show, where it differs by less than this, is what one's own shows, ms.
+/// A majority offset below this is treated as zero, in ms.
 const ALIKE_MS: u64 = 1_000;
 
-/// What is known of one neighbour's clock.
+/// Measurements of one neighbour's clock.
 #[derive(Debug, Default)]
 struct Clock {
-    /// Its monotonic stamp that came last, and when.
+    /// The neighbour's last monotonic timestamp, and the time at which it arrived.
     last: Option<(u64, u64)>,
-    /// How long both ways took, and how far its clock is ahead of this peer's monotonic one, ms: that one nobody sets.
+    /// Round-trip time and offset, in ms. The offset is relative to this peer's monotonic clock, which is never set.
     samples: VecDeque<(u64, i64)>,
 }
 
 impl Clock {
-    /// How far it is ahead of a wall clock that is itself so far ahead of this peer's monotonic one, ms.
+    /// The offset from a wall clock that is `own_ms` ahead of this peer's monotonic clock, in ms.
     fn offset_ms(&self, own_ms: i64) -> Option<i64> {
-        // Of equally short ways the last.
+        // Among equal round trips, use the latest.
         let best = self.samples.iter().rev().min_by_key(|(ways_ms, _)| *ways_ms);
         best.map(|(_, ahead_ms)| ahead_ms.saturating_sub(own_ms))
     }
 }
 
-/// The clocks of those with whom heartbeats are exchanged.
+/// The clocks of the peers with which this peer exchanges heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
     others: BTreeMap<PeerId, Clock>,
-    /// When this peer last woke from a pause: silence before that is its own.
+    /// When this peer last resumed from a pause. Silence before that time is not held against other peers.
     pub woke_ms: u64,
 }
 
 impl Clocks {
-    /// What a heartbeat to this peer carries. Whoever has fallen silent is forgotten now: not everybody has a link here
-    /// whose end would tell of it.
+    /// Builds the timestamps for a heartbeat to `to`. Also drops silent neighbours, because not every neighbour has a
+    /// link whose loss would be reported.
     pub fn stamp(&mut self, now: Now, to: &PeerId) -> Stamp {
         let silent_since = |clock: &Clock| clock.last.map_or(0, |(_, came_ms)| came_ms).max(self.woke_ms);
         self.others.retain(|_, clock| now.ms < silent_since(clock) + SILENT_MS);
@@ -64,7 +63,7 @@ impl Clocks {
         Stamp(now.wall, now.ms, last.map(|(stamp, came_ms)| (stamp, now.ms.saturating_sub(came_ms))))
     }
 
-    /// A heartbeat came.
+    /// Records a heartbeat.
     pub fn heard(&mut self, now: Now, from: PeerId, stamp: &Stamp) {
         let clock = self.others.entry(from).or_default();
         clock.last = Some((stamp.1, now.ms));
@@ -78,18 +77,19 @@ impl Clocks {
         }
     }
 
-    /// The link is gone, and what was known over it grows old.
+    /// Drops the samples of a peer whose link went down.
     pub fn forget(&mut self, peer: &PeerId) {
         self.others.remove(peer);
     }
 
-    /// How far a neighbour's wall clock is ahead of this peer's, ms; `None`: it was not measured.
+    /// How far a neighbour's wall clock is ahead of this peer's, in ms. `None` if it has not been measured.
     fn offset_ms(&self, now: Now, of: &PeerId) -> Option<i64> {
         self.others.get(of)?.offset_ms(ahead_ms(now.wall, now))
     }
 
-    /// How far what most neighbours' clocks show is ahead of this peer's, ms: the middle of the most that agree, its own among
-    /// them. Clocks that are wrong seldom agree, and so those that are right need not be more than half (Marzullo).
+    /// How far the majority of clocks is ahead of this peer's, in ms. This is the median of the largest group of
+    /// agreeing clocks, including this peer's own. Wrong clocks rarely agree, so the group need not be more than half
+    /// (Marzullo's algorithm).
     pub fn majority_ms(&self, now: Now) -> i64 {
         let own_ms = ahead_ms(now.wall, now);
         let mut all: Vec<i64> = self.others.values().filter_map(|clock| clock.offset_ms(own_ms)).chain([0]).collect();
@@ -99,28 +99,29 @@ impl Clocks {
             let (low, high) = (all[first + (count - 1) / 2], all[first + count / 2]);
             (count, low + (high - low) / 2)
         };
-        // Of as many the nearest to what this peer's own clock shows: nobody knows who is right.
+        // Among groups of equal size, prefer the one closest to this peer's clock.
         let most = (0..all.len()).map(agree).max_by_key(|(count, middle)| (*count, Reverse(middle.unsigned_abs())));
         let offset = most.map_or(0, |(_, middle)| middle);
         if offset.unsigned_abs() < ALIKE_MS { 0 } else { offset }
     }
 }
 
-/// How far a wall clock that shows this is ahead of this peer's monotonic one, ms.
+/// How far the wall-clock time `wall` is ahead of this peer's monotonic clock, in ms.
 fn ahead_ms(wall: u64, now: Now) -> i64 {
     let ms = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     ms(wall).saturating_sub(ms(now.ms))
 }
 
-/// How long both ways took of all the time since a stamp was sent. Where they take less than a millisecond, the other may have
-/// kept it for longer than it was away: its clock is read at other moments, and may run faster. `None`: for much longer.
+/// The round-trip time: the time since a timestamp was sent, minus the time for which the other peer held it. On a link
+/// faster than a millisecond the hold time can appear longer, because the other clock is read at other moments and may
+/// run faster. Returns `None` if it is much longer.
 fn ways_ms(away_ms: u64, kept_ms: u64) -> Option<u64> {
     (kept_ms <= away_ms + away_ms / 50 + 2).then(|| away_ms.saturating_sub(kept_ms))
 }
 
 impl Cluster {
-    /// The same by the machine's own word. What its clock shows in its vitals does not tell, for others may have kept them
-    /// for a while.
+    /// The clock offset that a machine reports for itself. The timestamp in its clock report cannot be used for this,
+    /// because other peers may have delayed it.
     fn told_offset_ms(&self, state: &State, of: &PeerId) -> Option<i64> {
         let heard = state.index().vitals.get(of).filter(|_| self.members.state(of) <= membership::State::Suspect)?;
         heard.signed.vitals.ahead_ms
@@ -128,7 +129,8 @@ impl Cluster {
 }
 
 impl Brain {
-    /// The time by most neighbours' wall clocks: when something is due must not hang on one clock that is off.
+    /// The current time by the majority of neighbouring wall clocks. Schedules use it so that they do not depend on one
+    /// wrong clock.
     pub(crate) fn civil_now(&self) -> Now {
         Now {
             wall: self.cx.now().wall.saturating_add_signed(self.cluster.clocks.majority_ms(self.cx.now())),
@@ -136,9 +138,9 @@ impl Brain {
         }
     }
 
-    /// How far a machine's wall clock is ahead of what most neighbours' show, ms; `None`: that cannot be told, or is too
-    /// little for one that is no neighbour to tell.
-    /// `right_ms`: how far these are ahead of this peer's ([`Clocks::majority_ms`]).
+    /// How far a machine's wall clock is ahead of the majority, in ms. `None` if the offset is unknown, or if the
+    /// machine is not a neighbour and the offset is too small to be reported. `right_ms` is the majority's offset from
+    /// this peer's clock.
     pub(crate) fn clock_offset_ms(&self, now: Now, of: &PeerId, right_ms: i64) -> Option<i64> {
         let measured = if *of == self.cx.me() { Some(0) } else { self.cluster.clocks.offset_ms(now, of) };
         measured.map(|offset| offset.saturating_sub(right_ms)).or_else(|| self.cluster.told_offset_ms(&self.state, of))
@@ -161,7 +163,7 @@ mod tests {
     const ONE: PeerId = PeerId([1; 32]);
     const OTHER: PeerId = PeerId([2; 32]);
 
-    /// Beats go both ways each second and take `there` and `back` ms; the other's clock is `ahead` ms.
+    /// Exchanges heartbeats every second with the one-way delays in `ways`. The other clock is `ahead` ms ahead.
     fn measured(ahead: i64, ways: &[(u64, u64)]) -> Option<i64> {
         let one_now = |ms: u64| Now { ms, wall: 1_700_000_000_000 + ms };
         let other_now = |ms: u64| Now { ms: ms + 77_777, wall: (1_700_000_000_000 + ms as i64 + ahead) as u64 };
@@ -177,19 +179,19 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_is_found_and_the_ways_are_taken_off() {
+    fn offset_is_corrected_for_network_delay() {
         assert_eq!(measured(0, &[(20, 20)]), Some(0));
         assert_eq!(measured(3_600_000, &[(20, 20); 3]), Some(3_600_000));
         assert_eq!(measured(-45_000, &[(1, 1); 20]), Some(-45_000));
     }
 
     #[test]
-    fn a_way_that_was_long_once_does_not_count() {
+    fn slow_round_trips_are_ignored() {
         assert_eq!(measured(5000, &[(400, 10), (10, 10), (10, 450), (300, 10)]), Some(5000));
     }
 
     #[test]
-    fn a_clock_that_runs_faster_is_measured_over_ways_that_take_no_time() {
+    fn faster_clock_is_measured_over_an_instant_link() {
         let now = |ms: u64| Now { ms, wall: 1_700_000_000_000 + ms };
         for (kept_ms, offset) in [(1_000, Some(40)), (1_001, Some(40)), (1_010, Some(40)), (1_100, None)] {
             let mut clocks = Clocks::default();
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn most_clocks_are_right() {
+    fn majority_of_clocks_defines_the_correct_time() {
         let wall = |ahead: i64| (1_700_000_000_000 + ahead) as u64;
         for (others, majority) in [
             (vec![], 0),
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_count_by_what_ones_own_shows_now_and_for_as_long_as_they_are_heard() {
+    fn offsets_follow_the_local_clock_and_expire_with_silence() {
         const HOUR_MS: u64 = 3_600_000;
         let now = |ms: u64, ahead: u64| Now { ms, wall: 1_700_000_000_000 + ms + ahead };
         let mut clocks = Clocks::default();
@@ -232,8 +234,8 @@ mod tests {
             clocks.heard(now(1_000, 0), PeerId([nth; 32]), &stamp);
         }
         assert_eq!(clocks.majority_ms(now(1_000, 0)), HOUR_MS as i64);
-        assert_eq!(clocks.majority_ms(now(2_000, HOUR_MS)), 0, "it was set right");
-        // It slept, and what they said meanwhile is still to be read.
+        assert_eq!(clocks.majority_ms(now(2_000, HOUR_MS)), 0, "the local clock was corrected");
+        // This peer was paused, and the heartbeats sent meanwhile are still unread.
         clocks.woke_ms = 60_000;
         for (ms, count) in [(60_000, 2), (69_999, 2), (70_000, 0)] {
             clocks.stamp(now(ms, 0), &ONE);
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_off_is_known_to_those_who_are_no_neighbours() {
+    fn clock_offset_reaches_peers_that_are_not_neighbours() {
         for (ahead_ms, known) in [(0, None), (-900, None), (-2_000, Some(-2_000)), (3_600_000, Some(3_600_000))] {
             let (mut off, mut far) = (founder(), founder());
             off.agent.set_capacity(Resources::of(1_000, 1 << 30));
@@ -253,7 +255,9 @@ mod tests {
                 off.cluster.clocks.heard(now, PeerId([neighbour; 32]), &stamp);
             }
             off.vitals_turn();
-            let Some(Effect::SignVitals { vitals }) = off.cx.take_effects().pop() else { panic!("they are due") };
+            let Some(Effect::SignVitals { vitals }) = off.cx.take_effects().pop() else {
+                panic!("a clock report should be due")
+            };
 
             let (id, wall) = (OTHER, now.wall);
             let member = Member { id, rack: None, life: 1, restarting_until: None, wall, draining: false };
@@ -265,11 +269,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_has_no_offset() {
+    fn unmeasured_clock_has_no_offset() {
         assert_eq!(measured(0, &[]), None);
         let mut one = Clocks::default();
         let now = Now { ms: 5, wall: 5 };
-        // Stamps that never were, or of an earlier life of this peer.
+        // Timestamps that this peer never sent, or sent before a restart.
         for stamp in [Stamp(u64::MAX, 0, Some((u64::MAX, 0))), Stamp(0, 0, Some((3, 9))), Stamp(1, 1, None)] {
             one.heard(now, OTHER, &stamp);
             assert_eq!(one.offset_ms(now, &OTHER), None);

@@ -14,7 +14,7 @@ use crate::wire::PROTOCOL;
 impl Brain {
     pub(in crate::brain) fn drain(&mut self, request: u64, on: bool) -> Result<(), RequestError> {
         let Some(mut machine) = self.own_machine() else {
-            return Err(RequestError::Invalid("this machine has not described itself yet".into()));
+            return Err(RequestError::Invalid("this machine has not registered itself yet; try again shortly".into()));
         };
         if machine.draining != on || machine.switched_off {
             (machine.draining, machine.switched_off) = (on, false);
@@ -42,7 +42,7 @@ impl Brain {
             switched_off: held.is_some_and(|held| held.switched_off),
             restarting_until: None,
             executor: description.executor,
-            // What is wrong with it is mended in the same turn.
+            // The subnet step of the same tick corrects this if necessary.
             network: held.and_then(|held| held.network).filter(|_| description.network.is_some()),
         };
         if held == Some(&machine) {
@@ -54,7 +54,7 @@ impl Brain {
         Ok(())
     }
 
-    /// What this machine says of itself, to be changed and written anew.
+    /// A copy of this machine's record, for the caller to modify and write back.
     pub(in crate::brain) fn own_machine(&self) -> Option<Machine> {
         self.state.index().machines.get(&self.cx.me()).map(|machine| Machine::clone(machine))
     }

@@ -1,4 +1,4 @@
-//! Membership's place in the brain: its orders become effects and records.
+//! Drives the failure detector, and turns its commands into effects and records.
 
 use super::Cluster;
 use super::shutdown::Awaited;
@@ -15,24 +15,24 @@ use crate::membership;
 use crate::membership::{Action, Member};
 use crate::wire::Message;
 
-/// Where membership keeps its reference on disk.
+/// The local storage key under which membership keeps its reference set of members.
 pub(in crate::brain) const REMEMBERED: &str = "membership";
 
-/// The most links to members of whom nothing but the admission is known.
+/// Maximum number of links to admitted peers whose machine record is still unknown.
 const STRANGERS_MAX: usize = 4;
 
-/// The standing links, as membership wants them and as the mesh was told.
+/// The persistent connections that membership wants, and the list last sent to the mesh.
 #[derive(Debug, Default)]
 pub(super) struct Links {
     wanted: Vec<PeerId>,
     told: Option<Vec<(PeerId, Vec<String>)>>,
-    /// What is wanted, or where it is, may have changed.
+    /// The desired peers or their addresses may have changed.
     stale: bool,
 }
 
 impl Cluster {
-    /// The standing links that are wanted: membership's, and a few to members that were admitted
-    /// but have not described themselves here yet, for that is how a newcomer's first link comes.
+    /// Sends the mesh the desired persistent connections. In addition to membership's choice, they include a few
+    /// admitted peers without a machine record, because that gives a joining machine its first link.
     fn tell_links(&mut self, cx: &mut Context, state: &State) {
         if !std::mem::take(&mut self.links.stale) && self.links.told.is_some() {
             return;
@@ -47,7 +47,7 @@ impl Cluster {
         }
     }
 
-    /// Somebody new is to be linked with, or somebody is elsewhere.
+    /// Marks the desired connections as out of date.
     pub(in crate::brain) fn links_stale(&mut self) {
         self.links.stale = true;
     }
@@ -89,13 +89,17 @@ impl Brain {
         self.cluster.tell_links(&mut self.cx, &self.state);
     }
 
-    /// What is down is given up, whatever the storm gate holds back, and so is what is switched off.
+    /// Lifts the replacement hold. Machines that are down or shut down count as lost from now on.
     pub(in crate::brain) fn unfreeze(&mut self) {
         self.cluster.members.unfreeze(self.cx.now());
         self.cluster.awaited = Awaited::default();
         self.steward.members_changed();
         self.dirty.notify_machines();
-        self.note("unfrozen", self.state.machine_name(&self.cx.me()), "replacements that were held back go ahead");
+        self.note(
+            "unfrozen",
+            self.state.machine_name(&self.cx.me()),
+            "replacement hold lifted; lost tasks are being replaced",
+        );
     }
 
     fn member_changed(&mut self, peer: PeerId, state: membership::State) {
@@ -112,9 +116,8 @@ impl Brain {
         self.cx.note_here(word, name.clone(), format!("machine {name} is {word}"));
     }
 
-    /// Raises the own life: whoever held this machine for dead hears that it is not. A machine that
-    /// has just started waits until it knows which of its tasks are gone: were it alive before, its
-    /// stale claims would win over the replacements that run.
+    /// Refutes a suspicion by raising this machine's incarnation number. A machine that has just started waits until it
+    /// knows which of its tasks are gone. Otherwise its stale claims would win over their running replacements.
     fn refute(&mut self, life: u64) {
         self.cluster.refuting = Some(life);
         self.refute_when_known();
@@ -132,7 +135,7 @@ impl Brain {
         }
     }
 
-    /// A machine record was read: membership hears of it.
+    /// Passes a new machine record to the failure detector.
     pub(in crate::brain) fn member_read(&mut self, peer: PeerId) {
         self.dirty.mark_subnets();
         let Some(machine) = self.state.index().machines.get(&peer) else { return };
@@ -153,7 +156,7 @@ impl Brain {
         self.cluster.links.stale = true;
     }
 
-    /// Who may speak to this peer, and where they are.
+    /// Sends the mesh the admitted peers and their addresses.
     fn tell_members(&mut self) {
         let admitted: Vec<PeerId> = self
             .state
@@ -162,7 +165,7 @@ impl Brain {
             .filter(|owner| owner.admitted && owner.id != self.cx.me())
             .map(|owner| owner.id)
             .collect();
-        // The departed, too: a peer that is a member no more is to hear of it, and nothing else (see `received`).
+        // Removed peers are included, so that they can be told of their removal and nothing else (see `received`).
         let peers = admitted.into_iter().map(|peer| (peer, self.state.addresses(&peer))).collect();
         self.cx.emit(Effect::Members { peers });
     }

@@ -1,4 +1,4 @@
-//! Machines that are taken out for good, and what they leave behind.
+//! Permanent removal of a machine, and the handling of records written with a stolen key.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::ledger::record::{Kind, Stored};
 use crate::membership::State;
 
 impl Brain {
-    /// Takes a machine out for good. `last`: its key was stolen, and what it wrote after that number counts for nobody.
+    /// Removes a machine permanently. If `last` is set, its key was stolen, and all peers discard its records after
+    /// that sequence number.
     pub(in crate::brain) fn depart(
         &mut self,
         request: u64,
@@ -23,16 +24,22 @@ impl Brain {
     ) -> Result<(), RequestError> {
         let name = self.state.machine_name(&peer);
         if peer == self.cx.me() {
-            return Err(RequestError::Invalid(format!("{name} cannot remove itself: ask another machine")));
+            return Err(RequestError::Invalid(format!(
+                "{name} cannot remove itself; send the request to another machine"
+            )));
         }
-        // One that was drained and has said goodbye is as good as gone, though it is not held for down yet.
+        // A drained machine that has announced its shutdown may be removed before it is marked down.
         let machine = self.state.index().machines.get(&peer);
         let is_done = machine.is_some_and(|machine| machine.draining && machine.restarting_until.is_some());
         if !force && !is_done && self.cluster.members.state(&peer) <= State::Suspect {
-            return Err(RequestError::Denied(format!("{name} is up: drain it and stop its peer first, or force it")));
+            return Err(RequestError::Denied(format!(
+                "{name} is up; drain it and stop its peer first, or use --force"
+            )));
         }
         if last.is_some_and(|last| self.is_let_in_by(&self.cx.me(), &peer, last)) {
-            return Err(RequestError::Invalid(format!("{name} let this machine in after that: ask another machine")));
+            return Err(RequestError::Invalid(format!(
+                "{name} admitted this machine after the cutoff record; send the request to another machine"
+            )));
         }
         let mut going = vec![(peer, last)];
         while let Some((peer, last)) = going.pop() {
@@ -40,21 +47,22 @@ impl Brain {
             let (name, value) = (self.state.machine_name(&peer), encode(&Departure { peer, last }));
             self.read_own(Kind::DEPARTURE, &peer.hex(), Some(&value));
             self.cx.write(Kind::DEPARTURE, &peer.hex(), Some(value), Urgency::Now);
-            self.note("left", name.clone(), format!("machine {name} is a member no more"));
+            self.note("left", name.clone(), format!("machine {name} was removed from the cluster"));
         }
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
 
-    /// Whether a machine is a member by what another wrote after a number.
+    /// Whether the admission chain of `member` contains a record that `by` wrote after sequence number `last`.
     fn is_let_in_by(&self, member: &PeerId, by: &PeerId, last: u64) -> bool {
         let chain = self.state.chain_of(member).unwrap_or_default();
         chain.iter().any(|one| one.record.owner == *by && one.record.seq > last)
     }
 
-    /// What is to become of the records that a stolen key wrote after a number. Others have built upon its changes of apps,
-    /// which are nothing without them: these stay, as changes of this peer that say whose they were, for people to look
-    /// through. Whom it let in goes as it does, and is given back.
+    /// Handles the records that a stolen key wrote after sequence number `last`.
+    ///
+    /// Later changes to apps depend on its changes, so this peer rewrites those as its own and labels them for review.
+    /// The peers that the key admitted must be removed too, and are returned.
     fn inherit(&mut self, peer: &PeerId, last: u64) -> Vec<(PeerId, Option<u64>)> {
         let theirs = self.state.ledger().owner(peer).into_iter().flat_map(|owner| owner.records());
         let cut: Vec<Arc<Stored>> = theirs.filter(|one| one.record.seq > last).cloned().collect();
@@ -65,7 +73,8 @@ impl Brain {
             if key.kind == Kind::ADMISSION
                 && let Ok(admission) = decode::<Admission>(value)
             {
-                // Another may have let it in, too: one who is not there by the same hand.
+                // Keep the peer if another member also admitted it, unless that member owes its own admission to the
+                // stolen key.
                 let mut others = self.state.ledger().owners().filter(|owner| owner.id != *peer && owner.admitted);
                 let is_ours = others.any(|owner| owner.holds_key(key) && !self.is_let_in_by(&owner.id, peer, last));
                 going.extend((!is_ours).then_some((admission.peer, Some(0))));
@@ -76,7 +85,7 @@ impl Brain {
                 change.summary = format!("{} (written by {name}, whose key was stolen)", change.summary);
                 let mut key = key.clone();
                 if self.state.ledger().get(&self.cx.me(), &key).is_some() {
-                    // One request was sent to both, and each made a change of it.
+                    // Both peers received the same request and each wrote a change with this id.
                     key.id = ChangeId(self.cx.draw16()).hex().into();
                 }
                 self.state.record_change(&change.app, self.cx.me(), key.clone());

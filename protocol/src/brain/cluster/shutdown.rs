@@ -1,8 +1,9 @@
-//! Machines that are switched off in good order, and on again.
+//! Graceful shutdown of a machine, and its return.
 //!
-//! One that goes down drains until its next start, and so it is no loss: others replace its tasks at once. Where all go down
-//! together nobody does, and the first to be back would be given everything, for good. So a peer that returns gives those
-//! that went down with it a minute to do the same, and each machine's tasks are given out when that machine is back.
+//! A machine that shuts down drains until its next start, so other machines replace its tasks immediately. If all
+//! machines shut down together, nothing is replaced, and the first to return would get every task permanently. A
+//! returning peer therefore waits one minute for the machines that shut down with it. Each machine's tasks are placed
+//! when that machine is back.
 
 use std::collections::BTreeSet;
 
@@ -15,19 +16,19 @@ use crate::membership;
 use crate::model::Machine;
 use crate::wire::StopReason;
 
-/// For so long after its own start a peer waits for the others, ms.
+/// How long after its own start a peer waits for the other machines, in ms.
 const RETURN_MS: u64 = 60_000;
 
-/// The machines that were switched off when this one was, and are not back.
+/// The machines that shut down together with this one and have not returned.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     machines: BTreeSet<PeerId>,
-    /// Monotonic, ms.
+    /// Monotonic time, in ms.
     until_ms: u64,
 }
 
 impl Cluster {
-    /// At the start: finds in the ledger who went down with this machine.
+    /// At startup, finds the machines in the ledger that shut down together with this one.
     pub(in crate::brain) fn restore_awaited(&mut self, cx: &Context, state: &State) {
         if state.is_switched_off(&cx.me()) {
             let others = state.index().machines.keys().filter(|peer| **peer != cx.me() && state.is_switched_off(peer));
@@ -38,7 +39,8 @@ impl Cluster {
 }
 
 impl Brain {
-    /// This machine goes down: its tasks end, and it takes no others. A drain that a person began stays theirs to end.
+    /// Shuts this machine down: stops its tasks and accepts no new ones. A drain that a user started stays in force
+    /// after the restart.
     pub(in crate::brain) fn shut_down(&mut self) {
         if let Some(machine) = self.own_machine().filter(|machine| !machine.draining) {
             self.write_machine(Machine { draining: true, switched_off: true, ..machine });
@@ -47,7 +49,7 @@ impl Brain {
         self.end_all(StopReason::Draining);
     }
 
-    /// A machine that was switched off knows what is left of its tasks, and takes work again.
+    /// Ends the drain of a machine that was shut down, now that it knows the state of its tasks.
     pub(in crate::brain) fn switch_on(&mut self) {
         if std::mem::take(&mut self.cluster.resuming)
             && let Some(machine) = self.own_machine().filter(|machine| machine.switched_off)
@@ -56,7 +58,7 @@ impl Brain {
         }
     }
 
-    /// There is news of a machine: nobody waits for one that is back, or that was taken out.
+    /// Stops waiting for a machine that has returned or was removed.
     pub(super) fn see_return(&mut self, peer: &PeerId) {
         let state = self.cluster.members.state(peer);
         if state == membership::State::Left || state == membership::State::Alive && !self.state.is_switched_off(peer) {
@@ -64,13 +66,13 @@ impl Brain {
         }
     }
 
-    /// Until when the tasks that a machine had wait for it to be switched on again: monotonic, ms.
+    /// The monotonic time until which a machine's tasks wait for it to return, in ms.
     pub(crate) fn awaited_until(&self, now_ms: u64, machine: &PeerId) -> Option<u64> {
         let Awaited { machines, until_ms } = &self.cluster.awaited;
         (now_ms < *until_ms && machines.contains(machine)).then_some(*until_ms)
     }
 
-    /// Until when any machine is waited for.
+    /// The monotonic time until which this peer waits for any machine, in ms.
     pub(crate) fn awaits_until(&self, now_ms: u64) -> Option<u64> {
         self.awaited_until(now_ms, self.cluster.awaited.machines.first()?)
     }

@@ -178,7 +178,8 @@ impl Context {
         self.writer.trust();
     }
 
-    /// Writes an own record. One that is too large stays unwritten: others would not take it, nor what stands beside it.
+    /// Writes one of this peer's records. An oversized record is reported and dropped, because other peers would reject
+    /// it together with the rest of its frame.
     pub(super) fn write(&mut self, kind: Kind, id: &str, mut value: Option<Vec<u8>>, urgency: Urgency) {
         if value.as_ref().is_some_and(|value| value.len() + id.len() + RECORD_BYTES > VALUE_BYTES_MAX) {
             return self.report(Some(self.me()), BadInput::Malformed);
@@ -190,7 +191,7 @@ impl Context {
         self.writer.write(self.now, RecordKey { kind, id: id.into() }, value, urgency);
     }
 
-    /// Performs an effect when everything written so far is durable.
+    /// Emits an effect once all writes so far are durable.
     pub(super) fn hold(&mut self, effect: Effect) {
         if self.has(InjectedBug::AnswerTwice) && matches!(effect, Effect::Reply { .. }) {
             self.out.push(effect.clone());
@@ -207,8 +208,8 @@ impl Context {
         self.out.push(Effect::Report { peer, what });
     }
 
-    /// Tells people at this peer alone of what every peer sees for itself: were each to write it down, one change would
-    /// be as many records as there are peers.
+    /// Emits an event on this peer only. Used for events that every peer observes: logging them in the ledger would
+    /// turn one change into a record per peer.
     pub(super) fn note_here(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
         self.out.push(Effect::Note { note: Note { what, subject: subject.into(), text: text.into() } });
     }

@@ -1,8 +1,8 @@
-//! Own records on their way out: gathered, numbered, made durable, and only then pushed.
+//! The write path for this peer's records: batch, assign sequence numbers, make durable, and only then push.
 //!
-//! Whatever depends on a write is held until the write is durable. A flush leaves at once when the
-//! last is older than 50 ms; batching begins under load. While one flush is under way the next
-//! gathers: versions of one key between two flushes are one.
+//! An effect that depends on a write is held until the write is durable. A flush starts immediately if the previous one
+//! is older than 50 ms, so batching happens only under load. While one flush is in flight the next accumulates, and
+//! writes to the same key are coalesced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,36 +14,36 @@ use crate::ledger::record::{Draft, Frame, Record, RecordKey, SCHEMA, Signature, 
 use crate::ledger::store_op::Local;
 use crate::ledger::sync::Mark;
 
-/// A flush leaves at once when the last is older than this.
+/// A flush starts immediately if the previous one is older than this, in ms.
 const QUIET_MS: u64 = 50;
-/// How long an urgent write waits at most under load.
+/// Maximum delay of an urgent write under load, in ms.
 const URGENT_MS: u64 = 50;
-/// How long an ordinary write waits at most under load.
+/// Maximum delay of an ordinary write under load, in ms.
 const ORDINARY_MS: u64 = 200;
-/// How many flushes may leave at once in a burst because somebody waits for them.
+/// Size of the token bucket for immediate flushes.
 const BURST: u64 = 40;
-/// So many a second fill that up again, shared among the members, for each flush is a frame to all;
+/// Refill rate of that bucket per second. It is divided among the members, because each flush sends a frame to all.
 const FLUSHES: u64 = 400;
-/// of one member at least so many.
+/// Minimum refill rate per member and second.
 const FLUSHES_MIN: u64 = 20;
 
-/// The most own writes whose signatures are remembered.
+/// Maximum number of own writes whose signature prefix is remembered.
 const HEADS_MAX: usize = 16_384;
 
-/// How soon a write is to leave.
+/// How soon a write must be flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// A person or a program waits for it.
+    /// A client is waiting for the write.
     Now,
     Urgent,
     Ordinary,
 }
 
-/// Gathers and numbers own records.
+/// Batches this peer's records and assigns their sequence numbers.
 #[derive(Debug)]
 pub struct Writer {
     me: PeerId,
-    /// The number of the last record that was given one.
+    /// The last sequence number assigned.
     last: u64,
     commit: u64,
     pending: BTreeMap<RecordKey, (u64, Option<Vec<u8>>)>,
@@ -52,14 +52,14 @@ pub struct Writer {
     due_ms: Option<u64>,
     flight: Option<Flight>,
     last_flush_ms: Option<u64>,
-    /// Thousandths of a flush: what is left of [`BURST`].
+    /// The tokens left of [`BURST`], in thousandths of a flush.
     tokens: u64,
     tokens_at_ms: u64,
-    /// So many flushes a second fill up what may leave at once.
+    /// The current refill rate, in flushes per second.
     per_second: u64,
-    /// Nothing is numbered before this: others may know of numbers that this disk has forgotten.
+    /// No flush starts before this time, because other peers may hold sequence numbers that this disk has lost.
     doubt_until_ms: u64,
-    /// What was written in this life: the first number, and the beginnings of the signatures from there on.
+    /// The sequence number of the first entry in `heads`, which holds the signature prefixes of this run's writes.
     first: u64,
     heads: VecDeque<u64>,
 }
@@ -71,17 +71,17 @@ struct Flight {
     held: Vec<Effect>,
 }
 
-/// What a flush has become.
+/// The result of a durable flush.
 #[derive(Debug)]
 pub struct Durable {
     pub frames: Vec<Arc<Frame>>,
     pub stored: Vec<Arc<Stored>>,
-    /// What waited for it, in order.
+    /// The effects that waited for the flush, in order.
     pub held: Vec<Effect>,
 }
 
 impl Writer {
-    /// A writer that goes on after `last`.
+    /// Creates a writer that continues after sequence number `last`.
     pub fn new(me: PeerId, last: u64, now: Now) -> Self {
         Self {
             me,
@@ -102,46 +102,47 @@ impl Writer {
         }
     }
 
-    /// Of the simulator alone: the last number is used again.
+    /// Injected bug: reuses the last sequence number.
     pub fn rewind(&mut self) {
         self.last = self.last.saturating_sub(1);
     }
 
-    /// Writes nothing before `until_ms`, or before [`Writer::trust`]: somebody may know better what was written last.
+    /// Suspends flushes until `until_ms` or [`Writer::trust`]. Another peer may hold later records of this identity.
     pub fn doubt(&mut self, until_ms: u64) {
         self.doubt_until_ms = until_ms;
     }
 
-    /// Another peer knows of no number that is not known here.
+    /// Resumes flushes: another peer holds no sequence number that is unknown here.
     pub fn trust(&mut self) {
         self.doubt_until_ms = 0;
     }
 
-    /// Whether this life wrote something else under that number. What earlier lives wrote is not remembered here.
+    /// Whether this run wrote a different record under the mark's sequence number. Writes of earlier runs are not
+    /// checked.
     pub fn wrote_otherwise(&self, mark: Mark) -> bool {
         let at = mark.seq.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         mark.head != 0 && at.and_then(|at| self.heads.get(at)).is_some_and(|head| *head != mark.head)
     }
 
-    /// The highest number given so far.
+    /// The highest sequence number assigned so far.
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// Writes a record; `None` makes it a tombstone.
+    /// Queues a record. A value of `None` is a tombstone.
     pub fn write(&mut self, now: Now, key: RecordKey, value: Option<Vec<u8>>, urgency: Urgency) {
         self.pending.insert(key, (now.wall, value));
         self.hurry(now, urgency);
     }
 
-    /// Writes something for this disk alone.
+    /// Queues a value for this peer's disk only.
     pub fn write_local(&mut self, now: Now, local: Local, urgency: Urgency) {
         self.local.retain(|held| held.key != local.key);
         self.local.push(local);
         self.hurry(now, urgency);
     }
 
-    /// Has an effect wait for everything that is written so far; performed at once where nothing is.
+    /// Holds an effect until all writes so far are durable. Returns the effect if no write is pending.
     #[must_use]
     pub fn hold(&mut self, effect: Effect) -> Option<Effect> {
         if !self.pending.is_empty() || !self.local.is_empty() {
@@ -154,7 +155,7 @@ impl Writer {
         None
     }
 
-    /// Gives back such effects that still wait, though what they wait for is not durable.
+    /// Returns the matching held effects early, before their writes are durable.
     pub fn release(&mut self, is_meant: impl Fn(&Effect) -> bool) -> Vec<Effect> {
         let in_flight = self.flight.as_mut().map(|flight| &mut flight.held);
         in_flight
@@ -164,12 +165,12 @@ impl Writer {
             .collect()
     }
 
-    /// When the next flush is due, if one is and none is under way.
+    /// The time of the next flush, if one is pending and none is in flight.
     pub fn deadline(&self) -> Option<u64> {
         if self.flight.is_none() { self.due_ms.map(|due| due.max(self.doubt_until_ms)) } else { None }
     }
 
-    /// The next flush, where it is due.
+    /// Starts the next flush if it is due.
     pub fn flush(&mut self, now: Now) -> Option<Effect> {
         if self.flight.is_some() || self.due_ms.is_none_or(|due| due > now.ms) || now.ms < self.doubt_until_ms {
             return None;
@@ -189,7 +190,7 @@ impl Writer {
         Some(Effect::Commit { commit: self.commit, drafts, local: std::mem::take(&mut self.local) })
     }
 
-    /// A flush is durable. `None`: it is not the one under way.
+    /// Completes a flush. Returns `None` if it is not the one in flight.
     pub fn committed(&mut self, commit: u64, signatures: &[Signature]) -> Option<Durable> {
         let flight =
             self.flight.take_if(|flight| flight.commit == commit && flight.drafts.len() == signatures.len())?;
@@ -207,7 +208,7 @@ impl Writer {
         Some(durable)
     }
 
-    /// Fills up what may leave at once, in a cluster of so many.
+    /// Refills the token bucket and sets its rate for a cluster of `members` machines.
     pub fn refill(&mut self, now: Now, members: usize) {
         self.tokens = self.tokens_at(now);
         self.tokens_at_ms = now.ms;
@@ -223,7 +224,7 @@ impl Writer {
         let since = self.last_flush_ms.map_or(u64::MAX, |last| now.ms.saturating_sub(last));
         let wait = match urgency {
             _ if since >= QUIET_MS => 0,
-            // Under load its turn comes as soon as flushes may leave, and not when the longest wait is over.
+            // Under load, flush as soon as a token is available instead of waiting for the maximum delay.
             Urgency::Now => {
                 1000_u64.saturating_sub(self.tokens_at(now)).div_ceil(self.per_second).min(URGENT_MS - since)
             }
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_write_leaves_at_once_and_the_next_gather() {
+    fn first_write_flushes_immediately_and_later_writes_are_batched() {
         let mut writer = Writer::new(PeerId([1; 32]), 7, at(0));
         writer.write(at(0), key("a"), Some(vec![1]), Urgency::Ordinary);
         let Some(Effect::Commit { commit, drafts, .. }) = writer.flush(at(0)) else { panic!("due at once") };
@@ -257,17 +258,17 @@ mod tests {
         writer.write(at(1), key("b"), Some(vec![1]), Urgency::Ordinary);
         writer.write(at(2), key("b"), Some(vec![2]), Urgency::Urgent);
         assert!(writer.hold(Effect::Changed { apps: vec![], machines: true }).is_none());
-        assert!(writer.flush(at(60)).is_none(), "one at a time");
+        assert!(writer.flush(at(60)).is_none(), "only one flush may be in flight");
         assert!(writer.committed(commit, &[Signature([0; 64])]).unwrap().held.is_empty());
         assert_eq!(writer.deadline(), Some(50));
         let Some(Effect::Commit { commit, drafts, .. }) = writer.flush(at(60)) else { panic!("due") };
-        assert_eq!(drafts[0].records.len(), 1, "two versions between two flushes are one");
+        assert_eq!(drafts[0].records.len(), 1, "writes to one key are coalesced");
         assert_eq!(writer.committed(commit, &[Signature([0; 64])]).unwrap().held.len(), 1);
         assert_eq!(writer.last(), 9);
     }
 
     #[test]
-    fn when_a_burst_is_over_what_somebody_waits_for_leaves_as_often_as_flushes_may() {
+    fn immediate_writes_follow_the_refill_rate_after_a_burst() {
         let mut writer = Writer::new(PeerId([1; 32]), 0, at(0));
         writer.refill(at(0), 4);
         let mut leave = |ms: u64| {
@@ -286,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_nothing_goes_at_once() {
+    fn effect_is_not_held_without_pending_writes() {
         let mut writer = Writer::new(PeerId([1; 32]), 0, at(0));
         assert!(writer.hold(Effect::Changed { apps: vec![], machines: true }).is_some());
     }

@@ -1,5 +1,5 @@
-//! What is announced: the numbers of frames to lazy links, those of vitals to all, and what is done about
-//! what others announce and is not here.
+//! Announcements: sends the sequence numbers of frames to lazy links and the versions of clock reports to all links,
+//! and requests announced data that has not arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,39 +11,40 @@ use crate::brain::context::Context;
 use crate::brain::state::State;
 use crate::wire::{Have, Message};
 
-/// What is announced and not here is asked for after this, ms, and under load after that: by then an eager link has
-/// nearly always brought it.
+/// Delay before an announced frame is requested, normally and under load, in ms. An eager link has almost always
+/// delivered the frame by then.
 const FRAME_MS: (u64, u64) = (120, 350);
-/// and so much at random, ms: of those that lack the same, one asks first, and the others have it from there.
+/// Random jitter added to that delay, in ms. One of the peers that miss a frame requests it first and pushes it to the
+/// others.
 const APART_MS: u64 = 100;
-/// The most that is waited for at once; the rest is left to anti-entropy.
+/// Maximum number of owners with awaited frames. Anti-entropy recovers the rest.
 const AWAITED_MAX: usize = 1_024;
-/// Whoever was asked may lack it, too: it is asked for so often,
+/// Number of requests for a frame. The requested peer may lack it too.
 const TRIES: u32 = 3;
-/// with this between, ms.
+/// Interval between those requests, in ms.
 const AGAIN_MS: u64 = 1_000;
-/// Up to so many members, whoever keeps a link with another hears of its vitals from itself, and from nobody else. Among
-/// more, what is announced at a time is nearly always of somebody with whom the hearer has no link: to look is no use.
+/// Up to this cluster size, a peer's clock reports are not announced to peers that have a direct link to it. In a
+/// larger cluster nearly every announcement concerns an unlinked peer, so the check is not worthwhile.
 const ACQUAINTED_MAX: usize = 32;
 
-/// Numbers on their way to others, and what others announced and is not here.
+/// Announcements to send, and announced frames that have not arrived.
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
-    /// What went over eager links: by place on the ring.
+    /// The last sequence number pushed over eager links, by the owner's ring position.
     pushed: BTreeMap<u64, u64>,
-    /// What was asked for and came: eager links do not have it either.
+    /// The last sequence number obtained by request. Eager links have not received these records either.
     pulled: BTreeMap<u64, u64>,
     frames: Awaited,
-    /// By owner, the last record that travels apart for which somebody who told of it was asked.
+    /// By owner, the last out-of-band record that was requested from a peer that announced it.
     asked: BTreeMap<PeerId, u64>,
 }
 
-/// What is waited for.
+/// Announced frames that have not arrived.
 #[derive(Debug, Default)]
 struct Awaited {
-    /// The highest number that was announced, and who has it.
+    /// By owner, the highest announced sequence number and a peer that has it.
     wanted: BTreeMap<PeerId, (u64, PeerId)>,
-    /// When to ask, for what, and how often that was done.
+    /// Time of the next request, owner, and number of requests so far.
     due: BTreeSet<(u64, PeerId, u32)>,
 }
 
@@ -59,7 +60,7 @@ impl Awaited {
         }
     }
 
-    /// What should have come by now and has not, as `lacks` says, and who has it.
+    /// Returns the overdue owners for which `lacks` still holds, each with a peer that has the records.
     fn overdue(&mut self, now_ms: u64, lacks: impl Fn(&PeerId, u64) -> bool) -> Vec<(PeerId, PeerId)> {
         let mut overdue = Vec::new();
         while let Some((due_ms, owner, tries)) = self.due.first().copied().filter(|due| due.0 <= now_ms) {
@@ -77,12 +78,12 @@ impl Awaited {
 }
 
 impl Announcements {
-    /// It went over eager links.
+    /// Records that a frame was pushed over the eager links.
     pub fn pushed(&mut self, owner: &PeerId, last: u64) {
         raise(&mut self.pushed, owner, last);
     }
 
-    /// It was asked for, and came.
+    /// Records that records were obtained by request.
     pub fn pulled(&mut self, owner: &PeerId, last: u64) {
         raise(&mut self.pulled, owner, last);
     }
@@ -98,7 +99,7 @@ fn raise(numbers: &mut BTreeMap<u64, u64>, owner: &PeerId, last: u64) {
 }
 
 impl Gossip {
-    /// What another has and this peer lacks may come by itself; if not, it is asked for.
+    /// Waits for a frame that another peer has, and schedules a request in case it does not arrive.
     pub(super) fn await_frame(&mut self, cx: &mut Context, owner: PeerId, last: u64, from: PeerId) {
         let loaded = self.forwarding.is_loaded(cx.now().ms);
         let after_ms = if loaded { FRAME_MS.1 } else { FRAME_MS.0 };
@@ -106,7 +107,7 @@ impl Gossip {
         self.announcements.frames.add(owner, last, due_ms, from);
     }
 
-    /// Another tells what there is: frames that are not here are waited for, vitals are asked for.
+    /// Handles an announcement: waits for missing frames and requests newer clock reports.
     pub(in crate::brain) fn take_have(&mut self, cx: &mut Context, state: &State, from: PeerId, have: &Have) {
         for (ring, last) in &have.frames {
             let lacking = state.ledger().owner_at(*ring).filter(|owner| owner.lacks(*last));
@@ -118,7 +119,7 @@ impl Gossip {
         self.want_vitals(cx, state, from, &have.vitals);
     }
 
-    /// No link brings by itself what travels apart: the first who tells of it is asked at once.
+    /// Requests an out-of-band record from the first peer that announces it. Such records are never pushed.
     fn ask_for_apart(&mut self, cx: &mut Context, state: &State, owner: PeerId, told: u64, from: PeerId) {
         let Some(named) = self.apart_of(&owner).filter(|named| *named <= told) else { return };
         if self.lacks_apart(cx, state, &owner)
@@ -130,7 +131,7 @@ impl Gossip {
         }
     }
 
-    /// What was announced and did not come is asked for; the link that has it becomes an eager one.
+    /// Requests the announced frames that are overdue, and makes the links that have them eager.
     pub(super) fn graft_overdue(&mut self, cx: &mut Context, state: &State) {
         if self.announcements.deadline().is_none_or(|due_ms| due_ms > cx.now().ms) {
             return;
@@ -152,11 +153,11 @@ impl Gossip {
 }
 
 impl Brain {
-    /// Tells lazy links of the frames that went over eager ones, and all links of what came otherwise; and of vitals,
-    /// where these are due.
+    /// Sends pending announcements. Lazy links learn of pushed frames, and all links learn of pulled records. Clock
+    /// reports are included if they are due.
     pub(super) fn flush_news(&mut self, with_vitals: bool) {
         let pushed = std::mem::take(&mut self.gossip.announcements.pushed);
-        // What a frame only names is told of when it is here.
+        // An out-of-band record is announced only after it has arrived here.
         let waits = |ring: &u64| {
             self.state
                 .ledger()
@@ -187,7 +188,7 @@ impl Brain {
         }
     }
 
-    /// What is announced, less the vitals that this peer makes, or hears of from whom they are of.
+    /// The announcement for one peer, without its own clock reports and those that it gets directly from their owner.
     fn news_for(&self, peer: &PeerId, have: &Arc<Have>) -> Arc<Have> {
         if self.cluster.members().live_count() > ACQUAINTED_MAX {
             return have.clone();
@@ -203,7 +204,7 @@ impl Brain {
         Arc::new(Have { frames: have.frames.clone(), vitals })
     }
 
-    /// The other end lacks something, and wants everything from now on.
+    /// Handles a graft: sends the missing records and makes the link eager.
     pub(in crate::brain) fn take_graft(&mut self, from: PeerId, after: &[(PeerId, u64)]) {
         self.gossip.tree.graft(self.cx.now().ms, &from);
         self.answer_pull(from, after, false);

@@ -1,7 +1,7 @@
-//! Anti-entropy: what the push has missed is made whole, with one random peer at a time.
+//! Anti-entropy: repairs the losses of the push, with one random peer at a time.
 //!
-//! Two peers compare a few hashes; where these differ, what each holds of the owners concerned; and
-//! then each sends what the other lacks.
+//! Two peers compare a few range hashes. For the ranges that differ they exchange per-owner digests. Each then sends
+//! the records that the other lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,49 +17,49 @@ use crate::ledger::sync::{Mark, OwnerDigest, Records};
 use crate::membership;
 use crate::wire::Message;
 
-/// The most messages of one answer: what waits for a peer has room for some hundreds more.
+/// Maximum number of messages in one response. A peer's send queue holds a few hundred more.
 const PARTS_MAX: usize = 256;
-/// With one random peer, this often on average, ms.
+/// Average interval between exchanges with a random peer, in ms.
 const COMPARE_MS: u64 = 10_000;
-/// One peer is compared with at most this often, ms.
+/// Minimum interval between exchanges with the same peer, in ms.
 const COMPARE_AGAIN_MS: u64 = 250;
-/// When so many peers were compared with, those of long ago are forgotten.
+/// Number of remembered exchanges above which old ones are dropped.
 const COMPARED_MAX: usize = 64;
-/// One message tells of about so many owners at most, which take some 250 KiB.
+/// Approximate maximum number of owners in one digest message, which is about 250 KiB.
 const OWNERS_TOLD: usize = 3_000;
-/// A gap is asked about at most this often, ms; where that does not fill it, half as often each time, and in the end no
-/// more often than peers compare anyway: a member gone mad may have left one that nobody can fill, and all answer with
-/// everything that it wrote since.
+/// Minimum interval between requests for one gap, in ms. It doubles while the gap stays open, up to the interval of
+/// regular exchanges. A faulty member may leave a gap that no peer can fill, and each response contains everything that
+/// the member wrote after it.
 const PULL_AGAIN_MS: u64 = 300;
-/// An owner is asked at most this often what it holds of its own, ms; in large clusters less, see
+/// Minimum interval between requests to an owner for its own records, in ms. It is longer in large clusters; see
 /// [`ITSELF_MS_PER_PEER`].
 const ITSELF_AGAIN_MS: u64 = 1_000;
-/// Each of N peers asks the same owner every N × this at most: a liar may have all of them ask.
+/// The same interval per cluster member, in ms. A lying peer can make every member send such a request.
 const ITSELF_MS_PER_PEER: u64 = 20;
-/// And no more owners than these are asked within a second: a liar may say that it differs on all.
+/// Maximum number of owners queried per second. A lying peer can claim to differ on all of them.
 const ITSELF_MAX: usize = 16;
 
-/// Whom to compare with, and what was asked for.
+/// The schedule of exchanges, and the requests sent recently.
 #[derive(Debug)]
 pub(super) struct Comparing {
     random_ms: u64,
-    /// Peers to compare with as soon as may be.
+    /// Peers to synchronize with as soon as the rate limit allows.
     wanted: BTreeSet<PeerId>,
-    /// When each peer was last compared with.
+    /// The time of the last exchange with each peer.
     last: BTreeMap<PeerId, u64>,
-    /// Owners whose gap was asked about.
+    /// Owners with a gap that was requested.
     asked: BTreeMap<PeerId, Asked>,
-    /// Owners that were asked what they hold of their own, and when.
+    /// Owners that were asked for their own records, with the time of the request.
     itself: BTreeMap<PeerId, u64>,
 }
 
-/// The last question about a gap.
+/// The last request for a gap.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     at_ms: u64,
-    /// Through where the owner was complete then: while it still is, the gap is not filled.
+    /// The sequence number through which the owner was complete at that time. The gap is open while this is unchanged.
     complete: u64,
-    /// How long the answer is given time to fill it, ms.
+    /// How long to wait for the response to fill the gap, in ms.
     wait_ms: u64,
 }
 
@@ -85,7 +85,7 @@ impl Comparing {
         self.wanted.iter().map(|peer| self.again_ms(peer)).fold(self.random_ms, u64::min)
     }
 
-    /// When a peer may be compared with again.
+    /// The earliest time of the next exchange with a peer.
     fn again_ms(&self, peer: &PeerId) -> u64 {
         self.last.get(peer).map_or(0, |last| last + COMPARE_AGAIN_MS)
     }
@@ -106,7 +106,7 @@ impl Comparing {
         self.wanted.insert(peer);
     }
 
-    /// Whether the gap of an owner, which is complete through this number, is to be asked about now; if so, it is.
+    /// Whether to request the gap after sequence number `complete` now. If so, records the request.
     fn ask(&mut self, now_ms: u64, owner: PeerId, complete: u64) -> bool {
         let before = self.asked.get(&owner).copied();
         if before.is_some_and(|asked| now_ms < asked.until_ms(complete)) {
@@ -119,7 +119,7 @@ impl Comparing {
         true
     }
 
-    /// Which of these owners are to be asked now what they hold of their own; they are. `members`: how many may ask.
+    /// Selects the owners to ask for their own records now, and records the requests. `members` is the cluster size.
     fn ask_itself(&mut self, now_ms: u64, members: usize, owners: impl Iterator<Item = PeerId>) -> Vec<PeerId> {
         let again_ms = ITSELF_AGAIN_MS.max(members as u64 * ITSELF_MS_PER_PEER);
         self.itself.retain(|_, asked_ms| now_ms < *asked_ms + again_ms);
@@ -130,13 +130,13 @@ impl Comparing {
         asked
     }
 
-    /// Whether others were asked about this gap more than once lately, and did not fill it.
+    /// Whether several recent requests failed to fill this gap.
     pub fn is_fruitless(&self, now_ms: u64, owner: &PeerId, complete: u64) -> bool {
         let asked = self.asked.get(owner);
         asked.is_some_and(|asked| asked.wait_ms > PULL_AGAIN_MS && now_ms < asked.until_ms(complete))
     }
 
-    /// A link is new: whatever was compared before, it is time to do it again.
+    /// Schedules an exchange over a new link, regardless of the rate limit.
     pub fn with_at_once(&mut self, peer: PeerId) {
         self.wanted.insert(peer);
         self.last.remove(&peer);
@@ -144,8 +144,8 @@ impl Comparing {
 }
 
 impl Gossip {
-    /// Two hold different things of these owners though nothing seems to be missing: one was lied to, or missed a tombstone that
-    /// others have forgotten. Which of them, the owner knows.
+    /// Asks owners for their own records when two peers hold different sets without an apparent gap. One of the peers
+    /// was lied to, or missed a tombstone that has since been purged. Only the owner can settle it.
     fn ask_owners(&mut self, cx: &mut Context, cluster: &Cluster, from: PeerId, owners: &BTreeSet<PeerId>) {
         let members = cluster.members();
         let there =
@@ -155,8 +155,8 @@ impl Gossip {
         }
     }
 
-    /// An answer was too long for one exchange. A list goes on where it ended; anything else with what a comparison
-    /// finds. Either brings something each time, so that nobody is kept asking for nothing.
+    /// Continues a response that was too long for one exchange. A full listing resumes where it ended, and any other
+    /// response triggers a new comparison. Both require progress, so a peer cannot be kept requesting in vain.
     pub(super) fn pull_rest(&mut self, cx: &mut Context, from: PeerId, answer: &Records, brought: bool) {
         let is_list = answer.replaces_below > 0;
         if answer.cut && is_list && answer.through > answer.after && !answer.records.is_empty() {
@@ -201,11 +201,11 @@ impl Brain {
         if ranges.is_empty() {
             return;
         }
-        // Who knows of few owners has few ranges, and what is held in one of them may be too much for one message.
+        // A peer that knows few owners uses few ranges, and the digest of one such range may not fit in a message.
         let finer = (self.state.ledger().sums().len() / theirs.len()).max(1) as u16;
         let of = theirs.len() as u16 * finer;
         let ranges: Vec<u16> = ranges.iter().flat_map(|range| range * finer..(range + 1) * finer).collect();
-        // Owners are spread evenly over the ring.
+        // Owners are distributed evenly over the ring.
         let together = OWNERS_TOLD * usize::from(of) / self.state.ledger().owner_count().max(1);
         for some in ranges.chunks(together.max(1)) {
             let owners = self.state.ledger().digest(some, of);
@@ -213,8 +213,8 @@ impl Brain {
         }
     }
 
-    /// What two hold differently is exchanged both ways: what is missing after a number, or, where the numbers are the
-    /// same and what is held is not, everything.
+    /// Exchanges the differences in both directions. Normally these are the records after a sequence number. If the
+    /// numbers match but the contents differ, all of the owner's records are exchanged.
     pub(in crate::brain) fn take_digest(
         &mut self,
         from: PeerId,
@@ -222,7 +222,7 @@ impl Brain {
         ranges: &[u16],
         theirs: &[(PeerId, OwnerDigest)],
     ) {
-        // What jumped a gap would be found by this, too.
+        // Comparing contents would also repair a skipped gap and hide that injected bug.
         let numbers_alone = self.cx.has(InjectedBug::NumbersAlone) || self.cx.has(InjectedBug::JumpGaps);
         let disagree = |one: &OwnerDigest, other: &OwnerDigest| {
             !numbers_alone && (one.complete, one.loose) == (other.complete, other.loose) && one.held != other.held
@@ -230,8 +230,8 @@ impl Brain {
         let (mut pull, mut apart) = (Vec::new(), BTreeSet::new());
         for (owner, stand) in theirs {
             if *owner == self.cx.me() {
-                // A number alone proves nothing: the record itself would. Where the numbers are the same and what is held
-                // is not, one may have been given twice, by a disk that was put back.
+                // A sequence number alone proves nothing, so request the signed record. Equal numbers with different
+                // contents can mean that a restored disk reused a number.
                 let own = self.state.ledger().owner(owner).map(|held| held.stand());
                 if stand.complete > self.cx.writer().last() {
                     pull.push((self.cx.me(), self.cx.writer().last()));
@@ -241,7 +241,7 @@ impl Brain {
                 continue;
             }
             let Some(held) = self.state.ledger().owner(owner).filter(|held| held.admitted) else { continue };
-            // Nothing is asked for that would be refused.
+            // Do not request records that the budget would reject.
             if self.gossip.budgets.is_spent(self.cx.now().ms, owner) {
                 continue;
             }
@@ -257,7 +257,7 @@ impl Brain {
         }
         self.gossip.ask_owners(&mut self.cx, &self.cluster, from, &apart);
         let theirs: BTreeMap<PeerId, OwnerDigest> = theirs.iter().copied().collect();
-        // Each range once, however often it is named.
+        // Deduplicate the ranges.
         let ranges: BTreeSet<u16> = ranges.iter().copied().filter(|range| *range < of).collect();
         let ranges: Vec<u16> = ranges.into_iter().collect();
         let mut behind: Vec<(PeerId, u64)> = Vec::new();
@@ -274,10 +274,10 @@ impl Brain {
 
     pub(in crate::brain) fn answer_pull(&mut self, to: PeerId, wanted: &[(PeerId, u64)], on: bool) {
         let mut bytes = EXCHANGE_BYTES_MAX;
-        // Where little is missing comes first: nobody starves the others by writing much.
+        // Serve the owners with the fewest missing records first, so that a heavy writer cannot starve the others.
         let above =
             |(owner, after): &(PeerId, u64)| self.state.ledger().owner(owner).map_or(0, |held| held.above(*after));
-        // Each owner once, however often it is named.
+        // Deduplicate the owners.
         let wanted: BTreeMap<PeerId, u64> = wanted.iter().copied().collect();
         let mut wanted: Vec<(PeerId, u64)> = wanted.into_iter().collect();
         wanted.sort_by_cached_key(above);
@@ -289,7 +289,8 @@ impl Brain {
             }
             parts.extend(self.state.ledger().answer(&owner, after, on, &mut bytes));
         }
-        // There may be more of other owners. The end of a list has its receiver ask again where it brought something.
+        // Other owners may have more records. The end of a full listing already makes the receiver ask again if it
+        // brought anything new.
         if let Some(last) = parts.last_mut().filter(|last| bytes == 0 && last.replaces_below == 0) {
             last.cut = true;
         }
@@ -308,14 +309,14 @@ mod tests {
     use crate::ledger::Ledger;
     use crate::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature};
 
-    /// What a brain wants said.
+    /// Takes the messages that a brain has emitted.
     fn said(brain: &mut Brain) -> Vec<Message> {
         let message = |effect| if let Effect::Send { message, .. } = effect { Some(message) } else { None };
         brain.cx.take_effects().into_iter().filter_map(message).collect()
     }
 
     #[test]
-    fn a_newcomer_is_told_of_very_many_owners_in_messages_that_it_takes() {
+    fn digest_of_many_owners_is_split_to_fit_the_message_limit() {
         let mut brain = founder();
         for n in 0..20_000u64 {
             brain.ledger_mut().restore_owner(PeerId(*blake3::hash(&n.to_le_bytes()).as_bytes()), 1_000_000 + n, 0);
@@ -324,16 +325,16 @@ mod tests {
         let (mut told, mut named) = (0, BTreeSet::new());
         for message in said(&mut brain) {
             assert!(encode(&message).len() < MESSAGE_BYTES_MAX / 2);
-            let Message::Digest { of, ranges, owners } = message else { panic!("it is no digest") };
+            let Message::Digest { of, ranges, owners } = message else { panic!("expected a digest") };
             assert_eq!(brain.state.ledger().digest(&ranges, of), owners);
             told += owners.len();
             named.extend(ranges.into_iter().map(|range| (of, range)));
         }
-        assert_eq!((told, named.len()), (20_000, 256), "each once");
+        assert_eq!((told, named.len()), (20_000, 256), "each owner and range appears once");
     }
 
     #[test]
-    fn whoever_gets_less_than_it_lacks_is_told_to_ask_again() {
+    fn truncated_response_is_marked_as_cut() {
         let mut brain = founder();
         let owners: Vec<PeerId> = (2..50).map(|n| PeerId([n; 32])).collect();
         for owner in owners.iter().copied() {
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_are_asked_what_they_hold_and_not_too_often() {
+    fn requests_to_owners_are_rate_limited() {
         for (members, asked) in [(3, [16, 0, 16, 0, 16]), (1_000, [16, 0, 4, 0, 16])] {
             let mut comparing = Comparing::new(0, 1);
             let owners = || (0..20).map(|n| PeerId([n; 32]));
@@ -362,14 +363,14 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_that_nobody_fills_is_asked_about_ever_less() {
+    fn requests_for_an_unfilled_gap_back_off() {
         let (mut comparing, owner) = (Comparing::new(0, 1), PeerId([1; 32]));
         let asks = |comparing: &mut Comparing, from_ms: u64, complete| -> Vec<u64> {
             (from_ms..from_ms + 30_000).step_by(100).filter(|ms| comparing.ask(*ms, owner, complete)).collect()
         };
         assert_eq!(asks(&mut comparing, 0, 7), [0, 300, 900, 2_100, 4_500, 9_300, 18_900, 28_900]);
         assert!(comparing.is_fruitless(30_000, &owner, 7) && !comparing.is_fruitless(30_000, &owner, 8));
-        // The next gap is another.
+        // A new gap resets the backoff.
         assert_eq!(asks(&mut comparing, 30_000, 8)[..3], [30_000, 30_300, 30_900]);
     }
 }

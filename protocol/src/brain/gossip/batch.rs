@@ -1,37 +1,39 @@
-//! Others' frames on their way on. While there are few each goes on at once; under load they are gathered for a
-//! moment, so that a peer wakes for many as it does for one, and whoever brings one meanwhile is not sent it.
+//! Batches the forwarding of other peers' frames.
+//!
+//! At a low rate each frame is forwarded immediately. Under load, frames are held briefly so that the receiver wakes
+//! once per batch. A peer that delivers a held frame in the meantime is not sent that frame.
 
 use std::sync::Arc;
 
 use crate::base::ids::PeerId;
 use crate::ledger::record::Frame;
 
-/// With more frames than this in a second there is load.
+/// Frames per second above which batching starts.
 const FEW: u32 = 64;
-/// How long frames are gathered under load, ms: the news of a thousand peers take some fourteen hops.
+/// How long frames are held under load, in ms. A frame takes about fourteen hops in a cluster of a thousand peers.
 const GATHER_MS: u64 = 20;
-/// With so many they go on at once all the same.
+/// A batch of this size is forwarded immediately.
 const WAITING_MAX: usize = 64;
 
-/// What waits, and how much there is of late.
+/// The held frames and the recent frame rate.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    /// Each with those who have it.
+    /// Each frame with the peers that already have it.
     waiting: Vec<(Arc<Frame>, Vec<PeerId>)>,
     due_ms: Option<u64>,
-    /// The second that is counted, how many frames there were in it, and how many in the one before.
+    /// The second being counted. `count` is its number of frames, and `before` is that of the previous second.
     second: u64,
     count: u32,
     before: u32,
 }
 
 impl Forwarding {
-    /// When what waits is to go on.
+    /// The time at which the held frames are forwarded.
     pub fn deadline(&self) -> Option<u64> {
         self.due_ms
     }
 
-    /// Whether there is so much that it is better gathered.
+    /// Whether the frame rate is high enough for batching.
     pub fn is_loaded(&self, now_ms: u64) -> bool {
         let (count, before) = match (now_ms / 1000).saturating_sub(self.second) {
             0 => (self.count, self.before),
@@ -41,7 +43,7 @@ impl Forwarding {
         count.max(before) > FEW
     }
 
-    /// One more frame is to go on; `false` where it is to wait for [`Forwarding::due`].
+    /// Counts a frame and returns whether to forward it now. Otherwise it is held until [`Forwarding::due`] returns it.
     pub fn goes(&mut self, now_ms: u64, frame: &Arc<Frame>, from: &PeerId) -> bool {
         let second = now_ms / 1000;
         if second > self.second {
@@ -49,7 +51,7 @@ impl Forwarding {
             (self.second, self.count) = (second, 0);
         }
         self.count = self.count.saturating_add(1);
-        // What waits goes first: the frames of one owner keep their order.
+        // Never overtake held frames: the frames of one owner must stay in order.
         if self.waiting.is_empty() && !self.is_loaded(now_ms) {
             return true;
         }
@@ -59,7 +61,7 @@ impl Forwarding {
         false
     }
 
-    /// Another has this frame, too.
+    /// Records that a peer already has this frame.
     pub fn has(&mut self, peer: PeerId, frame: &Frame) {
         let same = |held: &Frame| held.last() == frame.last() && held.owner == frame.owner;
         if let Some((_, by)) = self.waiting.iter_mut().find(|(held, _)| same(held)) {
@@ -67,12 +69,12 @@ impl Forwarding {
         }
     }
 
-    /// What is to go on now, in the order in which it came; each with those who have it.
+    /// Takes the held frames if they are due, in arrival order, each with the peers that already have it.
     pub fn due(&mut self, now_ms: u64) -> Vec<(Arc<Frame>, Vec<PeerId>)> {
         if self.due_ms.is_some_and(|due_ms| due_ms <= now_ms) { self.all() } else { Vec::new() }
     }
 
-    /// Everything that waits.
+    /// Takes all held frames.
     pub fn all(&mut self) -> Vec<(Arc<Frame>, Vec<PeerId>)> {
         self.due_ms = None;
         std::mem::take(&mut self.waiting)
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn few_go_at_once_and_many_together_in_their_order_but_not_to_those_who_have_them() {
+    fn frames_are_batched_in_order_under_load_and_skip_peers_that_have_them() {
         let (mut forwarding, from, other) = (Forwarding::default(), PeerId([1; 32]), PeerId([2; 32]));
         for seq in 1..=u64::from(FEW) {
             assert!(forwarding.goes(5_000, &frame(seq), &from), "{seq}");
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn batch_size_is_bounded() {
         let mut forwarding = Forwarding::default();
         for seq in 1..=u64::from(FEW) + WAITING_MAX as u64 {
             forwarding.goes(5_000, &frame(seq), &PeerId([1; 32]));

@@ -1,4 +1,4 @@
-//! Dissemination of records and vitals between peers.
+//! Dissemination of records and clock reports between peers.
 //!
 //! New records are pushed along a broadcast tree, and anti-entropy with a random peer repairs the losses. Correctness
 //! never depends on the push.
@@ -8,7 +8,7 @@
 //! - `batch`: batches forwarded frames under load.
 //! - `announce`: announces sequence numbers, and requests announced frames that did not arrive.
 //! - `anti_entropy`: compares ledgers with another peer and exchanges the difference.
-//! - `vitals`: creates and spreads each peer's signed clock report.
+//! - `clock_report`: creates and spreads each peer's signed clock report.
 
 mod announce;
 mod anti_entropy;
@@ -31,25 +31,25 @@ use crate::ledger::Budgets;
 use crate::ledger::record::RecordKey;
 pub(super) use vitals::every_ms;
 
-/// A peer that starts writes nothing before another has compared with it, or this has passed, ms.
+/// After a start, a peer writes nothing until another peer has compared ledgers with it or this time has passed, in ms.
 pub(super) const DOUBT_MS: u64 = 3_000;
 
-/// A tombstone is forgotten after this, ms.
+/// How long a tombstone is kept, in ms.
 const TOMBSTONE_MS: u64 = 3_600_000;
 
-/// Vitals are gathered on each hop before they are announced, ms: for so long in a cluster of a hundred, and longer in
-/// none. What a flush costs grows with the links, and what comes between two of them with the members: this grows with
-/// the root of these.
+/// How long each hop batches clock reports before announcing them, in ms, in a cluster of a hundred or more. In smaller
+/// clusters it scales with the square root of the size. The cost of a flush grows with the links, and the content of a
+/// batch with the members.
 const GATHER_MS: u64 = 500;
 
-/// Announcements of frames are gathered for two milliseconds for each member, within these, ms: whoever has missed a push
-/// asks for it by them.
+/// Bounds on the time for which frame announcements are batched, in ms. The time is 2 ms per member. A peer that missed
+/// a push relies on these announcements to request it.
 const ANNOUNCE_MS: (u64, u64) = (20, 50);
 
-/// No longer than this under load, ms.
+/// The upper bound under load, in ms.
 const LOADED_MS: u64 = 200;
 
-/// Where spreading stands.
+/// The state of broadcast and anti-entropy.
 #[derive(Debug)]
 pub(super) struct Gossip {
     tree: Tree,
@@ -58,23 +58,24 @@ pub(super) struct Gossip {
     announcements: Announcements,
     forwarding: Forwarding,
     budgets: Budgets,
-    /// When what was gathered goes out,
+    /// When the batched clock reports are announced.
     flush_ms: Option<u64>,
-    /// and when what tells of frames does.
+    /// When the batched frames are announced.
     announce_ms: Option<u64>,
-    /// Tombstones by the time at which they were seen.
+    /// Tombstones in the order in which they were seen.
     tombstones: VecDeque<(u64, PeerId, RecordKey, u64)>,
-    /// What is being made durable for others: own token to (asker, its token, applicable).
+    /// Copies being stored for other peers. Maps the local token to the requester, its token and whether the change
+    /// applies.
     keeping: BTreeMap<u64, (PeerId, u64, bool)>,
-    /// By owner, the last frame with a record apart that was handed on.
+    /// By owner, the last forwarded frame that refers to an out-of-band record.
     apart: BTreeMap<PeerId, u64>,
-    /// The departed that were told so, and until when they are not told again.
+    /// Removed peers that were notified, each with the time before which it is not notified again.
     told_departed: BTreeMap<PeerId, u64>,
     next_token: u64,
 }
 
 impl Gossip {
-    /// Another peer buried the same.
+    /// Copies the tombstone queue of another brain in this process.
     pub(super) fn buried_beside(&mut self, other: &Self) {
         self.tombstones = other.tombstones.clone();
     }
@@ -104,12 +105,12 @@ impl Gossip {
         optional.flatten().fold(self.comparing.deadline().min(self.vitals.deadline()), u64::min)
     }
 
-    /// Vitals are to be announced with the next flush.
+    /// Schedules the next announcement of clock reports.
     fn gather(&mut self, now_ms: u64, members: usize) {
         self.flush_ms.get_or_insert(now_ms + gather_ms(members));
     }
 
-    /// Frames are to be announced soon.
+    /// Schedules the next announcement of frames.
     fn gather_frames(&mut self, now_ms: u64, members: usize) {
         let most_ms = if self.forwarding.is_loaded(now_ms) { LOADED_MS } else { ANNOUNCE_MS.1 };
         self.announce_ms.get_or_insert(now_ms + (members as u64 * 2).clamp(ANNOUNCE_MS.0, most_ms));
@@ -119,7 +120,7 @@ impl Gossip {
         self.tree.links()
     }
 
-    /// The last record of an owner that travels apart and was named.
+    /// The end of an owner's last frame that refers to an out-of-band record.
     fn apart_of(&self, owner: &PeerId) -> Option<u64> {
         self.apart.get(owner).copied()
     }
@@ -129,7 +130,7 @@ impl Gossip {
         self.comparing.with(peer);
     }
 
-    /// Records that this machine has a description, which makes its first vitals due.
+    /// Records that this machine has a description, which makes its first clock report due.
     pub(super) fn machine_described(&mut self, now_ms: u64) {
         self.vitals.described(now_ms);
     }
@@ -145,7 +146,7 @@ impl Gossip {
     }
 }
 
-/// How long vitals are gathered on each hop, ms.
+/// How long each hop batches clock reports, in ms.
 fn gather_ms(members: usize) -> u64 {
     (GATHER_MS * GATHER_MS * members.min(100) as u64 / 100).isqrt()
 }

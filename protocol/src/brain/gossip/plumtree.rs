@@ -1,34 +1,35 @@
-//! Which standing links bring every frame, and which only say what there is.
+//! The broadcast tree: decides which links carry whole frames and which carry only announcements.
 //!
-//! Frames are pushed at once over *eager* links; over *lazy* ones only their numbers go, gathered, and
-//! whoever sees by these that it lacks something asks for it and makes the link eager again. Links
-//! begin eager. A peer counts what each link brings; when one has brought mostly what was known, both
-//! ends make it lazy. Of the graph of all links there remains little more than a tree, rooted
-//! everywhere. (Plumtree: Leitão, Pereira and Rodrigues, *Epidemic Broadcast Trees*, 2007. There one
-//! duplicate prunes a link; here a share of many does, and never the last two, so that peers that
-//! prune at the same time do not fall apart, and one lost message is no news missed.)
+//! Frames are pushed immediately over *eager* links. *Lazy* links carry only batched sequence numbers. A peer that
+//! finds a frame missing requests it and makes the link eager again. All links start eager. Each peer counts the
+//! duplicates per link, and both ends make a link lazy if it delivers too many. The eager links converge on little more
+//! than a spanning tree that serves every sender.
+//!
+//! This is Plumtree (Leitão, Pereira and Rodrigues, *Epidemic Broadcast Trees*, 2007), with two changes. A link is
+//! pruned for its share of duplicates instead of a single one, and the last two eager links are never pruned.
+//! Concurrent pruning therefore does not partition the tree, and one lost message does not lose a frame.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::PeerId;
 
-/// Links are judged when they have brought so many frames in all,
+/// Number of frames, over all links, between evaluations.
 const JUDGED: u32 = 64;
-/// and so long after the last one was made lazy or eager, ms: what that changes has to show first.
+/// Minimum time between a graft or prune and the next evaluation, in ms. The change needs time to take effect.
 const QUIET_MS: u64 = 1_000;
-/// A link that was lacked is not made lazy again for so long, ms.
+/// How long a grafted link stays eager, in ms.
 const GRAFTED_MS: u64 = 10_000;
-/// One that has brought fewer than this is not judged.
+/// A link that delivered fewer frames is not evaluated.
 const ITEMS_MIN: u32 = 6;
-/// As many eager links are kept whatever they bring.
+/// Minimum number of eager links.
 const EAGER_MIN: usize = 2;
 
-/// The standing links.
+/// The persistent connections, each eager or lazy.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     links: BTreeMap<PeerId, Link>,
     items: u32,
-    /// When links are judged next at the earliest.
+    /// The earliest time of the next evaluation.
     quiet_ms: u64,
 }
 
@@ -37,12 +38,12 @@ struct Link {
     lazy: bool,
     news: u32,
     again: u32,
-    /// Until when it stays eager.
+    /// The time until which the link stays eager.
     kept_ms: u64,
 }
 
 impl Link {
-    /// More than a third of what it brings is known.
+    /// Whether more than a third of the link's frames were duplicates.
     fn is_useless(&self) -> bool {
         self.news + self.again >= ITEMS_MIN && 3 * self.again > self.news + self.again
     }
@@ -53,7 +54,7 @@ impl Tree {
         self.links.insert(peer, Link::default());
     }
 
-    /// The link is lost; another to be made eager, where too few are left.
+    /// Removes a link. If too few eager links remain, grafts a lazy one and returns it.
     pub fn down(&mut self, now_ms: u64, peer: &PeerId) -> Option<PeerId> {
         self.links.remove(peer)?;
         if self.eager().count() >= EAGER_MIN {
@@ -77,7 +78,7 @@ impl Tree {
         self.links.iter().filter(|(_, link)| link.lazy).map(|(peer, _)| *peer)
     }
 
-    /// The other end wants everything over this link.
+    /// Makes a link eager.
     pub fn graft(&mut self, now_ms: u64, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             *link = Link { kept_ms: now_ms + GRAFTED_MS, ..Link::default() };
@@ -85,7 +86,7 @@ impl Tree {
         }
     }
 
-    /// The other end wants only numbers over this link; `false` where too few would be left.
+    /// Makes a link lazy at the other end's request. Returns `false` if too few eager links would remain.
     pub fn pruned(&mut self, now_ms: u64, peer: &PeerId) -> bool {
         let is_spare = self.eager().filter(|other| other != peer).count() >= EAGER_MIN;
         if is_spare {
@@ -101,8 +102,7 @@ impl Tree {
         }
     }
 
-    /// A link has brought a frame, news or known: the link that is to be pruned now, for it has brought the
-    /// least.
+    /// Counts a new or duplicate frame on a link. If an evaluation is due, prunes the least useful link and returns it.
     pub fn brought(&mut self, now_ms: u64, peer: &PeerId, is_news: bool) -> Option<PeerId> {
         let link = self.links.get_mut(peer)?;
         let count = if is_news { &mut link.news } else { &mut link.again };
@@ -112,7 +112,7 @@ impl Tree {
             return None;
         }
         self.items = 0;
-        // One that pushes though it is lazy here has missed the word.
+        // A peer that pushes over a lazy link has missed the prune message, and gets it again.
         let is_spare = self.eager().count() > EAGER_MIN;
         let able = |link: &Link| link.lazy || is_spare && link.kept_ms <= now_ms;
         let judged = self.links.iter().filter(|(_, link)| link.is_useless() && able(link));
@@ -142,11 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn links_that_bring_only_what_is_known_turn_lazy_one_by_one_but_for_two() {
+    fn redundant_links_are_pruned_until_two_remain() {
         let mut tree = tree(6);
         let mut pruned = Vec::new();
         for round in 0..1_000 {
-            // The first link is always first, the others always late.
+            // The first link always delivers first, and the others deliver duplicates.
             let eager: Vec<PeerId> = tree.eager().collect();
             for link in eager {
                 let first = link == peer(1);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_often_brings_news_stays() {
+    fn link_with_mostly_new_frames_stays_eager() {
         let mut tree = tree(3);
         for n in 0..600u32 {
             let by = peer(1 + (n % 3) as u8);
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_link_is_made_up_for() {
+    fn lost_eager_link_is_replaced() {
         let mut tree = tree(4);
         tree.prune(0, &peer(1));
         tree.prune(0, &peer(2));
         assert_eq!(tree.down(0, &peer(3)), Some(peer(1)));
         assert_eq!(tree.down(0, &peer(3)), None);
         assert_eq!(tree.down(0, &peer(2)), None);
-        assert!(!tree.pruned(0, &peer(1)), "neither of the last two");
+        assert!(!tree.pruned(0, &peer(1)), "the last two eager links must stay");
         assert_eq!(tree.eager().collect::<Vec<_>>(), [peer(1), peer(4)]);
     }
 }

@@ -1,5 +1,7 @@
-//! How news spreads: frames are pushed once over each standing link, and anti-entropy with one
-//! random peer makes whole what the push has missed. Correctness never depends on the push.
+//! Pushes frames to other peers, and validates and stores the records that arrive.
+//!
+//! A frame is pushed once over each eager link. Anti-entropy repairs any loss, so correctness never depends on the
+//! push.
 
 use std::sync::Arc;
 
@@ -20,18 +22,17 @@ use crate::ledger::{ChangeValue, Responder};
 use crate::model::app::STEWARD;
 use crate::wire::Message;
 
-/// A peer that is a member no more is told so at most this often, ms.
+/// Minimum interval between removal notices to one peer, in ms.
 const TELL_AGAIN_MS: u64 = 1_000;
-/// So often another peer is drawn, where the one that is known does not do.
+/// Number of random draws to find a second peer when a response is in doubt.
 const ANOTHER_TRIES: usize = 4;
-/// A change made so long ago at most is news, though it was asked for rather than pushed, ms of wall clock.
+/// A change that arrives by anti-entropy is reported as an event only if it is younger than this, in wall-clock ms.
 const RECENT_MS: u64 = 60_000;
 impl Gossip {
-    /// A message that holds nothing new: all it says is something about its link, and nothing else
-    /// of the brain takes a turn.
+    /// Handles a message with no new content. It updates only the link statistics, and no tick follows.
     pub(in crate::brain) fn received_again(&mut self, cx: &mut Context, from: PeerId, message: &Message) {
         match message {
-            // This comes over every link by design.
+            // Liveness frames arrive over every link by design.
             Message::Frame(frame) if frame.tells_of_life() => {}
             Message::Frame(frame) => {
                 self.forwarding.has(from, frame);
@@ -41,25 +42,25 @@ impl Gossip {
         }
     }
 
-    /// A link has brought a frame; the least useful turns lazy.
+    /// Counts a frame on a link, and prunes the least useful link if that is due.
     fn brought(&mut self, cx: &mut Context, from: PeerId, is_news: bool) {
         if let Some(useless) = self.tree.brought(cx.now().ms, &from, is_news) {
             cx.send(useless, Message::Prune);
         }
     }
 
-    /// The other end wants only numbers; it is asked to think again where this end cannot spare the link.
+    /// Handles a prune request. If this peer cannot spare the link, it grafts the link again.
     pub(in crate::brain) fn pruned(&mut self, cx: &mut Context, by: PeerId) {
         if !self.tree.pruned(cx.now().ms, &by) {
             cx.send(by, Message::Graft { after: Vec::new() });
         }
     }
 
-    /// Pushes a frame over every eager link but the one it came by, and announces it to the others: its own at once,
-    /// another's when there are few, and what tells of life and death at once in any case.
+    /// Pushes a frame over every eager link except its source, and announces it on the others. Own frames and liveness
+    /// frames go immediately. Other frames are batched under load.
     pub(in crate::brain) fn push(&mut self, cx: &mut Context, cluster: &Cluster, frame: &Arc<Frame>, from: &PeerId) {
         if frame.tells_of_life() {
-            // The frames of one owner keep their order.
+            // The frames of one owner must stay in order.
             for (waiting, by) in self.forwarding.all() {
                 self.hand_on(cx, &waiting, &by);
             }
@@ -71,8 +72,8 @@ impl Gossip {
         self.gather_frames(cx.now().ms, cluster.members().live_count());
     }
 
-    /// Sends a frame over every eager link but to those who have it. What tells of life and death goes over all links:
-    /// an accused has 2 s to be heard everywhere, and the tree may hang on the very link over which nothing comes.
+    /// Sends a frame over every eager link, except to the peers in `by`. Liveness frames go over all links: a suspected
+    /// peer has 2 s to reach everyone, and the tree may depend on the very link that failed.
     pub(super) fn hand_on(&mut self, cx: &mut Context, frame: &Arc<Frame>, by: &[PeerId]) {
         let everywhere = frame.tells_of_life();
         let tree = &self.tree;
@@ -82,21 +83,21 @@ impl Gossip {
         cx.emit_all(links.map(|to| Effect::Send { to, message: Message::Frame(frame.clone()) }));
     }
 
-    /// Whether a frame names records that travel apart, and nothing so late was named before.
+    /// Whether a frame refers to out-of-band records and is the latest such frame of its owner.
     fn is_first_word(&self, frame: &Frame) -> bool {
         frame.apart() > 0 && self.apart.get(&frame.owner).is_none_or(|last| *last < frame.last())
     }
 
-    /// Whether a record of an owner that travels apart was named, and has yet to come: what nobody has will not.
+    /// Whether an out-of-band record of an owner is still expected. A record that no peer could supply is not.
     pub(super) fn lacks_apart(&self, cx: &Context, state: &State, owner: &PeerId) -> bool {
         let named = self.apart_of(owner).zip(state.ledger().owner(owner));
         let is_fruitless = |complete| self.comparing.is_fruitless(cx.now().ms, owner, complete);
         named.is_some_and(|(last, held)| held.lacks(last) && !is_fruitless(held.complete))
     }
 
-    /// Whether an owner may have written so much that is new here; if not, it is counted, and goes no
-    /// further. What is sent again costs its owner nothing, whoever sends it. `frame`: what the records came in, where
-    /// that may go on as it is.
+    /// Charges new records to their owner's write budget. Returns `false` and reports the owner if the budget is
+    /// exceeded. Duplicates cost nothing, whichever peer sends them. `frame` is the enclosing frame, if it may be
+    /// forwarded unchanged.
     fn is_within_budget(
         &mut self,
         cx: &mut Context,
@@ -111,9 +112,11 @@ impl Gossip {
         let new = records.iter().filter(|one| held.is_none_or(|held| held.wants(one, false)));
         let replaced = |one: &Arc<Stored>| held.map_or(0, |held| held.frees(one));
         let more: u64 = new.map(|one| (one.record.size() as u64).saturating_sub(replaced(one))).sum();
-        // What makes nothing larger is taken however much is held: an owner has to be able to shrink, and to say that it lives.
+        // Records that do not increase the owner's size are exempt from the size limit. An owner must always be able to
+        // shrink and to refute a suspicion.
         let in_all = if more == 0 { 0 } else { held.map_or(0, |held| held.bytes) + more };
-        // What travels apart costs when it comes. It may never, and its hash goes on with the frame all the same.
+        // An out-of-band record is charged on arrival. It may never arrive, but its hash is forwarded with the frame,
+        // so the hash is charged now.
         let hashes = frame.filter(|frame| count > 0 || self.is_first_word(frame)).map_or(0, Frame::apart);
         let (bytes, count) = (bytes + hashes * size_of::<Hash>(), count + hashes);
         let granted = count == 0
@@ -125,7 +128,7 @@ impl Gossip {
         granted
     }
 
-    /// A peer that is a member no more hears why nobody listens to it, with what proves the order to it.
+    /// Sends a removed peer its departure record, with the admission chain that proves the record's authority.
     pub(in crate::brain) fn tell_of_departure(&mut self, cx: &mut Context, state: &State, to: PeerId) {
         if self.told_departed.get(&to).is_some_and(|again| *again > cx.now().ms) {
             return;
@@ -139,7 +142,7 @@ impl Gossip {
         cx.send(to, Message::Told(proof));
     }
 
-    /// Own tombstones are forgotten in their time, too.
+    /// Queues the tombstones among these records for expiry.
     pub(in crate::brain) fn buried(&mut self, cx: &Context, stored: &[Arc<Stored>]) {
         for one in stored.iter().filter(|one| one.record.value.is_none()) {
             let record = &one.record;
@@ -153,9 +156,9 @@ impl Gossip {
         }
     }
 
-    /// Hands on a verdict, or what makes one void, that came by no frame. A frame is pushed by whomever it is news to;
-    /// what comes by anti-entropy is not, and then the accused would be the last to hear of what others
-    /// hold against it, and late to refute.
+    /// Forwards a suspicion or refutation that did not arrive in a frame. Frames are pushed on, but anti-entropy
+    /// results are not. Without this, the suspected peer would be the last to learn of the suspicion and would refute
+    /// it late.
     pub(in crate::brain) fn pass_on(
         &mut self,
         cx: &mut Context,
@@ -208,7 +211,7 @@ impl Brain {
         }
         self.gossip.brought(&mut self.cx, from, true);
         let taken = self.state.insert_frame(frame);
-        // A frame that brings a record, or the first word of one that travels apart, is handed on.
+        // Forward a frame that has a new record or the first reference to an out-of-band record.
         let is_first_word = self.gossip.is_first_word(frame);
         if is_first_word {
             self.gossip.apart.insert(frame.owner, frame.last());
@@ -223,7 +226,7 @@ impl Brain {
         self.digest_taken(&frame.owner, taken, Some(from));
         if gap {
             self.gossip.pull_gap(&mut self.cx, &self.state, from, frame.owner);
-            // Whoever pushed it may have the same gap, and learn what is missing in a moment.
+            // The sender may have the same gap and fill it shortly.
             self.gossip.await_frame(&mut self.cx, frame.owner, frame.last(), from);
         }
     }
@@ -239,7 +242,8 @@ impl Brain {
         if !self.state.ledger().is_admitted(&answer.owner) {
             return self.gossip.comparing.with(from);
         }
-        // What would take a member away is passed over alone: refused with it, the rest would be missing for ever.
+        // Skip only the records that would revoke an admission. Rejecting the whole response would lose the rest
+        // permanently.
         let all = answer.records.len();
         answer.records.retain(|one| self.spares_members(&one.record));
         if answer.records.len() < all {
@@ -278,7 +282,7 @@ impl Brain {
         }
     }
 
-    /// Holds one record that came by itself; `true` where it is news.
+    /// Stores one record that arrived outside a frame. Returns `true` if it is new.
     fn take_alone(&mut self, one: &Arc<Stored>) -> bool {
         let owner = one.record.owner;
         if owner == self.cx.me() {
@@ -295,15 +299,15 @@ impl Brain {
         if is_news {
             self.digest_taken(&owner, taken, None);
         } else if self.state.complete(&owner) > before {
-            // It was held already, and now nothing is missing before it: the disk has to know.
+            // The record was already held, but it now closes a gap. Persist the new sequence numbers.
             self.cx.store_all(self.state.ledger().numbers(&owner));
         }
-        // Others can be told of it now, and of what came after it.
+        // This record and its successors can be announced now.
         self.gossip.gather_frames(self.cx.now().ms, self.cluster.members().live_count());
         is_news
     }
 
-    /// What was taken goes to disk and is read.
+    /// Persists and applies the records that the ledger accepted.
     fn digest_taken(&mut self, owner: &PeerId, mut taken: MergeResult, from: Option<PeerId>) {
         if self.cx.has(InjectedBug::DropUnknown) {
             taken.news.retain(|one| one.record.key.kind.name() != "unknown");
@@ -321,7 +325,7 @@ impl Brain {
                 self.gossip.tombstones.push_back((self.cx.now().ms, *owner, one.record.key.clone(), one.record.seq));
             }
             self.read(*owner, &one.record.key, Value::Stored(&one), from);
-            // What people change elsewhere is told as it comes; not what a peer that was away catches up with.
+            // Report other peers' changes as they happen, but not the backlog after an outage.
             let is_recent = self.cx.now().wall.saturating_sub(one.record.stamp) < RECENT_MS;
             if one.record.key.kind == Kind::CHANGE && (is_recent || !self.state.is_syncing()) {
                 self.tell_of_change(&one);
@@ -338,7 +342,8 @@ impl Brain {
         }
     }
 
-    /// Somebody holds this of this identity's writes. That proves nothing: the record itself would.
+    /// Checks another peer's latest mark for this identity. A mark proves nothing, so a conflicting one triggers a
+    /// request for the signed record.
     pub(super) fn look_at_mark(&mut self, from: PeerId, yours: Mark) {
         if yours.seq > self.cx.writer().last() || self.cx.writer().wrote_otherwise(yours) {
             self.cx.send(from, Message::Pull { after: vec![(self.cx.me(), yours.seq - 1)], on: false });
@@ -348,7 +353,7 @@ impl Brain {
         }
     }
 
-    /// Whether there are others that may know what this peer wrote.
+    /// Whether any other member could hold records of this peer.
     pub(in crate::brain) fn has_company(&self) -> bool {
         let departed = &self.state.index().departed;
         self.state
@@ -357,32 +362,34 @@ impl Brain {
             .any(|owner| owner.admitted && owner.id != self.cx.me() && !departed.contains_key(&owner.id))
     }
 
-    /// Records of this identity came from elsewhere: this life wrote them, or an earlier one did.
+    /// Checks records of this identity that came from another peer. A record that this run did not write retires the
+    /// peer.
     fn heard_own(&mut self, records: &[Arc<Stored>]) {
         let other = |one: &&Arc<Stored>| {
             self.cx.writer().wrote_otherwise(Mark { seq: one.record.seq, head: one.proof.signature.head() })
         };
         if let Some(other) = records.iter().find(other) {
             return self.cx.retire(format!(
-                "others hold another record {} of this peer than it wrote: the data folder is an old copy",
+                "other peers hold a different version of this peer's record {}: the data directory is an old copy",
                 other.record.seq
             ));
         }
         self.heard_of_own(records.iter().map(|one| one.record.seq).max().unwrap_or(0));
     }
 
-    /// Somebody holds records of this identity up to `seq`. A number that was never written here
-    /// means that this disk is an old one: a later life wrote, and this one must stop.
+    /// Retires this peer if another peer holds a sequence number that this peer never wrote. That means the disk is an
+    /// old copy, and a later run has written under this identity.
     fn heard_of_own(&mut self, seq: u64) {
         if seq > self.cx.writer().last() {
             self.cx.retire(format!(
-                "others hold record {seq} of this peer, which has written only {}: the data folder is an old copy",
+                "other peers hold record {seq} of this peer, but its last record is {}: the data directory is \
+                     an old copy",
                 self.cx.writer().last()
             ));
         }
     }
 
-    /// Another peer asks that records be durable here.
+    /// Stores durable copies of records at another peer's request.
     pub(in crate::brain) fn keep(&mut self, from: PeerId, token: u64, records: &[Arc<Stored>]) {
         for one in records {
             self.take_alone(one);
@@ -391,7 +398,7 @@ impl Brain {
             let app = one.record.value.as_deref().and_then(app_of_change);
             app.and_then(|app| self.state.documents().get(&app)).is_some_and(|document| !document.has_waiting())
         });
-        // What was refused, because its owner wrote too much, is not kept.
+        // Records that exceeded their owner's budget were not stored.
         let kept = |one: &Arc<Stored>| {
             let held = self.state.ledger().get(&one.record.owner, &one.record.key);
             held.is_some_and(|held| held.record.seq >= one.record.seq)

@@ -1,5 +1,7 @@
-//! How vitals spread: made now and then, and when the clock that they show was set; announced on each hop that needs
-//! it, and asked for once. They are never pushed, for nobody waits for them, and never written down.
+//! Creates and spreads each peer's signed clock report. Messages and effects call these reports `Vitals`.
+//!
+//! A peer creates a report periodically and when its clock is set. Each hop announces it, and a peer that lacks it
+//! requests it once. Reports are never pushed, because nothing waits for them, and they are never stored on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,46 +21,46 @@ use crate::ledger::record::Signature;
 use crate::model::ClockReport;
 use crate::wire::{Have, Message};
 
-/// Vitals are made this often, ms; in large clusters less, see [`VITALS_MS_PER_PEER`].
+/// Interval between clock reports, in ms. It is longer in large clusters; see [`VITALS_MS_PER_PEER`].
 const VITALS_MS: u64 = 10_000;
-/// Vitals of N peers are made every N × this, ms.
+/// The same interval per cluster member, in ms.
 const VITALS_MS_PER_PEER: u64 = 40;
-/// They are made at once where the clock was set, but no sooner than this after the last, ms.
+/// Minimum interval before a clock change triggers a new report, in ms.
 const VITALS_MS_MIN: u64 = 2_000;
-/// The vitals of so many are announced with an anti-entropy exchange.
+/// Number of peers whose clock reports are announced with an anti-entropy exchange.
 const EXCHANGED: usize = 256;
-/// The most vitals in one message.
+/// Maximum number of clock reports in one message.
 const VITALS_MAX: usize = 256;
-/// What the vitals of one peer take on the wire beside the names of its images, about,
+/// Approximate encoded size of one clock report without image names.
 const VITALS_BYTES: usize = 512;
-/// and what those in one message may.
+/// Maximum size of the clock reports in one message.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// What was asked for and did not come is asked for again after this, ms.
+/// Delay before an unanswered request is repeated, in ms.
 const ASK_AGAIN_MS: u64 = 2_000;
-/// The most names of images in one peer's vitals.
+/// Maximum number of image names in one clock report.
 const IMAGES_MAX: usize = 64;
-/// Vitals from after this are nobody's, wall clock, ms: the year 3000.
+/// Versions beyond this wall-clock time, the year 3000, are implausible. In ms.
 const CLOCK_MS_MAX: u64 = 32_503_680_000_000;
-/// Vitals of one peer are taken at most this often, ms.
+/// Minimum interval between accepted clock reports of one peer, in ms.
 const TAKEN_MS: u64 = 500;
 
-/// Vitals on their way.
+/// The state of creating, announcing and requesting clock reports.
 #[derive(Debug, Default)]
 pub(super) struct Spreading {
     due_ms: u64,
-    /// The clocks as the last were made.
+    /// The clocks at the time of the last report.
     shown: Now,
-    /// Made, and not signed yet.
+    /// A report that waits for its signature.
     unsigned: Option<ClockReport>,
     counter: u64,
-    /// Wall clock at the start, ms, or what goes beyond the vitals of earlier starts.
+    /// The wall-clock time of this start in ms, raised if necessary to exceed the versions of earlier runs.
     started: u64,
-    /// To be announced with the next flush: place on the ring and age.
+    /// Versions to announce with the next flush, by ring position.
     fresh: BTreeMap<u64, u64>,
-    /// What was asked for, and when.
+    /// The time of the last request, by ring position.
     asked: BTreeMap<u64, u64>,
-    /// How new the vitals are that are held of each peer, by its index in the ledger; 0: none are. Ten others announce
-    /// them, and each time this is all that is looked at.
+    /// The version held for each peer, by ledger index; 0 means none. About ten peers announce each version, and this
+    /// lookup is the only cost of a repeated announcement.
     ages: Vec<u64>,
 }
 
@@ -67,18 +69,18 @@ impl Spreading {
         Self { started: now.wall, due_ms: now.ms, shown: now, ..Self::default() }
     }
 
-    /// When vitals are made next.
+    /// The time at which the next report is due.
     pub fn deadline(&self) -> u64 {
         self.due_ms
     }
 
-    /// Whether the clock was set since vitals showed it.
+    /// Whether the wall clock was set since the last report.
     fn is_set(&self, now: Now) -> bool {
         let passed_ms = now.ms - self.shown.ms;
         passed_ms >= VITALS_MS_MIN && now.wall.abs_diff(self.shown.wall.saturating_add(passed_ms)) > CLOCKS_MS
     }
 
-    /// How new the vitals are that are held of a peer; 0: none are.
+    /// The version held for a peer; 0 means none.
     fn age(&self, peer: PeerIx) -> u64 {
         self.ages.get(peer.at()).copied().unwrap_or(0)
     }
@@ -90,8 +92,8 @@ impl Spreading {
         self.ages[peer.at()] = age;
     }
 
-    /// The machine has described itself, without which nobody needs its vitals: the first are made at once, for in a
-    /// large cluster others would miss them for minutes.
+    /// Makes the first clock report due as soon as the machine has a record. In a large cluster, other peers would
+    /// otherwise wait minutes for it.
     pub fn described(&mut self, now_ms: u64) {
         if self.counter == 0 {
             self.due_ms = now_ms;
@@ -99,12 +101,12 @@ impl Spreading {
     }
 }
 
-/// How often each of so many peers makes vitals, ms.
+/// The interval between clock reports in a cluster of this size, in ms.
 pub(in crate::brain) fn every_ms(members: usize) -> u64 {
     VITALS_MS.max(members as u64 * VITALS_MS_PER_PEER)
 }
 
-/// Where vitals stand among those of the same peer: a later start goes before any count.
+/// The version of a clock report, which orders those of one peer. A later start outranks any counter.
 pub(super) fn age(vitals: &ClockReport) -> u64 {
     vitals.started.saturating_add(vitals.counter)
 }
@@ -115,7 +117,8 @@ impl Gossip {
         signed.owner != cx.me() && held < age(&signed.vitals)
     }
 
-    /// What is to be announced of vitals, for all links: no more than is listened to; the rest goes next time.
+    /// Takes the versions to announce on all links, up to the limit that receivers read. The rest go with the next
+    /// flush.
     pub(super) fn fresh_vitals(&mut self, cx: &Context, cluster: &Cluster) -> Vec<(u64, u64)> {
         let fresh = &mut self.vitals.fresh;
         let next = fresh.keys().nth(VITALS_MAX).copied();
@@ -127,7 +130,7 @@ impl Gossip {
         now.into_iter().collect()
     }
 
-    /// Others announce vitals: those that are newer than what is here are asked for, of the first who has them.
+    /// Requests the announced clock reports that are newer than those held, from the first peer that announces them.
     pub(super) fn want_vitals(&mut self, cx: &mut Context, state: &State, from: PeerId, there: &[(u64, u64)]) {
         let (now, me) = (cx.now().ms, cx.me().ring());
         let mut want = Vec::new();
@@ -136,7 +139,7 @@ impl Gossip {
                 self.outlive(cx, *age);
                 continue;
             }
-            // Most are known, and most others were asked for: that is looked at first.
+            // Most versions are already held, and most others are already requested, so check those cases first.
             let newer = state.ledger().peer_at(*ring).filter(|(_, peer)| self.vitals.age(*peer) < *age);
             let asked = &mut self.vitals.asked;
             let is_due = || asked.get(ring).is_none_or(|asked_ms| asked_ms + ASK_AGAIN_MS <= now);
@@ -150,8 +153,8 @@ impl Gossip {
         }
     }
 
-    /// Others hold own vitals of this age. If they are newer than any of this start, then the clock was put back before
-    /// it, and nobody would take what is made now.
+    /// Handles an announcement of this peer's own report. A version above the current one means that the clock was set
+    /// back before this start. The version is raised, or other peers would ignore new clock reports.
     fn outlive(&mut self, cx: &Context, age: u64) {
         let spreading = &mut self.vitals;
         let own = spreading.started.saturating_add(spreading.counter);
@@ -165,7 +168,8 @@ impl Gossip {
 impl Brain {
     pub(in crate::brain) fn vitals_turn(&mut self) {
         if self.gossip.vitals.due_ms <= self.cx.now().ms || self.gossip.vitals.is_set(self.cx.now()) {
-            // Not all at the same time, though all may have been switched on together: the second come at any.
+            // Add jitter, because all machines may have started together. The second report is spread over a whole
+            // interval.
             let every_ms = every_ms(self.cluster.members().live_count());
             let (least, span) = match self.gossip.vitals.counter {
                 0 => (every_ms / 4, every_ms),
@@ -201,7 +205,7 @@ impl Brain {
         self.hear_vitals(signed);
     }
 
-    /// Takes vitals, and announces them with the next flush.
+    /// Stores a clock report and announces it with the next flush.
     fn hear_vitals(&mut self, signed: Arc<SignedClockReport>) {
         self.gossip.gather(self.cx.now().ms, self.cluster.members().live_count());
         let ring = signed.owner.ring();
@@ -211,13 +215,12 @@ impl Brain {
             self.gossip.vitals.held(peer, age(&signed.vitals));
         }
         let owner = signed.owner;
-        // They were gathered on each hop, these longer than those before, or less long.
+        // Batching delays differ between one report and the next.
         let late_ms = 2 * gather_ms(self.cluster.members().live_count());
         let shows = signed.vitals.at;
         let before = self.state.record_vitals(owner, ReceivedClockReport { signed, read_ms: self.cx.now().ms });
         let believed = before.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
-        // A clock that shows another time than was believed makes its machine's life older or younger, and others the
-        // stewards.
+        // A clock change alters the apparent age of the machine's incarnation, which can change the steward assignment.
         if let Some(machine) = self.state.index().machines.get(&owner)
             && maturity_ms(machine, shows).abs_diff(maturity_ms(machine, believed)) > CLOCKS_MS + late_ms
         {
@@ -225,7 +228,7 @@ impl Brain {
         }
     }
 
-    /// Whether a peer's vitals came only just now: nobody needs others so soon.
+    /// Whether an owner's last report arrived too recently to accept a new one.
     fn is_rash(&self, owner: &PeerId) -> bool {
         self.state.index().vitals.get(owner).is_some_and(|heard| self.cx.now().ms < heard.read_ms + TAKEN_MS)
     }
@@ -262,7 +265,7 @@ impl Brain {
         parts.into_iter().for_each(|(_, part)| self.cx.send(from, Message::Vitals(part)));
     }
 
-    /// The ages of some vitals, beside every anti-entropy exchange.
+    /// Announces the versions of some clock reports along with an anti-entropy exchange.
     pub(super) fn announce_vitals(&mut self, peer: PeerId) {
         let known = self.state.index().vitals.len();
         let skip = if known > EXCHANGED { self.cx.draw() as usize % known } else { 0 };
@@ -279,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_is_shown_soon() {
+    fn clock_change_triggers_a_new_report() {
         let at = |ms, wall| Now { ms, wall };
         let spreading = Spreading::new(at(1_000, 50_000));
         for (now, is_set) in [

@@ -1,5 +1,6 @@
-//! What names of images mean in an app. A name becomes a digest once, when the app is deployed, and what runs does not change
-//! under a name that comes to mean something else.
+//! Resolves an app's image names to digests.
+//!
+//! A name is resolved once, at deploy time. Running tasks do not change when the name later points to another image.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +11,8 @@ use crate::model::app::registry_of;
 use crate::model::{AppSpec, PullPolicy, ServiceSpec};
 
 impl Brain {
-    /// A name that stays keeps the digest that it has, and also that it has none: what runs goes on. A new name means what
-    /// machines have under it, where nobody has found out more.
+    /// Fills in the digests of a spec. An unchanged name keeps its current digest, or its lack of one, so running tasks
+    /// are not replaced. A new name without a digest resolves to the image that machines hold under it.
     pub(super) fn with_digests(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image != HOST_IMAGE) {
             if service.image_digest.is_some() {
@@ -25,8 +26,8 @@ impl Brain {
         spec
     }
 
-    /// The digest by which a service's tasks are to run. Where none could be had at the deploy it is that of the first task
-    /// that ran, or else what machines have by now.
+    /// The digest that a service's tasks must run. If the deploy resolved none, this is the digest of the first task
+    /// that ran, or else that of the image that machines hold now.
     pub(in crate::brain) fn digest_to_run(&self, app: &AppId, service: &str, spec: &ServiceSpec) -> Option<String> {
         let of_first = || {
             let revision = spec.revision();
@@ -38,8 +39,8 @@ impl Brain {
         spec.image_digest.clone().or_else(of_first).or_else(of_machines)
     }
 
-    /// The service as it is, if its image has the same name. Where two people set that or its digest at once, the name
-    /// that one set may stand beside the digest of the other.
+    /// The current spec of a service, if its image name is unchanged. Returns `None` if the name or digest was set
+    /// concurrently, because the merge may pair one writer's name with the other's digest.
     fn same_image(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Option<&ServiceSpec> {
         let document = self.state.documents().get(app)?;
         let is_of_image = |conflict: &String| {
@@ -50,8 +51,8 @@ impl Brain {
         (!document.conflicts.iter().any(is_of_image)).then_some(held)
     }
 
-    /// Names that a registry is to be asked for before an app is deployed: new ones that mean nothing here, or several
-    /// things, and those that are to be read `anew`.
+    /// The image names to look up in a registry before a deploy: new names that are unknown or ambiguous in the
+    /// cluster, and names that must be refreshed.
     pub(crate) fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
         let app = self.state.app_named(app);
         let asks = |(name, service): &(&String, &ServiceSpec)| self.is_to_ask(app, name, service, anew);
@@ -68,7 +69,7 @@ impl Brain {
             && (is_anew(service, anew) || is_open())
     }
 
-    /// The same app with the digests that names have come to mean by what registries `told`.
+    /// Returns the spec with the digests that the registries returned.
     pub(crate) fn with_told(
         &self,
         app: &str,
@@ -78,16 +79,16 @@ impl Brain {
     ) -> AppSpec {
         let app = self.state.app_named(app);
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image_digest.is_none()) {
-            // Another service with the same name may have been asked for: this one keeps what it has.
+            // The name may have been looked up for another service. This service then keeps its digest.
             let found = told.get(&service.image).filter(|_| self.is_to_ask(app, name, service, anew));
             let found = found.cloned().or_else(|| {
-                // A name without a registry means what was brought in under it last.
+                // A name without a registry refers to the image last imported under it.
                 let is_own = service.image != HOST_IMAGE && registry_of(&service.image).is_none();
                 let image = self.state.index().image(&service.image).filter(|_| is_own && is_anew(service, anew));
                 image.map(|image| image.digest.clone())
             });
             let held = app.and_then(|app| Some((app, self.same_image(app, name, service)?)));
-            // What runs already without a digest is no other image for being given one.
+            // Do not pin the digest that the service already runs, or its tasks would be replaced for nothing.
             let runs = held.and_then(|(app, held)| self.digest_to_run(app, name, held));
             service.image_digest = found.filter(|found| runs.as_ref() != Some(found));
         }
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_keeps_its_digest_unless_two_were_set_at_once() {
+    fn name_keeps_its_digest_unless_it_was_set_concurrently() {
         let (mut brain, shop) = (founder(), app("shop"));
         let [mine, theirs] = [1, 2].map(|peer| EditorId::new(&PeerId([peer; 32]), 1));
         let deploy = |image, digest| Edit::Spec(with(image, Some(digest)));

@@ -1,5 +1,10 @@
-//! What people and programs ask for. A change is answered when it is durable here and at two other
-//! peers, or after a second with the number of copies reached.
+//! Client requests.
+//!
+//! A change is acknowledged when it is durable here and on two other peers. After one second it is acknowledged with
+//! the number of copies reached.
+//!
+//! - `rollout`: runs, restarts and rollout commands for a deployed service.
+//! - `images`: resolves image names to digests.
 
 mod images;
 mod rollout;
@@ -23,18 +28,18 @@ use crate::model::app::NAMESPACE;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 use crate::wire::Message;
 
-/// How long an answer waits for copies, ms.
+/// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
-/// How many other peers are to hold a change before it is answered.
+/// Number of other peers that should store a change before it is acknowledged.
 const COPIES: usize = 2;
-/// The most bytes of a document's history that are sent along with a change.
+/// Maximum size of the document history that is sent with a change, in bytes.
 const COPY_BYTES_MAX: usize = 512 << 10;
-/// What a change record takes beside the change itself, in bytes, at most.
+/// Maximum overhead of a change record, in bytes.
 const CHANGE_BYTES: usize = 4 << 10;
-/// The most changes that wait for copies; one more is refused.
+/// Maximum number of changes that wait for copies. Further requests are rejected as busy.
 const WAITING_MAX: usize = 4_096;
 
-/// A change on its way to its copies.
+/// A change that is being copied to other peers.
 #[derive(Debug)]
 struct Copying {
     request: u64,
@@ -44,12 +49,12 @@ struct Copying {
     token: u64,
     copies: u32,
     asked: Vec<PeerId>,
-    /// Those that were sent the whole document, for a change alone did not apply.
+    /// Peers that were sent the whole document because the change alone did not apply.
     sent_all: Vec<PeerId>,
     done_ms: u64,
 }
 
-/// Requests under way.
+/// The requests that wait for their copies.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     copying: Vec<Copying>,
@@ -71,7 +76,7 @@ impl Requests {
             let Copying { request, app, copies, .. } = copying;
             cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies, changed: true }) });
         }
-        // A disk that takes longer than the wait: the answer comes when it is done.
+        // The local write is slower than the timeout. Reply once it is durable.
         for copying in self.copying.iter_mut().filter(|c| c.done_ms <= now) {
             copying.done_ms = now + COPIES_MS;
         }
@@ -161,7 +166,7 @@ impl Brain {
                 let generation = if spec.single_run { AppId::draw_generation(&change) } else { last + 1 };
                 let app = AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
                 if app.is_drawn() != spec.single_run {
-                    let message = format!("app {name} has had its last generation: choose another name");
+                    let message = format!("app {name} has used up its generation numbers; choose another name");
                     return Err(RequestError::Invalid(message));
                 }
                 app
@@ -179,7 +184,7 @@ impl Brain {
         self.change(request, change, author, app, &edit, word)
     }
 
-    /// A file does not know of restarts: it undoes none.
+    /// Carries the restart counters over to a new spec. An app file does not contain them and must not reset them.
     fn with_restarts(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
         let before = self.state.documents().get(app).map(|document| &document.spec.services);
         for (name, service) in &mut spec.services {
@@ -189,20 +194,21 @@ impl Brain {
         spec
     }
 
-    /// Nor does a file know since when its schedules hold.
+    /// Sets the start time of each schedule, which an app file does not contain either.
     fn with_times(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
         spec.services.iter_mut().for_each(|(name, service)| self.begin_schedule(app, name, service));
         spec
     }
 
-    /// A schedule holds from when it was deployed; one that stays as it is goes on, unless it was stopped until now.
+    /// Sets the start time of a schedule to now. An unchanged schedule keeps its start time, unless the service was
+    /// stopped until now.
     pub(super) fn begin_schedule(&self, app: &AppId, name: &str, service: &mut ServiceSpec) {
         let Some(schedule) = &mut service.schedule else { return };
         let before = self.state.documents().get(app).and_then(|document| document.spec.services.get(name));
         let before = before.filter(|before| before.replicas > 0 || service.replicas == 0);
         let held = before.and_then(|before| before.schedule.as_ref());
         let held = held.filter(|held| held.is_same(schedule) && held.since > 0);
-        // By the clock that runs are due by: this peer's own may be off.
+        // Use the majority clock, which also decides when runs are due. This peer's own clock may be wrong.
         schedule.since = held.map_or(self.civil_now().wall, |held| held.since);
     }
 
@@ -225,8 +231,10 @@ impl Brain {
         let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
         for (name, spec) in meant {
             if spec.mode == Mode::Global && replicas > 1 {
-                let said =
-                    format!("{name} runs on each machine that meets its constraints: it has no number of replicas");
+                let said = format!(
+                    "cannot scale {name}: it is a global service, which runs one task on each machine that \
+                         meets its constraints"
+                );
                 return Err(RequestError::Invalid(said));
             }
             let scaled = ServiceSpec { replicas, ..spec.clone() };
@@ -248,7 +256,7 @@ impl Brain {
     ) -> Result<(), RequestError> {
         let spec = self.spec_after(name, to)?;
         let Some(app) = self.state.app_named(name).cloned() else {
-            // What is deleted stays so: the next generation begins with what this one was.
+            // A deleted generation stays deleted. The next generation starts from the old spec.
             return self.deploy(request, change, author, name, spec, true);
         };
         if let Some(clash) = self.port_clash(&app, &spec) {
@@ -258,33 +266,37 @@ impl Brain {
         self.change(request, change, author, app, &Edit::Again(spec), "rolled back")
     }
 
-    /// What an app was after the revision whose name begins so, in whatever generation that was.
+    /// An app's spec as of the revision whose id starts with `to`, in any generation.
     fn spec_after(&mut self, name: &str, to: &str) -> Result<AppSpec, RequestError> {
         let living = self.state.app_named(name);
-        // No single run is an earlier state of an app, nor the other way round.
+        // A single run and a deployed app never count as each other's history.
         let is_alike = |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn());
         let changes =
             self.state.generations_of(name).rev().filter(is_alike).flat_map(|app| self.state.index().changes_of(app));
         let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
-        // One change, sent twice, may be there under two owners, or in two generations: the later counts.
+        // A retried change may exist under two owners or in two generations. The later one is used.
         meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
         meant.dedup_by(|(_, one), (_, other)| one.id == other.id);
         let (owner, key) = match meant[..] {
             [found] => found.clone(),
             [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),
-            _ => return Err(RequestError::Invalid(format!("{to} begins several revisions of {name}"))),
+            _ => {
+                return Err(RequestError::Invalid(format!(
+                    "revision prefix {to} matches several revisions of {name}; give more of the id"
+                )));
+            }
         };
         let value = self.state.ledger().get(&owner, &key).and_then(|stored| stored.record.value.clone());
         let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
         let unreadable =
-            || RequestError::Invalid(format!("revision {to} of {name} cannot be read: deploy the app's file again"));
+            || RequestError::Invalid(format!("cannot read revision {to} of {name}; deploy the app file again"));
         let ChangeValue { app, bytes, .. } = value.ok_or_else(unreadable)?;
         self.state.spec_at(&app, &bytes).ok_or_else(unreadable)
     }
 
     fn remove(&mut self, request: u64, change: ChangeId, author: &str, name: &str) -> Result<(), RequestError> {
         let Some(app) = self.state.app_named(name).cloned() else {
-            // Sent twice: the first has removed it.
+            // The request may be a retry, and the first attempt removed the app.
             let gone = self.state.generations_of(name).find(|app| self.state.is_made(app, &change)).cloned();
             let app = gone.ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
             self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies: 1, changed: false }) });
@@ -293,7 +305,7 @@ impl Brain {
         self.change(request, change, author, app, &Edit::Delete, "removed")
     }
 
-    /// Makes a change, and answers when it has its copies.
+    /// Writes a change, and replies once it has been copied.
     fn change(
         &mut self,
         request: u64,
@@ -306,7 +318,7 @@ impl Brain {
         if self.requests.copying.len() >= WAITING_MAX {
             return Err(RequestError::Busy);
         }
-        // Of a run that was removed meanwhile it may be forgotten that this was asked for.
+        // If the app was removed in the meantime, the record of this request may already be garbage-collected.
         let is_gone = self.state.documents().get(&app).is_some_and(|document| document.deleted);
         let is_known = is_gone || self.state.is_made(&app, &change);
         if !is_known {
@@ -339,13 +351,14 @@ impl Brain {
         Ok(())
     }
 
-    /// A change has to fit beside what this peer has written, and into one record: what is near that is tried on a
-    /// copy.
+    /// Checks that a change fits in this peer's storage quota and in one record. A large change is tried on a copy of
+    /// the document.
     fn fits(&self, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
         let written = self.state.ledger().owner(&self.cx.me()).map_or(0, |own| own.bytes);
         if written > CHANGED_BYTES_MAX && !matches!(edit, Edit::Delete) {
             return Err(RequestError::Invalid(format!(
-                "this peer's records take {} MiB, and others keep {} of one peer: ask another one for this change",
+                "this peer's records take {} MiB, close to the limit of {} MiB per peer; send the change to \
+                     another peer",
                 written >> 20,
                 HELD_BYTES_MAX >> 20
             )));
@@ -354,11 +367,11 @@ impl Brain {
         if encode(spec).len() < VALUE_BYTES_MAX / 2 {
             return Ok(());
         }
-        // An award carries a service whole, in one message.
+        // An award carries the whole service spec in one message.
         let is_large = |service: &ServiceSpec| encode(service).len() > MESSAGE_BYTES_MAX / 2;
         if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_large(service)) {
             return Err(RequestError::Invalid(format!(
-                "service {name} is too large: large files belong into images or volumes"
+                "service {name} is too large; put large files in an image or a volume"
             )));
         }
         let known = self.state.documents().get(app).map(|document| Document::clone(document));
@@ -369,14 +382,14 @@ impl Brain {
             return Ok(());
         }
         Err(RequestError::Invalid(format!(
-            "the app is too large: this change of it takes {} KiB, and {} are the most; large files belong into images or \
-             volumes",
+            "the app is too large: this change takes {} KiB and the limit is {} KiB; put large files in an \
+                 image or a volume",
             bytes >> 10,
             VALUE_BYTES_MAX >> 10
         )))
     }
 
-    /// Own records are durable here: changes among them go to their copies, admissions are answered.
+    /// Handles own records that became durable: sends changes to their copy holders, and replies to joining peers.
     pub(super) fn kept_here(&mut self, stored: &[Arc<Stored>]) {
         self.gossip.buried(&self.cx, stored);
         for one in stored.iter().filter(|one| one.record.key.kind == Kind::CHANGE) {
@@ -395,7 +408,7 @@ impl Brain {
         self.cluster.answer_admitted(&mut self.cx, &self.state);
     }
 
-    /// Two peers to hold copies: linked ones before others, at random.
+    /// Chooses two random peers to hold copies, preferring linked peers.
     fn copy_holders(&mut self) -> Vec<PeerId> {
         let away = |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|m| m.restarting_until.is_some());
         let alive =
@@ -421,7 +434,7 @@ impl Brain {
             copying.copies += 1;
             return;
         }
-        // It lacks what the change depends on: it gets all the document's changes, once.
+        // The peer lacks changes that this one depends on. Send it the whole history, once.
         if copying.sent_all.contains(&from) {
             copying.asked.retain(|peer| *peer != from);
             return;
@@ -431,7 +444,7 @@ impl Brain {
         let records: Vec<Arc<Stored>> =
             changes.filter_map(|(owner, key)| self.state.ledger().get(owner, key)).cloned().collect();
         if records.iter().map(|one| one.record.size()).sum::<usize>() > COPY_BYTES_MAX {
-            // Too long a history for one message: anti-entropy brings it.
+            // The history does not fit in one message. Anti-entropy delivers it.
             return self.gossip.request_sync(from);
         }
         self.cx.send(from, Message::Keep { token, records });

@@ -1,4 +1,4 @@
-//! What people say of a service that runs: run it once more, start it anew, stop a rollout, let it go on, take it back.
+//! Commands for a deployed service: run it once, restart it, and pause, resume, promote or roll back its rollout.
 
 use crate::base::ids::{AppId, ChangeId};
 use crate::brain::Brain;
@@ -9,7 +9,7 @@ use crate::model::{RequestedRun, RolloutCommand, RolloutRequest};
 use crate::steward::array::run_name;
 
 impl Brain {
-    /// A service runs once, now, beside what it does by itself.
+    /// Runs a batch service once now, in addition to its regular runs.
     pub(super) fn run_once(
         &mut self,
         request: u64,
@@ -21,18 +21,21 @@ impl Brain {
         let app = self.known_service(app, service)?;
         let spec = &self.state.documents()[&app].spec.services[service];
         if !spec.is_batch() {
-            let way_out = "only what runs to its end (restart: no or on-failure) can be run once more";
-            return Err(RequestError::Invalid(format!("{}.{service} is kept up: {way_out}", app.name)));
+            let way_out = "only a batch service (restart: no or on-failure) can be run on demand";
+            return Err(RequestError::Invalid(format!("{}.{service} is a long-running service; {way_out}", app.name)));
         }
         if spec.gang {
-            return Err(RequestError::Invalid(format!("{}.{service} is a gang: deploy it again", app.name)));
+            return Err(RequestError::Invalid(format!(
+                "{}.{service} is a gang and cannot be run on demand; deploy it again",
+                app.name
+            )));
         }
         let asked = RequestedRun { at: self.cx.now().wall, size: spec.run_size() };
         let edit = Edit::Run { service: service.into(), id: run_name(&change), asked };
         self.change(request, change, author, app, &edit, "dispatched")
     }
 
-    /// The tasks of a service, or of all of an app's, start anew.
+    /// Restarts the tasks of one service, or of all services of an app.
     pub(super) fn renew(
         &mut self,
         request: u64,
@@ -48,7 +51,7 @@ impl Brain {
         self.change(request, change, author, app, &Edit::Restart { service }, "restarted")
     }
 
-    /// What becomes of a rollout.
+    /// Pauses, resumes, promotes or rolls back a rollout.
     pub(super) fn order_rollout(
         &mut self,
         request: u64,
@@ -68,9 +71,12 @@ impl Brain {
         let is_on = progress.as_ref().is_some_and(|held| held.to == revision && held.phase != Phase::Done);
         if word != RolloutCommand::Back {
             if !is_on {
-                return Err(RequestError::Invalid(format!("{name} is not being changed: see rialto rollout status")));
+                return Err(RequestError::Invalid(format!(
+                    "{name} has no rollout in progress; see `rialto rollout status`"
+                )));
             }
-            // What has not failed goes on as it did before its pause. A word for no revision takes the last one back.
+            // A rollout that has not failed resumes as it was before the pause. A command for revision 0 cancels the
+            // previous command.
             let has_failed = progress.is_some_and(|held| {
                 held.phase == Phase::Failed || held.phase == Phase::Paused && held.reason.is_some()
             });
@@ -78,7 +84,7 @@ impl Brain {
             let order = RolloutRequest { revision, word };
             return self.change(request, change, author, app, &Edit::Order { service, order }, "ordered");
         }
-        // Of a change that its steward has not spoken of yet the last one tells, or else the document.
+        // If the steward has not reported on this revision yet, use the previous rollout, or else the document.
         let from = match progress {
             Some(held) if held.to == revision => Some(held.from),
             Some(held) => Some(held.last_done()),
@@ -87,7 +93,8 @@ impl Brain {
         let from = from.filter(|from| *from != revision);
         let unknown = || {
             RequestError::Invalid(format!(
-                "nothing is known that {name} was before: see rialto history, rialto rollback --to"
+                "{name} has no previous revision; list revisions with `rialto history` and choose one with \
+                     `rialto rollback --to`"
             ))
         };
         let from = from.ok_or_else(unknown)?;
@@ -108,7 +115,7 @@ impl Brain {
         }
     }
 
-    /// The service that is being changed, where there is one alone, or that was changed last.
+    /// The only service with a rollout in progress, or else the only service that has had one.
     fn only_rollout(&self, app: &str) -> Result<(AppId, String), RequestError> {
         let id = self.known(app)?;
         let services = self.state.documents()[&id].spec.services.keys();
@@ -118,8 +125,10 @@ impl Brain {
         match (&on[..], &all[..]) {
             ([one], _) => Ok((id, (*one).clone())),
             ([], [(one, _)]) => Ok((id, one.clone())),
-            ([], []) => Err(RequestError::Invalid(format!("nothing of {app} has been changed since it was deployed"))),
-            _ => Err(RequestError::Invalid(format!("several services of {app} are meant: name one, {app}.SERVICE"))),
+            ([], []) => Err(RequestError::Invalid(format!("{app} has had no rollout since it was deployed"))),
+            _ => Err(RequestError::Invalid(format!(
+                "several services of {app} have a rollout; choose one with {app}.SERVICE"
+            ))),
         }
     }
 }

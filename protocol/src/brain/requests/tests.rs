@@ -3,11 +3,11 @@ use crate::brain::test_support::{app, founder};
 use crate::ledger::record::{Proof, Record, RecordKey, SCHEMA, Signature};
 
 #[test]
-fn who_has_written_as_much_as_others_keep_takes_removals_alone() {
+fn peer_at_its_storage_quota_accepts_only_removals() {
     let mut brain = founder();
     let (shop, scale) = (app("shop"), Edit::Replicas { service: None, replicas: 2, at: 0 });
     assert_eq!(brain.fits(&shop, &scale), Ok(()));
-    // Records whose keys share their text: they count as 256 MiB, and take two.
+    // The keys share one string, so the records count as 256 MiB but use 2 MiB of memory.
     let id: Arc<str> = "x".repeat(2 << 20).into();
     for kind in 100..228 {
         let key = RecordKey { kind: Kind(kind), id: id.clone() };

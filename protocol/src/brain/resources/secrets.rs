@@ -1,5 +1,5 @@
-//! Secrets on their way through the ledger: read, written and dropped as they are, sealed. Whoever feeds the brain seals
-//! and opens them.
+//! Stores secrets and their keys in the ledger. The brain handles them only in sealed form; the driver seals and opens
+//! them.
 
 use crate::base::codec::encode;
 use crate::base::ids::PeerId;
@@ -11,7 +11,7 @@ use crate::membership::State;
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Secret};
 use crate::model::volume::STAMP_MS_MAX;
 
-/// The most secrets.
+/// Maximum number of secrets.
 const SECRETS_MAX: usize = 4_096;
 
 impl Brain {
@@ -20,7 +20,7 @@ impl Brain {
         self.dirty.notify_machines();
     }
 
-    /// Own records that are of no use any more are dropped.
+    /// Drops this peer's obsolete secret and key records.
     pub(in crate::brain) fn secrets_turn(&mut self) {
         if !self.dirty.take_secrets() {
             return;
@@ -36,8 +36,8 @@ impl Brain {
         }
     }
 
-    /// Takes a sealed secret, or that one is removed, into the ledger. A person's word is the last one; what is only
-    /// sealed anew keeps its stamp.
+    /// Writes a sealed secret, or its removal, to the ledger. A user's write gets the latest timestamp. A secret that
+    /// is only resealed keeps its timestamp.
     pub(in crate::brain) fn secret_put(
         &mut self,
         request: u64,
@@ -53,7 +53,9 @@ impl Brain {
                 return Err(RequestError::NotFound(format!("secret {}", secret.name)));
             }
             if held.is_none() && self.state.index().secrets.iter().count() >= SECRETS_MAX {
-                return Err(RequestError::Denied(format!("there are {SECRETS_MAX} secrets, and no more can be")));
+                return Err(RequestError::Denied(format!(
+                    "the limit of {SECRETS_MAX} secrets is reached; remove one first"
+                )));
             }
             secret.at = self.cx.now().wall.max(self.state.index().secrets.after(&secret.name)).min(STAMP_MS_MAX);
         }
@@ -64,7 +66,7 @@ impl Brain {
         Ok(())
     }
 
-    /// Takes a key, sealed to some, into the ledger.
+    /// Writes a key, sealed to a set of peers, to the ledger.
     pub(in crate::brain) fn seal_put(&mut self, request: u64, mut seal: Seal) -> Result<(), RequestError> {
         if seal.at == 0 {
             seal.at = self.cx.now().wall.max(self.state.index().secrets.after_keys()).min(STAMP_MS_MAX);
@@ -77,7 +79,7 @@ impl Brain {
             .map(|own| own.sealed.clone())
             .unwrap_or_default();
         let mut new = std::mem::replace(&mut seal.sealed, own);
-        // Whoever made the key can open it, whatever becomes of the others.
+        // This peer's own copy goes first, so that it is kept even if the limit drops others.
         let mine = new.remove_entry(&self.cx.me());
         for (peer, sealed) in mine.into_iter().chain(new) {
             if seal.sealed.len() < SEALED_TO_MAX || seal.sealed.contains_key(&peer) {
@@ -91,7 +93,7 @@ impl Brain {
         Ok(())
     }
 
-    /// What this peer has to seal for the others.
+    /// The keys and secrets that this peer must seal for other peers.
     pub(crate) fn duty(&self) -> KeyMaintenance {
         let is_live = |peer: &PeerId| *peer == self.cx.me() || self.cluster.members().state(peer) == State::Alive;
         self.state.index().secrets.duty(&self.cx.me(), &self.state.readers(), is_live)

@@ -1,9 +1,10 @@
-//! Which addresses this machine's tasks have: a subnet of the cluster's range, found by hash of the identity.
+//! Task addresses and published ports. Each machine's tasks use one subnet of the cluster's range, chosen by a hash of
+//! its identity.
 //!
-//! Nobody hands subnets out. A machine takes the first that nobody it knows has, and says so in its record. Where two
-//! took the same, not knowing of each other, the one that was admitted first keeps it (of two at the same moment the
-//! lower identity) and the other moves on, with everybody of the same opinion at once. So a newcomer takes nothing from
-//! those that run tasks. If it has started tasks by then, they are started anew, with addresses that are theirs.
+//! There is no allocator. A machine takes the first subnet that no known machine has, and publishes it in its record.
+//! If two machines take the same subnet, the one admitted first keeps it; the lower identity breaks a tie. Every peer
+//! reaches the same result, and a joining machine never displaces one that runs tasks. The loser picks another subnet
+//! and restarts any tasks that it has started.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,8 +19,8 @@ use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
 use crate::wire::StopReason;
 
 impl ResourceState {
-    /// Until the machine is described, what its last life said of its network holds: a subnet that is given up may not be
-    /// the one that is found next, and its tasks would end for that.
+    /// Restores the address range from the machine record until a new description arrives. Otherwise the machine would
+    /// release its subnet, might then choose a different one, and would have to restart its tasks.
     pub(in crate::brain) fn restore_range(&mut self, cx: &Context, state: &State) {
         let own = state.index().machines.get(&cx.me());
         self.range = own.and_then(|own| own.network).map(|network| network.range);
@@ -27,7 +28,7 @@ impl ResourceState {
 }
 
 impl Brain {
-    /// Sees to it that this machine's subnet is its own, when who has which may have changed.
+    /// Makes sure that this machine owns its subnet, whenever subnet ownership may have changed.
     pub(in crate::brain) fn subnets_turn(&mut self) {
         if !self.dirty.take_subnets() {
             return;
@@ -38,10 +39,10 @@ impl Brain {
             let name = machine.name.clone();
             match network {
                 Some(TaskNetwork { subnet: Some(subnet), .. }) => {
-                    self.note("subnet", name.clone(), format!("tasks of {name} have addresses of {subnet}"));
+                    self.note("subnet", name.clone(), format!("tasks on {name} use subnet {subnet}"));
                 }
                 Some(TaskNetwork { range, .. }) => {
-                    self.note("subnet", name.clone(), format!("{range} has no subnet left for {name}"));
+                    self.note("subnet", name.clone(), format!("no subnet of {range} is free for {name}"));
                 }
                 None => {}
             }
@@ -51,7 +52,7 @@ impl Brain {
         self.leave_lost_addresses(network.and_then(|network| network.subnet));
     }
 
-    /// The subnet that this machine has, or should have; `None`: all are taken.
+    /// The subnet that this machine has or should take. `None` if all are taken.
     fn subnet_in(&self, range: Range) -> Option<Subnet> {
         let held = self.state.index().machines.get(&self.cx.me()).and_then(|machine| machine.network?.subnet);
         let is_own = |held: &Subnet| {
@@ -65,7 +66,8 @@ impl Brain {
         all.find(|subnet| self.state.index().owner_of(*subnet).is_none_or(|owner| owner == self.cx.me()))
     }
 
-    /// Tasks with addresses of another subnet than this machine's, or with any where it has none, are started anew.
+    /// Restarts the tasks whose address is outside this machine's subnet, or that have an address while the machine has
+    /// no subnet.
     fn leave_lost_addresses(&mut self, subnet: Option<Subnet>) {
         let is_lost = |address: Ipv4Addr| subnet.is_none_or(|subnet| !subnet.contains(address));
         let live = self.agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
@@ -74,7 +76,7 @@ impl Brain {
         lost.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Readdressed));
     }
 
-    /// Gives each service that lacks one its virtual address. One that it has had stays.
+    /// Assigns a virtual address to each service. A service keeps the address that it already has.
     pub(in crate::brain) fn with_addresses(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
         let own = self.state.index().machines.get(&self.cx.me());
         let range = own.filter(|own| own.executor == Executor::Container).and_then(|own| own.network);
@@ -104,14 +106,14 @@ impl Brain {
         others.flat_map(|(_, document)| document.spec.services.values()).any(|one| one.address == Some(address))
     }
 
-    /// Why a port that an app wants to publish is not to be had: two services want it, or another app has it.
+    /// Describes a conflict over a published port, either within the app or with another app.
     pub(in crate::brain) fn port_clash(&self, app: &AppId, spec: &AppSpec) -> Option<String> {
         let mut seen: Vec<(u16, &str, &str)> = Vec::new();
         for (name, service) in &spec.services {
             for (port, protocol, _) in service.ingress() {
                 if let Some((.., other)) = seen.iter().find(|(number, kind, _)| (*number, *kind) == (port, protocol)) {
                     return Some(format!(
-                        "port {port}/{protocol} is published by {other} and by {name}: one may have it"
+                        "port {port}/{protocol} is published by both {other} and {name}; change one of them"
                     ));
                 }
                 seen.push((port, protocol, name));
@@ -120,19 +122,20 @@ impl Brain {
         let mine: Vec<_> =
             spec.services.iter().flat_map(|(name, one)| ports(one).map(move |port| (name, port))).collect();
         if mine.is_empty() {
-            // Most want none, and there may be thousands of apps.
+            // Fast path: most apps publish no port, and there may be thousands of apps.
             return None;
         }
         for (other, published) in self.publishers().filter(|(other, _)| *other != app) {
             for (theirs, service) in &published.services {
-                // Only those that are open on every machine exclude all others.
+                // Two ports conflict only if at least one is published on every machine.
                 for &(name, (number, protocol, everywhere)) in &mine {
                     let clash = ports(service)
                         .any(|(port, kind, all)| (port, kind) == (number, protocol) && (all || everywhere));
                     if clash {
                         let other = &other.name;
                         return Some(format!(
-                            "port {number}/{protocol} of {name} is published by app {other} (service {theirs}) already: choose another"
+                            "port {number}/{protocol} of {name} is already published by app {other} (service \
+                                 {theirs}); choose another port"
                         ));
                     }
                 }
@@ -141,16 +144,16 @@ impl Brain {
         None
     }
 
-    /// Sentences about ports of every machine that several services publish, for neither was known of when the other
-    /// was deployed. The first by name has the port, at all machines, also where a task wants it of its machine alone.
+    /// Warnings about ports that several services publish because they were deployed concurrently. The first service by
+    /// name gets the port on every machine, even where another task wants it on its own machine only.
     pub(crate) fn shared_ports(&self) -> Vec<String> {
         const SENTENCES_MAX: usize = 5;
-        // Where tasks have no addresses of their own, each listens at its machine, and has what comes there.
+        // Without task networking, each task listens on its machine's address and receives the connections made to it.
         if self.state.index().machines.values().all(|machine| machine.network.is_none()) {
             return Vec::new();
         }
         let published = self.publishers().flat_map(|(app, spec)| {
-            // Nothing is lent to what uses its machine's network: it listens there by itself.
+            // A service on the host network binds its ports itself, so nothing is forwarded to it.
             let services = spec.services.iter().filter(|(_, service)| service.network_mode == NetworkMode::Task);
             services.flat_map(move |(name, service)| {
                 let publisher = [app.name.as_str(), name.as_str()];
@@ -174,7 +177,7 @@ impl Brain {
         said.take(SENTENCES_MAX).collect()
     }
 
-    /// The apps that have a use for their ports, by name: a run that has finished is only remembered for a while.
+    /// The apps that use their ports, in name order. Finished single runs are excluded.
     fn publishers(&self) -> impl Iterator<Item = (&AppId, &AppSpec)> {
         let living = self.state.documents().iter().filter(|(_, document)| !document.deleted);
         let busy = living.filter(|(_, document)| !document.spec.single_run || document.outcomes.is_empty());
@@ -182,16 +185,16 @@ impl Brain {
     }
 }
 
-/// The most virtual addresses that are tried for one service.
+/// Maximum number of virtual addresses tried for one service.
 const PROBES_MAX: u64 = 4_096;
 
-/// The fixed ports of machines that a service takes: number, protocol, and whether it is so on every machine.
+/// A service's fixed host ports: number, protocol, and whether the port is published on every machine.
 fn ports(service: &crate::model::ServiceSpec) -> impl Iterator<Item = (u16, &str, bool)> {
     let fixed = service.ports.iter();
     fixed.filter_map(|port| Some((port.host?, port.protocol.as_str(), !service.takes(port))))
 }
 
-/// A number that only depends on what is named.
+/// A stable hash of `bytes` under a context string.
 fn number(context: &str, bytes: &[u8]) -> u64 {
     let mut hash = blake3::Hasher::new_derive_key(context);
     hash.update(bytes);
@@ -229,7 +232,7 @@ mod tests {
         brain.handle(brain.cx.now(), Event::Request { id: 1, request: Request::Describe(description) });
     }
 
-    /// The peer's next life, in which it finds this task.
+    /// Restarts the peer with this claim in its store.
     fn restarted(brain: &Brain, claim: &Claim) -> Brain {
         let values = [
             (Kind::ADMISSION, brain.cx.me().hex(), encode(&brain.state.index().admissions[&brain.cx.me()].1)),
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_leaves_the_subnet_and_its_tasks_as_they_are() {
+    fn restart_keeps_the_subnet_and_its_tasks() {
         let mut brain = founder();
         describe(&mut brain, Some(Range::DEFAULT));
         let network = brain.own_machine().unwrap().network;
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_that_publish_a_port_the_first_by_name_is_said_to_have_it() {
+    fn port_conflict_is_reported_in_favour_of_the_first_name() {
         let publishes = |(name, protocol): (&str, &str)| {
             let mode = if name == "lent" { PortMode::Host } else { PortMode::Ingress };
             let port = PortSpec { host: Some(8080), protocol: protocol.into(), mode, ..PortSpec::default() };
@@ -288,7 +291,7 @@ mod tests {
                 let services = services.into_iter().map(publishes).collect();
                 let mut document = Document::new(app(name));
                 document.edit(EditorId::new(&brain.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
-                // Something of each has finished: only a single run is over by that.
+                // Each app has an outcome, but only a single run is finished by that.
                 document.outcomes.insert("run".into(), BTreeMap::new());
                 brain.documents_mut().insert(app(name), Arc::new(document));
             }

@@ -1,9 +1,8 @@
-//! Named volumes: where each lies, and that tasks which use one run there and nowhere else.
+//! Named volumes: tracks which machine holds each, and keeps the tasks that use it on that machine.
 //!
-//! A machine makes a volume together with the claim of the first task that uses it: what tells of the one tells of the
-//! other, and both are durable before anything runs. A machine that is down holds its volumes all the same. What was
-//! made twice under one name while the cluster was split is settled by facts that never change, and nothing of it is
-//! deleted.
+//! A machine creates a volume together with the claim of the first task that uses it. Both records travel together and
+//! are durable before the task starts. A machine that is down still holds its volumes. If a name was created twice
+//! during a partition, immutable facts decide the winner, and no data is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,17 +20,17 @@ use crate::model::{AppSpec, Claim, Container, ServiceSpec, Volume};
 use crate::wire::StopReason;
 use crate::wire::market::{DeclineReason, Slot};
 
-/// The most volumes of one machine: every peer keeps word of all.
+/// Maximum number of volumes per machine. Every peer holds a record of each.
 pub const VOLUMES_MAX: usize = 4_096;
-/// After this it is seen whether another task has made a volume that is waited for, if nobody has said so before, ms.
+/// Interval between checks on whether another task has created an awaited volume, in ms.
 const MAKES_MS: u64 = 1_000;
-/// Apps that are deployed at once have heard of each other after this, and know which of them makes what they share, ms.
+/// Time for concurrently deployed apps to learn of each other and agree which one creates a shared volume, in ms.
 const HEARD_MS: u64 = 500;
-/// The others wait so long for it, which may have no room for its task, ms.
+/// How long the other apps wait for that app, whose task may not fit anywhere, in ms.
 const MAKER_AWAITED_MS: u64 = 10_000;
 
 impl Brain {
-    /// The machine that holds the volume of this name, and the volume.
+    /// The volume with this name, and the machine that holds it.
     pub(crate) fn holder(&self, name: &str) -> Option<(PeerId, &Volume)> {
         if self.cx.has(InjectedBug::ForgetVolumes) {
             return None;
@@ -39,12 +38,13 @@ impl Brain {
         self.state.index().volumes.holder(name, |peer| self.state.index().departed.contains_key(peer))
     }
 
-    /// Whether a volume is the one that its name means; else it was given up.
+    /// Whether a volume is the current one for its name. Otherwise it has been released.
     pub(crate) fn volume_counts(&self, owner: &PeerId, volume: &Volume) -> bool {
         self.holder(&volume.name).is_some_and(|(holder, held)| (holder, held.id) == (*owner, volume.id))
     }
 
-    /// Why a machine cannot have tasks with these volumes; `None`: it can. Names, and whether each has to be there.
+    /// Why a machine cannot run tasks with these volumes, or `None` if it can. Each item is a name and whether the
+    /// volume must already exist.
     pub(in crate::brain) fn astray(
         &self,
         peer: &PeerId,
@@ -74,8 +74,8 @@ impl Brain {
         })
     }
 
-    /// Of a service's slots those that may be given out now. A volume that nobody has yet is made by one task, and all
-    /// others wait until it is known where: those of other apps, too, which may have other stewards.
+    /// Limits `missing` to the slots that may be placed now. One task creates a new volume, and all others wait until
+    /// its machine is known. That includes tasks of other apps, which may have other stewards.
     pub(in crate::brain) fn with_volumes(
         &mut self,
         app: &AppId,
@@ -108,7 +108,7 @@ impl Brain {
         }
     }
 
-    /// Of the apps that share volumes that nobody has yet the one that makes them; none where they are one app's own.
+    /// The app that creates these shared volumes. `None` if all of them are private to one app.
     fn first_with(&self, names: &[String]) -> Option<AppId> {
         let shared = |name: &&String| !name.contains('/');
         let shared: Vec<&String> = names.iter().filter(shared).collect();
@@ -123,7 +123,7 @@ impl Brain {
         living.filter(|(app, document)| uses(app, &document.spec)).map(|(app, _)| app).min().cloned()
     }
 
-    /// How long an app still waits before it makes a volume that others share, of so long in all, ms.
+    /// How much of `all_ms` an app must still wait before it creates a shared volume, in ms.
     fn awaited_ms(&mut self, app: &AppId, all_ms: u64) -> u64 {
         let now = self.cx.now().ms;
         self.resources.makers_awaited.retain(|app, _| self.steward.has_app(app));
@@ -131,7 +131,8 @@ impl Brain {
         since.saturating_add(all_ms).saturating_sub(now)
     }
 
-    /// The volumes of a container that is to be here, made where there are none; `None`: they are elsewhere.
+    /// The volumes for a container on this machine, created if necessary. `None` if they are on another machine or
+    /// cannot be created.
     pub(in crate::brain) fn own_volumes(
         &mut self,
         app: &AppId,
@@ -153,7 +154,7 @@ impl Brain {
         Some(volumes)
     }
 
-    /// `None`: there are too many.
+    /// Creates a volume on this machine. Returns `None` if the machine is at its limit.
     fn make_volume(&mut self, name: &str) -> Option<Volume> {
         if self.state.index().volumes.of(&self.cx.me()).count() >= VOLUMES_MAX {
             return None;
@@ -161,7 +162,7 @@ impl Brain {
         let volume =
             Volume { id: VolumeId(self.cx.draw16()), name: name.into(), made_at: self.cx.now().wall, given_up: false };
         self.write_volume(&volume);
-        self.note("volume", name, format!("volume {name} is made here"));
+        self.note("volume", name, format!("volume {name} was created"));
         Some(volume)
     }
 
@@ -177,7 +178,7 @@ impl Brain {
         self.steward.room_may_be_free();
     }
 
-    /// Own volumes that count no more are given up, and what was released is forgotten once its machine knows.
+    /// Releases this machine's superseded volumes, and drops the release records that their holder has acted on.
     pub(in crate::brain) fn volumes_turn(&mut self) {
         if !self.dirty.take_volumes() {
             return;
@@ -190,13 +191,14 @@ impl Brain {
                 Some((_, id)) if id == volume.id => continue,
                 _ if self.cx.has(InjectedBug::ForgetVolumes) => continue,
                 Some((holder, _)) if self.state.index().volumes.counts(&volume) => {
-                    format!("{} made it first, while the cluster was split", self.state.machine_name(&holder))
+                    format!("{} created it first during a network partition", self.state.machine_name(&holder))
                 }
-                _ => "somebody released it while this machine was not heard".into(),
+                _ => "a user released it while this machine was unreachable".into(),
             };
             let name = &volume.name;
             let text = format!(
-                "volume {name} counts no more: {why}. Its data lies here until `rialto volume rm {name} --machine {}`",
+                "volume {name} is no longer in use: {why}. Its data stays on this machine until you run `rialto \
+                     volume rm {name} --machine {}`",
                 self.state.machine_name(&me)
             );
             self.note("volume", name.clone(), text);
@@ -209,8 +211,8 @@ impl Brain {
         }
     }
 
-    /// What a task writes into a volume that counts no more nobody would ever read again: it ends, and is placed where
-    /// its data is.
+    /// Stops the tasks that use a released volume, because their writes would never be read. They are then placed with
+    /// the current volume.
     fn stop_in_given_up(&mut self) {
         let given_up: BTreeSet<VolumeId> = self
             .state
@@ -231,7 +233,7 @@ impl Brain {
         doomed.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::GivenUp));
     }
 
-    /// Makes a volume here, or finds that it is here.
+    /// Creates a volume on this machine, unless it is already here.
     pub(in crate::brain) fn volume_make(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
         if let Some(fault) = whole_name_fault(name) {
             return Err(RequestError::Invalid(fault));
@@ -240,13 +242,17 @@ impl Brain {
             Some((holder, volume)) if holder == self.cx.me() => volume,
             Some((holder, _)) => {
                 return Err(RequestError::Denied(format!(
-                    "volume {name} is on {} already",
+                    "volume {name} already exists on {}",
                     self.state.machine_name(&holder)
                 )));
             }
             None => {
-                let full =
-                    || RequestError::Denied(format!("this machine has {VOLUMES_MAX} volumes, and no more can be"));
+                let full = || {
+                    RequestError::Denied(format!(
+                        "this machine has reached the limit of {VOLUMES_MAX} volumes; remove one or use another \
+                         machine"
+                    ))
+                };
                 self.make_volume(name).ok_or_else(full)?
             }
         };
@@ -254,7 +260,7 @@ impl Brain {
         Ok(())
     }
 
-    /// Removes a volume of this machine that nothing uses; `force`: though an app names it.
+    /// Removes an unused volume from this machine. With `force`, it is removed even if an app refers to it.
     pub(in crate::brain) fn volume_remove(
         &mut self,
         request: u64,
@@ -266,43 +272,46 @@ impl Brain {
         let name = &volume.name;
         if let Some(claim) = self.user_of(id) {
             let task = &self.agent.bidder().claims[&claim].claim.task;
-            return Err(RequestError::Denied(format!("volume {name} is in use by {task}: stop that first")));
+            return Err(RequestError::Denied(format!("volume {name} is in use by {task}; stop that task first")));
         }
         if !force
             && self.volume_counts(&self.cx.me(), &volume)
             && let Some(service) = self.state.services_with(name).first()
         {
-            let way_out = "remove that first, or force it";
-            return Err(RequestError::Denied(format!("volume {name} is named by {service}: {way_out}")));
+            let way_out = "remove that service first, or use --force";
+            return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {way_out}")));
         }
         self.read_own(Kind::VOLUME, &id.hex(), None);
         self.cx.write(Kind::VOLUME, &id.hex(), None, Urgency::Now);
-        self.note("volume", name.clone(), format!("volume {name} is removed"));
+        self.note("volume", name.clone(), format!("volume {name} was removed"));
         self.cx.reply_when_durable(request, Reply::Volume(volume));
         Ok(())
     }
 
-    /// A claim that has not ended and uses a volume.
+    /// A live claim that uses a volume.
     pub(crate) fn user_of(&self, id: &VolumeId) -> Option<ClaimId> {
         let live = self.agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
         let uses = |spec: &crate::model::TaskSpec| spec.volumes.values().any(|used| used == id);
         live.filter(|mine| mine.spec.as_ref().is_some_and(|spec| uses(spec))).map(|mine| mine.claim.id).next()
     }
 
-    /// Gives up a volume whose machine cannot be asked: the next task that uses it begins with an empty one.
+    /// Releases a volume whose machine is unreachable. The next task that uses the name starts with an empty volume.
     pub(in crate::brain) fn volume_release(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
         let held = self.holder(name).map(|(holder, volume)| (holder, volume.id));
         let (holder, id) = held.ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
         let machine = self.state.machine_name(&holder);
         if self.cluster.members().state(&holder) <= State::Suspect {
-            let way_out = format!("`rialto volume rm {name}` removes it, `rialto volume backup {name}` saves it");
-            return Err(RequestError::Denied(format!("volume {name} is on {machine}, which is up: {way_out}")));
+            let way_out =
+                format!("remove it with `rialto volume rm {name}`, or save it with `rialto volume backup {name}`");
+            return Err(RequestError::Denied(format!(
+                "cannot release volume {name}: it is on {machine}, which is up; {way_out}"
+            )));
         }
         let released = Released { id, name: name.into(), holder, at: self.cx.now().wall };
         let value = encode(&released);
         self.read_own(Kind::RELEASE, &id.hex(), Some(&value));
         self.cx.write(Kind::RELEASE, &id.hex(), Some(value), Urgency::Now);
-        self.note("volume", name, format!("volume {name}, which is on {machine}, is given up"));
+        self.note("volume", name, format!("volume {name} on {machine} was released"));
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! The event log of each app: what this peer saw happen to it, as records that all peers hold.
+//! The event log of each app, replicated to all peers as records.
 //!
-//! Each peer keeps the last [`EVENTS_MAX`] events of an app, one record for each place in a ring, so that the log is
-//! bounded whatever happens; what comes faster than it may be written is counted and told of with the next.
+//! Each peer keeps its last [`EVENTS_MAX`] events per app in a ring with one record per position, which bounds the log.
+//! Events that exceed the rate limit are counted, and the count is added to the next event.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::effect::{Effect, Note};
 use crate::ledger::record::Kind;
 use crate::model::event_log::{EVENTS_MAX, EventRecord};
 
-/// Events that may be written at once, and how many more each second.
+/// Rate limit on logged events: the burst size, then the refill rate per second.
 const BURST: u64 = 100;
 const PER_SECOND: u64 = 5;
-/// Events of apps that are gone are kept so long, ms, but for those of single runs, which are forgotten whole;
+/// How long the events of a removed app are kept, in ms. Those of a single run are collected with the run.
 const GONE_MS: u64 = 86_400_000;
-/// and those of others.
+/// How long the events of other apps are kept, in ms.
 const OLD_MS: u64 = 30 * 86_400_000;
 
-/// What one owner saw happen to an app.
+/// The events that one owner logged for an app.
 fn of_owner(
     events: &BTreeMap<(PeerId, u64), Arc<EventRecord>>,
     owner: PeerId,
@@ -30,17 +30,17 @@ fn of_owner(
     events.range((owner, 0)..(owner, EVENTS_MAX)).map(|(_, one)| one.as_ref())
 }
 
-/// How much this peer may write.
+/// The counters and rate limit for this peer's events.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     last: BTreeMap<String, u64>,
-    /// Thousandths of an event, and when they were counted: monotonic, ms.
+    /// Tokens in thousandths of an event, and the monotonic time of the last refill in ms.
     tokens: Option<(u64, u64)>,
     unwritten: u64,
 }
 
 impl Brain {
-    /// Writes down what happened to an app; what is of machines alone is no app's.
+    /// Logs an event in the ledger. Events whose subject is not an app are not logged.
     fn write_down(&mut self, note: &Note) {
         let app = note.subject.split('.').next().unwrap_or_default();
         if self.state.generations_of(app).next().is_none() {
@@ -64,7 +64,7 @@ impl Brain {
         self.retention.event_log.last.insert(app.clone(), number);
         let text = match std::mem::take(&mut self.retention.event_log.unwritten) {
             0 => note.text.clone(),
-            more => format!("{} (and {more} events before it that came too fast to be kept)", note.text),
+            more => format!("{} ({more} earlier events were dropped by the rate limit)", note.text),
         };
         let id = format!("{app}/{}", number % EVENTS_MAX);
         let (what, subject) = (note.what.to_string(), note.subject.clone());
@@ -74,14 +74,14 @@ impl Brain {
         self.cx.write(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
     }
 
-    /// Whether somebody has written this down of a task.
+    /// Whether any peer has logged this kind of event for a task.
     pub(in crate::brain) fn is_written(&self, what: &str, task: &str) -> bool {
         let app = task.split('.').next().unwrap_or_default();
         let mut events = self.state.index().happenings.get(app).into_iter().flat_map(BTreeMap::values);
         events.any(|one| one.what == what && one.subject == task)
     }
 
-    /// What happened long ago, or to apps that are gone, is forgotten by whoever wrote it.
+    /// Deletes this peer's expired events, and its events of removed apps.
     pub(in crate::brain) fn tidy_journal(&mut self) {
         let wall = self.civil_now().wall;
         let mut old: Vec<String> = Vec::new();
@@ -90,11 +90,12 @@ impl Brain {
             let since = |one: &EventRecord| wall.saturating_sub(one.at);
             let mut forget = |one: &EventRecord| old.push(format!("{app}/{}", one.number % EVENTS_MAX));
             if self.state.app_named(app).is_some() {
-                // The last stays: it says how many there were.
+                // Keep the last event, because it carries the counter.
                 let last = own.clone().map(|one| one.number).max();
                 own.filter(|one| since(one) > OLD_MS && Some(one.number) != last).for_each(&mut forget);
             } else if self.state.generations_of(app).next().is_none() || own.clone().all(|one| since(one) > GONE_MS) {
-                // All at once, and how many they were: the next app of that name begins anew, and whoever reads on sees it.
+                // Drop all events and the counter together. The next app of that name starts from 1, which a reader can
+                // detect.
                 own.for_each(&mut forget);
                 self.retention.event_log.last.remove(app);
             }
@@ -105,7 +106,7 @@ impl Brain {
         }
     }
 
-    /// Tells people at this peer, and writes it down for all.
+    /// Emits an event on this peer and logs it in the ledger.
     pub(in crate::brain) fn note(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
         let note = Note { what, subject: subject.into(), text: text.into() };
         self.write_down(&note);
@@ -121,13 +122,13 @@ mod tests {
     use crate::ledger::Document;
 
     #[test]
-    fn what_happened_to_a_single_run_goes_with_the_rest_of_it() {
+    fn events_of_a_single_run_are_collected_with_the_run() {
         let mut brain = founder();
         for name in ["run", "shop"] {
             brain.documents_mut().insert(app(name), Arc::new(Document::remains(app(name))));
-            brain.note("removed", name, "somebody removed it");
+            brain.note("removed", name, "a user removed it");
         }
-        // Of an app it stays for ever that it was there.
+        // A deployed app keeps its stub forever, but a single run does not.
         brain.documents_mut().remove(&app("run"));
         brain.tidy_journal();
         assert_eq!(brain.state.index().happenings.keys().collect::<Vec<_>>(), ["shop"]);

@@ -1,12 +1,12 @@
-//! Apps that were removed are forgotten in the end, or the ledger would grow with everything that ever ran.
+//! Garbage collection of removed apps. Without it, the ledger would grow with everything that ever ran.
 //!
-//! Nobody decides that for others, and nobody has to agree: each peer forgets its own changes of such an app, and says so in
-//! a record, which all hold (see [`PurgeMarker`]). Whoever was away, for however long, hears of it when it is back; so
-//! nothing that is forgotten returns.
+//! Collection needs no agreement. Each peer drops its own changes to a removed app and lists them in a replicated
+//! record (see [`PurgeMarker`]). A peer that returns after an outage of any length reads that record, so collected
+//! changes never come back.
 //!
-//! The change that removed an app is not forgotten with the others: as long as one of them can be read somewhere, it says
-//! that the app is gone. Of an app that was deployed it stays for ever, a few hundred bytes, for the next app of that name
-//! has the next generation. Single runs have generations that never come again, and are forgotten whole.
+//! The change that removed an app outlives the others: while any of them can still be read, it shows that the app is
+//! gone. For a deployed app it is kept forever, at a few hundred bytes, because the next app of that name needs the
+//! next generation number. A single run has a generation that is never reused, so it is collected completely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,27 +23,27 @@ use crate::ledger::record::{Kind, Stored};
 use crate::ledger::{ChangeValue, Document};
 use crate::wire::{PROTOCOL_FORGETS, StopReason};
 
-/// How long what is left of a removed app is kept, ms.
+/// How long the records of a removed app are kept, in ms.
 pub const FORGET_AFTER_MS: u64 = 30 * 86_400_000;
-/// The same of a single run.
+/// How long the records of a removed single run are kept, in ms.
 const RUN_MS: u64 = 600_000;
-/// Whoever has been down for so long is not waited for, ms.
+/// A machine that has been down this long is not needed as a witness, in ms.
 const LONG_DOWN_MS: u64 = 86_400_000;
-/// What is forgotten within this time is said at once, ms.
+/// Minimum interval between collections, in ms. Apps that become due within it are collected together.
 const GATHER_MS: u64 = 60_000;
 
-/// What this peer is about to forget.
+/// The state of garbage collection on this peer.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
-    /// Removed apps of which something is this peer's.
+    /// Removed apps for which this peer has records, with the time at which each is due.
     agenda: Agenda,
-    /// Nothing is forgotten before this: monotonic, ms.
+    /// The earliest monotonic time of the next collection, in ms.
     again_ms: u64,
-    /// Single runs of which nothing but their removal is left, and since when: monotonic, ms.
+    /// Single runs of which only the removal is left, with the monotonic time since when, in ms.
     bare: BTreeMap<AppId, u64>,
-    /// Own changes that are forgotten as soon as that is durable.
+    /// Own changes that are dropped as soon as their collection record is durable.
     going: BTreeSet<u64>,
-    /// Who has shown since this peer started that it knows of nothing that this peer wrote and does not know.
+    /// Peers that have confirmed, since this peer started, that they hold no record of it that it lacks.
     witnesses: BTreeSet<PeerId>,
 }
 
@@ -65,7 +65,7 @@ impl Brain {
             return;
         }
         self.retention.gc.again_ms = now + GATHER_MS.min(self.cx.config().forget_after_ms / 4);
-        // Whoever does not know the word for it would keep everything, and bring it back again and again.
+        // A peer on an older protocol would keep the records and restore them repeatedly.
         let is_old =
             |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|one| one.protocol < PROTOCOL_FORGETS);
         if self.cluster.members().live().any(|peer| is_old(&peer)) || !self.knows_itself() {
@@ -84,30 +84,33 @@ impl Brain {
         }
     }
 
-    /// Another peer knows of nothing that this one wrote and does not know.
+    /// Records that another peer holds no record of this peer that this peer lacks.
     pub(in crate::brain) fn witnessed(&mut self, by: PeerId) {
         if !self.knows_itself() {
             self.retention.gc.witnesses.insert(by);
         }
     }
 
-    /// Whether half of the others have borne witness that this disk is no old copy. What is forgotten is said by numbers: an
-    /// old copy gives some of them again, and would have all forget what they stood for, changes of apps that live. One
-    /// witness is not enough, for it may have been away itself. Those that have been down for long bear none.
+    /// Whether half of the other peers have confirmed that this disk is not an old copy.
+    ///
+    /// Collection identifies changes by sequence number. An old copy reuses numbers, and would make all peers drop
+    /// changes of live apps. One witness is not enough, because it may have been away too. Machines that have been down
+    /// for a long time are not counted.
     fn knows_itself(&self) -> bool {
         self.retention.gc.witnesses.len() * 2 + 1
             >= self.cluster.members().expected_count(self.cx.now().ms, LONG_DOWN_MS)
     }
 
-    /// How long what is left of an app that is gone is kept, ms.
+    /// How long the records of a removed app are kept, in ms.
     fn kept_ms(&self, app: &AppId) -> u64 {
         let all_ms = self.cx.config().forget_after_ms;
         if app.is_drawn() { RUN_MS.min(all_ms) } else { all_ms }
     }
 
-    /// When this peer is to forget what it wrote of an app that is gone: monotonic, ms; `None`: that is nothing. By the
-    /// clocks of those who changed it last, for whoever starts anew is not to count anew; nothing hangs on it but how
-    /// long people may look at it.
+    /// The monotonic time at which this peer collects its records of a removed app, in ms. `None` if it has none.
+    ///
+    /// The age comes from the timestamp of the last change, so a restart does not reset it. A wrong clock affects only
+    /// how long users can inspect the app.
     fn forget_at(&self, app: &AppId) -> Option<u64> {
         let changes = || self.state.index().changes_of(app);
         if !self.cared_for(app) && !changes().any(|(owner, _)| *owner == self.cx.me()) {
@@ -118,12 +121,12 @@ impl Brain {
         Some(self.cx.now().ms + self.kept_ms(app).saturating_sub(age_ms))
     }
 
-    /// Whether this peer wrote down how it fares with an app.
+    /// Whether this peer has a stewardship record for an app.
     fn cared_for(&self, app: &AppId) -> bool {
         self.state.index().stewardships.get(app).is_some_and(|all| all.contains_key(&self.cx.me()))
     }
 
-    /// How this peer fared with an app is no use to anybody any more.
+    /// Deletes this peer's stewardship record for an app.
     pub(in crate::brain) fn forget_care(&mut self, app: &AppId) {
         if self.cared_for(app) {
             self.read_own(Kind::STEWARDSHIP, &app.to_string(), None);
@@ -131,7 +134,7 @@ impl Brain {
         }
     }
 
-    /// What of an app that is gone this peer forgets now: the numbers of its changes.
+    /// Returns the sequence numbers of this peer's changes to a removed app that can be collected now.
     fn forget(&mut self, app: &AppId) -> Vec<u64> {
         if !self.state.is_gone(app) {
             return Vec::new();
@@ -142,7 +145,8 @@ impl Brain {
         let held = self.state.index().changes_of(app).filter_map(|(owner, key)| self.state.ledger().get(owner, key));
         let (ends, rest): (Vec<_>, Vec<_>) = held.cloned().partition(is_end);
         if ends.is_empty() && !app.is_drawn() {
-            // Removed by an earlier version, whose word for it is not known: it stays, or its name would begin anew.
+            // An earlier version removed the app, and its removal change is not recognized. Keep everything, or the
+            // name's generations would restart.
             return Vec::new();
         }
         let is_bare = rest.is_empty() && !self.state.may_run(app);
@@ -156,7 +160,7 @@ impl Brain {
         if !app.is_drawn() || ends.is_empty() {
             return rest;
         }
-        // Others hear of what is forgotten in any order: the end goes when the rest has been gone for a while.
+        // Peers learn of collections in any order, so the removal is collected only some time after the rest.
         let (now, kept_ms) = (self.cx.now().ms, self.kept_ms(app));
         let since = self.retention.gc.bare.remove(app).filter(|_| is_bare).unwrap_or(now);
         if is_bare && since + kept_ms <= now {
@@ -169,7 +173,7 @@ impl Brain {
         rest
     }
 
-    /// Changes are held no more: their owner has forgotten them.
+    /// Drops changes that their owner has collected.
     pub(in crate::brain) fn changes_forgotten(&mut self, changes: &[Arc<Stored>]) {
         let mut apps = BTreeSet::new();
         for one in changes {
@@ -186,18 +190,19 @@ impl Brain {
         apps.into_iter().for_each(|app| self.document_forgotten(app));
     }
 
-    /// Some of a document is forgotten, and so it was deleted, whether this peer had heard of that or not.
+    /// Handles the collection of part of a document. That implies that the app was deleted, even if this peer has not
+    /// seen the deletion.
     fn document_forgotten(&mut self, app: AppId) {
         if self.state.index().changes_of(&app).next().is_some() {
             self.state.truncate_document(&app);
             if self.forget_at(&app).is_some() {
-                // Whoever was away may have changed it meanwhile: that is forgotten with the rest.
+                // A peer that was away may have changed the app since. Collect those changes too.
                 self.retention.gc.agenda.look_by(&app, self.cx.now().ms);
             }
         } else {
             self.state.remove_document(&app);
             self.forget_care(&app);
-            // Nobody stewards what nobody knows: what a machine that was away still has of it ends here.
+            // An unknown app has no steward, so a machine that was away must stop its leftover tasks itself.
             let own =
                 self.state.index().claims.get(&app).into_iter().flat_map(|held| held.values().flat_map(Slots::values));
             let own: Vec<ClaimId> =

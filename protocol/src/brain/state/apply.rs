@@ -1,5 +1,6 @@
-//! Reading records as they come: what each kind means to this peer. A value that does not read is
-//! counted, and the last good reading stays in force.
+//! Applies records: decodes each kind, updates the index and the documents, and notifies other components.
+//!
+//! A value that cannot be decoded is reported, and the last good value stays in force.
 
 use std::sync::Arc;
 
@@ -26,8 +27,8 @@ use crate::model::volume::{Released, whole_name_fault};
 use crate::model::{Machine, Volume};
 use crate::wire::PROTOCOL_MIN;
 
-/// What a record says, as it is read: nothing any more, the bytes that this peer is about to write, or
-/// a record with its reading.
+/// The value of a record being applied: a deletion, bytes that this peer is about to write, or a stored record with its
+/// cached decoding.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::brain) enum Value<'a> {
     Gone,
@@ -59,7 +60,7 @@ pub(in crate::brain) fn app_of_change(value: &[u8]) -> Option<AppId> {
 }
 
 impl State {
-    /// A founder admits itself, once.
+    /// Writes the founder's own admission, once.
     pub(in crate::brain) fn found(&mut self, cx: &mut Context) {
         let Some(nonce) = cx.config().founding else { return };
         if self.ledger.is_admitted(&cx.me()) {
@@ -77,8 +78,8 @@ impl State {
         self.index.admission(cx.me(), admission);
     }
 
-    /// Whether something that was asked for, since its frame was missed, is so new that there is nothing to wait for: what
-    /// others did about it is no older. By its author's clock, for ours may show anything.
+    /// Whether a change obtained by anti-entropy is too recent to need a settling period. Any reaction to it by other
+    /// peers is more recent still. The age is measured on the author's clock, because this peer's clock may be wrong.
     fn is_young(&self, cx: &Context, owner: &PeerId, value: Value<'_>) -> bool {
         let (Value::Stored(stored), Some(heard)) = (value, self.index.vitals.get(owner)) else { return false };
         heard.wall(cx.now().ms).saturating_sub(stored.record.stamp) < SETTLE_MS
@@ -86,9 +87,9 @@ impl State {
 }
 
 impl Brain {
-    /// Takes back what the disk remembers: all records first, then who is admitted, then the rest.
+    /// Restores the stored state: loads all records, applies the admissions, and then applies the rest.
     pub(in crate::brain) fn restore(&mut self, mut restored: Restored) {
-        // An earlier version of the program may have kept what is not taken any more.
+        // An earlier version may have stored records that are no longer accepted.
         restored.records.retain(|one| self.spares_members(&one.record));
         for (owner, complete, floor) in restored.owners {
             self.state.ledger.restore_owner(owner, complete, floor);
@@ -120,11 +121,11 @@ impl Brain {
         self.state.close_documents();
     }
 
-    /// Reads what is held already, admissions aside.
+    /// Applies records that the ledger already holds, except admissions.
     fn read_held(&mut self, mut records: Vec<Arc<Stored>>) {
         records.retain(|one| one.record.key.kind != Kind::ADMISSION);
-        // Machines before verdicts about them, changes before claims: those of one app together, and the older first, for a
-        // change waits until those that it builds on are there.
+        // Apply machines before suspicions about them, and changes before claims. Group changes by app, oldest first,
+        // because a change waits for the changes that it depends on.
         records.sort_by_cached_key(|one| {
             let (kind, value) = (one.record.key.kind, one.record.value.as_deref());
             let change = value.filter(|_| kind == Kind::CHANGE).map(|value| (app_of_change(value), one.record.stamp));
@@ -136,7 +137,7 @@ impl Brain {
         }
     }
 
-    /// Reads an admission that was stored or handed over at `hello`; `true` where it now counts.
+    /// Applies an admission from the store or from the `hello` handshake. Returns `true` if it is valid now.
     fn admit_restored(&mut self, one: &Arc<Stored>) -> bool {
         let Some(value) = one.record.value.as_deref() else { return false };
         let Ok(admission) = decode::<Admission>(value) else { return false };
@@ -152,13 +153,13 @@ impl Brain {
         true
     }
 
-    /// Whether an admission by `owner` makes its peer a member: an admitted peer wrote it, or it is
-    /// the founder's own and the cluster's name proves it.
+    /// Whether an admission makes its peer a member. Either an admitted peer wrote it, or it is the founder's own and
+    /// the cluster id proves that.
     fn counts(&self, owner: PeerId, admission: &Admission) -> bool {
         self.lets_in(&owner, admission) && (admission.peer == owner || self.state.ledger.is_admitted(&owner))
     }
 
-    /// Whether it does so if `owner` is a member: nobody but the founder lets itself in.
+    /// Whether an admission is valid, provided that `owner` is a member. Only the founder may admit itself.
     fn lets_in(&self, owner: &PeerId, admission: &Admission) -> bool {
         let is_proved = match &admission.nonce {
             Some(nonce) => admission.peer == *owner && ClusterId::of_founder(owner, nonce) == self.cx.config().cluster,
@@ -167,8 +168,8 @@ impl Brain {
         admission.cluster == self.cx.config().cluster && is_proved
     }
 
-    /// Whether a record leaves everybody a member who is one. No admission is ever taken back: one that lets nobody in
-    /// could only stand in the place of one that did, and whoever starts or joins after that would not know of it.
+    /// Whether a record leaves all memberships intact. Admissions are never revoked. An invalid admission could only
+    /// overwrite a valid one, which peers that start or join later would then miss.
     pub(in crate::brain) fn spares_members(&self, record: &Record) -> bool {
         let lets_in = |value: &[u8]| {
             let admission = decode::<Admission>(value);
@@ -177,13 +178,13 @@ impl Brain {
         record.key.kind != Kind::ADMISSION || record.value.as_deref().is_some_and(lets_in)
     }
 
-    /// Reads one record of an admitted owner.
+    /// Applies one record of an admitted owner.
     pub(in crate::brain) fn read(&mut self, owner: PeerId, key: &RecordKey, value: Value<'_>, from: Option<PeerId>) {
         match key.kind {
             Kind::MACHINE => match value.reading(Kind::MACHINE) {
                 DecodedValue::Machine(machine) => {
                     let is_relief = self.cluster.members().is_relief(&owner, machine.life);
-                    // The mesh is told of all members at once: not for each drain and each refutation.
+                    // The mesh gets the whole member list each time, so skip it for drains and refutations.
                     if self.state.addresses(&owner) != machine.addresses {
                         self.dirty.mark_members();
                     }
@@ -224,23 +225,23 @@ impl Brain {
                     self.read_event(owner, &key.id, None);
                 }
             },
-            // Kinds of later versions are kept and forwarded, and mean nothing here.
+            // Kinds from later versions are stored and forwarded, but not applied.
             _ => {}
         }
     }
 
-    /// An own record is read as it is written, before it is durable.
+    /// Applies one of this peer's records as it is written, before it is durable.
     pub(in crate::brain) fn read_own(&mut self, kind: Kind, id: &str, value: Option<&[u8]>) {
         let key = RecordKey { kind, id: id.into() };
         self.read(self.cx.me(), &key, value.map_or(Value::Gone, Value::Own), None);
     }
 
-    /// A peer is no member any more; of a stolen key nothing above the number that is named counts.
+    /// Applies the removal of a peer. If its key was stolen, its records after the given sequence number are discarded.
     fn read_departure(&mut self, owner: PeerId, value: Option<&[u8]>) {
         let Some(departure) = self.typed::<Departure>(owner, value) else { return };
         let peer = departure.peer;
         self.cluster.record_departure(self.cx.now(), &peer);
-        // Nobody can have an image from there any more.
+        // Images can no longer be fetched from that machine.
         self.state.index.images.retain(|_, machines| {
             machines.remove(&peer);
             !machines.is_empty()
@@ -266,7 +267,7 @@ impl Brain {
         self.dirty.notify_machines();
     }
 
-    /// A value as its kind's type; unreadable ones are counted.
+    /// Decodes a value. Reports its owner if it cannot be decoded.
     fn typed<T: DeserializeOwned>(&mut self, owner: PeerId, value: Option<&[u8]>) -> Option<T> {
         let read = decode(value?);
         if read.is_err() {
@@ -311,7 +312,7 @@ impl Brain {
             }
             Ok(false) => {}
             Err(DocumentError::Unreadable(_) | DocumentError::Inapplicable(_)) => {
-                // What is no change makes no app.
+                // An invalid change must not create an app.
                 let empty = |document: &Arc<Document>| document.is_empty() && !document.has_waiting();
                 if self.state.documents.get(&change.app).is_some_and(empty) {
                     self.state.remove_document(&change.app);
@@ -340,14 +341,14 @@ impl Brain {
         self.cluster.links_stale();
         if self.state.ledger.admit(peer) {
             self.dirty.mark_members();
-            // The disk may have kept what it wrote, and whom it let in, and not by whose word it was a member.
+            // The disk may hold this peer's records and admissions from before its own admission was known.
             let held: Vec<Arc<Stored>> =
                 self.state.ledger.owner(&peer).into_iter().flat_map(|owner| owner.records()).cloned().collect();
             for one in held.iter().filter(|one| one.record.key.kind == Kind::ADMISSION) {
                 self.read(peer, &one.record.key, Value::Stored(one), from);
             }
             self.read_held(held);
-            // Records of the newcomer may have been refused a moment ago.
+            // Records of the joining peer may have been rejected a moment ago.
             from.into_iter().for_each(|from| self.gossip.request_sync(from));
         }
     }
@@ -372,7 +373,7 @@ impl Brain {
         self.dirty.notify_machines();
     }
 
-    /// Edits a document and writes the change as a record; `false` where it reads so already.
+    /// Edits a document and writes the change as a record. Returns `false` if the edit changes nothing.
     pub(in crate::brain) fn edit(
         &mut self,
         app: &AppId,
@@ -427,7 +428,7 @@ impl Brain {
         let shared = volume.as_ref().is_some_and(|volume| !volume.name.contains('/'));
         self.state.index.volumes.take(owner, id, volume);
         self.volumes_changed();
-        // Of apps that share it some may have waited until it is made.
+        // Other apps may be waiting for this shared volume.
         if shared {
             self.resources.take_waiting_apps().for_each(|app| self.dirty.mark_app(app));
         }
@@ -465,7 +466,7 @@ impl Brain {
         self.secrets_changed();
     }
 
-    /// Reads what somebody saw happen.
+    /// Applies an event record.
     fn read_event(&mut self, owner: PeerId, id: &str, happening: Option<Arc<EventRecord>>) {
         let Some((app, place)) = id.rsplit_once('/') else { return };
         let place: u64 = place.parse().unwrap_or(0);
@@ -481,7 +482,7 @@ impl Brain {
         app.into_iter().for_each(|app| self.dirty.notify_app(app));
     }
 
-    /// Writes an own record that counts here at once, before it is durable.
+    /// Writes one of this peer's records and applies it immediately, before it is durable.
     pub(in crate::brain) fn write_and_read(
         &mut self,
         kind: Kind,
@@ -504,7 +505,7 @@ mod tests {
     use crate::brain::test_support::founder;
 
     #[test]
-    fn images_of_a_machine_that_was_taken_out_count_no_more() {
+    fn images_of_a_removed_machine_are_dropped() {
         let (mut brain, gone) = (founder(), PeerId([9; 32]));
         let image = encode(&Image { digest: "sha256:01".into(), bytes: 1, at: 1, layers: Vec::new() });
         let departure = encode(&Departure { peer: gone, last: None });
@@ -513,6 +514,6 @@ mod tests {
         brain.read_departure(brain.cx.me(), Some(&departure));
         assert_eq!(brain.state.index.image("web:1"), None);
         brain.read_image(gone, "web:1", Some(&image));
-        assert_eq!(brain.state.index.image("web:1"), None, "it was heard of later");
+        assert_eq!(brain.state.index.image("web:1"), None, "a record that arrives after the removal is ignored");
     }
 }

@@ -104,7 +104,7 @@ impl State {
         self.ledger.forget(owner, key, seq)
     }
 
-    /// Records a peer's latest vitals. Returns the previous ones.
+    /// Records a peer's latest clock report. Returns the previous one.
     pub(super) fn record_vitals(&mut self, owner: PeerId, vitals: ReceivedClockReport) -> Option<ReceivedClockReport> {
         self.index.vitals.insert(owner, vitals)
     }
@@ -192,12 +192,12 @@ impl State {
         self.documents = other.documents.clone();
         self.close_documents();
         if self.index.vitals.is_empty() {
-            // The vitals of all machines are about to arrive.
+            // The clock reports of all machines are about to arrive.
             self.index.vitals = Table::like(&self.index.machines);
         }
     }
 
-    /// A document, open or new, and room for it in memory.
+    /// Opens or creates a document. Closes the least recently used one if too many are open.
     fn document(&mut self, app: &AppId) -> &mut Document {
         if let Some(at) = self.open.iter().position(|open| open == app) {
             self.open.remove(at);
@@ -212,8 +212,8 @@ impl State {
         Arc::make_mut(self.documents.entry(app, || Arc::new(Document::new(app.clone()))))
     }
 
-    /// Has a document take a change. Of the peers in one process that had the same document only the first works out
-    /// what it becomes.
+    /// Applies a change to a document. Among brains in one process that share the document, only the first computes the
+    /// result.
     fn change_document(&mut self, change: &ChangeValue, stored: Option<&Stored>) -> Result<bool, DocumentError> {
         let Some(stored) = stored.filter(|_| self.shared) else {
             return self.document(&change.app).apply(&change.bytes);
@@ -236,7 +236,7 @@ impl State {
         Ok(moved)
     }
 
-    /// Closes all: each is opened again when somebody looks at it.
+    /// Closes all documents. Each is reopened on its next use.
     fn close_documents(&mut self) {
         for app in std::mem::take(&mut self.open) {
             self.documents.get_mut(&app).map(Arc::make_mut).into_iter().for_each(Document::close);

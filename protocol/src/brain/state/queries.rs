@@ -11,17 +11,17 @@ use crate::model::app::NAMESPACE;
 use crate::model::rollout::Progress;
 
 impl State {
-    /// The name people know a machine by.
+    /// A machine's name, or its peer id if it has no record.
     pub(crate) fn machine_name(&self, peer: &PeerId) -> String {
         self.index.machines.get(peer).map_or_else(|| peer.to_string(), |machine| machine.name.clone())
     }
 
-    /// The number through which this peer holds everything that `owner` wrote.
+    /// The sequence number through which this peer holds every record that `owner` wrote.
     pub(in crate::brain) fn complete(&self, owner: &PeerId) -> u64 {
         self.ledger.owner(owner).map_or(0, |held| held.complete)
     }
 
-    /// Where a peer says that it is.
+    /// The addresses that a peer advertises.
     pub(in crate::brain) fn addresses(&self, peer: &PeerId) -> Vec<String> {
         self.index.machines.get(peer).map_or_else(Vec::new, |machine| machine.addresses.clone())
     }
@@ -33,7 +33,7 @@ impl State {
         Some(host.trim_start_matches('[').trim_end_matches(']').to_string())
     }
 
-    /// The generation of an app that lives, if one does.
+    /// The live generation of the app with this name, if there is one.
     pub(crate) fn app_named(&self, name: &str) -> Option<&AppId> {
         self.generations_of(name)
             .rfind(|app| self.documents.get(app).is_some_and(|doc| !doc.deleted && !doc.is_empty()))
@@ -44,20 +44,20 @@ impl State {
         self.documents.range(id(0)..=id(u32::MAX)).map(|(app, _)| app)
     }
 
-    /// Whether a change of this id was made here or came from elsewhere.
+    /// Whether a change with this id exists, written by any peer.
     pub(crate) fn is_made(&self, app: &AppId, change: &ChangeId) -> bool {
         let id = change.hex();
         self.index.changes.get(app).is_some_and(|changes| changes.iter().any(|(_, key)| *key.id == *id))
     }
 
-    /// How the change of a service stands, by the latest word of any steward.
+    /// A service's rollout progress, from the latest report of any steward.
     pub(crate) fn progress_of(&self, app: &AppId, service: &str) -> Option<Progress> {
         let records = self.index.stewardships.get(app)?.values();
         let held = records.filter_map(|record| record.rollouts.get(service));
         held.max_by_key(|progress| progress.turn).cloned()
     }
 
-    /// The admissions from the founder's own to a peer's; `None` until all are durable here.
+    /// The chain of admissions from the founder's to a peer's. `None` until all of them are durable here.
     pub(in crate::brain) fn chain_of(&self, peer: &PeerId) -> Option<Vec<Arc<Stored>>> {
         let mut chain = Vec::new();
         let mut peer = *peer;
@@ -74,24 +74,24 @@ impl State {
         None
     }
 
-    /// Whether a claim of an app has not ended, by what is known.
+    /// Whether any known claim of an app has not ended.
     pub(in crate::brain) fn may_run(&self, app: &AppId) -> bool {
         let lives = |slots: &Slots| slots.values().flatten().any(|entry| !entry.claim.state.has_ended());
         self.index.claims.get(app).is_some_and(|held| held.values().any(lives))
     }
 
-    /// Those who may read secrets.
+    /// The peers that may read secrets.
     pub(crate) fn readers(&self) -> BTreeSet<PeerId> {
         let departed = &self.index.departed;
         self.index.admissions.keys().filter(|peer| !departed.contains_key(*peer)).copied().collect()
     }
 
-    /// The key to seal under: one that some member can open.
+    /// The key for sealing new secrets. At least one member can open it.
     pub(crate) fn current_key(&self) -> Option<KeyId> {
         self.index.secrets.current(&self.readers())
     }
 
-    /// Services of living apps that name a volume and want tasks: `app/service`.
+    /// The services of live apps that refer to a volume and have replicas, as `app/service`.
     pub(crate) fn services_with(&self, name: &str) -> Vec<String> {
         let mut found = Vec::new();
         for (app, document) in self.documents.iter().filter(|(_, document)| !document.deleted) {

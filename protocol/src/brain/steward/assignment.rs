@@ -1,5 +1,7 @@
-//! Who stewards an app: of the peers whose life is a minute old, or not much younger than the oldest, the one that
-//! weighs most for it. Nobody votes; all who believe the same of the members reckon the same.
+//! Assigns each app a steward by rendezvous hashing.
+//!
+//! A peer is eligible if its incarnation is a minute old, or not much younger than the oldest. There is no vote: peers
+//! with the same view of the members compute the same steward.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,37 +13,37 @@ use crate::brain::Brain;
 use crate::brain::context::Context;
 use crate::model::Machine;
 
-/// A life younger than this stewards nothing while there are older ones, ms.
+/// An incarnation younger than this is not eligible while older ones exist, in ms.
 const MATURE_MS: u64 = 60_000;
-/// Those who started together mature together: the oldest is not to be the only steward until the others follow, one by
-/// one, and every app changes hands each time.
+/// Peers that started within this time of the oldest become eligible together, in ms. Otherwise the oldest would
+/// steward everything first, and apps would move again as each other peer matured.
 const COHORT_MS: u64 = 15_000;
-/// Clocks that differ by less than this do not matter.
+/// Clock differences below this are ignored, in ms.
 pub(in crate::brain) const CLOCKS_MS: u64 = 1_000;
-/// For so long after a change of who may be a steward others may still believe what was true before it; who would be
-/// the steward only since then waits so long before it places a new app, ms.
+/// How long other peers may still use the previous set of eligible peers after it changes, in ms. A peer that became an
+/// app's steward through the change waits this long before it places a new app.
 pub(super) const DOUBT_MS: u64 = 1_000;
-/// As many may be an app's steward as far as this peer can tell: others may hold a few for dead, or for too young.
+/// Number of top-ranked peers accepted as an app's steward. Other peers may consider a few of them dead or too young.
 const PLAUSIBLE: usize = 3;
-/// The most earlier beliefs that are kept.
+/// Maximum number of previous eligible sets kept.
 const FORMER_MAX: usize = 8;
-/// The most apps whose steward is remembered.
+/// Maximum number of cached assignments.
 const FOUND_MAX: usize = 65_536;
 
-/// Peers that may be stewards, and their places on the ring.
+/// The eligible peers with their ring positions.
 type Eligible = Arc<Vec<(PeerId, u64)>>;
 
-/// Who may be a steward. Copies hold what is alike once.
+/// The peers that are eligible as stewards. Clones share memory.
 #[derive(Clone, Debug)]
 pub(super) struct Electorate {
     eligible: Eligible,
-    /// The stewards of apps that were asked for lately, by the app's place on the ring: to weigh all peers again for
-    /// each record of an app would cost more than reading it.
+    /// Recent assignments, by the app's ring position. Ranking all peers for each record of an app would cost more than
+    /// applying the record.
     found: Arc<BTreeMap<u64, PeerId>>,
-    /// Who was eligible before, each with the time until which others may still believe it: monotonic, ms.
+    /// Previous eligible sets, each with the monotonic time until which other peers may still use it, in ms.
     former: Vec<(u64, Eligible)>,
     stale: bool,
-    /// When a life matures next: monotonic, ms.
+    /// The monotonic time at which the next incarnation matures, in ms.
     until_ms: u64,
 }
 
@@ -50,22 +52,22 @@ impl Electorate {
         Self { eligible: Arc::default(), found: Arc::default(), former: Vec::new(), stale: true, until_ms: now.ms }
     }
 
-    /// When to look again although nobody came or went.
+    /// The time at which to recompute the set even if membership has not changed.
     pub fn deadline(&self) -> u64 {
         self.until_ms
     }
 
-    /// Whether who is eligible has to be found anew.
+    /// Whether the eligible set must be recomputed.
     pub fn is_stale(&self, now_ms: u64) -> bool {
         self.stale || self.until_ms <= now_ms
     }
 
-    /// Machines came, went or changed.
+    /// Marks the eligible set as out of date.
     pub fn members_changed(&mut self) {
         self.stale = true;
     }
 
-    /// What is alike in both is held once from now on.
+    /// Deduplicates memory with another brain in this process.
     pub fn share(&mut self, other: &Self) {
         if self.eligible == other.eligible {
             self.eligible = other.eligible.clone();
@@ -80,7 +82,7 @@ impl Electorate {
         self.found.get(&ring).copied().or_else(|| heaviest(&self.eligible, ring))
     }
 
-    /// The steward of an app, and it is remembered.
+    /// Computes and caches the steward of an app.
     fn find(&mut self, app: &AppId) -> Option<PeerId> {
         let ring = app.ring();
         let found = self.found.get(&ring).copied();
@@ -95,7 +97,8 @@ impl Electorate {
     }
 }
 
-/// The age of a machine's present life where its clock shows this, as far as it matters to who may be a steward, ms.
+/// The age of a machine's incarnation when its clock shows `wall`, in ms. It is capped where it stops affecting
+/// eligibility.
 pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> u64 {
     wall.saturating_sub(machine.life_since).min(MATURE_MS + COHORT_MS)
 }
@@ -106,8 +109,8 @@ impl Steward {
         self.electorate.find(app) == Some(cx.me())
     }
 
-    /// Whether others may hold somebody else for the app's steward, for they learn a little sooner or later than this
-    /// peer who may be one. A peer that has just started knows of nobody, and there may be many.
+    /// Whether other peers may still consider another peer the app's steward, because they learn of membership changes
+    /// at different times. This also holds for a peer that has just started and knows no members yet.
     pub(super) fn is_in_doubt(&self, cx: &Context, app: &AppId) -> bool {
         let (now, ring) = (cx.now().ms, app.ring());
         let former = self.electorate.former.iter().filter(|(until_ms, _)| *until_ms > now);
@@ -116,12 +119,13 @@ impl Steward {
 }
 
 impl Brain {
-    /// Finds the peers that may be stewards; where there are none, all that live. Whether they are others now.
+    /// Recomputes the eligible peers, and falls back to all live peers if there are none. Returns whether the set
+    /// changed.
     pub(super) fn find_eligible(&mut self) -> bool {
         let mut ages = Vec::new();
         for peer in self.cluster.members().live() {
             let Some(machine) = self.state.index().machines.get(&peer) else { continue };
-            // Who has said goodbye answers nothing until it is back.
+            // A peer that has announced a restart does not respond until it is back.
             if machine.draining || machine.restarting_until.is_some() {
                 continue;
             }
@@ -150,21 +154,21 @@ impl Brain {
         changed
     }
 
-    /// The age of a machine's present life, ms: by its own clock, for ours may show anything, and two peers have to agree
-    /// on this. Before its vitals have come ours has to do, or whoever has just started would hold itself for the
-    /// only steward (see `hear_vitals`).
+    /// The age of a machine's incarnation, in ms. It uses that machine's own clock, so that all peers agree. Until its
+    /// clock report arrives, this peer's clock is used, or a peer that has just started would consider itself the only
+    /// steward.
     fn age_ms(&self, peer: &PeerId, machine: &Machine) -> u64 {
         let heard = self.state.index().vitals.get(peer).filter(|_| *peer != self.cx.me());
         heard.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms)).saturating_sub(machine.life_since)
     }
 
-    /// The steward of an app: the heaviest of the eligible.
+    /// The steward of an app: the eligible peer with the highest rendezvous weight.
     pub(crate) fn steward_of(&self, app: &AppId) -> Option<PeerId> {
         self.steward.electorate.steward_of(app)
     }
 
-    /// Whether a peer may hold itself for an app's steward with good reason, though this peer may believe otherwise of
-    /// a few: hardly anybody who is eligible weighs more, or it was the steward a moment ago.
+    /// Whether a peer could reasonably consider itself an app's steward, given that views of the membership differ.
+    /// That is the case if fewer than three eligible peers outrank it, or if it was the steward recently.
     pub fn may_steward(&self, app: &AppId, peer: &PeerId) -> bool {
         let (ring, electorate) = (app.ring(), &self.steward.electorate);
         let weight = rendezvous(ring, peer.ring());
@@ -185,7 +189,7 @@ mod tests {
     use crate::membership::Member;
 
     #[test]
-    fn who_has_just_started_stewards_nothing_while_others_are_older() {
+    fn young_peer_is_not_eligible_while_older_ones_exist() {
         for (ages_s, expected) in [
             ([600, 60, 59], [true, true, false]),
             ([70, 55, 54], [true, true, false]),

@@ -1,4 +1,4 @@
-//! The steward's side of the market: whom it asks, whom it awards, and what of it is still under way.
+//! The steward's side of an auction: chooses the machines to solicit, awards slots, and tracks outstanding awards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,11 +25,11 @@ use crate::placement::spread::SpreadCounts;
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Bid, Decline, DeclineReason, NackReason, Offer, Release, Slot, Solicit};
 
-/// What does not fit is tried again after this at the latest, ms.
+/// Maximum backoff for tasks that do not fit, in ms.
 const RETRY_MAX_MS: u64 = 10_000;
-/// After an award that came to nothing it is not tried again before, ms.
+/// Minimum delay before a retry after a rejected award, in ms.
 const REFUSED_MS: u64 = 1_000;
-/// Vitals that came longer ago than this, and than is usual three times over, make a machine the last choice, ms.
+/// A machine is the last choice if its clock report is older than both this and three report intervals, in ms.
 const STALE_MS: u64 = 60_000;
 
 impl Steward {
@@ -48,7 +48,7 @@ impl Steward {
                 auction.bids.insert(from, bid);
                 auction.close_early(cx.now().ms);
             }
-            // Too late, or of an auction before a restart: the room is not kept waiting.
+            // The bid is late, or belongs to an auction from before a restart. Release its reservation.
             None if !self.outstanding.contains_key(&bid.bid) => {
                 cx.send(from, Message::Release(Release { auction: id, bid: bid.bid }));
             }
@@ -56,7 +56,7 @@ impl Steward {
         }
     }
 
-    /// The auction that is under way for a service, if there is one.
+    /// The open auction for a service, if there is one.
     fn auction_of(&self, app: &AppId, service: &str, revision: u64) -> Option<u64> {
         let is_it = |auction: &Auction| {
             auction.app == *app && auction.service == service && auction.revision == revision && !auction.moves
@@ -64,7 +64,7 @@ impl Steward {
         self.auctions.iter().find(|(_, auction)| is_it(auction)).map(|(id, _)| *id)
     }
 
-    /// A machine offers room while bids are being asked for: that is a bid like any other.
+    /// Adds an unsolicited offer to an open auction as an ordinary bid.
     fn bid_unasked(&mut self, cx: &mut Context, id: u64, from: PeerId, bid: Bid) {
         let Some(auction) = self.auctions.get_mut(&id) else { return };
         if auction.bids.contains_key(&from) {
@@ -88,7 +88,7 @@ impl Steward {
 }
 
 impl Brain {
-    /// Calls for bids for slots of one service.
+    /// Opens an auction for slots of one service.
     pub(super) fn call_for_bids(
         &mut self,
         app: &AppId,
@@ -129,7 +129,7 @@ impl Brain {
             }
             let vitals = self.state.index().vitals.get(&peer);
             let has = has.get(&peer).copied().unwrap_or(0);
-            // Of a machine that may hold few there is no more to be had, however much room it has.
+            // The per-machine limit caps a candidate regardless of its free capacity.
             let most = match service.placement.max_per_machine {
                 0 => slots.len() as u32,
                 most => most.saturating_sub(has).min(slots.len() as u32),
@@ -148,7 +148,7 @@ impl Brain {
         };
         let tries =
             self.steward.tended.get(app).and_then(|tended| tended.waiting.get(name)).map(|waiting| waiting.tries);
-        // Where there seems to be room, and whoever has it has declined, others are asked every other time.
+        // If the machines that appear to have capacity declined, try preemption on every second attempt.
         let seeks_prey =
             candidates.iter().all(|candidate| candidate.fits == 0) || tries.is_some_and(|tries| tries % 2 == 1);
         let mut asked = match seeks_prey && !together {
@@ -162,8 +162,8 @@ impl Brain {
         }
         if asked.is_empty() {
             let reason = match unmet {
-                Some(constraint) => format!("no machine will do: {constraint}"),
-                None => "no machine takes work".into(),
+                Some(constraint) => format!("no eligible machine: {constraint}"),
+                None => "no machine is accepting tasks".into(),
             };
             return self.wait_for_room(app, name, slots.len() as u32, rank, vec![reason], false);
         }
@@ -200,7 +200,8 @@ impl Brain {
         self.steward.auctions.insert(id, auction);
     }
 
-    /// Machines without room by the ledger at which work of a lower priority could leave it, in any order.
+    /// A random sample of the machines that the ledger shows as full, but on which preemption would free enough
+    /// capacity.
     fn with_prey(&mut self, candidates: &[Candidate], need: &Resources, priority: i32) -> Vec<PeerId> {
         let could = |peer: &PeerId| {
             let mut left = self.state.index().used(peer).clone();
@@ -223,7 +224,7 @@ impl Brain {
         peers
     }
 
-    /// A call for bids for so many tasks of a service, as it stands.
+    /// Builds a solicitation for `count` tasks of a service.
     pub(in crate::brain) fn solicit_for(
         &self,
         auction: u64,
@@ -255,7 +256,7 @@ impl Brain {
         }
     }
 
-    /// The services whose tasks a service must be apart from: those that it names, and those of its app that name it.
+    /// A service's anti-affinities: the services that it names, and the services of its app that name it.
     pub(crate) fn apart_from(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<ServiceRef> {
         let named = service.placement.apart_from.iter().filter_map(|other| ServiceRef::read(&app.name, other));
         let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
@@ -266,12 +267,12 @@ impl Brain {
                 all.insert(ServiceRef { app: app.name.clone(), service: other.clone() });
             }
         }
-        // To be apart from its own kind is to be one on a machine, which has a word of its own.
+        // Anti-affinity with itself is expressed by `max_per_machine` instead.
         all.into_iter().filter(|other| *other != own).collect()
     }
 
-    /// The place of these slots among what waits. What had to leave its room waits since then, and keeps
-    /// the age that it had.
+    /// The queue rank of these slots. A preempted task waits from the time of its preemption and keeps credit for the
+    /// time that it ran.
     fn rank_of(&self, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
         let now = self.civil_now();
         let tended = self.steward.tended.get(app);
@@ -292,7 +293,7 @@ impl Brain {
             .unwrap_or(now.wall)
             .min(now.wall);
         let ran = preempted.filter_map(|last| Some(last.claim.ended_at?.saturating_sub(last.claim.accepted_at)));
-        // The claim that tells of it may be forgotten by now.
+        // The preempted claim may have been dropped by now.
         let ran = ran.chain(waiting.map(|rank| rank.ran_ms));
         Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall) }
     }
@@ -301,9 +302,10 @@ impl Brain {
         self.state.index().machines.get(peer).map(|machine| &machine.labels)
     }
 
-    /// Where a service's tasks are. A machine that could not start one counts as if it had it: another is tried first.
+    /// The spread counts of a service. A machine that failed to start a task counts as having it, so another is tried
+    /// first.
     fn crowd_of(&self, app: &AppId, name: &str, spec: &ServiceSpec, has: &BTreeMap<PeerId, u32>) -> SpreadCounts {
-        // Were each of many GPUs to have a part of such work, none would be left whole for who needs one.
+        // Pack GPU batch work. Spreading it would leave no whole GPU for the tasks that need one.
         let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
         let mut crowd = match packs {
             true => SpreadCounts::packed(),
@@ -317,7 +319,7 @@ impl Brain {
         crowd
     }
 
-    /// How many tasks of a service each machine holds or is about to; a lost one holds none, whatever its claims say.
+    /// The number of a service's tasks that each machine holds or has been awarded. Lost machines are excluded.
     pub(super) fn tasks_by_machine(&self, app: &AppId, service: &str) -> BTreeMap<PeerId, u32> {
         let mut has: BTreeMap<PeerId, u32> = BTreeMap::new();
         for entry in self.state.index().slots(app, service).into_iter().flat_map(|slots| slots.values()).flatten() {
@@ -333,7 +335,7 @@ impl Brain {
         has
     }
 
-    /// How long after its machine was seen down a task of a service counts as lost, ms.
+    /// How long after its machine is marked down a service's task counts as lost, in ms.
     fn lost_after_ms(&self, app: &AppId, service: &str) -> u64 {
         let spec = self.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
         spec.map_or(0, ServiceSpec::lost_after_ms)
@@ -377,7 +379,7 @@ impl Brain {
             None => BTreeMap::new(),
         };
         awards.retain(|peer, _| counts(&bids[peer]));
-        // Of a gang all, or none: what some would hold, another gang may need.
+        // A gang gets all its slots or none. A partial placement would hold capacity that another gang may need.
         if solicit.gang && awards.values().map(|(_, slots)| slots.len()).sum::<usize>() < slots.len() {
             awards.clear();
         }
@@ -393,9 +395,10 @@ impl Brain {
         if given < slots.len() && spec.is_some() && !moves {
             let mut reasons = summary(&declines);
             if solicit.gang && offered > 0 {
-                reasons.insert(0, format!("room for {offered} of {}, and all start together", slots.len()));
+                reasons
+                    .insert(0, format!("only {offered} of {} tasks fit, and a gang must start together", slots.len()));
             } else if reasons.is_empty() && bids.is_empty() {
-                reasons.push("no machine answered".into());
+                reasons.push("no machine responded".into());
             }
             let rank = self.rank_of(&app, &service, solicit.priority, &slots);
             self.wait_for_room(&app, &service, (slots.len() - given) as u32, rank, reasons, given > 0);
@@ -406,7 +409,7 @@ impl Brain {
         self.dirty.notify_app(app);
     }
 
-    /// Awards slots to a machine, and keeps in mind that it has.
+    /// Awards slots to a machine and records the award as outstanding.
     #[allow(clippy::too_many_arguments)]
     fn give(
         &mut self,
@@ -422,7 +425,7 @@ impl Brain {
         let award = Arc::new(Award { gang, ..self.award(auction, bid, app, service, spec, slots) });
         let message = Message::Award(award.clone());
         match award.container.mounts.has_named() {
-            // The machine waits for the change that names the service.
+            // The machine needs the change that defines the service, so that change must be durable first.
             true => self.cx.hold(Effect::Send { to: machine, message }),
             false => self.cx.send(machine, message),
         }
@@ -444,7 +447,7 @@ impl Brain {
         let image_digest = self.digest_to_run(app, service, spec);
         let is_it = |digest: &String| image_digest.as_ref().is_none_or(|wanted| wanted == digest);
         let alive = at.into_iter().flatten().filter(|(peer, _)| self.cluster.members().state(peer) == State::Alive);
-        // A machine at which the name means something newer by now may well have kept what it meant before.
+        // A machine on which the name now points to a newer image may still have the old one.
         let (sure, perhaps): (Vec<_>, Vec<_>) = alive.partition(|(_, image)| is_it(&image.digest));
         let image_at = sure.into_iter().chain(perhaps).map(|(peer, _)| *peer).take(16).collect();
         Award {
@@ -476,8 +479,8 @@ impl Brain {
         }
     }
 
-    /// What fits nowhere stays pending, and is tried again when room may be free. `gets_on`: others of the service found
-    /// room, and so more machines are asked at once.
+    /// Marks tasks that fit nowhere as pending, and schedules a retry. If `progressed` is set, other tasks of the
+    /// service were placed, and the retry is immediate.
     fn wait_for_room(
         &mut self,
         app: &AppId,
@@ -493,14 +496,14 @@ impl Brain {
         let before = tended.waiting.get(service);
         let tries = before.filter(|_| !gets_on).map_or(0, |before| before.tries + 1);
         let most_ms = 250u64.saturating_mul(1 << tries.min(8)).min(RETRY_MAX_MS);
-        // Two that ask at the same time and take each other's room would do so for ever.
+        // Add jitter. Two stewards that retry in step could block each other's capacity forever.
         let again_ms = if gets_on { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
         tended.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons });
         self.steward.agenda.look_by(app, again_ms);
         self.steward.waits(app);
     }
 
-    /// The machine's last word on an award.
+    /// Handles a machine's acceptance or rejection of an award.
     pub(in crate::brain) fn verdict_came(&mut self, from: PeerId, verdict: AwardResult) {
         let Some(out) = self.steward.outstanding.get_mut(&verdict.bid).filter(|out| out.machine == from) else {
             return;
@@ -523,8 +526,8 @@ impl Brain {
         self.dirty.touch(app);
     }
 
-    /// An award came to nothing. The next bids reckon with a drain, and with room that is gone: they are asked for at
-    /// once. Anything else may be in the way again, and for ever.
+    /// Handles a rejected award. After an expiry, a drain or lost capacity the next bids reflect the cause, so the
+    /// retry is immediate. Any other cause may recur indefinitely, so the retry is delayed.
     fn refused(&mut self, award: &Award, reason: &NackReason) {
         if matches!(reason, NackReason::Expired | NackReason::Draining | NackReason::NoRoom) {
             return;
@@ -534,13 +537,13 @@ impl Brain {
         self.wait_for_room(app, service, slots.len() as u32, rank, vec![format!("1 × {reason}")], false);
         let waiting = self.steward.tended.get_mut(app).and_then(|tended| tended.waiting.get_mut(service));
         if let Some(waiting) = waiting {
-            // The next auction ends in an award again, and so the pauses do not grow.
+            // The next auction ends in an award again, which resets the backoff, so enforce a minimum delay.
             waiting.again_ms = waiting.again_ms.max(self.cx.now().ms + REFUSED_MS);
         }
     }
 
-    /// An award without an answer is sent again while its machine lives. One that is down may have accepted it, and what
-    /// was awarded is given to nobody else before the machine is lost.
+    /// Resends unanswered awards to live machines. A machine that is down may have accepted its award, so the slots are
+    /// not reassigned until the machine is lost.
     pub(super) fn award_again(&mut self) {
         let now = self.cx.now().ms;
         let due: Vec<BidId> = self
@@ -563,8 +566,8 @@ impl Brain {
         }
     }
 
-    /// Whether the machine of an award is lost, as its service reckons that. One that is a member no more will not begin what
-    /// it has not begun.
+    /// Whether an award's machine is lost according to the service's timeout. A removed machine starts nothing new, so
+    /// the short default timeout applies to it.
     fn is_lost(&self, out: &Outstanding) -> bool {
         let after_ms = match self.cluster.members().state(&out.machine) {
             State::Left => SERVICE_LOST_AFTER_MS,
@@ -573,7 +576,7 @@ impl Brain {
         self.cluster.members().loss(self.cx.now(), &out.machine, after_ms) == Loss::Lost
     }
 
-    /// Awards whose claims are seen, or whose machine is lost, are no longer outstanding.
+    /// Drops the outstanding awards whose claims have arrived or whose machine is lost.
     pub(super) fn see_claims(&mut self, app: &AppId) {
         let seen = |out: &Outstanding| {
             let claims = out.claims.as_ref();
@@ -592,7 +595,7 @@ impl Brain {
         }
     }
 
-    /// A machine has room for what waits here.
+    /// Handles a machine's offer of capacity for a pending service.
     pub(in crate::brain) fn offered(&mut self, from: PeerId, offer: Offer) {
         let Offer { app, service, revision, bid } = offer;
         if self.steward.outstanding.contains_key(&bid.bid) {
@@ -607,13 +610,15 @@ impl Brain {
         let (Some(waiting), Some(spec), Some(service_spec)) = (waiting, &spec, service_spec) else {
             return self.cx.send(from, release);
         };
-        // Whatever becomes of this offer: there is room again. For a gang it may be too little, and all would be asked.
+        // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
+        // little and a retry solicits every machine.
         waiting.again_ms = if service_spec.gang { waiting.soon(now) } else { now };
-        // Of a service on each machine, too, every machine is asked for its own.
+        // A global service also solicits each machine separately.
         if service_spec.gang || service_spec.mode == Mode::Global || service_spec.revision() != revision {
             self.cx.send(from, release);
         } else if let Some(id) = self.steward.auction_of(&app, &service, revision) {
-            // Bids are being asked for: this is one, and what is let go would be taken by what goes after it.
+            // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked
+            // work.
             self.steward.bid_unasked(&mut self.cx, id, from, bid);
         } else {
             let mut slots = self.plan(&app, spec, &service).missing;

@@ -1,5 +1,5 @@
-//! What a steward can tell of its own decisions: whom it passes over, what those said whom it asked, and
-//! what it waits for.
+//! The reasons for a steward's decisions: which machines it filters out, how the others responded, and why a service
+//! waits.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +14,27 @@ use crate::model::{AppSpec, Executor, Machine, ServiceSpec, constraint};
 use crate::steward::reconcile::Plan;
 use crate::wire::market::DeclineReason;
 
-/// What a peer is at with one service.
+/// The state of this peer's attempts to place one service.
 #[derive(Debug)]
 pub(crate) struct Efforts<'a> {
-    /// What it would do now; of whoever is not the steward: what it would do in the steward's place.
+    /// The current plan. On a peer that is not the steward, the plan that it would make as the steward.
     pub plan: Plan,
-    /// Until when it waits to hear what already runs: monotonic, ms.
+    /// The monotonic end of the settling period, in ms. Until then the steward waits to learn which tasks already run.
     pub settle_ms: Option<u64>,
-    /// Slots that bids are awaited for, each with the time of the decision: monotonic, ms.
+    /// The slots in open auctions, each with the auction's monotonic deadline in ms.
     pub in_auction: BTreeMap<&'a str, u64>,
-    /// Machines asked and answers heard in auctions under way.
+    /// The numbers of machines solicited and of responses received in open auctions.
     pub asked: (usize, usize),
-    /// Slots that a machine was chosen for whose word is awaited.
+    /// The slots with an outstanding award, each with its machine.
     pub awarded: BTreeMap<&'a str, PeerId>,
     pub waiting: Option<&'a Waiting>,
     pub answers: Option<&'a AuctionResponses>,
-    /// Tasks of the service by machine.
+    /// The number of the service's tasks on each machine.
     pub has: BTreeMap<PeerId, u32>,
 }
 
 impl Steward {
-    /// An auction left tasks without a place: what the machines said is kept until the next one.
+    /// Keeps the responses of an auction that left tasks unplaced, until the next auction.
     pub(super) fn keep_answers(&mut self, auction: &Auction) {
         if let Some(tended) = self.tended.get_mut(&auction.app) {
             tended.answers.insert(auction.service.clone(), AuctionResponses::of(auction));
@@ -43,7 +43,7 @@ impl Steward {
 }
 
 impl Brain {
-    /// Why a machine that has so many tasks of a service is not asked to bid for more; `None`: it may be asked.
+    /// Why a machine with `has` tasks of a service is not solicited for more. `None` if it is eligible.
     pub(crate) fn passed_over(
         &self,
         app: &AppId,
@@ -79,7 +79,7 @@ impl Brain {
         (most > 0 && has >= most).then_some(FilterReason::Unfit(DeclineReason::Crowded(most)))
     }
 
-    /// What this peer is at with one service.
+    /// The state of this peer's attempts to place one service.
     pub(crate) fn efforts<'a>(&'a self, app: &AppId, spec: &AppSpec, service: &str) -> Efforts<'a> {
         let tended = self.steward.tended.get(app);
         let mut efforts = Efforts {

@@ -1,9 +1,9 @@
-//! Moving a task that runs: its replacement starts on the machine that was named, and only when that is ready does
-//! the old one end. Never fewer run than are wanted, and where the replacement finds no room or does not start, all
-//! stays as it was.
+//! Migrates a running task. The replacement starts on the target machine, and the old task ends only when the
+//! replacement is ready. The number of running tasks never drops below the desired count. If the replacement does not
+//! fit or does not start, nothing changes.
 //!
-//! An order lives in the memory of the app's steward alone. With it two claims of the task are as it should be, and the
-//! older gives way; without it (the steward died, or the order was given up) the older stays, as of any duplicates.
+//! A migration exists only in the steward's memory. While it does, two claims for the task are expected, and the older
+//! one gives way. If the steward dies or abandons the migration, the older claim stays, as with any duplicate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use crate::model::{AppSpec, ClaimState, Machine, ServiceSpec};
 use crate::wire::Message;
 use crate::wire::market::{Slot, Solicit};
 
-/// The most orders for one app that wait for their turn.
+/// Maximum number of queued migrations per app.
 const ORDERS_MAX: usize = 128;
 
-/// A task on its way.
+/// A requested migration of one task.
 #[derive(Clone, Debug)]
 pub(super) struct Order {
     claim: ClaimId,
     to: PeerId,
-    /// Since it is this one's turn: the machine was asked, and it is given up at this time. Monotonic, ms.
+    /// The monotonic time at which the migration is abandoned, in ms. Set when the target machine is solicited.
     until_ms: Option<u64>,
 }
 
 impl Steward {
-    /// Whether a claim is to end once another of its task is ready.
+    /// Whether a claim must end once its replacement is ready.
     pub(super) fn is_moving(&self, app: &AppId, claim: &ClaimId) -> bool {
         let orders = self.tended.get(app).map(|tended| &tended.orders);
         orders.and_then(|orders| orders.front()).is_some_and(|order| order.claim == *claim)
@@ -65,7 +65,7 @@ impl Steward {
 }
 
 impl Brain {
-    /// A person wants tasks moved: each app's steward hears of its own.
+    /// Forwards a user's migration requests to each app's steward.
     pub(in crate::brain) fn relocate(&mut self, all: Vec<Relocation>) {
         for Relocation { app, claim, to } in all {
             if let Some(steward) = self.steward_of(&app) {
@@ -82,7 +82,7 @@ impl Brain {
         }
     }
 
-    /// Brings the first order of an app on: one task moves at a time.
+    /// Advances an app's first migration. Only one task migrates at a time.
     pub(super) fn move_on(&mut self, app: &AppId, spec: &AppSpec) {
         let now = self.cx.now().ms;
         while let Some(order) = self.steward.tended.get(app).and_then(|tended| tended.orders.front()).cloned() {
@@ -101,7 +101,7 @@ impl Brain {
                         return self.steward.agenda.look_by(app, until);
                     }
                 }
-                // The machine had no room after all, the replacement did not start, or the old task is gone.
+                // The target had no capacity, the replacement did not start, or the old task is gone.
                 Stand::Waits | Stand::Stays { .. } | Stand::Gone => {}
             }
             if let Some(tended) = self.steward.tended.get_mut(app) {
@@ -111,7 +111,7 @@ impl Brain {
         }
     }
 
-    /// Calls for a bid of one machine; `false` where it would not be asked.
+    /// Solicits a bid from one machine. Returns `false` if the machine is not eligible.
     fn ask_one(&mut self, app: &AppId, spec: &AppSpec, name: &str, slot: Slot, to: PeerId) -> bool {
         let Some(service) = spec.services.get(name) else { return false };
         let has = self.tasks_by_machine(app, name).get(&to).copied().unwrap_or(0);
@@ -119,12 +119,12 @@ impl Brain {
         if !self.state.index().machines.get(&to).is_some_and(fit) {
             return false;
         }
-        // Nobody is ended for a move.
+        // A migration never preempts.
         self.ask_alone(app, name, service, slot, to, true);
         true
     }
 
-    /// Calls for the bids of machines each of which is to have a task of its own.
+    /// Solicits each machine for its own slot of a global service.
     pub(super) fn ask_each(&mut self, app: &AppId, name: &str, service: &ServiceSpec, slots: Vec<Slot>) {
         let machines = self.machine_slots(app, name, service);
         for slot in slots {
@@ -165,11 +165,11 @@ impl Brain {
     }
 }
 
-/// How an order stands.
+/// The progress of a migration.
 enum Stand {
-    /// The task runs where it ran, and nobody was asked.
+    /// The task runs on its old machine, and no machine has been solicited.
     Stays { service: String, slot: Slot },
-    /// Something is under way.
+    /// An auction, an award or a replacement is in progress.
     Waits,
     /// The old claim has ended.
     Gone,

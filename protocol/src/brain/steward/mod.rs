@@ -46,21 +46,21 @@ pub(crate) use explain::Efforts;
 pub(crate) use plan::revision_of;
 pub(super) use timers::Agenda;
 
-/// Whoever becomes steward of an app that others may have placed waits so long: longer than a
-/// reservation lives, ms.
+/// The settling period: how long a new steward waits if another may have placed the app, in ms. It is longer than a
+/// reservation lasts.
 pub(super) const SETTLE_MS: u64 = 4_000;
-/// Every app is looked at this often in any case, ms.
+/// Interval at which every app is reconciled regardless of changes, in ms.
 const SWEEP_MS: u64 = 30_000;
-/// A machine that was asked to end a claim, or to start it, is asked again after this, ms.
+/// Delay before a stop or start command is repeated, in ms.
 const TELL_AGAIN_MS: u64 = 2_000;
-/// The most slots in one auction.
+/// Maximum number of slots in one auction.
 const SLOTS_MAX: usize = 2_048;
-/// An app with more claims and services than this is looked at only every [`LOOK_MS`]: each of its tasks tells of itself
-/// several times, and a look compares them all.
+/// An app with more claims and services than this is reconciled at most every [`LOOK_MS`]. Each task reports several
+/// times, and each reconciliation examines all of them.
 const LARGE: usize = 20;
 const LOOK_MS: u64 = 25;
 
-/// Everything that this peer does as a steward.
+/// This peer's state as a steward.
 #[derive(Debug)]
 pub(super) struct Steward {
     tended: BTreeMap<AppId, Tended>,
@@ -72,52 +72,53 @@ pub(super) struct Steward {
     sweep_ms: u64,
     room_free: bool,
     task_ended: bool,
-    /// Apps of which something waits for room, and some of which nothing does any more.
+    /// Apps with pending services. It may still contain apps that no longer have any.
     waits: BTreeSet<AppId>,
-    /// Apps that came by anti-entropy this turn: their claims may still be on their way.
+    /// Apps that arrived by anti-entropy in this tick. Their claims may still be in transit.
     old: BTreeSet<AppId>,
-    /// Apps with a gang that is whole but for this machine's own part, which is not durable yet.
+    /// Apps with a gang that is complete except that this machine's own claims are not durable yet.
     unkept: BTreeSet<AppId>,
 }
 
-/// One app under this peer's care.
+/// The state of one app that this peer stewards.
 #[derive(Debug, Default)]
 struct Tended {
     settle_until: Option<u64>,
     looked_ms: u64,
-    /// Since when services waited under the stewards before this one: wall clock, ms.
+    /// The wall-clock time since which each service was pending under previous stewards, in ms.
     waited: BTreeMap<String, u64>,
-    /// What did not fit, by service.
+    /// The tasks that did not fit, by service.
     waiting: BTreeMap<String, Waiting>,
-    /// What the machines said in the last auction that left something of a service waiting.
+    /// By service, the responses in the last auction that left tasks pending.
     answers: BTreeMap<String, AuctionResponses>,
-    /// Tasks that are to be moved, one after the other.
+    /// Queued migrations, in order.
     orders: VecDeque<Order>,
-    /// What was said of claims lately, and when it may be said again: monotonic, ms. `true`: that it may start.
+    /// Recent commands, each with the monotonic time at which it may be repeated, in ms. `true` is a start command and
+    /// `false` a stop command.
     told: BTreeMap<(ClaimId, bool), u64>,
     outcomes_ms: u64,
     record: Option<Stewardship>,
     record_ms: u64,
     overlaps: u32,
-    /// What is kept in mind of each service.
+    /// The rollout and schedule state of each service.
     minds: BTreeMap<String, Mind>,
-    /// A single run was seen to have finished: monotonic, ms.
+    /// The monotonic time at which a single run was first seen finished, in ms.
     finished_ms: Option<u64>,
 }
 
-/// What of one service fits nowhere.
+/// The tasks of one service that fit nowhere.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     pub(crate) count: u32,
     pub(crate) tries: u32,
     pub(crate) again_ms: u64,
-    /// Its place among what waits.
+    /// The position in the queue of pending services.
     pub(crate) rank: Rank,
     pub(crate) reasons: Vec<String>,
 }
 
 impl Waiting {
-    /// When to try again where a little room has come free: the later, the more often that was too little.
+    /// The time of a retry after some capacity was freed. The delay grows with the number of failed attempts.
     fn soon(&self, now_ms: u64) -> u64 {
         self.again_ms.min(now_ms + (100 << self.tries.min(6))).max(now_ms)
     }
@@ -141,7 +142,7 @@ impl Steward {
         }
     }
 
-    /// Begins with what another peer believes of who stewards what.
+    /// Starts with the steward assignment of another brain in this process.
     pub(super) fn beside(&mut self, other: &Self) {
         self.electorate = other.electorate.clone();
     }
@@ -150,29 +151,29 @@ impl Steward {
         self.electorate.share(&other.electorate);
     }
 
-    /// Machines came, went or changed.
+    /// Records that machines joined, left or changed.
     pub(super) fn members_changed(&mut self) {
         self.electorate.members_changed();
     }
 
-    /// An app that came by anti-entropy: others may have placed it long ago.
+    /// Records that an app arrived by anti-entropy, so another steward may have placed it long ago.
     pub(super) fn not_new(&mut self, app: &AppId) {
         self.old.insert(app.clone());
     }
 
-    /// Something of an app waits for room.
+    /// Records that an app has pending tasks.
     fn waits(&mut self, app: &AppId) {
         if !self.waits.contains(app) {
             self.waits.insert(app.clone());
         }
     }
 
-    /// Machines, images or volumes are not what they were: what waits may fit now.
+    /// Records that machines, images or volumes changed, so pending tasks may fit now.
     pub(super) fn room_may_be_free(&mut self) {
         self.room_free = true;
     }
 
-    /// A task has ended somewhere.
+    /// Records that a task has ended on some machine.
     pub(super) fn task_ended(&mut self) {
         self.task_ended = true;
     }
@@ -184,7 +185,7 @@ impl Steward {
         auctions.chain(awards).chain(self.agenda.next()).chain(fixed).min()
     }
 
-    /// All apps are looked at by then.
+    /// Schedules all apps to be reconciled no later than `ms`.
     fn look_at_all_by(&mut self, ms: u64) {
         self.tended.keys().for_each(|app| self.agenda.look_by(app, ms));
     }
@@ -205,8 +206,9 @@ impl Steward {
         self.agenda.look_by(app, ms);
     }
 
-    /// Room may be free: some of what waits for it need not wait out its time. Tasks end all the time, and what has not
-    /// fitted for long is not asked about for each: `is_hopeful` says that there is more to hope for.
+    /// Moves up the retries of the first pending apps, because capacity may be free. Tasks end all the time, so that
+    /// alone still respects the backoff. `is_hopeful` marks a larger change, such as a new machine, and skips the
+    /// backoff.
     fn try_again_soon(&mut self, cx: &Context, is_hopeful: bool) {
         let now = cx.now().ms;
         let Steward { waits, tended, agenda, .. } = self;
@@ -228,8 +230,8 @@ impl Steward {
         }
     }
 
-    /// Tells the claims of a gang that it is whole. This machine's own are read before they are durable: until they are,
-    /// another may end.
+    /// Sends the start command to the claims of a complete gang. This machine's own claims are visible before they are
+    /// durable, and could still be lost, so the command waits for them.
     fn let_gang_go(&mut self, cx: &mut Context, state: &State, app: &AppId, gang: &[(PeerId, ClaimId)]) {
         let mut own = gang.iter().filter(|(owner, _)| *owner == cx.me());
         let is_kept = |id: &ClaimId| {
@@ -244,14 +246,14 @@ impl Steward {
         }
     }
 
-    /// Own records are durable: gangs that waited for that are looked at again.
+    /// Reconciles the gangs that waited for this machine's claims to become durable.
     pub(super) fn look_at_gangs(&mut self, cx: &Context) {
         for app in std::mem::take(&mut self.unkept) {
             self.agenda.look_by(&app, cx.now().ms);
         }
     }
 
-    /// Says something about a claim to its machine, and again while it seems not to have been heard.
+    /// Sends a command about a claim to its machine, and repeats it while it has no visible effect.
     fn tell(&mut self, cx: &mut Context, app: &AppId, owner: PeerId, claim: ClaimId, message: Message) {
         let now = cx.now().ms;
         let Some(tended) = self.tended.get_mut(app) else { return };
@@ -262,7 +264,7 @@ impl Steward {
             return;
         }
         tended.told.insert(key, again);
-        // Of what was seen to be accepted this machine's own part may not be durable yet.
+        // This machine's own claims, on which the command may be based, may not be durable yet.
         cx.hold(Effect::Send { to: owner, message });
     }
 }
@@ -277,7 +279,7 @@ impl Brain {
                     self.settle_rank(&app, true);
                 }
             }
-            // A machine that came, went or was given up changes what is to be done.
+            // A machine that joined, left or was lost affects every plan.
             self.steward.look_at_all_by(self.cx.now().ms);
         }
         let old = std::mem::take(&mut self.steward.old);
@@ -300,7 +302,7 @@ impl Brain {
             self.tidy_journal();
         }
         let mut due = self.steward.agenda.take_due(self.cx.now().ms);
-        // What goes first asks first.
+        // Apps with a higher priority solicit first.
         due.sort_by_key(|app| Reverse(self.highest_priority(app)));
         due.iter().for_each(|app| self.look(app));
     }
@@ -309,13 +311,13 @@ impl Brain {
         self.state.documents().get(app)?.spec.services.values().map(|service| service.priority).max()
     }
 
-    /// Whether a steward has anything to do for an app: of one that was removed only as long as something of it runs.
+    /// Whether an app needs a steward. A removed app needs one only while any of its tasks may run.
     fn has_work(&self, app: &AppId) -> bool {
         self.state.documents().get(app).is_some_and(|document| !document.deleted || self.state.may_run(app))
     }
 
-    /// Takes up an app, or lets it go at once: whether it is this peer's. `old`: it is not new, so that others may
-    /// have placed it, and what they did may still be on its way.
+    /// Takes over or releases an app according to the current assignment. Returns whether this peer is its steward.
+    /// `old` means that another steward may have placed the app, and its claims may still be in transit.
     fn settle_rank(&mut self, app: &AppId, old: bool) -> bool {
         if !self.has_work(app) || !self.steward.is_steward_of(&self.cx, app) {
             if let Some(tended) = self.steward.tended.remove(app) {
@@ -330,7 +332,7 @@ impl Brain {
         let minds = self.take_over_minds(app);
         let mut tended = Tended::default();
         if self.state.documents()[app].deleted {
-            // There is nothing to be placed, and so nothing to wait for.
+            // Nothing has to be placed, so no settling period is needed.
         } else if old || self.state.index().claims.contains_key(app) {
             tended.settle_until = Some(now + SETTLE_MS);
             self.compare_with_some();
@@ -349,8 +351,9 @@ impl Brain {
         true
     }
 
-    /// Others may have done this steward's work while it slept, and what they did is still on its way: by what it knew
-    /// before, a task that has ended goes on, and the one that follows it is one too many.
+    /// Restarts the settling period after this process was paused. Another steward may have acted in the meantime, and
+    /// its records are still in transit. With stale state, this steward would treat an ended task as running and its
+    /// replacement as a duplicate.
     pub(super) fn settle_again(&mut self) {
         let until = self.cx.now().ms + SETTLE_MS;
         for (app, tended) in &mut self.steward.tended {
@@ -362,7 +365,7 @@ impl Brain {
         self.compare_with_some();
     }
 
-    /// Asks two others what is missing here.
+    /// Starts anti-entropy with two random peers.
     fn compare_with_some(&mut self) {
         let mut others: Vec<PeerId> = self.cluster.members().live().filter(|peer| *peer != self.cx.me()).collect();
         while others.len() > 2 {
@@ -372,13 +375,13 @@ impl Brain {
         others.into_iter().for_each(|peer| self.gossip.request_sync(peer));
     }
 
-    /// Another peer stewards the app now, or it is gone: its auctions end here, and reservations go back.
+    /// Releases an app that was removed or has a new steward. Cancels its auctions and releases their reservations.
     fn let_go(&mut self, app: &AppId, tended: Tended) {
         self.steward.agenda.strike(app);
         if self.state.documents().get(app).is_none_or(|document| document.deleted) {
             self.forget_care(app);
         } else if let Some(record) = tended.record.filter(|record| !record.pending.is_empty()) {
-            // Nothing waits by this peer's word any more.
+            // Withdraw the pending services that this peer recorded.
             let nothing = Stewardship { pending: Vec::new(), ..record };
             self.state.record_stewardship(self.cx.me(), app.clone(), nothing.clone());
             let value = encode(&(app.clone(), nothing));
@@ -395,7 +398,7 @@ impl Brain {
         self.steward.outstanding.retain(|_, out| out.app != *app);
     }
 
-    /// Compares what one app wants with what runs, and acts on the difference.
+    /// Reconciles one app: compares its desired state with its claims and acts on the difference.
     fn look(&mut self, app: &AppId) {
         let now = self.cx.now();
         if self.cx.has(InjectedBug::NeedMajority)
@@ -433,7 +436,7 @@ impl Brain {
             self.keep_in_mind(app, &name, &mut plan);
             if let Some(revision) = plan.revert {
                 self.revert(app, &name, revision);
-                // What is missing is asked for as it is wanted by now.
+                // The missing slots are placed in the next pass, with the reverted spec.
                 plan.missing.clear();
                 self.steward.agenda.look_by(app, self.cx.now().ms);
             }
@@ -480,13 +483,13 @@ impl Brain {
         }
         if !lost.is_empty() {
             lost.truncate(SLOTS_MAX);
-            // Slots of a service on each machine are no slots of one with replicas.
+            // The slots of a global service do not carry over to a replicated one, or the reverse.
             let mode = spec.services.get(service).map(|wanted| wanted.mode);
             match self.former(app, service, revision).filter(|former| Some(former.mode) == mode) {
-                // What has done its work is not kept up.
+                // Batch work of the previous revision is not replaced while the new revision waits.
                 Some(former) if plan.gated && former.is_batch() => {}
                 Some(former) => self.call_for_bids(app, service, &former, lost, false, false),
-                // It is not known any more.
+                // The previous spec is no longer known.
                 None if plan.gated => {}
                 None => missing.append(&mut lost),
             }
@@ -497,7 +500,7 @@ impl Brain {
             missing.truncate(SLOTS_MAX);
             self.with_volumes(app, spec, service, &mut missing);
             if missing.is_empty() {
-                // Whoever makes its volume brings this app up again.
+                // The app is reconciled again when its volume has been created.
                 return;
             }
             self.call_for_bids(app, service, wanted, missing, plan.together, spec.single_run);

@@ -1,4 +1,4 @@
-//! What a steward knows of a service when it plans for it, and what it keeps in mind of the plan.
+//! Gathers the inputs for a service's plan, and tracks its rollout and schedule between plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,23 +24,23 @@ use crate::steward::{array, cron, global, graph};
 static NO_SLOTS: Slots = Slots::new();
 static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 
-/// By service, the slots with an auction or award under way.
+/// By service, the slots in an open auction or an outstanding award.
 pub(super) type Given = BTreeMap<String, BTreeSet<String>>;
 
-/// What a steward has in mind of one service.
+/// The steward's in-memory state for one service.
 #[derive(Debug, Default)]
 pub(super) struct Mind {
     pub watch: RolloutTimers,
     pub progress: Option<Progress>,
-    /// Instants through here that nothing ran at were told of: wall clock, ms.
+    /// Missed runs up to this wall-clock time have been reported, in ms.
     passed: u64,
-    /// Runs that are known to have run twice: that was told.
+    /// Runs that have been reported as duplicated.
     twice: BTreeSet<String>,
-    /// What was settled last: wall clock, ms.
+    /// The wall-clock time through which the schedule is settled and not yet recorded, in ms.
     pub settled: u64,
-    /// Whether that clock can be relied on.
+    /// Tracks whether the wall clock is steady enough to rely on.
     clock: cron::ClockStability,
-    /// What the service was before a change that rests.
+    /// The cached spec of the previous revision, for a rollout that is paused.
     former: Option<(u64, Arc<ServiceSpec>)>,
 }
 
@@ -100,7 +100,7 @@ impl Brain {
         reconcile(now, Some(work), claims, self)
     }
 
-    /// Of the simulator alone.
+    /// Injected bugs: overrides a service's rollout settings.
     fn planted_for(&self, service: &ServiceSpec) -> Option<ServiceSpec> {
         let (at_once, holds) = (self.cx.has(InjectedBug::RollAllAtOnce), self.cx.has(InjectedBug::HoldChanges));
         let mut planted = (at_once || holds).then(|| service.clone())?;
@@ -113,7 +113,7 @@ impl Brain {
         Some(planted)
     }
 
-    /// What a service still waits for; `None`: nothing, or it has begun already.
+    /// The dependency that a service still waits for. `None` if there is none, or if the service has already started.
     fn gate(
         &self,
         app: &AppId,
@@ -132,7 +132,7 @@ impl Brain {
         let document = self.state.documents().get(app)?;
         let is_away = |machine: &PeerId| self.cluster.members().loss(self.cx.now(), machine, 0) != Loss::No;
         service.depends_on.iter().find_map(|(name, condition)| {
-            let Some(other) = spec.services.get(name) else { return Some(format!("it waits for {name}")) };
+            let Some(other) = spec.services.get(name) else { return Some(format!("waiting for {name}")) };
             let slots = self.wanted_slots(app, name, other);
             let other = graph::Dependency {
                 name,
@@ -147,7 +147,7 @@ impl Brain {
         })
     }
 
-    /// The slots that a service wants by itself: not those of its runs at given times, or that somebody asked for.
+    /// A service's regular slots, without those of scheduled or on-demand runs.
     fn wanted_slots(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
         match service.mode {
             Mode::Global => self.machine_slots(app, name, service).into_keys().collect(),
@@ -156,7 +156,7 @@ impl Brain {
         }
     }
 
-    /// All slots of a service that people should see: its own, and those of runs that are not over.
+    /// The slots of a service that users see: its regular slots and those of unfinished runs.
     pub(crate) fn shown_slots(
         &self,
         app: &AppId,
@@ -174,7 +174,7 @@ impl Brain {
             let due = cron::due(now, service, schedule, cursor, claims, |machine| {
                 self.cluster.members().loss(self.cx.now(), machine, service.lost_after_ms()) == Loss::Lost
             });
-            // What is due here is so for its steward in a moment, whose clock is another: only then does it wait.
+            // The steward's clock may be slightly behind, so a due run is shown as pending only after a margin.
             let soon_ms = schedule.starting_deadline_ms.map_or(ALIKE_WITHIN_MS, |most| ALIKE_WITHIN_MS.min(most / 2));
             for instant in &due.run {
                 let names = due.slots(*instant, service);
@@ -187,16 +187,16 @@ impl Brain {
         slots
     }
 
-    /// Of a service on each machine: the slot of every machine that will do.
+    /// The slots of a global service, one for each eligible machine.
     pub(super) fn machine_slots(&self, app: &AppId, name: &str, service: &ServiceSpec) -> BTreeMap<String, PeerId> {
         if service.replicas == 0 {
-            // It was stopped, and is to stay known.
+            // The service is stopped but still defined.
             return BTreeMap::new();
         }
         let fit = |peer: PeerId| {
             let machine = self.state.index().machines.get(&peer)?;
             let fits = match self.passed_over(app, &peer, machine, service, 0) {
-                // It is away for a moment, and its task is where it was.
+                // The machine is briefly unavailable, and its task stays there.
                 None | Some(FilterReason::Suspect | FilterReason::Restarting) => true,
                 Some(_) => false,
             };
@@ -205,7 +205,7 @@ impl Brain {
         let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
         let outcomes =
             self.state.documents().get(app).and_then(|document| document.outcomes.get(name)).unwrap_or(&NO_OUTCOMES);
-        // What it has finished is its own as well: a namesake has that still to do.
+        // A finished slot also belongs to its machine. Another machine with the same name still has to run its own.
         let runs = |peer: &PeerId, slot: &str| {
             let of = claims.get(slot).into_iter().flatten();
             of.filter(|entry| entry.owner == *peer).any(|entry| !entry.claim.state.has_ended())
@@ -214,7 +214,7 @@ impl Brain {
         global::slots(self.cluster.members().live().filter_map(fit), runs)
     }
 
-    /// Takes up what the stewards before this one wrote of rollouts: of each the latest word.
+    /// Loads the latest rollout progress of each service from the records of previous stewards.
     pub(super) fn take_over_minds(&self, app: &AppId) -> BTreeMap<String, Mind> {
         let mut minds: BTreeMap<String, Mind> = BTreeMap::new();
         let records = self.state.index().stewardships.get(app).into_iter().flat_map(|all| all.values());
@@ -227,8 +227,8 @@ impl Brain {
         minds
     }
 
-    /// While the cluster was split, or until a moment ago, another peer was the steward, too. Who is it now has the last word
-    /// of how a change stands, and begins with theirs where it has none.
+    /// Merges the rollout progress that another steward recorded, during a partition or until just now. The current
+    /// steward's progress wins. If it has none, it adopts the other's.
     pub(super) fn heed_others(&mut self, app: &AppId, name: &str) {
         let Some(records) = self.state.index().stewardships.get(app) else { return };
         let others = records.iter().filter(|(owner, _)| **owner != self.cx.me());
@@ -249,7 +249,7 @@ impl Brain {
         }
     }
 
-    /// Keeps in mind how a rollout and a schedule stand, and tells people what they should know.
+    /// Stores the rollout and schedule state from a plan, and logs the resulting events.
     pub(super) fn keep_in_mind(&mut self, app: &AppId, name: &str, plan: &mut Plan) {
         let wall = self.civil_now().wall;
         let Some(tended) = self.steward.tended.get_mut(app) else { return };
@@ -272,7 +272,7 @@ impl Brain {
         }
         if let Some(due) = due {
             for (instant, why) in due.passed.iter().filter(|(instant, _)| *instant > mind.passed) {
-                notes.push(("missed", format!("the run of {} is passed over: {why}", rfc3339(*instant))));
+                notes.push(("missed", format!("skipped the run scheduled for {}: {why}", rfc3339(*instant))));
             }
             mind.passed = due.passed.iter().map(|(instant, _)| *instant).max().unwrap_or(0).max(mind.passed);
             let is_steady = mind.clock.look(Now { wall, ..self.cx.now() });
@@ -284,20 +284,24 @@ impl Brain {
         let Some(mind) = self.steward.tended.get_mut(app).and_then(|tended| tended.minds.get_mut(name)) else {
             return;
         };
-        // What is not known any more cannot come to be told again.
+        // A duplicate that has left the ledger cannot be reported again, so it need not be remembered.
         let before = std::mem::replace(&mut mind.twice, twice.into_iter().collect());
         let fresh: Vec<String> = mind.twice.difference(&before).cloned().collect();
         let hushed = self.cx.has(InjectedBug::HushOverlaps);
         for task in fresh.into_iter().map(|slot| format!("{}.{name}.{slot}", app.name)).filter(|_| !hushed) {
-            // The steward before this one may have told of it.
+            // A previous steward may already have reported it.
             if !self.is_written("overlap", &task) {
-                self.note("overlap", task, "it ran twice: a machine or its steward was not heard at its time");
+                self.note(
+                    "overlap",
+                    task,
+                    "the task ran twice, because a machine or its steward was unreachable at the scheduled time",
+                );
             }
         }
         notes.into_iter().for_each(|(what, text)| self.note(what, format!("{}.{name}", app.name), text));
     }
 
-    /// What a service was when it had this revision.
+    /// A service's spec at an earlier revision.
     pub(super) fn former(&mut self, app: &AppId, name: &str, revision: u64) -> Option<Arc<ServiceSpec>> {
         let known = self.steward.tended.get(app)?.minds.get(name).and_then(|mind| mind.former.as_ref());
         if let Some((_, former)) = known.filter(|(of, _)| *of == revision) {
@@ -311,7 +315,7 @@ impl Brain {
         Some(former)
     }
 
-    /// A service as bids are called for, where it is not as it is wanted now. `revision`: its own.
+    /// The spec to keep with an auction, if `revision` is not the service's current revision.
     pub(super) fn former_of(
         &self,
         app: &AppId,
@@ -323,7 +327,7 @@ impl Brain {
         (!is_wanted).then(|| Arc::new(service.clone()))
     }
 
-    /// A change failed, and what was before comes back, as a change like any other.
+    /// Rolls a failed rollout back by writing the previous spec as an ordinary change.
     pub(super) fn revert(&mut self, app: &AppId, name: &str, revision: u64) {
         let Some(spec) = self.service_again(app, name, revision) else {
             let mind = self.steward.tended.get_mut(app).and_then(|tended| tended.minds.get_mut(name));
@@ -331,12 +335,16 @@ impl Brain {
                 progress.phase = Phase::Failed;
             }
             let task = format!("{}.{name}", app.name);
-            return self.note("rollout", task, "what ran before is not known any more: deploy it again");
+            return self.note(
+                "rollout",
+                task,
+                "cannot roll back: the previous revision is no longer known; deploy it again",
+            );
         };
         let conflicts = self.state.documents().get(app).map_or(&[][..], |document| &document.conflicts[..]);
         let settled = settled_by_back(name, conflicts);
         if !settled.is_empty() {
-            let text = format!("the rollback settles what several had changed at once: {}", settled.join(", "));
+            let text = format!("the rollback resolves conflicting concurrent changes to: {}", settled.join(", "));
             self.note("conflict", format!("{}.{name}", app.name), text);
         }
         let order = RolloutRequest { revision, word: RolloutCommand::Back };
@@ -345,8 +353,8 @@ impl Brain {
         self.edit(app, &edit, STEWARD, change, Urgency::Urgent);
     }
 
-    /// What a service was when it had this revision, to be that again: as often as it is wanted now, for that says nothing of
-    /// what runs, unless it may not be so many.
+    /// A service's spec at an earlier revision, prepared for a rollback. It keeps the current replica count, which is
+    /// not part of a revision, unless that count would be invalid.
     pub(in crate::brain) fn service_again(&mut self, app: &AppId, name: &str, revision: u64) -> Option<ServiceSpec> {
         let before = self.state.service_at(app, name, revision)?;
         let now = self.state.documents()[app].spec.services.get(name).filter(|now| now.mode == before.mode);
@@ -358,13 +366,13 @@ impl Brain {
     }
 }
 
-/// [`ServiceSpec::revision`], which costs a hash where the document does not know it.
+/// Returns [`ServiceSpec::revision`] from the document's cache, and computes the hash only if it is missing there.
 pub(crate) fn revision_of(document: &Document, name: &str, service: &ServiceSpec) -> u64 {
     document.revisions.get(name).copied().unwrap_or_else(|| service.revision())
 }
 
-/// The fields of which a conflict ends when a service is again what it was: its own, or all where the services do not go
-/// together. What they hold may be secret.
+/// The fields whose conflicts a rollback of this service resolves: its own, or all of them if the services are
+/// inconsistent with each other. Only the names are returned, because the values may be secret.
 fn settled_by_back<'a>(service: &str, conflicts: &'a [String]) -> Vec<&'a str> {
     let fields = || conflicts.iter().filter_map(|text| text.strip_prefix("services.")?.split(' ').next());
     let is_torn = fields().count() < conflicts.len();
@@ -373,18 +381,20 @@ fn settled_by_back<'a>(service: &str, conflicts: &'a [String]) -> Vec<&'a str> {
     fields().filter(|field| is_torn || is_of_it(field)).chain(all).collect()
 }
 
-/// What people hear of a rollout.
+/// The event kind and text for a rollout's phase.
 fn words(progress: &Progress) -> Option<(&'static str, String)> {
     let reason = progress.reason.as_deref().unwrap_or_default();
     let (updated, total) = (progress.updated, progress.total);
     let text = match progress.phase {
-        Phase::Going if progress.back => "what ran before is brought back".to_string(),
-        Phase::Going => "a change is brought about".to_string(),
-        Phase::Canary => format!("{updated} of {total} are changed and wait for `rialto rollout promote`"),
-        Phase::Paused => format!("paused with {updated} of {total} changed"),
-        Phase::Failed => format!("stopped with {updated} of {total} changed: {reason}; resume it or roll it back"),
-        Phase::Reverting => format!("{reason}: what ran before comes back"),
-        Phase::Done => format!("all {total} are changed"),
+        Phase::Going if progress.back => "rolling back to the previous revision".to_string(),
+        Phase::Going => "rolling out a new revision".to_string(),
+        Phase::Canary => format!("{updated} of {total} tasks updated; waiting for `rialto rollout promote`"),
+        Phase::Paused => format!("paused with {updated} of {total} tasks updated"),
+        Phase::Failed => {
+            format!("stopped with {updated} of {total} tasks updated: {reason}; resume it or roll it back")
+        }
+        Phase::Reverting => format!("{reason}; rolling back to the previous revision"),
+        Phase::Done => format!("all {total} tasks updated"),
     };
     Some(("rollout", text))
 }

@@ -1,4 +1,5 @@
-//! What a steward writes down: finished work, what waits and why, and the end of old runs.
+//! The records that a steward writes: outcomes of finished work, pending services with their reasons, and the removal
+//! of old single runs.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +14,21 @@ use crate::model::app::STEWARD;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
 use crate::wire::market::Award;
 
-/// The most outcomes in one change.
+/// Maximum number of outcomes in one change.
 const OUTCOMES_MAX: usize = 500;
-/// Outcomes of one app are written at most this often, ms.
+/// Minimum interval between writes of an app's outcomes, in ms.
 const OUTCOMES_MS: u64 = 1_000;
-/// So many tasks that one machine takes at once are told of one by one; of more their number is.
+/// An award of up to this many tasks logs one event per task. A larger award logs one event with the count.
 const PLACED_MAX: usize = 10;
-/// A stewardship record is written at most this often, ms.
+/// Minimum interval between writes of a stewardship record, in ms.
 const RECORD_MS: u64 = 1_000;
-/// Single runs are removed so long after they have finished, ms,
+/// A single run is removed this long after it has finished, in ms.
 const SINGLE_RUN_MS: u64 = 3_600_000;
-/// or when there are more finished ones than this.
+/// Maximum number of finished single runs kept.
 const SINGLE_RUNS_MAX: usize = 1_000;
 
 impl Brain {
-    /// Writes down what has finished, and until when schedules are settled: all of an app's services in one change.
+    /// Records outcomes and schedule cursors, for all of an app's services in one change.
     pub(super) fn settle(&mut self, app: &AppId, outcomes: BTreeMap<String, Vec<Outcome>>) {
         let now = self.cx.now().ms;
         let Some(tended) = self.steward.tended.get_mut(app) else { return };
@@ -47,7 +48,7 @@ impl Brain {
         for (service, lost) in all.iter().filter(|(_, outcome)| outcome.lost) {
             let machine = lost.machine.map(|peer| self.state.machine_name(&peer)).unwrap_or_default();
             let task = format!("{}.{service}.{}", app.name, lost.slot);
-            self.note("lost", task, format!("{machine} was lost; the task may have run, and is not repeated"));
+            self.note("lost", task, format!("{machine} was lost; the task may have run and will not be retried"));
         }
         let by = self.cx.me().hex()[..16].to_string();
         let mut batches: Vec<&[(String, Outcome)]> = all.chunks(OUTCOMES_MAX).collect();
@@ -67,8 +68,8 @@ impl Brain {
         }
     }
 
-    /// Where the tasks of a service are from now on. Of work that ends its end tells as much: thousands of short runs would
-    /// push everything else out of the log.
+    /// Logs the placement of tasks. Batch tasks are skipped: their exit is logged anyway, and thousands of short runs
+    /// would flush the log.
     pub(super) fn tell_placed(&mut self, award: &Award, machine: &PeerId) {
         let service =
             self.state.documents().get(&award.app).and_then(|document| document.spec.services.get(&award.service));
@@ -89,11 +90,11 @@ impl Brain {
         let Some(tended) = self.steward.tended.get_mut(app) else { return };
         let before = std::mem::replace(&mut tended.overlaps, overlaps);
         if overlaps > before {
-            self.note("overlap", app.name.clone(), format!("{overlaps} tasks run twice for the moment"));
+            self.note("overlap", app.name.clone(), format!("{overlaps} tasks are temporarily running twice"));
         }
     }
 
-    /// What others should know of this peer's care for an app: what waits, and why.
+    /// Writes this peer's stewardship record for an app: revisions, rollouts, and pending services with their reasons.
     pub(super) fn write_stewardship(&mut self, app: &AppId, spec: &AppSpec) {
         let now = self.cx.now().ms;
         let revisions = self.state.documents().get(app).filter(|document| !document.deleted);
@@ -118,7 +119,7 @@ impl Brain {
             })
             .collect();
         let record = Stewardship { revisions, restarts: BTreeMap::new(), rollouts, pending };
-        // A single run that just runs needs no record of how it is cared for.
+        // A single run with nothing pending needs no stewardship record.
         let worth_it = !record.pending.is_empty() || !spec.single_run;
         if tended.record.as_ref() == Some(&record) || (tended.record.is_none() && !worth_it) {
             return;
@@ -135,7 +136,7 @@ impl Brain {
         self.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
     }
 
-    /// Single runs that finished long ago, or are too many, end their generation.
+    /// Removes the single runs that finished long ago or exceed the limit.
     pub(super) fn remove_old_runs(&mut self) {
         let mut finished: Vec<(u64, AppId)> = Vec::new();
         for app in self.steward.tended.keys() {
@@ -156,7 +157,7 @@ impl Brain {
         finished.sort_unstable();
         let surplus = finished.len().saturating_sub(SINGLE_RUNS_MAX);
         for (at, (_, app)) in finished.into_iter().enumerate() {
-            // By this peer's own clock: that of the machine may be anything.
+            // Use this peer's own clock, because the machine's may be wrong.
             let now = self.cx.now().ms;
             let Some(tended) = self.steward.tended.get_mut(&app) else { continue };
             let seen = *tended.finished_ms.get_or_insert(now);

@@ -1,10 +1,10 @@
-//! When each app is to be looked at next.
+//! Per-app timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::AppId;
 
-/// Times by app, and apps by time: a peer that stewards thousands finds the few that are due.
+/// One deadline per app, indexed by app and by time, so that the few due apps are found among thousands.
 #[derive(Debug, Default)]
 pub(in crate::brain) struct Agenda {
     by_app: BTreeMap<AppId, u64>,
@@ -12,7 +12,7 @@ pub(in crate::brain) struct Agenda {
 }
 
 impl Agenda {
-    /// The app is looked at by then: monotonic, ms. Of two times the earlier stands.
+    /// Schedules an app for the monotonic time `ms`, unless it is already scheduled earlier.
     pub(in crate::brain) fn look_by(&mut self, app: &AppId, ms: u64) {
         match self.by_app.get_mut(app) {
             Some(held) if *held <= ms => return,
@@ -25,14 +25,14 @@ impl Agenda {
         self.by_time.insert((ms, app.clone()));
     }
 
-    /// The app is nobody's to look at.
+    /// Cancels an app's timer.
     pub(in crate::brain) fn strike(&mut self, app: &AppId) {
         if let Some(ms) = self.by_app.remove(app) {
             self.by_time.remove(&(ms, app.clone()));
         }
     }
 
-    /// The apps that are due, each to be put down anew by whoever looks at it.
+    /// Takes the apps that are due. The caller schedules them again if necessary.
     pub(in crate::brain) fn take_due(&mut self, now_ms: u64) -> Vec<AppId> {
         let mut due = Vec::new();
         while self.next().is_some_and(|ms| ms <= now_ms) {
@@ -43,7 +43,7 @@ impl Agenda {
         due
     }
 
-    /// When the first is due.
+    /// The earliest deadline.
     pub(in crate::brain) fn next(&self) -> Option<u64> {
         self.by_time.first().map(|(ms, _)| *ms)
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_time_stands_and_each_app_is_due_once() {
+    fn earliest_deadline_wins_and_each_app_is_due_once() {
         let app = |name: &str| AppId { namespace: "default".into(), name: name.into(), generation: 1 };
         let mut agenda = Agenda::default();
         for (name, ms) in [("a", 9), ("b", 5), ("a", 3), ("b", 7), ("c", 4)] {

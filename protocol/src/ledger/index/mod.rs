@@ -522,7 +522,7 @@ impl LedgerIndex {
         })
     }
 
-    /// Whose a subnet is: of all members that say so the one that was admitted first.
+    /// The owner of a subnet: the earliest admitted of the members that claim it.
     pub fn owner_of(&self, subnet: Subnet) -> Option<PeerId> {
         let admitted = |peer: &PeerId| self.admissions.get(peer).map_or(u64::MAX, |(_, admission)| admission.at);
         self.subnets.get(&subnet)?.iter().copied().min_by_key(|peer| (admitted(peer), *peer))

@@ -10,9 +10,9 @@ const MEMBER: PeerId = PeerId([2; 32]);
 const OTHER: PeerId = PeerId([3; 32]);
 const NEXT: PeerId = PeerId([4; 32]);
 
-/// Its link ends because nobody wants it any more, and so only once its departure was read.
+/// The link closes as a result of the removal, so the link event arrives after the departure record.
 #[test]
-fn whoever_was_removed_while_it_was_linked_is_sent_no_more_news() {
+fn removed_peer_leaves_the_broadcast_tree_when_its_link_closes() {
     let (mut brain, removed) = (founder(), PeerId([2; 32]));
     brain.linked(removed, true);
     assert_eq!(brain.gossip.links().count(), 1);
@@ -25,14 +25,14 @@ fn admission(peer: PeerId, nonce: Option<[u8; 16]>) -> Admission {
     Admission { peer, cluster: founder().cx.config().cluster, invitation: None, nonce, at: 0 }
 }
 
-/// What `owner` writes in the place of its admission of `peer`.
+/// The record that `owner` writes under the key of its admission of `peer`.
 fn written(owner: PeerId, seq: u64, peer: PeerId, value: Option<&Admission>) -> (Frame, Vec<Arc<Stored>>) {
     let key = RecordKey { kind: Kind::ADMISSION, id: peer.hex().into() };
     let record = Record { owner, key, seq, stamp: 0, schema: SCHEMA, value: value.map(encode) };
     Draft { owner, prev: seq - 1, records: vec![Arc::new(record)] }.seal(Signature([0; 64]))
 }
 
-/// The founder, which has let a member in, as it starts with these records of that member.
+/// Starts a founder that has admitted one member and holds these records of that member.
 fn started(theirs: Vec<Arc<Stored>>) -> Brain {
     let first = founder();
     let (me, now, config) = (first.me(), first.now(), first.config().clone());
@@ -48,14 +48,14 @@ fn answer(after: u64, through: u64, records: Vec<Arc<Stored>>) -> Message {
 }
 
 #[test]
-fn whoever_was_let_in_stays_a_member_whatever_is_written_in_the_place_of_that() {
+fn overwriting_an_admission_does_not_revoke_membership() {
     let (_, first) = written(MEMBER, 1, OTHER, Some(&admission(OTHER, None)));
     let (_, third) = written(MEMBER, 3, NEXT, Some(&admission(NEXT, None)));
     let elsewhere = Admission { cluster: ClusterId([0; 16]), ..admission(OTHER, None) };
     for value in [None, Some(admission(NEXT, None)), Some(elsewhere)] {
         let (frame, second) = written(MEMBER, 2, OTHER, value.as_ref());
         let rest = answer(1, 3, [second.clone(), third.clone()].concat());
-        // How it comes, and through where the member's records are complete then.
+        // Each way of delivery, with the sequence number through which the member is complete afterwards.
         let ways = [(Message::Frame(Arc::new(frame)), 1), (rest, 3), (Message::Told(second.clone()), 1)];
         for (message, complete) in ways {
             let mut brain = started(first.clone());
@@ -64,7 +64,7 @@ fn whoever_was_let_in_stays_a_member_whatever_is_written_in_the_place_of_that() 
             assert!(started(held).state.ledger().is_admitted(&OTHER), "{value:?}");
             assert_eq!(brain.state.complete(&MEMBER), complete, "{value:?}");
         }
-        // A disk that has kept it gives way to what others hold.
+        // If the overwrite is already on disk, the original admission from another peer replaces it.
         let mut brain = started(second);
         brain.received(MEMBER, answer(0, 1, first.clone()), true);
         assert!(brain.state.ledger().is_admitted(&OTHER), "{value:?}");

@@ -10,7 +10,7 @@ use crate::model::{AppSpec, Claim, Placement, Restart};
 use crate::placement::preemption::Cost;
 
 #[test]
-fn an_award_that_may_be_refused_for_ever_is_not_given_again_at_once() {
+fn award_that_may_always_be_rejected_is_retried_with_a_delay() {
     let (app, bid) = (app("shop"), BidId([1; 16]));
     for (reason, waits) in [(NackReason::NoPort, true), (NackReason::NoRoom, false), (NackReason::Expired, false)] {
         let mut brain = founder();
@@ -29,18 +29,18 @@ fn an_award_that_may_be_refused_for_ever_is_not_given_again_at_once() {
     }
 }
 
-/// Time goes on, and the others are heard: who hears nobody replaces nothing.
+/// Advances time with heartbeats from the other machines. An isolated peer would replace nothing.
 fn beat(brain: &mut Brain, now: Now) {
     (10..13).for_each(|n| brain.members_mut().heard(now, &PeerId([n; 32]), 1));
     brain.members_mut().tick(now);
 }
 
 #[test]
-fn an_award_without_an_answer_stands_until_its_machine_is_lost() {
+fn unanswered_award_stands_until_its_machine_is_lost() {
     for (restart, lost_after_ms, waits_ms) in
         [(Restart::Always, None, 2_000), (Restart::No, None, 30_000), (Restart::Always, Some(600_000), 600_000)]
     {
-        // One that is a member no more will not begin it, whatever its service waits for.
+        // A removed machine will not start the task, so the service's timeout does not apply.
         for (leaves, waits_ms) in [(false, waits_ms), (true, 2_000)] {
             let (mut brain, machine) = (founder(), PeerId([9; 32]));
             let web = ServiceSpec { restart, lost_after_ms, ..ServiceSpec::default() };
@@ -60,7 +60,7 @@ fn an_award_without_an_answer_stands_until_its_machine_is_lost() {
                 false => brain.members_mut().verdict(now, &PeerId([10; 32]), &machine, 1),
             }
             while matches!(brain.cluster.members().state(&machine), State::Alive | State::Suspect) {
-                assert!(now.ms < 10_000, "it is neither down nor gone");
+                assert!(now.ms < 10_000, "the machine is neither down nor removed");
                 now.ms += 500;
                 beat(&mut brain, now);
             }
@@ -84,7 +84,7 @@ fn an_award_without_an_answer_stands_until_its_machine_is_lost() {
 }
 
 #[test]
-fn work_that_ends_is_packed_on_gpus_unless_it_is_to_be_spread() {
+fn batch_work_is_packed_on_gpus_unless_spread_is_requested() {
     let brain = founder();
     let has = BTreeMap::from([(brain.cx.me(), 3)]);
     for (restart, gpu_milli, spread, crowd) in [
@@ -104,7 +104,7 @@ fn work_that_ends_is_packed_on_gpus_unless_it_is_to_be_spread() {
 }
 
 #[test]
-fn what_had_to_leave_its_room_waits_since_then_however_long_it_ran() {
+fn preempted_task_queues_from_the_time_of_preemption() {
     let (mut brain, ran_ms) = (founder(), 3_600_000);
     let (app, slot, left) = (app("shop"), "1".to_string(), brain.cx.now());
     let task = TaskId { app: app.clone(), service: "web".into(), slot: slot.clone() };
@@ -120,7 +120,7 @@ fn what_had_to_leave_its_room_waits_since_then_however_long_it_ran() {
     }
 }
 
-/// The auction that is held for so many tasks of a service, where this machine alone can be asked.
+/// Opens an auction for tasks of a service, with this machine as the only candidate.
 fn auction_for(brain: &mut Brain, service: &ServiceSpec, tasks: u32, alone: bool) -> (u64, Auction) {
     let me = brain.me();
     brain.index_mut().machines.insert(me, machine(0).into());
@@ -132,7 +132,7 @@ fn auction_for(brain: &mut Brain, service: &ServiceSpec, tasks: u32, alone: bool
 }
 
 #[test]
-fn nobody_has_to_leave_while_others_may_have_room() {
+fn nothing_is_preempted_while_other_machines_may_have_capacity() {
     let bid = |n: u8, count, cost| (PeerId([n; 32]), Bid { bid: BidId([n; 16]), count, cost, ..Bid::default() });
     let both = [bid(2, 1, None), bid(3, 9, Some(Cost::default()))];
     for (gang, over_others, bids, unasked, expected) in [
@@ -152,7 +152,7 @@ fn nobody_has_to_leave_while_others_may_have_room() {
 }
 
 #[test]
-fn a_single_run_takes_the_first_room_unless_it_is_packed_on_gpus() {
+fn single_run_takes_the_first_bid_unless_it_is_packed_on_gpus() {
     for (gpu_milli, alone) in [(0, true), (500, false)] {
         let mut reservations = Resources::of(100, 1);
         reservations.set("gpu_milli", gpu_milli);
