@@ -13,7 +13,7 @@ impl Brain {
             return self.cx.report(Some(from), BadInput::Unadmitted);
         }
         if self.state.index().departed.contains_key(&from) {
-            return self.gossip.tell_of_departure(&mut self.cx, &self.state, from);
+            return self.gossip.notify_removed(&mut self.cx, &self.state, from);
         }
         if !verified && !self.cx.has(InjectedBug::TrustUnverified) {
             return self.cx.report(Some(from), BadInput::Signature);
@@ -21,34 +21,34 @@ impl Brain {
         match message {
             Message::Heartbeat { life, clock } => self.cluster.record_heartbeat(self.cx.now(), from, life, &clock),
             Message::Frame(frame) => self.take_frame(from, &frame),
-            Message::Vitals(vitals) => self.take_vitals(from, vitals),
+            Message::Vitals(vitals) => self.take_reports(from, vitals),
             Message::Prune => self.gossip.pruned(&mut self.cx, from),
             Message::Have(have) => self.gossip.take_have(&mut self.cx, &self.state, from, &have),
             Message::Graft { after } => self.take_graft(from, &after),
-            Message::Want(rings) => self.vitals_wanted(from, &rings),
+            Message::Want(rings) => self.send_reports(from, &rings),
             Message::Compare { sums, yours } => self.take_compare(from, &sums, yours),
             Message::Digest { of, ranges, owners } => self.take_digest(from, of, &ranges, &owners),
             Message::Pull { after, on } => self.answer_pull(from, &after, on),
             Message::Records(records) => self.take_records(from, records),
             Message::Keep { token, records } => self.keep(from, token, &records),
-            Message::Kept { token, applicable } => self.kept_there(from, token, applicable),
-            Message::Told(records) => self.take_told(&records),
+            Message::Kept { token, applicable } => self.handle_copy_ack(from, token, applicable),
+            Message::Told(records) => self.take_forwarded(&records),
             Message::Solicit(solicit) => self.solicited(from, &solicit),
             Message::Release(release) => self.released(&release),
             Message::Award(award) => self.awarded(from, &award),
             Message::Offer(offer) => self.offered(from, offer),
-            Message::Go { claim, .. } => self.gang_goes(claim),
-            Message::Stop { claim, why, .. } => self.stop_told(from, claim, why),
-            Message::Move { app, claim, to } => self.move_asked(app, claim, to),
+            Message::Go { claim, .. } => self.start_gang(claim),
+            Message::Stop { claim, why, .. } => self.handle_stop(from, claim, why),
+            Message::Move { app, claim, to } => self.handle_move(app, claim, to),
             Message::Unfreeze => self.unfreeze(),
-            Message::Bid(bid) => self.steward.bid_came(&mut self.cx, from, bid),
-            Message::Decline(decline) => self.steward.decline_came(&self.cx, from, decline),
-            Message::Verdict(verdict) => self.verdict_came(from, verdict),
+            Message::Bid(bid) => self.steward.handle_bid(&mut self.cx, from, bid),
+            Message::Decline(decline) => self.steward.handle_decline(&self.cx, from, decline),
+            Message::Verdict(verdict) => self.handle_award_result(from, verdict),
         }
     }
 
     /// Delivers the messages that this peer sent to itself. A steward's own machine bids like any other.
-    pub(super) fn hear_oneself(&mut self) {
+    pub(super) fn deliver_loopback(&mut self) {
         // The longest exchange with itself is solicitation, bid, award and result.
         for _ in 0..16 {
             let me = self.cx.me();
@@ -61,7 +61,7 @@ impl Brain {
                     self.received(me, message, true);
                 }
             }
-            self.turn();
+            self.tick();
         }
     }
 
@@ -69,13 +69,13 @@ impl Brain {
     pub(super) fn committed(&mut self, commit: u64, signatures: &[Signature]) {
         let Some(durable) = self.cx.complete_commit(commit, signatures) else { return };
         let forgotten = self.state.insert_own(&durable.stored);
-        self.changes_forgotten(&forgotten);
+        self.drop_collected(&forgotten);
         let me = self.cx.me();
         for frame in durable.frames {
             self.gossip.push(&mut self.cx, &self.cluster, &frame, &me);
         }
         self.cx.emit_all(durable.held);
-        self.kept_here(&durable.stored);
-        self.steward.look_at_gangs(&self.cx);
+        self.handle_durable(&durable.stored);
+        self.steward.wake_gangs(&self.cx);
     }
 }

@@ -59,7 +59,7 @@ use crate::event::Event;
 use crate::ledger::record::Stored;
 use crate::membership::{Membership, Tuning};
 pub use retention::FORGET_AFTER_MS;
-pub(crate) use steward::{Efforts, revision_of};
+pub(crate) use steward::{PlacementAttempts, revision_of};
 
 /// The identity and settings of a brain, including the seed for all its randomness.
 #[derive(Clone, Debug)]
@@ -146,7 +146,7 @@ impl Brain {
         };
         read(&mut brain);
         brain.state.restore_own(me, last);
-        if last > 0 && brain.has_company() {
+        if last > 0 && brain.has_other_members() {
             brain.cx.suspend_writes(now.ms + gossip::DOUBT_MS);
         }
         brain.cluster.restore_invitations(&local);
@@ -154,8 +154,8 @@ impl Brain {
         brain.resources.restore_range(&brain.cx, &brain.state);
         brain.cluster.restore_awaited(&brain.cx, &brain.state);
         brain.state.found(&mut brain.cx);
-        brain.turn();
-        brain.hear_oneself();
+        brain.tick();
+        brain.deliver_loopback();
         let first = brain.cx.take_effects();
         (brain, first)
     }
@@ -169,7 +169,7 @@ impl Brain {
         if let Event::Received { from, message, .. } = &event
             && !self.is_news(message)
         {
-            self.gossip.received_again(&mut self.cx, *from, message);
+            self.gossip.received_duplicate(&mut self.cx, *from, message);
             return self.cx.take_effects();
         }
         match event {
@@ -178,15 +178,15 @@ impl Brain {
             Event::Received { from, message, verified } => self.received(from, message, verified),
             Event::Committed { commit, signatures } => self.committed(commit, &signatures),
             Event::Stored { token } => self.gossip.stored(&mut self.cx, token),
-            Event::VitalsSigned { counter, signature } => self.vitals_signed(counter, signature),
+            Event::VitalsSigned { counter, signature } => self.report_signed(counter, signature),
             Event::Task { claim, report } => self.reported(claim, report),
             Event::TasksFound => self.tasks_found(),
-            Event::Lease { claim, word } => self.lease_told(claim, word),
+            Event::Lease { claim, word } => self.handle_lease(claim, word),
             Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),
             Event::Request { id, request } => self.requested(id, request),
         }
-        self.turn();
-        self.hear_oneself();
+        self.tick();
+        self.deliver_loopback();
         self.cx.take_effects()
     }
 
@@ -208,16 +208,16 @@ impl Brain {
         deadlines.into_iter().flatten().min()
     }
 
-    fn turn(&mut self) {
-        self.members_turn();
-        self.spread_turn();
-        self.subnets_turn();
-        self.volumes_turn();
-        self.secrets_turn();
-        self.machine_turn();
-        self.forgetting_turn();
-        self.steward_turn();
-        self.requests.requests_turn(&mut self.cx);
+    fn tick(&mut self) {
+        self.members_tick();
+        self.gossip_tick();
+        self.subnets_tick();
+        self.volumes_tick();
+        self.secrets_tick();
+        self.agent_tick();
+        self.gc_tick();
+        self.steward_tick();
+        self.requests.tick(&mut self.cx);
         self.cx.flush(self.cluster.members().live_count());
         self.cx.emit_all(self.dirty.take_notification());
     }

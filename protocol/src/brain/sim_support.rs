@@ -16,7 +16,7 @@ impl Brain {
         let members = |me, tuning, remembered: Option<&[u8]>, now| {
             Membership::beside(self.cluster.members(), me, tuning, remembered, now)
         };
-        Self::start(config, last, local, now, members, |brain| brain.read_beside(self))
+        Self::start(config, last, local, now, members, |brain| brain.restore_shared(self))
     }
 
     /// Deduplicates the memory of equal state in this brain and another brain in the same process.
@@ -32,13 +32,13 @@ impl Brain {
     }
 
     /// Takes over the state that another newly started brain has built from the same ledger.
-    fn read_beside(&mut self, other: &Brain) {
+    fn restore_shared(&mut self, other: &Brain) {
         self.state.start_from(&other.state);
         self.state.documents().keys().for_each(|app| self.dirty.touch(app.clone()));
         self.steward.beside(&other.steward);
         self.dirty.notify_machines();
         self.dirty.mark_members();
         self.cluster.links_stale();
-        self.gossip.buried_beside(&other.gossip);
+        self.gossip.copy_tombstones(&other.gossip);
     }
 }

@@ -18,12 +18,12 @@ impl View<'_> {
 
     /// Names of images that a registry is to be asked for before an app is deployed so; `anew`: also those that it has.
     pub fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
-        self.brain.names_to_ask(app, spec, anew)
+        self.brain.names_to_resolve(app, spec, anew)
     }
 
     /// The app with the digests that registries `told`, by the names of images. A service without one keeps what it has.
     pub fn with_told(&self, app: &str, spec: AppSpec, anew: bool, told: &BTreeMap<String, String>) -> AppSpec {
-        self.brain.with_told(app, spec, anew, told)
+        self.brain.with_resolved(app, spec, anew, told)
     }
 
     /// Other machines that have a packed layer, whatever image it is in there; `ring` begins its digest. Each machine asks

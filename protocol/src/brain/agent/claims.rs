@@ -50,7 +50,7 @@ impl Agent {
             && self.bidder.may_start(id)
         {
             match spec.guard {
-                Some(guard) if !cx.has(InjectedBug::StartUnleased) => self.ask_for_lease(cx, state, id, guard),
+                Some(guard) if !cx.has(InjectedBug::StartUnleased) => self.request_lease(cx, state, id, guard),
                 _ => cx.hold(Effect::Start { claim: *id, spec }),
             }
         }
@@ -64,7 +64,7 @@ impl Brain {
     }
 
     fn solicited_until(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
-        match self.answer_to(from, solicit, until_ms) {
+        match self.compute_bid(from, solicit, until_ms) {
             BidResponse::Bid(bid) => self.cx.send(from, Message::Bid(bid)),
             BidResponse::Decline(decline) => self.cx.send(from, Message::Decline(decline)),
             BidResponse::Later => {}
@@ -72,7 +72,7 @@ impl Brain {
     }
 
     /// Computes this machine's bid or decline for a solicitation.
-    pub(super) fn answer_to(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
+    pub(super) fn compute_bid(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
         let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
         if let Some(reason) = astray.or_else(|| self.has_too_many_volumes(solicit)) {
             return BidResponse::Decline(Decline { auction: solicit.auction, reason });
@@ -176,14 +176,14 @@ impl Brain {
     }
 
     /// Stops the tasks whose capacity a claim takes over. The claim starts after they have ended.
-    pub(super) fn displace(&mut self, heir: &ClaimId) {
+    pub(super) fn displace(&mut self, successor: &ClaimId) {
         let waits = |mine: &&LocalClaim| mine.claim.state <= ClaimState::Starting;
-        let victims = self.agent.bidder.claims.get(heir).filter(waits).map(|mine| mine.claim.takes_over.clone());
-        victims.into_iter().flatten().for_each(|victim| self.stop_asked(victim, StopReason::Preempted));
+        let victims = self.agent.bidder.claims.get(successor).filter(waits).map(|mine| mine.claim.takes_over.clone());
+        victims.into_iter().flatten().for_each(|victim| self.stop_claim(victim, StopReason::Preempted));
     }
 
     /// Starts a claim whose gang is complete.
-    pub(in crate::brain) fn gang_goes(&mut self, id: ClaimId) {
+    pub(in crate::brain) fn start_gang(&mut self, id: ClaimId) {
         self.displace(&id);
         if self.agent.bidder.go(&id) {
             self.agent.start_if_due(&mut self.cx, &self.state, &id);
@@ -208,7 +208,7 @@ impl Brain {
             let live =
                 |id: &&ClaimId| self.agent.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
             claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
-            claim.takes_over.extend(self.left_in(volumes, &award.app));
+            claim.takes_over.extend(self.obsolete_volume_users(volumes, &award.app));
             let spec = TaskSpec { volumes: volumes.clone(), ..self.spec_for(award, &claim) };
             claims.push((claim, spec));
         }
@@ -217,7 +217,7 @@ impl Brain {
 
     /// Returns the obsolete claims that still use one of `volumes`. They belong to an earlier generation of the app, or
     /// to a service that was removed or renamed. They must end first, or two tasks would write to one volume.
-    fn left_in(&self, volumes: &BTreeMap<String, VolumeId>, app: &AppId) -> Vec<ClaimId> {
+    fn obsolete_volume_users(&self, volumes: &BTreeMap<String, VolumeId>, app: &AppId) -> Vec<ClaimId> {
         if volumes.is_empty() {
             return Vec::new();
         }
@@ -322,8 +322,8 @@ impl Brain {
         };
         // A task with its own address listens on the container port. Any other task listens on the assigned host port.
         let listens = |port: &PortBinding| if claim.address.is_some() { port.container } else { port.host };
-        let is_told = claim.address.is_none() || !award.environment.contains_key("PORT");
-        if let Some(first) = claim.ports.first().filter(|_| is_told) {
+        let sets_port = claim.address.is_none() || !award.environment.contains_key("PORT");
+        if let Some(first) = claim.ports.first().filter(|_| sets_port) {
             set("PORT".into(), listens(first).to_string());
         }
         for port in claim.ports.iter().filter(|port| port.container > 0) {
@@ -396,7 +396,7 @@ mod tests {
     fn port_variable_comes_from_the_spec_unless_the_task_uses_the_host_network() {
         let brain = founder();
         let port = PortBinding { container: 80, host: 20_001, ..PortBinding::default() };
-        for (own, address, told) in [
+        for (own, address, expected) in [
             ("", Some(Ipv4Addr::LOCALHOST), "80"),
             ("3000", Some(Ipv4Addr::LOCALHOST), "3000"),
             ("", None, "20001"),
@@ -407,7 +407,7 @@ mod tests {
                 award.environment.insert("PORT".into(), own.into());
             }
             let claim = Claim { ports: vec![port.clone()], address, ..Claim::default() };
-            assert_eq!(brain.spec_for(&award, &claim).environment["PORT"], told, "{own}, {address:?}");
+            assert_eq!(brain.spec_for(&award, &claim).environment["PORT"], expected, "{own}, {address:?}");
         }
     }
 
@@ -418,7 +418,7 @@ mod tests {
             brain.agent.bidder.closed = None;
             let me = brain.cx.me();
             let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), ..Solicit::default() };
-            let BidResponse::Bid(bid) = brain.answer_to(me, &Arc::new(solicit), 0) else { panic!("no bid") };
+            let BidResponse::Bid(bid) = brain.compute_bid(me, &Arc::new(solicit), 0) else { panic!("no bid") };
             let container = Container { privileged, ..Container::default() };
             let slots = vec![Slot::default()];
             let award = Award { auction: bid.auction, bid: bid.bid, slots, container, ..Award::default() };
@@ -439,7 +439,7 @@ mod tests {
             let (id, task) = (ClaimId([1; 16]), TaskId { app: app("shop"), service: "web".into(), slot: "1".into() });
             let claim = Claim { id, task, revision, state: ClaimState::Running, ..Claim::default() };
             brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
-            brain.machine_turn();
+            brain.agent_tick();
             let LocalClaim { claim, spec: Some(spec), .. } = &brain.agent.bidder.claims[&id] else {
                 panic!("the claim has no spec")
             };
@@ -460,7 +460,7 @@ mod tests {
         for (names, fits) in [(["1", "new"], true), (["new", "other"], false)] {
             let volumes = names.map(|name| (name.to_string(), false)).into();
             let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), volumes, ..Solicit::default() };
-            let answer = brain.answer_to(me, &Arc::new(solicit), 0);
+            let answer = brain.compute_bid(me, &Arc::new(solicit), 0);
             assert_eq!(matches!(answer, BidResponse::Bid(_)), fits, "{answer:?}");
         }
     }

@@ -27,7 +27,7 @@ impl Agent {
 
 impl Brain {
     /// Tracks whether this machine is isolated, and stops the tasks whose isolation timeout has passed.
-    pub(super) fn isolation_turn(&mut self) {
+    pub(super) fn isolation_tick(&mut self) {
         let now = self.cx.now().ms;
         let alone = self.cluster.members().live_count() <= 1 && self.has_others();
         let since = match alone {
@@ -41,7 +41,7 @@ impl Brain {
         self.agent.bidder.isolated_ms = (now - since).max(1);
         let over: Vec<ClaimId> =
             self.agent.must_end().filter(|(until_ms, _)| *until_ms <= now).map(|(_, id)| id).collect();
-        over.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Isolated));
+        over.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Isolated));
     }
 
     /// Whether any other member is admitted and has not been removed.

@@ -24,7 +24,7 @@ const ENDED: &str = "its lease from the lock group ended";
 
 impl Agent {
     /// Requests the lease that a task needs before it starts, at most once per claim.
-    pub(super) fn ask_for_lease(&mut self, cx: &mut Context, state: &State, id: &ClaimId, guard: Guard) {
+    pub(super) fn request_lease(&mut self, cx: &mut Context, state: &State, id: &ClaimId, guard: Guard) {
         if self.leases.insert(*id)
             && let Some(need) = self.need_of(cx, state, id, guard)
         {
@@ -33,7 +33,7 @@ impl Agent {
     }
 
     /// Resumes renewing the leases of tasks that survived a restart of this peer.
-    pub(super) fn keep_leases(&mut self, cx: &mut Context, state: &State) {
+    pub(super) fn resume_leases(&mut self, cx: &mut Context, state: &State) {
         let runs = self.bidder.claims.values().filter(|mine| !mine.claim.state.has_ended());
         let leased = runs.filter(|mine| mine.claim.fence.is_some());
         let guarded = |mine: &crate::market::bidder::LocalClaim| mine.spec.as_ref().and_then(|spec| spec.guard);
@@ -52,7 +52,7 @@ impl Agent {
     }
 
     /// Releases the lease of a task that has ended.
-    pub(super) fn give_lease_up(&mut self, cx: &mut Context, id: &ClaimId) {
+    pub(super) fn release_lease(&mut self, cx: &mut Context, id: &ClaimId) {
         if self.leases.remove(id) {
             cx.emit(Effect::Release { claim: *id });
         }
@@ -61,7 +61,7 @@ impl Agent {
 
 impl Brain {
     /// Handles a report about a task's lease.
-    pub(in crate::brain) fn lease_told(&mut self, id: ClaimId, word: LeaseReport) {
+    pub(in crate::brain) fn handle_lease(&mut self, id: ClaimId, word: LeaseReport) {
         let Some(mine) = self.agent.bidder.claims.get(&id) else { return };
         let state = mine.claim.state;
         let has_begun = mine.started || mine.claim.fence.is_some();
@@ -70,10 +70,10 @@ impl Brain {
                 self.start_fenced(id, token)
             }
             LeaseReport::Waits(why) if !has_begun && state == ClaimState::Accepted => {
-                self.say_of(id, Some(format!("waiting for the lock group: {why}")));
+                self.set_reason(id, Some(format!("waiting for the lock group: {why}")));
             }
-            LeaseReport::Lost(_) if !state.has_ended() => self.stop_asked(id, StopReason::Unleased),
-            LeaseReport::Spent(by) if !has_begun && state == ClaimState::Accepted => self.never_runs(id, &by),
+            LeaseReport::Lost(_) if !state.has_ended() => self.stop_claim(id, StopReason::Unleased),
+            LeaseReport::Spent(by) if !has_begun && state == ClaimState::Accepted => self.fail_spent_run(id, &by),
             _ => {}
         }
     }
@@ -99,7 +99,7 @@ impl Brain {
         self.cx.hold(Effect::Start { claim: id, spec });
     }
 
-    fn say_of(&mut self, id: ClaimId, reason: Option<String>) {
+    fn set_reason(&mut self, id: ClaimId, reason: Option<String>) {
         let Some(mine) = self.agent.bidder.claims.get_mut(&id).filter(|mine| mine.claim.reason != reason) else {
             return;
         };
@@ -109,7 +109,7 @@ impl Brain {
     }
 
     /// Fails a claim for an exactly-once run that another claim holds or has held.
-    fn never_runs(&mut self, id: ClaimId, by: &str) {
+    fn fail_spent_run(&mut self, id: ClaimId, by: &str) {
         let wall = self.cx.now().wall;
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
         mine.claim.state = ClaimState::Failed;

@@ -37,7 +37,7 @@ pub(super) struct Agent {
     null: bool,
     /// The executor has reported all tasks left by earlier runs of this peer.
     found: bool,
-    tidy_ms: u64,
+    cleanup_ms: u64,
     /// Containers without a claim that are being stopped. They use capacity that is not accounted for.
     strays: BTreeSet<ClaimId>,
     /// The reason why this machine cannot run tasks, from its description.
@@ -49,7 +49,7 @@ pub(super) struct Agent {
     /// The earliest run-time deadline of any task, as monotonic time in ms.
     overdue_ms: Option<u64>,
     /// Capacity was freed, and pending services may fit now.
-    room_freed: bool,
+    capacity_freed: bool,
     /// The monotonic time since which this machine has been isolated, in ms.
     isolated_since_ms: Option<u64>,
     /// Services that recently got an offer, each with the monotonic time before which it gets no other, in ms.
@@ -58,7 +58,13 @@ pub(super) struct Agent {
 
 impl Agent {
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.draining.values().copied().chain([self.tidy_ms]).chain(self.overdue_ms).chain(self.bidder.deadline()).min()
+        self.draining
+            .values()
+            .copied()
+            .chain([self.cleanup_ms])
+            .chain(self.overdue_ms)
+            .chain(self.bidder.deadline())
+            .min()
     }
 
     pub(super) fn bidder(&self) -> &Bidder {

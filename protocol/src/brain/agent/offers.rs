@@ -18,9 +18,9 @@ use crate::wire::Message;
 use crate::wire::market::{Offer, Solicit};
 
 /// Maximum number of pending services considered in one pass.
-const LOOKED_AT_MAX: usize = 64;
+const CANDIDATES_MAX: usize = 64;
 /// Maximum number of queue entries scanned in one pass. Entries of former stewards are skipped.
-const SEARCHED_MAX: usize = 1_024;
+const SCANNED_MAX: usize = 1_024;
 /// Maximum number of offers in one pass.
 const OFFERS_MAX: usize = 8;
 /// Minimum interval between offers for one service, in ms. If an offer was not taken, something else blocks its
@@ -29,7 +29,7 @@ const OFFER_AGAIN_MS: u64 = 2_000;
 
 impl Brain {
     /// Offers free capacity to pending services.
-    pub(super) fn offer_room(&mut self) {
+    pub(super) fn offer_capacity(&mut self) {
         self.offer(None);
     }
 
@@ -75,14 +75,14 @@ impl Brain {
             before.is_none_or(|solicit| *rank < solicit.rank && (solicit.app != *app || solicit.service != *service))
         };
         let (mut waits, mut left_behind) = (Vec::new(), Vec::new());
-        for one in self.state.index().queue.iter().take(SEARCHED_MAX).take_while(goes_before) {
+        for one in self.state.index().queue.iter().take(SCANNED_MAX).take_while(goes_before) {
             let (_, app, _, steward) = one;
             if self.steward_of(app) == Some(*steward) {
                 waits.push(one.clone());
             } else if self.cluster.members().state(steward) > State::Suspect {
                 left_behind.push(one.clone());
             }
-            if waits.len() == LOOKED_AT_MAX {
+            if waits.len() == CANDIDATES_MAX {
                 break;
             }
         }
@@ -110,7 +110,9 @@ impl Brain {
         let auction = self.cx.draw() | 1 << 63;
         // An unsolicited offer never preempts.
         let solicit = Solicit { priority: i32::MIN, rank, ..self.solicit_for(auction, app, service, spec, count) };
-        let BidResponse::Bid(bid) = self.answer_to(steward, &Arc::new(solicit), self.cx.now().ms) else { return None };
+        let BidResponse::Bid(bid) = self.compute_bid(steward, &Arc::new(solicit), self.cx.now().ms) else {
+            return None;
+        };
         self.agent.bidder.keep_for_offer(&bid.bid, self.cx.now().ms);
         Some(Offer { app: app.clone(), service: service.to_string(), revision: spec.revision(), bid })
     }
@@ -150,18 +152,18 @@ mod tests {
         let web = ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() };
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
         brain.edit(&app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
-        let left_behind = (0..SEARCHED_MAX).map(|n| n.to_string());
+        let left_behind = (0..SCANNED_MAX).map(|n| n.to_string());
         brain.index_mut().stewardship(PeerId([9; 32]), app("old"), waits(left_behind, 1));
         let me = brain.me();
         brain.index_mut().stewardship(me, app("shop"), waits(["web".to_string()].into_iter(), 2));
-        // One pass skips at most `SEARCHED_MAX` entries.
-        (0..2).for_each(|_| brain.offer_room());
+        // One pass skips at most `SCANNED_MAX` entries.
+        (0..2).for_each(|_| brain.offer_capacity());
         let is_offer = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Offer(_), .. });
         assert_eq!(brain.cx.take_effects().iter().filter(is_offer).count(), 1);
 
         // The steward is back. The queue notices that only when the membership epoch changes.
         let epoch = brain.cluster.members().epoch();
-        for (epoch, waiting) in [(epoch, 1), (epoch + 1, 1 + SEARCHED_MAX)] {
+        for (epoch, waiting) in [(epoch, 1), (epoch + 1, 1 + SCANNED_MAX)] {
             brain.index_mut().look_again(epoch, |_| true);
             assert_eq!(brain.state.index().queue.len(), waiting);
         }

@@ -27,20 +27,20 @@ impl Agent {
 impl Brain {
     /// Handles a steward's stop command. Commands from a peer that cannot be the app's steward are rejected. The real
     /// steward repeats its command for as long as the task runs.
-    pub(in crate::brain) fn stop_told(&mut self, by: PeerId, id: ClaimId, why: StopReason) {
+    pub(in crate::brain) fn handle_stop(&mut self, by: PeerId, id: ClaimId, why: StopReason) {
         let app = self.agent.bidder.claims.get(&id).map(|mine| mine.claim.task.app.clone());
         if by == self.cx.me()
             || self.cx.has(InjectedBug::AnyoneStops)
             || app.is_none_or(|app| self.may_steward(&app, &by))
         {
-            self.stop_asked(id, why);
+            self.stop_claim(id, why);
         } else {
             self.cx.report(Some(by), BadInput::Usurped);
         }
     }
 
     /// Begins to stop a claim.
-    pub(in crate::brain) fn stop_asked(&mut self, id: ClaimId, why: StopReason) {
+    pub(in crate::brain) fn stop_claim(&mut self, id: ClaimId, why: StopReason) {
         let drain_ms = self.agent.drain_ms(&self.state, &id, why);
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {
@@ -86,7 +86,7 @@ impl Brain {
 
     /// Frees space on a full disk. Releases the stop commands that wait for a write, and stops the tasks of removed
     /// apps. This peer may be their steward, and a steward sends no command until its writes are durable.
-    pub(super) fn stop_for_room(&mut self) {
+    pub(super) fn stop_for_disk_space(&mut self) {
         let all: Vec<ClaimId> = self.agent.bidder.claims.keys().copied().collect();
         for id in all {
             let Some(mine) = self.agent.bidder.claims.get(&id) else { continue };
@@ -97,7 +97,7 @@ impl Brain {
                     let is_its = |effect: &Effect| matches!(effect, Effect::Stop { claim, .. } if *claim == id);
                     self.cx.release_held(is_its);
                 }
-                state if state < ClaimState::Stopping && is_removed => self.stop_asked(id, StopReason::Unwanted),
+                state if state < ClaimState::Stopping && is_removed => self.stop_claim(id, StopReason::Unwanted),
                 _ => {}
             }
         }
@@ -109,7 +109,7 @@ impl Brain {
         if self.agent.bidder.claims.get(&id).filter(lives).is_none() {
             return Err(RequestError::NotFound(format!("running task with claim {id} on this machine")));
         }
-        self.stop_asked(id, StopReason::Restarted);
+        self.stop_claim(id, StopReason::Restarted);
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Brain {
             let first = self.agent.overdue_ms.get_or_insert(due_ms);
             *first = due_ms.min(*first);
         }
-        over.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Overdue));
+        over.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Overdue));
     }
 
     /// Stops the tasks whose drain period has ended.
@@ -147,13 +147,13 @@ impl Brain {
     /// Stops all tasks and accepts no new ones, because this machine was removed from the cluster.
     pub(in crate::brain) fn stop_everything(&mut self) {
         self.agent.no_executor = Some("this machine has left the cluster".into());
-        self.settle_closed(false);
+        self.update_availability(false);
         self.end_all(StopReason::Unwanted);
     }
 
     pub(in crate::brain) fn end_all(&mut self, why: StopReason) {
         let all: Vec<ClaimId> = self.agent.bidder.claims.keys().copied().collect();
-        all.into_iter().for_each(|claim| self.stop_asked(claim, why));
+        all.into_iter().for_each(|claim| self.stop_claim(claim, why));
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
         let work = run(&mut brain, "job", Restart::No, 2);
         let removed = run(&mut brain, "cache", Restart::Always, 3);
         // No write ever becomes durable in this test.
-        [kept_up, work].into_iter().for_each(|id| brain.stop_asked(id, StopReason::Restarted));
+        [kept_up, work].into_iter().for_each(|id| brain.stop_claim(id, StopReason::Restarted));
         assert!(stops(&mut brain, false).is_empty());
         assert_eq!(stops(&mut brain, true), [kept_up], "the batch task must keep running");
         assert!(stops(&mut brain, true).is_empty(), "a second stop command would cut the grace period short");

@@ -29,17 +29,17 @@ const FINISHED_MAX: usize = 1_000;
 /// The exit code of a task that ran past its deadline, as in timeout(1).
 const OVERDUE_CODE: i32 = 124;
 /// Interval between cleanups of finished claims, in ms.
-const TIDY_MS: u64 = 5_000;
-/// Interval between cleanups while there is a backlog, in ms. Each pass drops the fraction `1 / TIDY_SHARE` of the
-/// backlog, and at least `TIDY_AT_LEAST` claims. Every drop is a write on every peer, so dropping all at once would
+const CLEANUP_MS: u64 = 5_000;
+/// Interval between cleanups while there is a backlog, in ms. Each pass drops the fraction `1 / CLEANUP_SHARE` of the
+/// backlog, and at least `CLEANUP_MIN` claims. Every drop is a write on every peer, so dropping all at once would
 /// delay client requests. Under steady load, claims are dropped as fast as they finish.
-const TIDY_AGAIN_MS: u64 = 100;
-const TIDY_SHARE: usize = 50;
-const TIDY_AT_LEAST: usize = 10;
+const CLEANUP_BACKLOG_MS: u64 = 100;
+const CLEANUP_SHARE: usize = 50;
+const CLEANUP_MIN: usize = 10;
 /// The reason recorded for an unhealthy task.
 const CHECK_FAILS: &str = "health check failed";
 /// Maximum number of characters of health check output in that reason.
-const AILMENT_MAX: usize = 200;
+const CHECK_OUTPUT_MAX: usize = 200;
 
 impl Agent {
     /// Whether the claims reflect this machine's actual tasks. After a restart they do not until the executor has
@@ -83,10 +83,10 @@ impl Brain {
             Executor::None(reason) => Some(reason.clone()),
             _ => None,
         };
-        self.settle_closed(machine.draining);
+        self.update_availability(machine.draining);
     }
 
-    pub(super) fn settle_closed(&mut self, draining: bool) {
+    pub(super) fn update_availability(&mut self, draining: bool) {
         self.agent.bidder.closed = if let Some(reason) = &self.agent.no_executor {
             Some(DeclineReason::NoExecutor(reason.clone()))
         } else if draining {
@@ -140,7 +140,7 @@ impl Brain {
                     // Keep the stop reason, which is more informative.
                     _ if stopping => {}
                     // A daemon that has just started has no check output yet, so keep the earlier reason.
-                    (_, Health::Unhealthy) => claim.reason = ailment.map(says_check).or(claim.reason.take()),
+                    (_, Health::Unhealthy) => claim.reason = ailment.map(unhealthy_reason).or(claim.reason.take()),
                     (Health::Unhealthy, _) => claim.reason = None,
                     _ => {}
                 }
@@ -221,32 +221,32 @@ impl Brain {
             self.agent.strays.remove(&id);
             self.cx.emit(Effect::Forget { claim: id });
         }
-        self.settle_closed(self.drains());
-        self.steward.room_may_be_free();
+        self.update_availability(self.drains());
+        self.steward.capacity_changed();
     }
 
     /// Releases the resources of a claim that has ended, and retries the work that waited for them.
     pub(super) fn end(&mut self, claim: &Claim) {
         let freed = self.agent.bidder.ended(&claim.id);
-        self.agent.give_lease_up(&mut self.cx, &claim.id);
+        self.agent.release_lease(&mut self.cx, &claim.id);
         let local = Local { key: spec_key(&claim.id), value: None };
         self.cx.write_local(local, Urgency::Ordinary);
         let text = match (claim.state, claim.exit_code) {
             (ClaimState::Failed, _) => format!("failed: {}", claim.reason.as_deref().unwrap_or("no reason given")),
-            (ClaimState::Superseded, _) => self.says_who_stays(claim),
+            (ClaimState::Superseded, _) => self.superseded_text(claim),
             (_, Some(code)) if claim.oom_killed => format!("ended with code {code}, out of memory"),
             (state, Some(code)) => format!("{} with code {code}", state.word()),
             (state, None) => state.word().to_string(),
         };
         self.note(claim.state.word(), claim.task.to_string(), text);
-        freed.iter().for_each(|heir| self.agent.start_if_due(&mut self.cx, &self.state, heir));
-        self.agent.room_freed = true;
+        freed.iter().for_each(|successor| self.agent.start_if_due(&mut self.cx, &self.state, successor));
+        self.agent.capacity_freed = true;
         let again = self.agent.bidder.look_again();
         self.solicited_again(again);
     }
 
     /// The event text for a duplicate task that was stopped in favour of another copy.
-    fn says_who_stays(&self, claim: &Claim) -> String {
+    fn superseded_text(&self, claim: &Claim) -> String {
         let copies =
             self.state.index().slots(&claim.task.app, &claim.task.service).and_then(|all| all.get(&claim.task.slot));
         let stays = |entry: &&ClaimEntry| {
@@ -271,17 +271,17 @@ impl Brain {
             self.agent.bidder.restore(claim, spec);
         }
         self.agent.bidder.recount_inherited();
-        self.agent.keep_leases(&mut self.cx, &self.state);
-        self.settle_closed(false);
-        self.agent.tidy_ms = self.cx.now().ms + TIDY_MS;
+        self.agent.resume_leases(&mut self.cx, &self.state);
+        self.update_availability(false);
+        self.agent.cleanup_ms = self.cx.now().ms + CLEANUP_MS;
     }
 
     /// Handles the end of the executor's startup scan. A claim that the scan did not report has no container. It is
     /// started if it never ran, and ends otherwise.
     pub(in crate::brain) fn tasks_found(&mut self) {
         self.agent.found = true;
-        self.revive_planted();
-        self.settle_closed(self.drains());
+        self.inject_revival();
+        self.update_availability(self.drains());
         let open: Vec<ClaimId> =
             self.agent.bidder.claims.values().filter(|m| !m.claim.state.has_ended()).map(|m| m.claim.id).collect();
         for id in open {
@@ -318,14 +318,14 @@ impl Brain {
             self.end(&claim);
             self.write_claim(&claim, Urgency::Now);
         }
-        self.agent.room_freed = true;
-        self.steward.room_may_be_free();
+        self.agent.capacity_freed = true;
+        self.steward.capacity_changed();
         self.switch_on();
         self.refute_when_known();
     }
 
     /// Injected bug: marks ended claims as running again.
-    fn revive_planted(&mut self) {
+    fn inject_revival(&mut self) {
         if self.cx.has(InjectedBug::ReviveEnded) {
             let ended = self.agent.bidder.claims.values().filter(|mine| mine.claim.state.has_ended());
             for mut claim in ended.map(|mine| mine.claim.clone()).collect::<Vec<_>>() {
@@ -339,13 +339,13 @@ impl Brain {
         self.agent.bidder.load_millis = load_millis;
         self.agent.images = images.into_iter().collect();
         if std::mem::replace(&mut self.agent.disk_full, disk_full) != disk_full {
-            self.settle_closed(self.drains());
+            self.update_availability(self.drains());
             // Work that was declined while the disk was full may fit now.
-            self.agent.room_freed |= !disk_full;
-            self.steward.room_may_be_free();
+            self.agent.capacity_freed |= !disk_full;
+            self.steward.capacity_changed();
         }
         if disk_full {
-            self.stop_for_room();
+            self.stop_for_disk_space();
         }
     }
 
@@ -353,7 +353,7 @@ impl Brain {
         self.state.index().machines.get(&self.cx.me()).is_some_and(|machine| machine.draining)
     }
 
-    pub(in crate::brain) fn machine_turn(&mut self) {
+    pub(in crate::brain) fn agent_tick(&mut self) {
         let (late, freed) = self.agent.bidder.expire(self.cx.now().ms);
         for (steward, decline) in late {
             self.cx.send(steward, Message::Decline(decline));
@@ -364,24 +364,24 @@ impl Brain {
         }
         for claim in self.agent.bidder.forsaken(self.cx.now().ms) {
             self.agent.bidder.go(&claim);
-            self.stop_asked(claim, StopReason::Ungathered);
+            self.stop_claim(claim, StopReason::Ungathered);
         }
         self.follow_apps();
-        self.isolation_turn();
+        self.isolation_tick();
         self.stop_drained();
         self.stop_overdue();
-        if std::mem::take(&mut self.agent.room_freed) {
-            self.offer_room();
+        if std::mem::take(&mut self.agent.capacity_freed) {
+            self.offer_capacity();
         }
-        if self.agent.tidy_ms <= self.cx.now().ms {
-            let is_all = self.tidy();
-            self.agent.tidy_ms = self.cx.now().ms + if is_all { TIDY_MS } else { TIDY_AGAIN_MS };
+        if self.agent.cleanup_ms <= self.cx.now().ms {
+            let is_all = self.drop_finished();
+            self.agent.cleanup_ms = self.cx.now().ms + if is_all { CLEANUP_MS } else { CLEANUP_BACKLOG_MS };
         }
     }
 
     /// Drops finished claims that are old or exceed [`FINISHED_MAX`], except those whose outcome is not in the document
     /// yet. Returns `false` if a backlog remains.
-    fn tidy(&mut self) -> bool {
+    fn drop_finished(&mut self) -> bool {
         let mut finished: Vec<(u64, ClaimId)> = self
             .agent
             .bidder
@@ -395,7 +395,7 @@ impl Brain {
         let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
         let is_old = |(ended, _): &(u64, ClaimId)| self.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
         let count = surplus.max(finished.partition_point(is_old));
-        let at_once = (count / TIDY_SHARE).max(TIDY_AT_LEAST);
+        let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
         let due = finished[..count].iter().map(|(_, id)| *id);
         let due: Vec<ClaimId> =
             due.filter(|id| forgetful || self.agent.is_recorded(&self.cx, &self.state, id)).take(at_once).collect();
@@ -414,6 +414,6 @@ pub(super) fn spec_key(claim: &ClaimId) -> String {
 }
 
 /// Formats the reason for an unhealthy task from the check's output.
-fn says_check(ailment: String) -> String {
-    format!("{CHECK_FAILS}: {}", ailment.chars().take(AILMENT_MAX).collect::<String>())
+fn unhealthy_reason(ailment: String) -> String {
+    format!("{CHECK_FAILS}: {}", ailment.chars().take(CHECK_OUTPUT_MAX).collect::<String>())
 }

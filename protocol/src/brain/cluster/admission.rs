@@ -29,7 +29,7 @@ struct Invitation {
 
 /// Open invitations and admissions in progress.
 #[derive(Debug, Default)]
-pub(super) struct Admitting {
+pub(super) struct Admissions {
     invitations: BTreeMap<InvitationId, Invitation>,
     /// Admissions that are not durable yet, as request id and joining peer.
     waiting: Vec<(u64, PeerId)>,
@@ -40,17 +40,17 @@ impl Cluster {
         for (key, value) in local {
             let id = key.strip_prefix("invitation/").and_then(InvitationId::from_hex);
             if let (Some(id), Ok(invitation)) = (id, decode::<Invitation>(value)) {
-                self.admitting.invitations.insert(id, invitation);
+                self.admissions.invitations.insert(id, invitation);
             }
         }
     }
 
     /// Replies to the joining peers whose admission chain is durable here.
-    pub(in crate::brain) fn answer_admitted(&mut self, cx: &mut Context, state: &State) {
-        for (request, peer) in std::mem::take(&mut self.admitting.waiting) {
+    pub(in crate::brain) fn reply_to_admitted(&mut self, cx: &mut Context, state: &State) {
+        for (request, peer) in std::mem::take(&mut self.admissions.waiting) {
             match state.chain_of(&peer) {
                 Some(chain) => cx.emit(Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) }),
-                None => self.admitting.waiting.push((request, peer)),
+                None => self.admissions.waiting.push((request, peer)),
             }
         }
     }
@@ -73,24 +73,24 @@ impl Brain {
         let now = self.cx.now().wall;
         let stale: Vec<InvitationId> = self
             .cluster
-            .admitting
+            .admissions
             .invitations
             .iter()
             .filter(|(_, held)| held.expires <= now)
             .map(|(id, _)| *id)
             .collect();
         for id in stale {
-            self.cluster.admitting.invitations.remove(&id);
+            self.cluster.admissions.invitations.remove(&id);
             self.write_invitation(&id, None);
         }
-        if self.cluster.admitting.invitations.len() >= INVITATIONS_MAX {
+        if self.cluster.admissions.invitations.len() >= INVITATIONS_MAX {
             return Err(RequestError::Denied(format!(
                 "the limit of {INVITATIONS_MAX} open invitations is reached; wait until some expire"
             )));
         }
         let invitation = Invitation { secret_hash, uses, expires: now.saturating_add(ttl_ms) };
         self.write_invitation(&id, Some(&invitation));
-        self.cluster.admitting.invitations.insert(id, invitation);
+        self.cluster.admissions.invitations.insert(id, invitation);
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
@@ -114,12 +114,12 @@ impl Brain {
         }
         if self.state.ledger().is_admitted(&key) {
             // The joining peer is retrying because the first reply was lost.
-            self.cluster.admitting.waiting.push((request, key));
-            self.cluster.answer_admitted(&mut self.cx, &self.state);
+            self.cluster.admissions.waiting.push((request, key));
+            self.cluster.reply_to_admitted(&mut self.cx, &self.state);
             return Ok(());
         }
         let now = self.cx.now().wall;
-        let Some(invitation) = self.cluster.admitting.invitations.get_mut(&id) else {
+        let Some(invitation) = self.cluster.admissions.invitations.get_mut(&id) else {
             return denied(
                 "unknown invitation: it was used up, has expired, or was issued by another peer; create a new one \
                  with `rialto invite`",
@@ -134,13 +134,13 @@ impl Brain {
         invitation.uses -= 1;
         let left = (invitation.uses > 0).then(|| invitation.clone());
         if left.is_none() {
-            self.cluster.admitting.invitations.remove(&id);
+            self.cluster.admissions.invitations.remove(&id);
         }
         self.write_invitation(&id, left.as_ref());
         let admission = Admission { peer: key, cluster, invitation: Some(id), nonce: None, at: now };
         let value = encode(&admission);
         self.write_and_read(Kind::ADMISSION, &key.hex(), Some(value), Urgency::Now);
-        self.cluster.admitting.waiting.push((request, key));
+        self.cluster.admissions.waiting.push((request, key));
         self.note("admitted", key.to_string(), format!("peer {key} was admitted"));
         Ok(())
     }

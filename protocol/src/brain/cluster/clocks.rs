@@ -19,13 +19,13 @@ use crate::wire::Stamp;
 /// Number of recent samples from which the best is chosen.
 const SAMPLES: usize = 8;
 /// Samples with a longer round trip are discarded, in ms.
-const WAY_MS_MAX: u64 = 10_000;
+const ROUND_TRIP_MS_MAX: u64 = 10_000;
 /// A neighbour that is silent for this long is dropped, in ms. Heartbeats arrive every second.
 const SILENT_MS: u64 = 10_000;
 /// Clocks within this distance of each other agree, in ms.
-pub(in crate::brain) const ALIKE_WITHIN_MS: u64 = 10_000;
+pub(in crate::brain) const CLOCKS_AGREE_MS: u64 = 10_000;
 /// A majority offset below this is treated as zero, in ms.
-const ALIKE_MS: u64 = 1_000;
+const OFFSET_MIN_MS: u64 = 1_000;
 
 /// Measurements of one neighbour's clock.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Clock {
     /// The offset from a wall clock that is `own_ms` ahead of this peer's monotonic clock, in ms.
     fn offset_ms(&self, own_ms: i64) -> Option<i64> {
         // Among equal round trips, use the latest.
-        let best = self.samples.iter().rev().min_by_key(|(ways_ms, _)| *ways_ms);
+        let best = self.samples.iter().rev().min_by_key(|(round_trip_ms, _)| *round_trip_ms);
         best.map(|(_, ahead_ms)| ahead_ms.saturating_sub(own_ms))
     }
 }
@@ -64,16 +64,16 @@ impl Clocks {
     }
 
     /// Records a heartbeat.
-    pub fn heard(&mut self, now: Now, from: PeerId, stamp: &Stamp) {
+    pub fn record(&mut self, now: Now, from: PeerId, stamp: &Stamp) {
         let clock = self.others.entry(from).or_default();
         clock.last = Some((stamp.1, now.ms));
-        let ways = stamp.2.and_then(|(sent_ms, kept_ms)| ways_ms(now.ms.checked_sub(sent_ms)?, kept_ms));
-        if let Some(ways_ms) = ways.filter(|ms| *ms <= WAY_MS_MAX) {
-            let there = stamp.0.saturating_add(ways_ms / 2);
+        let ways = stamp.2.and_then(|(sent_ms, kept_ms)| round_trip_ms(now.ms.checked_sub(sent_ms)?, kept_ms));
+        if let Some(round_trip_ms) = ways.filter(|ms| *ms <= ROUND_TRIP_MS_MAX) {
+            let there = stamp.0.saturating_add(round_trip_ms / 2);
             if clock.samples.len() == SAMPLES {
                 clock.samples.pop_front();
             }
-            clock.samples.push_back((ways_ms, ahead_ms(there, now)));
+            clock.samples.push_back((round_trip_ms, ahead_ms(there, now)));
         }
     }
 
@@ -95,14 +95,14 @@ impl Clocks {
         let mut all: Vec<i64> = self.others.values().filter_map(|clock| clock.offset_ms(own_ms)).chain([0]).collect();
         all.sort_unstable();
         let agree = |first: usize| {
-            let count = all[first..].iter().take_while(|offset| offset.abs_diff(all[first]) <= ALIKE_WITHIN_MS).count();
+            let count = all[first..].iter().take_while(|offset| offset.abs_diff(all[first]) <= CLOCKS_AGREE_MS).count();
             let (low, high) = (all[first + (count - 1) / 2], all[first + count / 2]);
             (count, low + (high - low) / 2)
         };
         // Among groups of equal size, prefer the one closest to this peer's clock.
         let most = (0..all.len()).map(agree).max_by_key(|(count, middle)| (*count, Reverse(middle.unsigned_abs())));
         let offset = most.map_or(0, |(_, middle)| middle);
-        if offset.unsigned_abs() < ALIKE_MS { 0 } else { offset }
+        if offset.unsigned_abs() < OFFSET_MIN_MS { 0 } else { offset }
     }
 }
 
@@ -115,23 +115,23 @@ fn ahead_ms(wall: u64, now: Now) -> i64 {
 /// The round-trip time: the time since a timestamp was sent, minus the time for which the other peer held it. On a link
 /// faster than a millisecond the hold time can appear longer, because the other clock is read at other moments and may
 /// run faster. Returns `None` if it is much longer.
-fn ways_ms(away_ms: u64, kept_ms: u64) -> Option<u64> {
+fn round_trip_ms(away_ms: u64, kept_ms: u64) -> Option<u64> {
     (kept_ms <= away_ms + away_ms / 50 + 2).then(|| away_ms.saturating_sub(kept_ms))
 }
 
 impl Cluster {
     /// The clock offset that a machine reports for itself. The timestamp in its clock report cannot be used for this,
     /// because other peers may have delayed it.
-    fn told_offset_ms(&self, state: &State, of: &PeerId) -> Option<i64> {
-        let heard = state.index().vitals.get(of).filter(|_| self.members.state(of) <= membership::State::Suspect)?;
-        heard.signed.vitals.ahead_ms
+    fn reported_offset_ms(&self, state: &State, of: &PeerId) -> Option<i64> {
+        let report = state.index().vitals.get(of).filter(|_| self.members.state(of) <= membership::State::Suspect)?;
+        report.signed.vitals.ahead_ms
     }
 }
 
 impl Brain {
     /// The current time by the majority of neighbouring wall clocks. Schedules use it so that they do not depend on one
     /// wrong clock.
-    pub(crate) fn civil_now(&self) -> Now {
+    pub(crate) fn majority_now(&self) -> Now {
         Now {
             wall: self.cx.now().wall.saturating_add_signed(self.cluster.clocks.majority_ms(self.cx.now())),
             ..self.cx.now()
@@ -139,11 +139,13 @@ impl Brain {
     }
 
     /// How far a machine's wall clock is ahead of the majority, in ms. `None` if the offset is unknown, or if the
-    /// machine is not a neighbour and the offset is too small to be reported. `right_ms` is the majority's offset from
+    /// machine is not a neighbour and the offset is too small to be reported. `majority_ms` is the majority's offset from
     /// this peer's clock.
-    pub(crate) fn clock_offset_ms(&self, now: Now, of: &PeerId, right_ms: i64) -> Option<i64> {
+    pub(crate) fn clock_offset_ms(&self, now: Now, of: &PeerId, majority_ms: i64) -> Option<i64> {
         let measured = if *of == self.cx.me() { Some(0) } else { self.cluster.clocks.offset_ms(now, of) };
-        measured.map(|offset| offset.saturating_sub(right_ms)).or_else(|| self.cluster.told_offset_ms(&self.state, of))
+        measured
+            .map(|offset| offset.saturating_sub(majority_ms))
+            .or_else(|| self.cluster.reported_offset_ms(&self.state, of))
     }
 }
 
@@ -171,9 +173,9 @@ mod tests {
         for (nth, (there, back)) in ways.iter().enumerate() {
             let at = 1000 * nth as u64;
             let stamp = one.stamp(one_now(at), &OTHER);
-            other.heard(other_now(at + there), ONE, &stamp);
+            other.record(other_now(at + there), ONE, &stamp);
             let stamp = other.stamp(other_now(at + 500), &ONE);
-            one.heard(one_now(at + 500 + back), OTHER, &stamp);
+            one.record(one_now(at + 500 + back), OTHER, &stamp);
         }
         one.offset_ms(one_now(0), &OTHER)
     }
@@ -196,7 +198,7 @@ mod tests {
         for (kept_ms, offset) in [(1_000, Some(40)), (1_001, Some(40)), (1_010, Some(40)), (1_100, None)] {
             let mut clocks = Clocks::default();
             let stamp = Stamp(now(6_000).wall + 40, 7, Some((5_000, kept_ms)));
-            clocks.heard(now(6_000), OTHER, &stamp);
+            clocks.record(now(6_000), OTHER, &stamp);
             assert_eq!(clocks.offset_ms(now(6_000), &OTHER), offset, "kept for {kept_ms} ms");
         }
     }
@@ -218,7 +220,7 @@ mod tests {
         ] {
             let (mut clocks, now) = (Clocks::default(), Now { ms: 1_000, wall: wall(0) });
             for (nth, ahead) in others.iter().enumerate() {
-                clocks.heard(now, PeerId([nth as u8; 32]), &Stamp(wall(*ahead), 7, Some((1_000, 0))));
+                clocks.record(now, PeerId([nth as u8; 32]), &Stamp(wall(*ahead), 7, Some((1_000, 0))));
             }
             assert_eq!(clocks.majority_ms(now), majority, "{others:?}");
         }
@@ -231,7 +233,7 @@ mod tests {
         let mut clocks = Clocks::default();
         for nth in 1..=2 {
             let stamp = Stamp(now(1_000, HOUR_MS).wall, 7, Some((1_000, 0)));
-            clocks.heard(now(1_000, 0), PeerId([nth; 32]), &stamp);
+            clocks.record(now(1_000, 0), PeerId([nth; 32]), &stamp);
         }
         assert_eq!(clocks.majority_ms(now(1_000, 0)), HOUR_MS as i64);
         assert_eq!(clocks.majority_ms(now(2_000, HOUR_MS)), 0, "the local clock was corrected");
@@ -252,9 +254,9 @@ mod tests {
             let now = off.cx.now();
             for neighbour in [2, 3] {
                 let stamp = Stamp(now.wall.saturating_add_signed(-ahead_ms), 7, Some((now.ms, 0)));
-                off.cluster.clocks.heard(now, PeerId([neighbour; 32]), &stamp);
+                off.cluster.clocks.record(now, PeerId([neighbour; 32]), &stamp);
             }
-            off.vitals_turn();
+            off.clock_report_tick();
             let Some(Effect::SignVitals { vitals }) = off.cx.take_effects().pop() else {
                 panic!("a clock report should be due")
             };
@@ -275,10 +277,10 @@ mod tests {
         let now = Now { ms: 5, wall: 5 };
         // Timestamps that this peer never sent, or sent before a restart.
         for stamp in [Stamp(u64::MAX, 0, Some((u64::MAX, 0))), Stamp(0, 0, Some((3, 9))), Stamp(1, 1, None)] {
-            one.heard(now, OTHER, &stamp);
+            one.record(now, OTHER, &stamp);
             assert_eq!(one.offset_ms(now, &OTHER), None);
         }
-        one.heard(now, OTHER, &Stamp(u64::MAX, 0, Some((5, 0))));
+        one.record(now, OTHER, &Stamp(u64::MAX, 0, Some((5, 0))));
         one.forget(&OTHER);
         assert_eq!(one.offset_ms(now, &OTHER), None);
     }

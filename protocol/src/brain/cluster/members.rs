@@ -19,13 +19,13 @@ use crate::wire::Message;
 pub(in crate::brain) const REMEMBERED: &str = "membership";
 
 /// Maximum number of links to admitted peers whose machine record is still unknown.
-const STRANGERS_MAX: usize = 4;
+const UNKNOWN_PEERS_MAX: usize = 4;
 
 /// The persistent connections that membership wants, and the list last sent to the mesh.
 #[derive(Debug, Default)]
 pub(super) struct Links {
     wanted: Vec<PeerId>,
-    told: Option<Vec<(PeerId, Vec<String>)>>,
+    published: Option<Vec<(PeerId, Vec<String>)>>,
     /// The desired peers or their addresses may have changed.
     stale: bool,
 }
@@ -33,16 +33,16 @@ pub(super) struct Links {
 impl Cluster {
     /// Sends the mesh the desired persistent connections. In addition to membership's choice, they include a few
     /// admitted peers without a machine record, because that gives a joining machine its first link.
-    fn tell_links(&mut self, cx: &mut Context, state: &State) {
-        if !std::mem::take(&mut self.links.stale) && self.links.told.is_some() {
+    fn publish_links(&mut self, cx: &mut Context, state: &State) {
+        if !std::mem::take(&mut self.links.stale) && self.links.published.is_some() {
             return;
         }
         let unread = |peer: &PeerId| *peer != cx.me() && !self.links.wanted.contains(peer);
-        let strangers = state.index().strangers.iter().copied().filter(unread).take(STRANGERS_MAX);
+        let strangers = state.index().strangers.iter().copied().filter(unread).take(UNKNOWN_PEERS_MAX);
         let peers: Vec<_> = self.links.wanted.iter().copied().chain(strangers).collect();
         let peers: Vec<(PeerId, Vec<String>)> = peers.into_iter().map(|peer| (peer, state.addresses(&peer))).collect();
-        if self.links.told.as_ref() != Some(&peers) {
-            self.links.told = Some(peers.clone());
+        if self.links.published.as_ref() != Some(&peers) {
+            self.links.published = Some(peers.clone());
             cx.emit(Effect::Links { peers });
         }
     }
@@ -54,12 +54,12 @@ impl Cluster {
 }
 
 impl Brain {
-    pub(in crate::brain) fn members_turn(&mut self) {
+    pub(in crate::brain) fn members_tick(&mut self) {
         if self.dirty.take_members() {
-            self.tell_members();
+            self.publish_members();
         }
-        for order in self.cluster.members.tick(self.cx.now()) {
-            match order {
+        for command in self.cluster.members.tick(self.cx.now()) {
+            match command {
                 Action::Heartbeat { to, life } => {
                     let clock = self.cluster.clocks.stamp(self.cx.now(), &to);
                     self.cx.send(to, Message::Heartbeat { life, clock });
@@ -86,7 +86,7 @@ impl Brain {
                 }
             }
         }
-        self.cluster.tell_links(&mut self.cx, &self.state);
+        self.cluster.publish_links(&mut self.cx, &self.state);
     }
 
     /// Lifts the replacement hold. Machines that are down or shut down count as lost from now on.
@@ -103,17 +103,17 @@ impl Brain {
     }
 
     fn member_changed(&mut self, peer: PeerId, state: membership::State) {
-        self.see_return(&peer);
+        self.stop_awaiting(&peer);
         self.dirty.notify_machines();
         self.steward.members_changed();
-        let word = match state {
+        let state_name = match state {
             membership::State::Alive => "alive",
             membership::State::Suspect => "suspect",
             membership::State::Down => "down",
             membership::State::Left => "left",
         };
         let name = self.state.machine_name(&peer);
-        self.cx.note_here(word, name.clone(), format!("machine {name} is {word}"));
+        self.cx.note_here(state_name, name.clone(), format!("machine {name} is {state_name}"));
     }
 
     /// Refutes a suspicion by raising this machine's incarnation number. A machine that has just started waits until it
@@ -150,14 +150,14 @@ impl Brain {
             draining: machine.draining,
         };
         self.cluster.members.upsert(self.cx.now(), member);
-        self.see_return(&peer);
+        self.stop_awaiting(&peer);
         self.dirty.notify_machines();
         self.steward.members_changed();
         self.cluster.links.stale = true;
     }
 
     /// Sends the mesh the admitted peers and their addresses.
-    fn tell_members(&mut self) {
+    fn publish_members(&mut self) {
         let admitted: Vec<PeerId> = self
             .state
             .ledger()

@@ -14,7 +14,7 @@ mod members;
 mod removal;
 mod shutdown;
 
-use self::admission::Admitting;
+use self::admission::Admissions;
 use self::clocks::Clocks;
 use self::members::Links;
 use self::shutdown::Awaited;
@@ -22,7 +22,7 @@ use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::membership::Membership;
 use crate::wire::Stamp;
-pub(super) use clocks::ALIKE_WITHIN_MS;
+pub(super) use clocks::CLOCKS_AGREE_MS;
 pub(super) use members::REMEMBERED;
 
 /// This peer's knowledge of the other machines.
@@ -37,7 +37,7 @@ pub(super) struct Cluster {
     awaited: Awaited,
     /// This machine was shut down, and stops draining once the executor has reported its tasks.
     resuming: bool,
-    admitting: Admitting,
+    admissions: Admissions,
 }
 
 impl Cluster {
@@ -49,7 +49,7 @@ impl Cluster {
             refuting: None,
             awaited: Awaited::default(),
             resuming: false,
-            admitting: Admitting::default(),
+            admissions: Admissions::default(),
         }
     }
 
@@ -72,7 +72,7 @@ impl Cluster {
 
     /// Records a heartbeat for clock estimation and failure detection.
     pub(super) fn record_heartbeat(&mut self, now: Now, from: PeerId, incarnation: u64, clock: &Stamp) {
-        self.clocks.heard(now, from, clock);
+        self.clocks.record(now, from, clock);
         self.members.heard(now, &from, incarnation);
     }
 
@@ -94,6 +94,6 @@ impl Cluster {
     }
 
     pub(super) fn record_clock(&mut self, now: Now, from: PeerId, clock: &Stamp) {
-        self.clocks.heard(now, from, clock);
+        self.clocks.record(now, from, clock);
     }
 }

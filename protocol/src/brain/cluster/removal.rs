@@ -36,7 +36,7 @@ impl Brain {
                 "{name} is up; drain it and stop its peer first, or use --force"
             )));
         }
-        if last.is_some_and(|last| self.is_let_in_by(&self.cx.me(), &peer, last)) {
+        if last.is_some_and(|last| self.is_admitted_by(&self.cx.me(), &peer, last)) {
             return Err(RequestError::Invalid(format!(
                 "{name} admitted this machine after the cutoff record; send the request to another machine"
             )));
@@ -54,7 +54,7 @@ impl Brain {
     }
 
     /// Whether the admission chain of `member` contains a record that `by` wrote after sequence number `last`.
-    fn is_let_in_by(&self, member: &PeerId, by: &PeerId, last: u64) -> bool {
+    fn is_admitted_by(&self, member: &PeerId, by: &PeerId, last: u64) -> bool {
         let chain = self.state.chain_of(member).unwrap_or_default();
         chain.iter().any(|one| one.record.owner == *by && one.record.seq > last)
     }
@@ -76,7 +76,7 @@ impl Brain {
                 // Keep the peer if another member also admitted it, unless that member owes its own admission to the
                 // stolen key.
                 let mut others = self.state.ledger().owners().filter(|owner| owner.id != *peer && owner.admitted);
-                let is_ours = others.any(|owner| owner.holds_key(key) && !self.is_let_in_by(&owner.id, peer, last));
+                let is_ours = others.any(|owner| owner.holds_key(key) && !self.is_admitted_by(&owner.id, peer, last));
                 going.extend((!is_ours).then_some((admission.peer, Some(0))));
             }
             if key.kind == Kind::CHANGE

@@ -59,7 +59,7 @@ impl Brain {
     }
 
     /// Stops waiting for a machine that has returned or was removed.
-    pub(super) fn see_return(&mut self, peer: &PeerId) {
+    pub(super) fn stop_awaiting(&mut self, peer: &PeerId) {
         let state = self.cluster.members.state(peer);
         if state == membership::State::Left || state == membership::State::Alive && !self.state.is_switched_off(peer) {
             self.cluster.awaited.machines.remove(peer);

@@ -16,7 +16,7 @@ use crate::wire::{Have, Message};
 const FRAME_MS: (u64, u64) = (120, 350);
 /// Random jitter added to that delay, in ms. One of the peers that miss a frame requests it first and pushes it to the
 /// others.
-const APART_MS: u64 = 100;
+const JITTER_MS: u64 = 100;
 /// Maximum number of owners with awaited frames. Anti-entropy recovers the rest.
 const AWAITED_MAX: usize = 1_024;
 /// Number of requests for a frame. The requested peer may lack it too.
@@ -25,7 +25,7 @@ const TRIES: u32 = 3;
 const AGAIN_MS: u64 = 1_000;
 /// Up to this cluster size, a peer's clock reports are not announced to peers that have a direct link to it. In a
 /// larger cluster nearly every announcement concerns an unlinked peer, so the check is not worthwhile.
-const ACQUAINTED_MAX: usize = 32;
+const SMALL_CLUSTER_MAX: usize = 32;
 
 /// Announcements to send, and announced frames that have not arrived.
 #[derive(Debug, Default)]
@@ -101,9 +101,9 @@ fn raise(numbers: &mut BTreeMap<u64, u64>, owner: &PeerId, last: u64) {
 impl Gossip {
     /// Waits for a frame that another peer has, and schedules a request in case it does not arrive.
     pub(super) fn await_frame(&mut self, cx: &mut Context, owner: PeerId, last: u64, from: PeerId) {
-        let loaded = self.forwarding.is_loaded(cx.now().ms);
+        let loaded = self.batch.is_loaded(cx.now().ms);
         let after_ms = if loaded { FRAME_MS.1 } else { FRAME_MS.0 };
-        let due_ms = cx.now().ms + after_ms + cx.draw() % APART_MS;
+        let due_ms = cx.now().ms + after_ms + cx.draw() % JITTER_MS;
         self.announcements.frames.add(owner, last, due_ms, from);
     }
 
@@ -113,16 +113,16 @@ impl Gossip {
             let lacking = state.ledger().owner_at(*ring).filter(|owner| owner.lacks(*last));
             if let Some(owner) = lacking.map(|owner| owner.id).filter(|owner| *owner != cx.me()) {
                 self.await_frame(cx, owner, *last, from);
-                self.ask_for_apart(cx, state, owner, *last, from);
+                self.pull_out_of_band(cx, state, owner, *last, from);
             }
         }
-        self.want_vitals(cx, state, from, &have.vitals);
+        self.request_reports(cx, state, from, &have.vitals);
     }
 
     /// Requests an out-of-band record from the first peer that announces it. Such records are never pushed.
-    fn ask_for_apart(&mut self, cx: &mut Context, state: &State, owner: PeerId, told: u64, from: PeerId) {
-        let Some(named) = self.apart_of(&owner).filter(|named| *named <= told) else { return };
-        if self.lacks_apart(cx, state, &owner)
+    fn pull_out_of_band(&mut self, cx: &mut Context, state: &State, owner: PeerId, announced: u64, from: PeerId) {
+        let Some(named) = self.last_out_of_band(&owner).filter(|named| *named <= announced) else { return };
+        if self.lacks_out_of_band(cx, state, &owner)
             && !self.budgets.is_spent(cx.now().ms, &owner)
             && self.announcements.asked.insert(owner, named).is_none_or(|before| before < named)
         {
@@ -140,8 +140,8 @@ impl Gossip {
         let lacks = |owner: &PeerId, last| state.ledger().owner(owner).is_some_and(|held| held.lacks(last));
         for (owner, from) in self.announcements.frames.overdue(cx.now().ms, lacks) {
             let after = state.complete(&owner);
-            let is_fruitless = self.comparing.is_fruitless(cx.now().ms, &owner, after);
-            if !is_fruitless && !self.budgets.is_spent(cx.now().ms, &owner) {
+            let is_unfillable = self.anti_entropy.is_unfillable(cx.now().ms, &owner, after);
+            if !is_unfillable && !self.budgets.is_spent(cx.now().ms, &owner) {
                 asks.entry(from).or_default().push((owner, after));
             }
         }
@@ -155,19 +155,19 @@ impl Gossip {
 impl Brain {
     /// Sends pending announcements. Lazy links learn of pushed frames, and all links learn of pulled records. Clock
     /// reports are included if they are due.
-    pub(super) fn flush_news(&mut self, with_vitals: bool) {
+    pub(super) fn flush_announcements(&mut self, with_reports: bool) {
         let pushed = std::mem::take(&mut self.gossip.announcements.pushed);
         // An out-of-band record is announced only after it has arrived here.
         let waits = |ring: &u64| {
             self.state
                 .ledger()
                 .owner_at(*ring)
-                .is_some_and(|owner| self.gossip.lacks_apart(&self.cx, &self.state, &owner.id))
+                .is_some_and(|owner| self.gossip.lacks_out_of_band(&self.cx, &self.state, &owner.id))
         };
         let (later, mut frames) = pushed.into_iter().partition::<BTreeMap<_, _>, _>(|(ring, _)| waits(ring));
         self.gossip.announcements.pushed = later;
         let pulled = std::mem::take(&mut self.gossip.announcements.pulled);
-        let vitals = if with_vitals { self.gossip.fresh_vitals(&self.cx, &self.cluster) } else { Vec::new() };
+        let vitals = if with_reports { self.gossip.fresh_reports(&self.cx, &self.cluster) } else { Vec::new() };
         let to_eager = Have { frames: pulled.iter().map(|(ring, last)| (*ring, *last)).collect(), vitals };
         for (ring, last) in pulled {
             let number = frames.entry(ring).or_default();
@@ -181,7 +181,7 @@ impl Brain {
     fn announce(&mut self, have: Have, to: Vec<PeerId>) {
         let have = Arc::new(have);
         for peer in to {
-            let news = self.news_for(&peer, &have);
+            let news = self.announcement_for(&peer, &have);
             if !news.frames.is_empty() || !news.vitals.is_empty() {
                 self.cx.send(peer, Message::Have(news));
             }
@@ -189,8 +189,8 @@ impl Brain {
     }
 
     /// The announcement for one peer, without its own clock reports and those that it gets directly from their owner.
-    fn news_for(&self, peer: &PeerId, have: &Arc<Have>) -> Arc<Have> {
-        if self.cluster.members().live_count() > ACQUAINTED_MAX {
+    fn announcement_for(&self, peer: &PeerId, have: &Arc<Have>) -> Arc<Have> {
+        if self.cluster.members().live_count() > SMALL_CLUSTER_MAX {
             return have.clone();
         }
         let is_known = |(ring, _): &&(u64, u64)| {

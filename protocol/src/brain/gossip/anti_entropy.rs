@@ -26,22 +26,22 @@ const COMPARE_AGAIN_MS: u64 = 250;
 /// Number of remembered exchanges above which old ones are dropped.
 const COMPARED_MAX: usize = 64;
 /// Approximate maximum number of owners in one digest message, which is about 250 KiB.
-const OWNERS_TOLD: usize = 3_000;
+const DIGEST_OWNERS_MAX: usize = 3_000;
 /// Minimum interval between requests for one gap, in ms. It doubles while the gap stays open, up to the interval of
 /// regular exchanges. A faulty member may leave a gap that no peer can fill, and each response contains everything that
 /// the member wrote after it.
 const PULL_AGAIN_MS: u64 = 300;
 /// Minimum interval between requests to an owner for its own records, in ms. It is longer in large clusters; see
-/// [`ITSELF_MS_PER_PEER`].
-const ITSELF_AGAIN_MS: u64 = 1_000;
+/// [`OWNER_QUERY_MS_PER_PEER`].
+const OWNER_QUERY_MS: u64 = 1_000;
 /// The same interval per cluster member, in ms. A lying peer can make every member send such a request.
-const ITSELF_MS_PER_PEER: u64 = 20;
+const OWNER_QUERY_MS_PER_PEER: u64 = 20;
 /// Maximum number of owners queried per second. A lying peer can claim to differ on all of them.
-const ITSELF_MAX: usize = 16;
+const OWNER_QUERIES_MAX: usize = 16;
 
 /// The schedule of exchanges, and the requests sent recently.
 #[derive(Debug)]
-pub(super) struct Comparing {
+pub(super) struct AntiEntropy {
     random_ms: u64,
     /// Peers to synchronize with as soon as the rate limit allows.
     wanted: BTreeSet<PeerId>,
@@ -50,7 +50,7 @@ pub(super) struct Comparing {
     /// Owners with a gap that was requested.
     asked: BTreeMap<PeerId, Asked>,
     /// Owners that were asked for their own records, with the time of the request.
-    itself: BTreeMap<PeerId, u64>,
+    owner_queries: BTreeMap<PeerId, u64>,
 }
 
 /// The last request for a gap.
@@ -69,7 +69,7 @@ impl Asked {
     }
 }
 
-impl Comparing {
+impl AntiEntropy {
     pub fn new(now_ms: u64, draw: u64) -> Self {
         let random_ms = now_ms + draw % COMPARE_MS;
         Self {
@@ -77,7 +77,7 @@ impl Comparing {
             wanted: BTreeSet::new(),
             last: BTreeMap::new(),
             asked: BTreeMap::new(),
-            itself: BTreeMap::new(),
+            owner_queries: BTreeMap::new(),
         }
     }
 
@@ -120,24 +120,29 @@ impl Comparing {
     }
 
     /// Selects the owners to ask for their own records now, and records the requests. `members` is the cluster size.
-    fn ask_itself(&mut self, now_ms: u64, members: usize, owners: impl Iterator<Item = PeerId>) -> Vec<PeerId> {
-        let again_ms = ITSELF_AGAIN_MS.max(members as u64 * ITSELF_MS_PER_PEER);
-        self.itself.retain(|_, asked_ms| now_ms < *asked_ms + again_ms);
-        let lately = self.itself.values().filter(|asked_ms| now_ms < **asked_ms + ITSELF_AGAIN_MS).count();
-        let others = owners.filter(|owner| !self.itself.contains_key(owner));
-        let asked: Vec<PeerId> = others.take(ITSELF_MAX.saturating_sub(lately)).collect();
-        self.itself.extend(asked.iter().map(|owner| (*owner, now_ms)));
+    fn ask_owners_directly(
+        &mut self,
+        now_ms: u64,
+        members: usize,
+        owners: impl Iterator<Item = PeerId>,
+    ) -> Vec<PeerId> {
+        let again_ms = OWNER_QUERY_MS.max(members as u64 * OWNER_QUERY_MS_PER_PEER);
+        self.owner_queries.retain(|_, asked_ms| now_ms < *asked_ms + again_ms);
+        let lately = self.owner_queries.values().filter(|asked_ms| now_ms < **asked_ms + OWNER_QUERY_MS).count();
+        let others = owners.filter(|owner| !self.owner_queries.contains_key(owner));
+        let asked: Vec<PeerId> = others.take(OWNER_QUERIES_MAX.saturating_sub(lately)).collect();
+        self.owner_queries.extend(asked.iter().map(|owner| (*owner, now_ms)));
         asked
     }
 
     /// Whether several recent requests failed to fill this gap.
-    pub fn is_fruitless(&self, now_ms: u64, owner: &PeerId, complete: u64) -> bool {
+    pub fn is_unfillable(&self, now_ms: u64, owner: &PeerId, complete: u64) -> bool {
         let asked = self.asked.get(owner);
         asked.is_some_and(|asked| asked.wait_ms > PULL_AGAIN_MS && now_ms < asked.until_ms(complete))
     }
 
     /// Schedules an exchange over a new link, regardless of the rate limit.
-    pub fn with_at_once(&mut self, peer: PeerId) {
+    pub fn request_now(&mut self, peer: PeerId) {
         self.wanted.insert(peer);
         self.last.remove(&peer);
     }
@@ -150,7 +155,7 @@ impl Gossip {
         let members = cluster.members();
         let there =
             owners.iter().copied().filter(|owner| *owner != from && members.state(owner) == membership::State::Alive);
-        for owner in self.comparing.ask_itself(cx.now().ms, members.live_count(), there) {
+        for owner in self.anti_entropy.ask_owners_directly(cx.now().ms, members.live_count(), there) {
             cx.send(owner, Message::Pull { after: vec![(owner, 0)], on: false });
         }
     }
@@ -162,41 +167,41 @@ impl Gossip {
         if answer.cut && is_list && answer.through > answer.after && !answer.records.is_empty() {
             cx.send(from, Message::Pull { after: vec![(answer.owner, answer.through)], on: true });
         } else if brought && (answer.cut || (is_list && !answer.more)) {
-            self.comparing.with(from);
+            self.anti_entropy.with(from);
         }
     }
 
     pub(super) fn pull_gap(&mut self, cx: &mut Context, state: &State, from: PeerId, owner: PeerId) {
         let complete = state.complete(&owner);
-        if !self.budgets.is_spent(cx.now().ms, &owner) && self.comparing.ask(cx.now().ms, owner, complete) {
+        if !self.budgets.is_spent(cx.now().ms, &owner) && self.anti_entropy.ask(cx.now().ms, owner, complete) {
             cx.send(from, Message::Pull { after: vec![(owner, complete)], on: false });
         }
     }
 }
 
 impl Brain {
-    pub(super) fn compare_turn(&mut self) {
-        if self.gossip.comparing.random_ms <= self.cx.now().ms {
+    pub(super) fn anti_entropy_tick(&mut self) {
+        if self.gossip.anti_entropy.random_ms <= self.cx.now().ms {
             let again_ms = COMPARE_MS * 4 / 5 + self.cx.draw() % (COMPARE_MS * 2 / 5);
-            self.gossip.comparing.random_ms = self.cx.now().ms + again_ms;
+            self.gossip.anti_entropy.random_ms = self.cx.now().ms + again_ms;
             if let Some(peer) = self.cluster.members().random(self.cx.draw()) {
-                self.gossip.comparing.with(peer);
+                self.gossip.anti_entropy.with(peer);
             }
         }
-        if self.gossip.comparing.wanted.is_empty() {
+        if self.gossip.anti_entropy.wanted.is_empty() {
             return;
         }
-        let due = self.gossip.comparing.take_due(self.cx.now().ms);
+        let due = self.gossip.anti_entropy.take_due(self.cx.now().ms);
         let sums = if due.is_empty() { Vec::new() } else { self.state.ledger().sums() };
         for peer in due {
             let yours = self.state.ledger().mark(&peer);
             self.cx.send(peer, Message::Compare { sums: sums.clone(), yours });
-            self.announce_vitals(peer);
+            self.announce_reports(peer);
         }
     }
 
     pub(in crate::brain) fn take_compare(&mut self, from: PeerId, theirs: &[u64], yours: Mark) {
-        self.look_at_mark(from, yours);
+        self.check_mark(from, yours);
         let ranges = self.state.ledger().differing(theirs);
         if ranges.is_empty() {
             return;
@@ -206,7 +211,7 @@ impl Brain {
         let of = theirs.len() as u16 * finer;
         let ranges: Vec<u16> = ranges.iter().flat_map(|range| range * finer..(range + 1) * finer).collect();
         // Owners are distributed evenly over the ring.
-        let together = OWNERS_TOLD * usize::from(of) / self.state.ledger().owner_count().max(1);
+        let together = DIGEST_OWNERS_MAX * usize::from(of) / self.state.ledger().owner_count().max(1);
         for some in ranges.chunks(together.max(1)) {
             let owners = self.state.ledger().digest(some, of);
             self.cx.send(from, Message::Digest { of, ranges: some.to_vec(), owners });
@@ -310,7 +315,7 @@ mod tests {
     use crate::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature};
 
     /// Takes the messages that a brain has emitted.
-    fn said(brain: &mut Brain) -> Vec<Message> {
+    fn sent(brain: &mut Brain) -> Vec<Message> {
         let message = |effect| if let Effect::Send { message, .. } = effect { Some(message) } else { None };
         brain.cx.take_effects().into_iter().filter_map(message).collect()
     }
@@ -322,15 +327,15 @@ mod tests {
             brain.ledger_mut().restore_owner(PeerId(*blake3::hash(&n.to_le_bytes()).as_bytes()), 1_000_000 + n, 0);
         }
         brain.take_compare(PeerId([2; 32]), &Ledger::default().sums(), Mark::default());
-        let (mut told, mut named) = (0, BTreeSet::new());
-        for message in said(&mut brain) {
+        let (mut listed, mut named) = (0, BTreeSet::new());
+        for message in sent(&mut brain) {
             assert!(encode(&message).len() < MESSAGE_BYTES_MAX / 2);
             let Message::Digest { of, ranges, owners } = message else { panic!("expected a digest") };
             assert_eq!(brain.state.ledger().digest(&ranges, of), owners);
-            told += owners.len();
+            listed += owners.len();
             named.extend(ranges.into_iter().map(|range| (of, range)));
         }
-        assert_eq!((told, named.len()), (20_000, 256), "each owner and range appears once");
+        assert_eq!((listed, named.len()), (20_000, 256), "each owner and range appears once");
     }
 
     #[test]
@@ -347,7 +352,7 @@ mod tests {
         for (lacks, is_cut) in [(10, false), (owners.len(), true)] {
             let wanted: Vec<(PeerId, u64)> = owners.iter().take(lacks).map(|owner| (*owner, 0)).collect();
             brain.answer_pull(PeerId([99; 32]), &wanted, false);
-            let last = said(&mut brain).pop();
+            let last = sent(&mut brain).pop();
             assert!(matches!(&last, Some(Message::Records(part)) if part.cut == is_cut), "{lacks} owners");
         }
     }
@@ -355,22 +360,22 @@ mod tests {
     #[test]
     fn requests_to_owners_are_rate_limited() {
         for (members, asked) in [(3, [16, 0, 16, 0, 16]), (1_000, [16, 0, 4, 0, 16])] {
-            let mut comparing = Comparing::new(0, 1);
+            let mut anti_entropy = AntiEntropy::new(0, 1);
             let owners = || (0..20).map(|n| PeerId([n; 32]));
-            let asks = |now_ms| comparing.ask_itself(now_ms, members, owners()).len();
+            let asks = |now_ms| anti_entropy.ask_owners_directly(now_ms, members, owners()).len();
             assert_eq!([0, 999, 1_000, 1_999, 20_000].map(asks), asked, "{members} members");
         }
     }
 
     #[test]
     fn requests_for_an_unfilled_gap_back_off() {
-        let (mut comparing, owner) = (Comparing::new(0, 1), PeerId([1; 32]));
-        let asks = |comparing: &mut Comparing, from_ms: u64, complete| -> Vec<u64> {
-            (from_ms..from_ms + 30_000).step_by(100).filter(|ms| comparing.ask(*ms, owner, complete)).collect()
+        let (mut anti_entropy, owner) = (AntiEntropy::new(0, 1), PeerId([1; 32]));
+        let asks = |anti_entropy: &mut AntiEntropy, from_ms: u64, complete| -> Vec<u64> {
+            (from_ms..from_ms + 30_000).step_by(100).filter(|ms| anti_entropy.ask(*ms, owner, complete)).collect()
         };
-        assert_eq!(asks(&mut comparing, 0, 7), [0, 300, 900, 2_100, 4_500, 9_300, 18_900, 28_900]);
-        assert!(comparing.is_fruitless(30_000, &owner, 7) && !comparing.is_fruitless(30_000, &owner, 8));
+        assert_eq!(asks(&mut anti_entropy, 0, 7), [0, 300, 900, 2_100, 4_500, 9_300, 18_900, 28_900]);
+        assert!(anti_entropy.is_unfillable(30_000, &owner, 7) && !anti_entropy.is_unfillable(30_000, &owner, 8));
         // A new gap resets the backoff.
-        assert_eq!(asks(&mut comparing, 30_000, 8)[..3], [30_000, 30_300, 30_900]);
+        assert_eq!(asks(&mut anti_entropy, 30_000, 8)[..3], [30_000, 30_300, 30_900]);
     }
 }

@@ -9,7 +9,7 @@ use crate::base::ids::PeerId;
 use crate::ledger::record::Frame;
 
 /// Frames per second above which batching starts.
-const FEW: u32 = 64;
+const LOAD_THRESHOLD: u32 = 64;
 /// How long frames are held under load, in ms. A frame takes about fourteen hops in a cluster of a thousand peers.
 const GATHER_MS: u64 = 20;
 /// A batch of this size is forwarded immediately.
@@ -17,7 +17,7 @@ const WAITING_MAX: usize = 64;
 
 /// The held frames and the recent frame rate.
 #[derive(Debug, Default)]
-pub(super) struct Forwarding {
+pub(super) struct ForwardBatch {
     /// Each frame with the peers that already have it.
     waiting: Vec<(Arc<Frame>, Vec<PeerId>)>,
     due_ms: Option<u64>,
@@ -27,7 +27,7 @@ pub(super) struct Forwarding {
     before: u32,
 }
 
-impl Forwarding {
+impl ForwardBatch {
     /// The time at which the held frames are forwarded.
     pub fn deadline(&self) -> Option<u64> {
         self.due_ms
@@ -40,11 +40,11 @@ impl Forwarding {
             1 => (0, self.count),
             _ => (0, 0),
         };
-        count.max(before) > FEW
+        count.max(before) > LOAD_THRESHOLD
     }
 
-    /// Counts a frame and returns whether to forward it now. Otherwise it is held until [`Forwarding::due`] returns it.
-    pub fn goes(&mut self, now_ms: u64, frame: &Arc<Frame>, from: &PeerId) -> bool {
+    /// Counts a frame and returns whether to forward it now. Otherwise it is held until [`ForwardBatch::due`] returns it.
+    pub fn admit(&mut self, now_ms: u64, frame: &Arc<Frame>, from: &PeerId) -> bool {
         let second = now_ms / 1000;
         if second > self.second {
             self.before = if second == self.second + 1 { self.count } else { 0 };
@@ -95,30 +95,30 @@ mod tests {
 
     #[test]
     fn frames_are_batched_in_order_under_load_and_skip_peers_that_have_them() {
-        let (mut forwarding, from, other) = (Forwarding::default(), PeerId([1; 32]), PeerId([2; 32]));
-        for seq in 1..=u64::from(FEW) {
-            assert!(forwarding.goes(5_000, &frame(seq), &from), "{seq}");
+        let (mut batch, from, other) = (ForwardBatch::default(), PeerId([1; 32]), PeerId([2; 32]));
+        for seq in 1..=u64::from(LOAD_THRESHOLD) {
+            assert!(batch.admit(5_000, &frame(seq), &from), "{seq}");
         }
         for seq in 100..103 {
-            assert!(!forwarding.goes(5_000 + seq, &frame(seq), &from), "{seq}");
+            assert!(!batch.admit(5_000 + seq, &frame(seq), &from), "{seq}");
         }
-        forwarding.has(other, &frame(101));
-        forwarding.has(other, &frame(7));
-        assert_eq!(forwarding.deadline(), Some(5_120));
-        assert!(forwarding.due(5_119).is_empty());
-        let due = forwarding.due(5_120);
-        let told: Vec<_> = due.iter().map(|(frame, by)| (frame.last(), by.len())).collect();
-        assert_eq!(told, [(100, 1), (101, 2), (102, 1)]);
-        assert_eq!((forwarding.deadline(), forwarding.is_loaded(6_999)), (None, true));
-        assert!(!forwarding.is_loaded(7_000) && forwarding.goes(7_000, &frame(200), &from), "the load is over");
+        batch.has(other, &frame(101));
+        batch.has(other, &frame(7));
+        assert_eq!(batch.deadline(), Some(5_120));
+        assert!(batch.due(5_119).is_empty());
+        let due = batch.due(5_120);
+        let sent: Vec<_> = due.iter().map(|(frame, by)| (frame.last(), by.len())).collect();
+        assert_eq!(sent, [(100, 1), (101, 2), (102, 1)]);
+        assert_eq!((batch.deadline(), batch.is_loaded(6_999)), (None, true));
+        assert!(!batch.is_loaded(7_000) && batch.admit(7_000, &frame(200), &from), "the load is over");
     }
 
     #[test]
     fn batch_size_is_bounded() {
-        let mut forwarding = Forwarding::default();
-        for seq in 1..=u64::from(FEW) + WAITING_MAX as u64 {
-            forwarding.goes(5_000, &frame(seq), &PeerId([1; 32]));
+        let mut batch = ForwardBatch::default();
+        for seq in 1..=u64::from(LOAD_THRESHOLD) + WAITING_MAX as u64 {
+            batch.admit(5_000, &frame(seq), &PeerId([1; 32]));
         }
-        assert_eq!(forwarding.due(5_000).len(), WAITING_MAX);
+        assert_eq!(batch.due(5_000).len(), WAITING_MAX);
     }
 }

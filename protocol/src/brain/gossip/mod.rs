@@ -13,23 +13,23 @@
 mod announce;
 mod anti_entropy;
 mod batch;
+mod clock_report;
 mod plumtree;
 mod push;
-mod vitals;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use self::announce::Announcements;
-use self::anti_entropy::Comparing;
-use self::batch::Forwarding;
+use self::anti_entropy::AntiEntropy;
+use self::batch::ForwardBatch;
+use self::clock_report::ClockReports;
 use self::plumtree::Tree;
-use self::vitals::Spreading;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::brain::Brain;
 use crate::ledger::Budgets;
 use crate::ledger::record::RecordKey;
-pub(super) use vitals::every_ms;
+pub(super) use clock_report::every_ms;
 
 /// After a start, a peer writes nothing until another peer has compared ledgers with it or this time has passed, in ms.
 pub(super) const DOUBT_MS: u64 = 3_000;
@@ -53,10 +53,10 @@ const LOADED_MS: u64 = 200;
 #[derive(Debug)]
 pub(super) struct Gossip {
     tree: Tree,
-    comparing: Comparing,
-    vitals: Spreading,
+    anti_entropy: AntiEntropy,
+    vitals: ClockReports,
     announcements: Announcements,
-    forwarding: Forwarding,
+    batch: ForwardBatch,
     budgets: Budgets,
     /// When the batched clock reports are announced.
     flush_ms: Option<u64>,
@@ -70,39 +70,39 @@ pub(super) struct Gossip {
     /// By owner, the last forwarded frame that refers to an out-of-band record.
     apart: BTreeMap<PeerId, u64>,
     /// Removed peers that were notified, each with the time before which it is not notified again.
-    told_departed: BTreeMap<PeerId, u64>,
+    notified_removed: BTreeMap<PeerId, u64>,
     next_token: u64,
 }
 
 impl Gossip {
     /// Copies the tombstone queue of another brain in this process.
-    pub(super) fn buried_beside(&mut self, other: &Self) {
+    pub(super) fn copy_tombstones(&mut self, other: &Self) {
         self.tombstones = other.tombstones.clone();
     }
 
     pub(super) fn new(now: Now, draw: u64) -> Self {
         Self {
             tree: Tree::default(),
-            comparing: Comparing::new(now.ms, draw),
-            vitals: Spreading::new(now),
+            anti_entropy: AntiEntropy::new(now.ms, draw),
+            vitals: ClockReports::new(now),
             announcements: Announcements::default(),
-            forwarding: Forwarding::default(),
+            batch: ForwardBatch::default(),
             budgets: Budgets::default(),
             flush_ms: None,
             announce_ms: None,
             tombstones: Default::default(),
             keeping: BTreeMap::new(),
             apart: BTreeMap::new(),
-            told_departed: BTreeMap::new(),
+            notified_removed: BTreeMap::new(),
             next_token: 1,
         }
     }
 
     pub(super) fn deadline(&self) -> u64 {
         let oldest = self.tombstones.front().map(|(seen, ..)| seen + TOMBSTONE_MS);
-        let gathered = [self.flush_ms, self.announce_ms, self.forwarding.deadline()];
+        let gathered = [self.flush_ms, self.announce_ms, self.batch.deadline()];
         let optional = [oldest, self.announcements.deadline()].into_iter().chain(gathered);
-        optional.flatten().fold(self.comparing.deadline().min(self.vitals.deadline()), u64::min)
+        optional.flatten().fold(self.anti_entropy.deadline().min(self.vitals.deadline()), u64::min)
     }
 
     /// Schedules the next announcement of clock reports.
@@ -112,7 +112,7 @@ impl Gossip {
 
     /// Schedules the next announcement of frames.
     fn gather_frames(&mut self, now_ms: u64, members: usize) {
-        let most_ms = if self.forwarding.is_loaded(now_ms) { LOADED_MS } else { ANNOUNCE_MS.1 };
+        let most_ms = if self.batch.is_loaded(now_ms) { LOADED_MS } else { ANNOUNCE_MS.1 };
         self.announce_ms.get_or_insert(now_ms + (members as u64 * 2).clamp(ANNOUNCE_MS.0, most_ms));
     }
 
@@ -121,13 +121,13 @@ impl Gossip {
     }
 
     /// The end of an owner's last frame that refers to an out-of-band record.
-    fn apart_of(&self, owner: &PeerId) -> Option<u64> {
+    fn last_out_of_band(&self, owner: &PeerId) -> Option<u64> {
         self.apart.get(owner).copied()
     }
 
     /// Schedules an anti-entropy exchange with a peer.
     pub(super) fn request_sync(&mut self, peer: PeerId) {
-        self.comparing.with(peer);
+        self.anti_entropy.with(peer);
     }
 
     /// Records that this machine has a description, which makes its first clock report due.
@@ -152,15 +152,15 @@ fn gather_ms(members: usize) -> u64 {
 }
 
 impl Brain {
-    pub(super) fn spread_turn(&mut self) {
-        self.compare_turn();
-        self.vitals_turn();
-        for (frame, by) in self.gossip.forwarding.due(self.cx.now().ms) {
-            self.gossip.hand_on(&mut self.cx, &frame, &by);
+    pub(super) fn gossip_tick(&mut self) {
+        self.anti_entropy_tick();
+        self.clock_report_tick();
+        for (frame, by) in self.gossip.batch.due(self.cx.now().ms) {
+            self.gossip.send_frame(&mut self.cx, &frame, &by);
         }
         let flush = self.gossip.flush_ms.take_if(|ms| *ms <= self.cx.now().ms).is_some();
         if self.gossip.announce_ms.take_if(|ms| *ms <= self.cx.now().ms || flush).is_some() || flush {
-            self.flush_news(flush);
+            self.flush_announcements(flush);
         }
         self.gossip.graft_overdue(&mut self.cx, &self.state);
         while let Some((seen, ..)) = self.gossip.tombstones.front()

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use crate::base::ids::PeerId;
 
 /// Number of frames, over all links, between evaluations.
-const JUDGED: u32 = 64;
+const EVALUATION_FRAMES: u32 = 64;
 /// Minimum time between a graft or prune and the next evaluation, in ms. The change needs time to take effect.
 const QUIET_MS: u64 = 1_000;
 /// How long a grafted link stays eager, in ms.
@@ -108,7 +108,7 @@ impl Tree {
         let count = if is_news { &mut link.news } else { &mut link.again };
         *count = count.saturating_add(1);
         self.items = self.items.saturating_add(1);
-        if self.items < JUDGED || now_ms < self.quiet_ms {
+        if self.items < EVALUATION_FRAMES || now_ms < self.quiet_ms {
             return None;
         }
         self.items = 0;

@@ -23,19 +23,19 @@ use crate::model::app::STEWARD;
 use crate::wire::Message;
 
 /// Minimum interval between removal notices to one peer, in ms.
-const TELL_AGAIN_MS: u64 = 1_000;
+const RESEND_MS: u64 = 1_000;
 /// Number of random draws to find a second peer when a response is in doubt.
 const ANOTHER_TRIES: usize = 4;
 /// A change that arrives by anti-entropy is reported as an event only if it is younger than this, in wall-clock ms.
 const RECENT_MS: u64 = 60_000;
 impl Gossip {
     /// Handles a message with no new content. It updates only the link statistics, and no tick follows.
-    pub(in crate::brain) fn received_again(&mut self, cx: &mut Context, from: PeerId, message: &Message) {
+    pub(in crate::brain) fn received_duplicate(&mut self, cx: &mut Context, from: PeerId, message: &Message) {
         match message {
             // Liveness frames arrive over every link by design.
             Message::Frame(frame) if frame.tells_of_life() => {}
             Message::Frame(frame) => {
-                self.forwarding.has(from, frame);
+                self.batch.has(from, frame);
                 self.brought(cx, from, false);
             }
             _ => {}
@@ -61,12 +61,12 @@ impl Gossip {
     pub(in crate::brain) fn push(&mut self, cx: &mut Context, cluster: &Cluster, frame: &Arc<Frame>, from: &PeerId) {
         if frame.tells_of_life() {
             // The frames of one owner must stay in order.
-            for (waiting, by) in self.forwarding.all() {
-                self.hand_on(cx, &waiting, &by);
+            for (waiting, by) in self.batch.all() {
+                self.send_frame(cx, &waiting, &by);
             }
-            self.hand_on(cx, frame, &[*from]);
-        } else if *from == cx.me() || self.forwarding.goes(cx.now().ms, frame, from) {
-            self.hand_on(cx, frame, &[*from]);
+            self.send_frame(cx, frame, &[*from]);
+        } else if *from == cx.me() || self.batch.admit(cx.now().ms, frame, from) {
+            self.send_frame(cx, frame, &[*from]);
         }
         self.announcements.pushed(&frame.owner, frame.last());
         self.gather_frames(cx.now().ms, cluster.members().live_count());
@@ -74,7 +74,7 @@ impl Gossip {
 
     /// Sends a frame over every eager link, except to the peers in `by`. Liveness frames go over all links: a suspected
     /// peer has 2 s to reach everyone, and the tree may depend on the very link that failed.
-    pub(super) fn hand_on(&mut self, cx: &mut Context, frame: &Arc<Frame>, by: &[PeerId]) {
+    pub(super) fn send_frame(&mut self, cx: &mut Context, frame: &Arc<Frame>, by: &[PeerId]) {
         let everywhere = frame.tells_of_life();
         let tree = &self.tree;
         let links = tree.eager().chain(tree.lazy().filter(|_| everywhere));
@@ -84,15 +84,15 @@ impl Gossip {
     }
 
     /// Whether a frame refers to out-of-band records and is the latest such frame of its owner.
-    fn is_first_word(&self, frame: &Frame) -> bool {
+    fn is_first_reference(&self, frame: &Frame) -> bool {
         frame.apart() > 0 && self.apart.get(&frame.owner).is_none_or(|last| *last < frame.last())
     }
 
     /// Whether an out-of-band record of an owner is still expected. A record that no peer could supply is not.
-    pub(super) fn lacks_apart(&self, cx: &Context, state: &State, owner: &PeerId) -> bool {
-        let named = self.apart_of(owner).zip(state.ledger().owner(owner));
-        let is_fruitless = |complete| self.comparing.is_fruitless(cx.now().ms, owner, complete);
-        named.is_some_and(|(last, held)| held.lacks(last) && !is_fruitless(held.complete))
+    pub(super) fn lacks_out_of_band(&self, cx: &Context, state: &State, owner: &PeerId) -> bool {
+        let named = self.last_out_of_band(owner).zip(state.ledger().owner(owner));
+        let is_unfillable = |complete| self.anti_entropy.is_unfillable(cx.now().ms, owner, complete);
+        named.is_some_and(|(last, held)| held.lacks(last) && !is_unfillable(held.complete))
     }
 
     /// Charges new records to their owner's write budget. Returns `false` and reports the owner if the budget is
@@ -117,7 +117,7 @@ impl Gossip {
         let in_all = if more == 0 { 0 } else { held.map_or(0, |held| held.bytes) + more };
         // An out-of-band record is charged on arrival. It may never arrive, but its hash is forwarded with the frame,
         // so the hash is charged now.
-        let hashes = frame.filter(|frame| count > 0 || self.is_first_word(frame)).map_or(0, Frame::apart);
+        let hashes = frame.filter(|frame| count > 0 || self.is_first_reference(frame)).map_or(0, Frame::apart);
         let (bytes, count) = (bytes + hashes * size_of::<Hash>(), count + hashes);
         let granted = count == 0
             || cx.has(InjectedBug::IgnoreBudgets)
@@ -129,21 +129,21 @@ impl Gossip {
     }
 
     /// Sends a removed peer its departure record, with the admission chain that proves the record's authority.
-    pub(in crate::brain) fn tell_of_departure(&mut self, cx: &mut Context, state: &State, to: PeerId) {
-        if self.told_departed.get(&to).is_some_and(|again| *again > cx.now().ms) {
+    pub(in crate::brain) fn notify_removed(&mut self, cx: &mut Context, state: &State, to: PeerId) {
+        if self.notified_removed.get(&to).is_some_and(|again| *again > cx.now().ms) {
             return;
         }
         let key = RecordKey { kind: Kind::DEPARTURE, id: to.hex().into() };
         let order = state.ledger().owners().find_map(|owner| state.ledger().get(&owner.id, &key)).cloned();
         let Some(order) = order else { return };
-        self.told_departed.insert(to, cx.now().ms + TELL_AGAIN_MS);
+        self.notified_removed.insert(to, cx.now().ms + RESEND_MS);
         let mut proof = state.chain_of(&order.record.owner).unwrap_or_default();
         proof.push(order);
         cx.send(to, Message::Told(proof));
     }
 
     /// Queues the tombstones among these records for expiry.
-    pub(in crate::brain) fn buried(&mut self, cx: &Context, stored: &[Arc<Stored>]) {
+    pub(in crate::brain) fn track_tombstones(&mut self, cx: &Context, stored: &[Arc<Stored>]) {
         for one in stored.iter().filter(|one| one.record.value.is_none()) {
             let record = &one.record;
             self.tombstones.push_back((cx.now().ms, record.owner, record.key.clone(), record.seq));
@@ -159,7 +159,7 @@ impl Gossip {
     /// Forwards a suspicion or refutation that did not arrive in a frame. Frames are pushed on, but anti-entropy
     /// results are not. Without this, the suspected peer would be the last to learn of the suspicion and would refute
     /// it late.
-    pub(in crate::brain) fn pass_on(
+    pub(in crate::brain) fn forward_liveness(
         &mut self,
         cx: &mut Context,
         state: &State,
@@ -184,24 +184,24 @@ impl Brain {
                 self.cx.send(spare, Message::Graft { after: Vec::new() });
             }
         } else if self.state.index().departed.contains_key(&peer) {
-            self.gossip.tell_of_departure(&mut self.cx, &self.state, peer);
+            self.gossip.notify_removed(&mut self.cx, &self.state, peer);
         } else {
             self.gossip.tree.up(peer);
-            self.gossip.comparing.with_at_once(peer);
+            self.gossip.anti_entropy.request_now(peer);
         }
     }
 
     pub(in crate::brain) fn take_frame(&mut self, from: PeerId, frame: &Arc<Frame>) {
-        let unfit = |record: &Record| record.size() > VALUE_BYTES_MAX || !self.spares_members(record);
+        let unfit = |record: &Record| record.size() > VALUE_BYTES_MAX || !self.preserves_admissions(record);
         if !frame.is_sound() || frame.entries.iter().any(|entry| matches!(entry, Entry::Whole(one) if unfit(one))) {
             return self.cx.report(Some(from), BadInput::Malformed);
         }
         if frame.owner == self.cx.me() {
-            return self.heard_own(frame.stored());
+            return self.check_own_records(frame.stored());
         }
         if !self.state.ledger().is_admitted(&frame.owner) {
             self.cx.report(Some(from), BadInput::Unadmitted);
-            return self.gossip.comparing.with(from);
+            return self.gossip.anti_entropy.with(from);
         }
         if !self.state.ledger().is_news(frame) {
             return;
@@ -212,18 +212,18 @@ impl Brain {
         self.gossip.brought(&mut self.cx, from, true);
         let taken = self.state.insert_frame(frame);
         // Forward a frame that has a new record or the first reference to an out-of-band record.
-        let is_first_word = self.gossip.is_first_word(frame);
-        if is_first_word {
+        let is_first_reference = self.gossip.is_first_reference(frame);
+        if is_first_reference {
             self.gossip.apart.insert(frame.owner, frame.last());
         }
-        if is_first_word || !taken.news.is_empty() {
+        if is_first_reference || !taken.news.is_empty() {
             self.gossip.push(&mut self.cx, &self.cluster, frame, &from);
         }
         let gap = taken.gap;
         if gap && self.cx.has(InjectedBug::JumpGaps) {
             self.state.skip_gap(frame.owner, frame.last());
         }
-        self.digest_taken(&frame.owner, taken, Some(from));
+        self.apply_taken(&frame.owner, taken, Some(from));
         if gap {
             self.gossip.pull_gap(&mut self.cx, &self.state, from, frame.owner);
             // The sender may have the same gap and fill it shortly.
@@ -233,19 +233,19 @@ impl Brain {
 
     pub(in crate::brain) fn take_records(&mut self, from: PeerId, mut answer: Records) {
         if answer.owner == self.cx.me() {
-            return self.heard_own(&answer.records);
+            return self.check_own_records(&answer.records);
         }
         let unfit = |one: &Arc<Stored>| one.record.owner != answer.owner || one.record.size() > VALUE_BYTES_MAX;
         if answer.through < answer.after || answer.records.iter().any(unfit) {
             return self.cx.report(Some(from), BadInput::Malformed);
         }
         if !self.state.ledger().is_admitted(&answer.owner) {
-            return self.gossip.comparing.with(from);
+            return self.gossip.anti_entropy.with(from);
         }
         // Skip only the records that would revoke an admission. Rejecting the whole response would lose the rest
         // permanently.
         let all = answer.records.len();
-        answer.records.retain(|one| self.spares_members(&one.record));
+        answer.records.retain(|one| self.preserves_admissions(&one.record));
         if answer.records.len() < all {
             self.cx.report(Some(answer.owner), BadInput::Malformed);
         }
@@ -258,7 +258,7 @@ impl Brain {
         let gap = taken.gap;
         if taken.doubt {
             let others = (0..ANOTHER_TRIES).filter_map(|_| self.cluster.members().random(self.cx.draw()));
-            others.filter(|peer| *peer != from).take(1).for_each(|peer| self.gossip.comparing.with(peer));
+            others.filter(|peer| *peer != from).take(1).for_each(|peer| self.gossip.anti_entropy.with(peer));
         }
         if !taken.news.is_empty() {
             let complete = self.state.ledger().owner(&answer.owner).map_or(0, |held| held.complete);
@@ -267,7 +267,7 @@ impl Brain {
         self.gossip.gather_frames(self.cx.now().ms, self.cluster.members().live_count());
         let brought = !taken.news.is_empty();
         self.state.begin_sync();
-        self.digest_taken(&answer.owner, taken, Some(from));
+        self.apply_taken(&answer.owner, taken, Some(from));
         self.state.end_sync();
         if gap {
             self.gossip.pull_gap(&mut self.cx, &self.state, from, answer.owner);
@@ -276,7 +276,7 @@ impl Brain {
         }
     }
 
-    pub(in crate::brain) fn take_told(&mut self, records: &[Arc<Stored>]) {
+    pub(in crate::brain) fn take_forwarded(&mut self, records: &[Arc<Stored>]) {
         for one in records {
             self.take_alone(one);
         }
@@ -286,18 +286,18 @@ impl Brain {
     fn take_alone(&mut self, one: &Arc<Stored>) -> bool {
         let owner = one.record.owner;
         if owner == self.cx.me() {
-            self.heard_own(std::slice::from_ref(one));
+            self.check_own_records(std::slice::from_ref(one));
             return false;
         }
         let fits = one.record.size() <= VALUE_BYTES_MAX
-            && self.spares_members(&one.record)
+            && self.preserves_admissions(&one.record)
             && self.state.ledger().is_admitted(&owner)
             && self.gossip.is_within_budget(&mut self.cx, &self.state, &owner, std::slice::from_ref(one), None);
         let before = self.state.complete(&owner);
         let taken = if fits { self.state.insert_single(one) } else { MergeResult::default() };
         let is_news = !taken.news.is_empty();
         if is_news {
-            self.digest_taken(&owner, taken, None);
+            self.apply_taken(&owner, taken, None);
         } else if self.state.complete(&owner) > before {
             // The record was already held, but it now closes a gap. Persist the new sequence numbers.
             self.cx.store_all(self.state.ledger().numbers(&owner));
@@ -308,13 +308,13 @@ impl Brain {
     }
 
     /// Persists and applies the records that the ledger accepted.
-    fn digest_taken(&mut self, owner: &PeerId, mut taken: MergeResult, from: Option<PeerId>) {
+    fn apply_taken(&mut self, owner: &PeerId, mut taken: MergeResult, from: Option<PeerId>) {
         if self.cx.has(InjectedBug::DropUnknown) {
             taken.news.retain(|one| one.record.key.kind.name() != "unknown");
         }
         let (changes, others): (Vec<_>, Vec<_>) =
             taken.dropped.into_iter().partition(|one| one.record.key.kind == Kind::CHANGE);
-        self.changes_forgotten(&changes);
+        self.drop_collected(&changes);
         for one in others {
             self.cx.store(one.deletion());
             self.read(*owner, &one.record.key, Value::Gone, from);
@@ -328,13 +328,13 @@ impl Brain {
             // Report other peers' changes as they happen, but not the backlog after an outage.
             let is_recent = self.cx.now().wall.saturating_sub(one.record.stamp) < RECENT_MS;
             if one.record.key.kind == Kind::CHANGE && (is_recent || !self.state.is_syncing()) {
-                self.tell_of_change(&one);
+                self.report_change(&one);
             }
         }
         self.cx.store_all(self.state.ledger().numbers(owner));
     }
 
-    fn tell_of_change(&mut self, one: &Stored) {
+    fn report_change(&mut self, one: &Stored) {
         let change = one.record.value.as_deref().and_then(|value| decode::<ChangeValue>(value).ok());
         if let Some(change) = change.filter(|change| change.author != STEWARD) {
             let at = self.state.machine_name(&one.record.owner);
@@ -344,7 +344,7 @@ impl Brain {
 
     /// Checks another peer's latest mark for this identity. A mark proves nothing, so a conflicting one triggers a
     /// request for the signed record.
-    pub(super) fn look_at_mark(&mut self, from: PeerId, yours: Mark) {
+    pub(super) fn check_mark(&mut self, from: PeerId, yours: Mark) {
         if yours.seq > self.cx.writer().last() || self.cx.writer().wrote_otherwise(yours) {
             self.cx.send(from, Message::Pull { after: vec![(self.cx.me(), yours.seq - 1)], on: false });
         } else if yours.seq > 0 {
@@ -354,7 +354,7 @@ impl Brain {
     }
 
     /// Whether any other member could hold records of this peer.
-    pub(in crate::brain) fn has_company(&self) -> bool {
+    pub(in crate::brain) fn has_other_members(&self) -> bool {
         let departed = &self.state.index().departed;
         self.state
             .ledger()
@@ -364,7 +364,7 @@ impl Brain {
 
     /// Checks records of this identity that came from another peer. A record that this run did not write retires the
     /// peer.
-    fn heard_own(&mut self, records: &[Arc<Stored>]) {
+    fn check_own_records(&mut self, records: &[Arc<Stored>]) {
         let other = |one: &&Arc<Stored>| {
             self.cx.writer().wrote_otherwise(Mark { seq: one.record.seq, head: one.proof.signature.head() })
         };
@@ -374,12 +374,12 @@ impl Brain {
                 other.record.seq
             ));
         }
-        self.heard_of_own(records.iter().map(|one| one.record.seq).max().unwrap_or(0));
+        self.check_own_sequence(records.iter().map(|one| one.record.seq).max().unwrap_or(0));
     }
 
     /// Retires this peer if another peer holds a sequence number that this peer never wrote. That means the disk is an
     /// old copy, and a later run has written under this identity.
-    fn heard_of_own(&mut self, seq: u64) {
+    fn check_own_sequence(&mut self, seq: u64) {
         if seq > self.cx.writer().last() {
             self.cx.retire(format!(
                 "other peers hold record {seq} of this peer, but its last record is {}: the data directory is \

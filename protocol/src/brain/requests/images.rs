@@ -53,38 +53,39 @@ impl Brain {
 
     /// The image names to look up in a registry before a deploy: new names that are unknown or ambiguous in the
     /// cluster, and names that must be refreshed.
-    pub(crate) fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
+    pub(crate) fn names_to_resolve(&self, app: &str, spec: &AppSpec, refresh: bool) -> BTreeSet<String> {
         let app = self.state.app_named(app);
-        let asks = |(name, service): &(&String, &ServiceSpec)| self.is_to_ask(app, name, service, anew);
+        let asks = |(name, service): &(&String, &ServiceSpec)| self.needs_lookup(app, name, service, refresh);
         spec.services.iter().filter(asks).map(|(_, service)| service.image.clone()).collect()
     }
 
-    fn is_to_ask(&self, app: Option<&AppId>, name: &str, service: &ServiceSpec, anew: bool) -> bool {
+    fn needs_lookup(&self, app: Option<&AppId>, name: &str, service: &ServiceSpec, refresh: bool) -> bool {
         let has_registry = registry_of(&service.image).is_some() && !service.image.contains('@');
         let is_held = || app.is_some_and(|app| self.same_image(app, name, service).is_some());
         let is_open = || !is_held() && !self.state.index().is_clear(&service.image);
         has_registry
             && service.image_digest.is_none()
             && service.pull != PullPolicy::Never
-            && (is_anew(service, anew) || is_open())
+            && (must_refresh(service, refresh) || is_open())
     }
 
     /// Returns the spec with the digests that the registries returned.
-    pub(crate) fn with_told(
+    pub(crate) fn with_resolved(
         &self,
         app: &str,
         mut spec: AppSpec,
-        anew: bool,
-        told: &BTreeMap<String, String>,
+        refresh: bool,
+        resolved: &BTreeMap<String, String>,
     ) -> AppSpec {
         let app = self.state.app_named(app);
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image_digest.is_none()) {
             // The name may have been looked up for another service. This service then keeps its digest.
-            let found = told.get(&service.image).filter(|_| self.is_to_ask(app, name, service, anew));
+            let found = resolved.get(&service.image).filter(|_| self.needs_lookup(app, name, service, refresh));
             let found = found.cloned().or_else(|| {
                 // A name without a registry refers to the image last imported under it.
                 let is_own = service.image != HOST_IMAGE && registry_of(&service.image).is_none();
-                let image = self.state.index().image(&service.image).filter(|_| is_own && is_anew(service, anew));
+                let image =
+                    self.state.index().image(&service.image).filter(|_| is_own && must_refresh(service, refresh));
                 image.map(|image| image.digest.clone())
             });
             let held = app.and_then(|app| Some((app, self.same_image(app, name, service)?)));
@@ -96,8 +97,8 @@ impl Brain {
     }
 }
 
-fn is_anew(service: &ServiceSpec, anew: bool) -> bool {
-    anew || service.pull == PullPolicy::Always
+fn must_refresh(service: &ServiceSpec, refresh: bool) -> bool {
+    refresh || service.pull == PullPolicy::Always
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ const WAITING_MAX: usize = 4_096;
 
 /// A change that is being copied to other peers.
 #[derive(Debug)]
-struct Copying {
+struct PendingChange {
     request: u64,
     app: AppId,
     /// The change record's id.
@@ -57,28 +57,28 @@ struct Copying {
 /// The requests that wait for their copies.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    copying: Vec<Copying>,
+    pending: Vec<PendingChange>,
     next_token: u64,
 }
 
 impl Requests {
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.copying.iter().map(|copying| copying.done_ms).min()
+        self.pending.iter().map(|pending| pending.done_ms).min()
     }
 
-    pub(super) fn requests_turn(&mut self, cx: &mut Context) {
+    pub(super) fn tick(&mut self, cx: &mut Context) {
         let now = cx.now().ms;
-        let (done, copying) = std::mem::take(&mut self.copying)
+        let (done, pending) = std::mem::take(&mut self.pending)
             .into_iter()
-            .partition(|c: &Copying| c.copies > 0 && (c.asked.is_empty() || c.done_ms <= now));
-        self.copying = copying;
-        for copying in done {
-            let Copying { request, app, copies, .. } = copying;
+            .partition(|c: &PendingChange| c.copies > 0 && (c.asked.is_empty() || c.done_ms <= now));
+        self.pending = pending;
+        for pending in done {
+            let PendingChange { request, app, copies, .. } = pending;
             cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies, changed: true }) });
         }
         // The local write is slower than the timeout. Reply once it is durable.
-        for copying in self.copying.iter_mut().filter(|c| c.done_ms <= now) {
-            copying.done_ms = now + COPIES_MS;
+        for pending in self.pending.iter_mut().filter(|c| c.done_ms <= now) {
+            pending.done_ms = now + COPIES_MS;
         }
     }
 }
@@ -209,7 +209,7 @@ impl Brain {
         let held = before.and_then(|before| before.schedule.as_ref());
         let held = held.filter(|held| held.is_same(schedule) && held.since > 0);
         // Use the majority clock, which also decides when runs are due. This peer's own clock may be wrong.
-        schedule.since = held.map_or(self.civil_now().wall, |held| held.since);
+        schedule.since = held.map_or(self.majority_now().wall, |held| held.since);
     }
 
     fn scale(
@@ -231,18 +231,18 @@ impl Brain {
         let meant = services.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name));
         for (name, spec) in meant {
             if spec.mode == Mode::Global && replicas > 1 {
-                let said = format!(
+                let message = format!(
                     "cannot scale {name}: it is a global service, which runs one task on each machine that \
                          meets its constraints"
                 );
-                return Err(RequestError::Invalid(said));
+                return Err(RequestError::Invalid(message));
             }
             let scaled = ServiceSpec { replicas, ..spec.clone() };
             if let Some((_, fault)) = scaled.guard_fault() {
                 return Err(RequestError::Invalid(format!("{name}: {fault}")));
             }
         }
-        let at = self.civil_now().wall;
+        let at = self.majority_now().wall;
         self.change(request, change, author, app, &Edit::Replicas { service, replicas, at }, "scaled")
     }
 
@@ -315,7 +315,7 @@ impl Brain {
         edit: &Edit,
         word: &'static str,
     ) -> Result<(), RequestError> {
-        if self.requests.copying.len() >= WAITING_MAX {
+        if self.requests.pending.len() >= WAITING_MAX {
             return Err(RequestError::Busy);
         }
         // If the app was removed in the meantime, the record of this request may already be garbage-collected.
@@ -338,7 +338,7 @@ impl Brain {
         let token = self.requests.next_token;
         let done_ms = self.cx.now().ms + COPIES_MS;
         let id = change.hex().into();
-        self.requests.copying.push(Copying {
+        self.requests.pending.push(PendingChange {
             request,
             app,
             id,
@@ -390,22 +390,22 @@ impl Brain {
     }
 
     /// Handles own records that became durable: sends changes to their copy holders, and replies to joining peers.
-    pub(super) fn kept_here(&mut self, stored: &[Arc<Stored>]) {
-        self.gossip.buried(&self.cx, stored);
+    pub(super) fn handle_durable(&mut self, stored: &[Arc<Stored>]) {
+        self.gossip.track_tombstones(&self.cx, stored);
         for one in stored.iter().filter(|one| one.record.key.kind == Kind::CHANGE) {
-            let Some(at) = self.requests.copying.iter().position(|c| c.copies == 0 && c.id == one.record.key.id) else {
+            let Some(at) = self.requests.pending.iter().position(|c| c.copies == 0 && c.id == one.record.key.id) else {
                 continue;
             };
             let asked = self.copy_holders();
-            let copying = &mut self.requests.copying[at];
-            copying.copies = 1;
-            copying.asked = asked.clone();
-            let token = copying.token;
+            let pending = &mut self.requests.pending[at];
+            pending.copies = 1;
+            pending.asked = asked.clone();
+            let token = pending.token;
             for peer in asked {
                 self.cx.send(peer, Message::Keep { token, records: vec![one.clone()] });
             }
         }
-        self.cluster.answer_admitted(&mut self.cx, &self.state);
+        self.cluster.reply_to_admitted(&mut self.cx, &self.state);
     }
 
     /// Chooses two random peers to hold copies, preferring linked peers.
@@ -424,23 +424,23 @@ impl Brain {
         peers
     }
 
-    pub(super) fn kept_there(&mut self, from: PeerId, token: u64, applicable: bool) {
-        let Some(copying) = self.requests.copying.iter_mut().find(|c| c.token == token && c.asked.contains(&from))
+    pub(super) fn handle_copy_ack(&mut self, from: PeerId, token: u64, applicable: bool) {
+        let Some(pending) = self.requests.pending.iter_mut().find(|c| c.token == token && c.asked.contains(&from))
         else {
             return;
         };
         if applicable {
-            copying.asked.retain(|peer| *peer != from);
-            copying.copies += 1;
+            pending.asked.retain(|peer| *peer != from);
+            pending.copies += 1;
             return;
         }
         // The peer lacks changes that this one depends on. Send it the whole history, once.
-        if copying.sent_all.contains(&from) {
-            copying.asked.retain(|peer| *peer != from);
+        if pending.sent_all.contains(&from) {
+            pending.asked.retain(|peer| *peer != from);
             return;
         }
-        copying.sent_all.push(from);
-        let changes = self.state.index().changes_of(&copying.app);
+        pending.sent_all.push(from);
+        let changes = self.state.index().changes_of(&pending.app);
         let records: Vec<Arc<Stored>> =
             changes.filter_map(|(owner, key)| self.state.ledger().get(owner, key)).cloned().collect();
         if records.iter().map(|one| one.record.size()).sum::<usize>() > COPY_BYTES_MAX {

@@ -21,8 +21,8 @@ impl Brain {
         let app = self.known_service(app, service)?;
         let spec = &self.state.documents()[&app].spec.services[service];
         if !spec.is_batch() {
-            let way_out = "only a batch service (restart: no or on-failure) can be run on demand";
-            return Err(RequestError::Invalid(format!("{}.{service} is a long-running service; {way_out}", app.name)));
+            let hint = "only a batch service (restart: no or on-failure) can be run on demand";
+            return Err(RequestError::Invalid(format!("{}.{service} is a long-running service; {hint}", app.name)));
         }
         if spec.gang {
             return Err(RequestError::Invalid(format!(
@@ -98,7 +98,7 @@ impl Brain {
             ))
         };
         let from = from.ok_or_else(unknown)?;
-        let spec = Box::new(self.service_again(&app, &service, from).ok_or_else(unknown)?);
+        let spec = Box::new(self.service_for_rollback(&app, &service, from).ok_or_else(unknown)?);
         let order = RolloutRequest { revision: from, word };
         self.change(request, change, author, app, &Edit::Back { service, spec, order }, "rolled back")
     }

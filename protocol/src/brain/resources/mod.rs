@@ -20,7 +20,7 @@ pub(super) struct ResourceState {
     /// The address range of the task network, from this machine's description.
     range: Option<Range>,
     /// Apps that wait for another app to create a shared volume, with the monotonic start of the wait in ms.
-    makers_awaited: BTreeMap<AppId, u64>,
+    awaiting_volume: BTreeMap<AppId, u64>,
 }
 
 impl ResourceState {
@@ -36,6 +36,6 @@ impl ResourceState {
 
     /// Ends the wait of all apps that wait for a shared volume, and returns them.
     pub(super) fn take_waiting_apps(&mut self) -> impl Iterator<Item = AppId> + use<> {
-        std::mem::take(&mut self.makers_awaited).into_keys()
+        std::mem::take(&mut self.awaiting_volume).into_keys()
     }
 }

@@ -21,7 +21,7 @@ impl Brain {
     }
 
     /// Drops this peer's obsolete secret and key records.
-    pub(in crate::brain) fn secrets_turn(&mut self) {
+    pub(in crate::brain) fn secrets_tick(&mut self) {
         if !self.dirty.take_secrets() {
             return;
         }
@@ -42,12 +42,12 @@ impl Brain {
         &mut self,
         request: u64,
         mut secret: Secret,
-        anew: bool,
+        resealed: bool,
     ) -> Result<(), RequestError> {
         if let Some(fault) = secret.fault() {
             return Err(RequestError::Invalid(fault));
         }
-        if !anew {
+        if !resealed {
             let held = self.state.index().secrets.get(&secret.name);
             if held.is_none() && secret.sealed.is_none() {
                 return Err(RequestError::NotFound(format!("secret {}", secret.name)));

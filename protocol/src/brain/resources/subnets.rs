@@ -29,7 +29,7 @@ impl ResourceState {
 
 impl Brain {
     /// Makes sure that this machine owns its subnet, whenever subnet ownership may have changed.
-    pub(in crate::brain) fn subnets_turn(&mut self) {
+    pub(in crate::brain) fn subnets_tick(&mut self) {
         if !self.dirty.take_subnets() {
             return;
         }
@@ -73,7 +73,7 @@ impl Brain {
         let live = self.agent.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
         let lost: Vec<ClaimId> =
             live.filter(|mine| mine.claim.address.is_some_and(is_lost)).map(|mine| mine.claim.id).collect();
-        lost.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Readdressed));
+        lost.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Readdressed));
     }
 
     /// Assigns a virtual address to each service. A service keeps the address that it already has.
@@ -147,7 +147,7 @@ impl Brain {
     /// Warnings about ports that several services publish because they were deployed concurrently. The first service by
     /// name gets the port on every machine, even where another task wants it on its own machine only.
     pub(crate) fn shared_ports(&self) -> Vec<String> {
-        const SENTENCES_MAX: usize = 5;
+        const WARNINGS_MAX: usize = 5;
         // Without task networking, each task listens on its machine's address and receives the connections made to it.
         if self.state.index().machines.values().all(|machine| machine.network.is_none()) {
             return Vec::new();
@@ -162,7 +162,7 @@ impl Brain {
         });
         let (open, lent): (Vec<_>, Vec<_>) = published.partition(|(everywhere, ..)| *everywhere);
         let mut holders = BTreeMap::new();
-        let said = open.into_iter().chain(lent).filter_map(|(everywhere, (port, kind), publisher)| {
+        let warnings = open.into_iter().chain(lent).filter_map(|(everywhere, (port, kind), publisher)| {
             let holder = match everywhere {
                 true => *holders.entry((port, kind)).or_insert(publisher),
                 false => *holders.get(&(port, kind))?,
@@ -174,7 +174,7 @@ impl Brain {
                 )
             })
         });
-        said.take(SENTENCES_MAX).collect()
+        warnings.take(WARNINGS_MAX).collect()
     }
 
     /// The apps that use their ports, in name order. Finished single runs are excluded.
@@ -274,11 +274,11 @@ mod tests {
             let port = PortSpec { host: Some(8080), protocol: protocol.into(), mode, ..PortSpec::default() };
             (name.to_string(), ServiceSpec { ports: vec![port], ..ServiceSpec::default() })
         };
-        let told = |other: &str| {
-            let (port, way_out) = ("port 8080/tcp is published by", "change one of them");
-            format!("{port} bank.api and {other}: connections go to bank.api; {way_out}")
+        let warning = |other: &str| {
+            let (port, hint) = ("port 8080/tcp is published by", "change one of them");
+            format!("{port} bank.api and {other}: connections go to bank.api; {hint}")
         };
-        let all = vec![told("bank.web"), told("shop.web"), told("a-door.lent")];
+        let all = vec![warning("bank.web"), warning("shop.web"), warning("a-door.lent")];
         for (range, expected) in [(Some(Range::DEFAULT), all), (None, vec![])] {
             let mut brain = founder();
             describe(&mut brain, range);

@@ -23,11 +23,11 @@ use crate::wire::market::{DeclineReason, Slot};
 /// Maximum number of volumes per machine. Every peer holds a record of each.
 pub const VOLUMES_MAX: usize = 4_096;
 /// Interval between checks on whether another task has created an awaited volume, in ms.
-const MAKES_MS: u64 = 1_000;
+const VOLUME_RECHECK_MS: u64 = 1_000;
 /// Time for concurrently deployed apps to learn of each other and agree which one creates a shared volume, in ms.
-const HEARD_MS: u64 = 500;
+const CONCURRENT_DEPLOY_MS: u64 = 500;
 /// How long the other apps wait for that app, whose task may not fit anywhere, in ms.
-const MAKER_AWAITED_MS: u64 = 10_000;
+const CREATOR_WAIT_MS: u64 = 10_000;
 
 impl Brain {
     /// The volume with this name, and the machine that holds it.
@@ -63,7 +63,7 @@ impl Brain {
     }
 
     /// Whether a claim runs on a machine that does not hold its service's volumes.
-    pub(in crate::brain) fn is_astray(&self, owner: &PeerId, claim: &Claim) -> bool {
+    pub(in crate::brain) fn is_away_from_volumes(&self, owner: &PeerId, claim: &Claim) -> bool {
         let document = self.state.documents().get(&claim.task.app);
         let service = document.and_then(|document| document.spec.services.get(&claim.task.service));
         let current = |service: &&ServiceSpec| service.revision() == claim.revision;
@@ -96,11 +96,11 @@ impl Brain {
             spec.is_some_and(|spec| names(app, spec).iter().any(|name| new.contains(name)))
         };
         let is_made = self.steward.placing().any(makes);
-        let wait_ms = match self.first_with(&new) {
-            _ if is_made => MAKES_MS,
+        let wait_ms = match self.volume_creator(&new) {
+            _ if is_made => VOLUME_RECHECK_MS,
             None => 0,
-            Some(first) if first == *app => self.awaited_ms(app, HEARD_MS),
-            Some(_) => self.awaited_ms(app, MAKER_AWAITED_MS),
+            Some(first) if first == *app => self.awaited_ms(app, CONCURRENT_DEPLOY_MS),
+            Some(_) => self.awaited_ms(app, CREATOR_WAIT_MS),
         };
         missing.truncate(if wait_ms > 0 { 0 } else { 1 });
         if wait_ms > 0 {
@@ -109,7 +109,7 @@ impl Brain {
     }
 
     /// The app that creates these shared volumes. `None` if all of them are private to one app.
-    fn first_with(&self, names: &[String]) -> Option<AppId> {
+    fn volume_creator(&self, names: &[String]) -> Option<AppId> {
         let shared = |name: &&String| !name.contains('/');
         let shared: Vec<&String> = names.iter().filter(shared).collect();
         if shared.is_empty() {
@@ -126,8 +126,8 @@ impl Brain {
     /// How much of `all_ms` an app must still wait before it creates a shared volume, in ms.
     fn awaited_ms(&mut self, app: &AppId, all_ms: u64) -> u64 {
         let now = self.cx.now().ms;
-        self.resources.makers_awaited.retain(|app, _| self.steward.has_app(app));
-        let since = *self.resources.makers_awaited.entry(app.clone()).or_insert(now);
+        self.resources.awaiting_volume.retain(|app, _| self.steward.has_app(app));
+        let since = *self.resources.awaiting_volume.entry(app.clone()).or_insert(now);
         since.saturating_add(all_ms).saturating_sub(now)
     }
 
@@ -175,11 +175,11 @@ impl Brain {
     pub(in crate::brain) fn volumes_changed(&mut self) {
         self.dirty.mark_volumes();
         self.dirty.notify_machines();
-        self.steward.room_may_be_free();
+        self.steward.capacity_changed();
     }
 
     /// Releases this machine's superseded volumes, and drops the release records that their holder has acted on.
-    pub(in crate::brain) fn volumes_turn(&mut self) {
+    pub(in crate::brain) fn volumes_tick(&mut self) {
         if !self.dirty.take_volumes() {
             return;
         }
@@ -204,7 +204,7 @@ impl Brain {
             self.note("volume", name.clone(), text);
             self.write_volume(&Volume { given_up: true, ..volume });
         }
-        self.stop_in_given_up();
+        self.stop_released_volume_users();
         for id in self.state.index().volumes.settled(&me) {
             self.read_own(Kind::RELEASE, &id.hex(), None);
             self.cx.write(Kind::RELEASE, &id.hex(), None, Urgency::Ordinary);
@@ -213,7 +213,7 @@ impl Brain {
 
     /// Stops the tasks that use a released volume, because their writes would never be read. They are then placed with
     /// the current volume.
-    fn stop_in_given_up(&mut self) {
+    fn stop_released_volume_users(&mut self) {
         let given_up: BTreeSet<VolumeId> = self
             .state
             .index()
@@ -230,7 +230,7 @@ impl Brain {
             spec.is_some_and(|spec| spec.volumes.values().any(|volume| given_up.contains(volume)))
         };
         let doomed: Vec<ClaimId> = self.agent.bidder().claims.values().filter(uses).map(|mine| mine.claim.id).collect();
-        doomed.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::GivenUp));
+        doomed.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::GivenUp));
     }
 
     /// Creates a volume on this machine, unless it is already here.
@@ -278,8 +278,8 @@ impl Brain {
             && self.volume_counts(&self.cx.me(), &volume)
             && let Some(service) = self.state.services_with(name).first()
         {
-            let way_out = "remove that service first, or use --force";
-            return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {way_out}")));
+            let hint = "remove that service first, or use --force";
+            return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {hint}")));
         }
         self.read_own(Kind::VOLUME, &id.hex(), None);
         self.cx.write(Kind::VOLUME, &id.hex(), None, Urgency::Now);
@@ -301,10 +301,10 @@ impl Brain {
         let (holder, id) = held.ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
         let machine = self.state.machine_name(&holder);
         if self.cluster.members().state(&holder) <= State::Suspect {
-            let way_out =
+            let hint =
                 format!("remove it with `rialto volume rm {name}`, or save it with `rialto volume backup {name}`");
             return Err(RequestError::Denied(format!(
-                "cannot release volume {name}: it is on {machine}, which is up; {way_out}"
+                "cannot release volume {name}: it is on {machine}, which is up; {hint}"
             )));
         }
         let released = Released { id, name: name.into(), holder, at: self.cx.now().wall };

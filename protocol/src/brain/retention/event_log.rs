@@ -32,7 +32,7 @@ fn of_owner(
 
 /// The counters and rate limit for this peer's events.
 #[derive(Debug, Default)]
-pub(super) struct Journal {
+pub(super) struct EventLog {
     last: BTreeMap<String, u64>,
     /// Tokens in thousandths of an event, and the monotonic time of the last refill in ms.
     tokens: Option<(u64, u64)>,
@@ -41,7 +41,7 @@ pub(super) struct Journal {
 
 impl Brain {
     /// Logs an event in the ledger. Events whose subject is not an app are not logged.
-    fn write_down(&mut self, note: &Note) {
+    fn log_event(&mut self, note: &Note) {
         let app = note.subject.split('.').next().unwrap_or_default();
         if self.state.generations_of(app).next().is_none() {
             return;
@@ -68,22 +68,22 @@ impl Brain {
         };
         let id = format!("{app}/{}", number % EVENTS_MAX);
         let (what, subject) = (note.what.to_string(), note.subject.clone());
-        let at = self.civil_now().wall;
+        let at = self.majority_now().wall;
         let value = encode(&EventRecord { app, number, at, what, subject, text });
         self.read_own(Kind::EVENT, &id, Some(&value));
         self.cx.write(Kind::EVENT, &id, Some(value), Urgency::Ordinary);
     }
 
     /// Whether any peer has logged this kind of event for a task.
-    pub(in crate::brain) fn is_written(&self, what: &str, task: &str) -> bool {
+    pub(in crate::brain) fn is_logged(&self, what: &str, task: &str) -> bool {
         let app = task.split('.').next().unwrap_or_default();
         let mut events = self.state.index().happenings.get(app).into_iter().flat_map(BTreeMap::values);
         events.any(|one| one.what == what && one.subject == task)
     }
 
     /// Deletes this peer's expired events, and its events of removed apps.
-    pub(in crate::brain) fn tidy_journal(&mut self) {
-        let wall = self.civil_now().wall;
+    pub(in crate::brain) fn expire_events(&mut self) {
+        let wall = self.majority_now().wall;
         let mut old: Vec<String> = Vec::new();
         for (app, events) in &self.state.index().happenings {
             let own = of_owner(events, self.cx.me());
@@ -109,7 +109,7 @@ impl Brain {
     /// Emits an event on this peer and logs it in the ledger.
     pub(in crate::brain) fn note(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
         let note = Note { what, subject: subject.into(), text: text.into() };
-        self.write_down(&note);
+        self.log_event(&note);
         self.cx.emit(Effect::Note { note });
     }
 }
@@ -130,7 +130,7 @@ mod tests {
         }
         // A deployed app keeps its stub forever, but a single run does not.
         brain.documents_mut().remove(&app("run"));
-        brain.tidy_journal();
+        brain.expire_events();
         assert_eq!(brain.state.index().happenings.keys().collect::<Vec<_>>(), ["shop"]);
     }
 }

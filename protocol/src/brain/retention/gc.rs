@@ -16,7 +16,7 @@ use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
-use crate::brain::steward::Agenda;
+use crate::brain::steward::Timers;
 use crate::ledger::index::Slots;
 use crate::ledger::purge::PurgeMarker;
 use crate::ledger::record::{Kind, Stored};
@@ -34,9 +34,9 @@ const GATHER_MS: u64 = 60_000;
 
 /// The state of garbage collection on this peer.
 #[derive(Debug, Default)]
-pub(super) struct Forgetting {
+pub(super) struct Collector {
     /// Removed apps for which this peer has records, with the time at which each is due.
-    agenda: Agenda,
+    timers: Timers,
     /// The earliest monotonic time of the next collection, in ms.
     again_ms: u64,
     /// Single runs of which only the removal is left, with the monotonic time since when, in ms.
@@ -47,18 +47,18 @@ pub(super) struct Forgetting {
     witnesses: BTreeSet<PeerId>,
 }
 
-impl Forgetting {
+impl Collector {
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.agenda.next().map(|ms| ms.max(self.again_ms))
+        self.timers.next().map(|ms| ms.max(self.again_ms))
     }
 }
 
 impl Brain {
-    pub(in crate::brain) fn forgetting_turn(&mut self) {
+    pub(in crate::brain) fn gc_tick(&mut self) {
         let gone: Vec<AppId> = self.dirty.touched().iter().filter(|app| self.state.is_gone(app)).cloned().collect();
         for app in gone {
-            let at_ms = self.forget_at(&app);
-            at_ms.into_iter().for_each(|ms| self.retention.gc.agenda.look_by(&app, ms));
+            let at_ms = self.collect_at(&app);
+            at_ms.into_iter().for_each(|ms| self.retention.gc.timers.schedule(&app, ms));
         }
         let now = self.cx.now().ms;
         if self.retention.gc.deadline().is_none_or(|ms| now < ms) {
@@ -68,10 +68,10 @@ impl Brain {
         // A peer on an older protocol would keep the records and restore them repeatedly.
         let is_old =
             |peer: &PeerId| self.state.index().machines.get(peer).is_some_and(|one| one.protocol < PROTOCOL_FORGETS);
-        if self.cluster.members().live().any(|peer| is_old(&peer)) || !self.knows_itself() {
+        if self.cluster.members().live().any(|peer| is_old(&peer)) || !self.has_enough_witnesses() {
             return;
         }
-        let due = self.retention.gc.agenda.take_due(now);
+        let due = self.retention.gc.timers.take_due(now);
         let forgotten: BTreeSet<u64> = due.iter().flat_map(|app| self.forget(app)).collect();
         self.retention.gc.going.extend(&forgotten);
         let words = self
@@ -86,7 +86,7 @@ impl Brain {
 
     /// Records that another peer holds no record of this peer that this peer lacks.
     pub(in crate::brain) fn witnessed(&mut self, by: PeerId) {
-        if !self.knows_itself() {
+        if !self.has_enough_witnesses() {
             self.retention.gc.witnesses.insert(by);
         }
     }
@@ -96,7 +96,7 @@ impl Brain {
     /// Collection identifies changes by sequence number. An old copy reuses numbers, and would make all peers drop
     /// changes of live apps. One witness is not enough, because it may have been away too. Machines that have been down
     /// for a long time are not counted.
-    fn knows_itself(&self) -> bool {
+    fn has_enough_witnesses(&self) -> bool {
         self.retention.gc.witnesses.len() * 2 + 1
             >= self.cluster.members().expected_count(self.cx.now().ms, LONG_DOWN_MS)
     }
@@ -111,24 +111,24 @@ impl Brain {
     ///
     /// The age comes from the timestamp of the last change, so a restart does not reset it. A wrong clock affects only
     /// how long users can inspect the app.
-    fn forget_at(&self, app: &AppId) -> Option<u64> {
+    fn collect_at(&self, app: &AppId) -> Option<u64> {
         let changes = || self.state.index().changes_of(app);
-        if !self.cared_for(app) && !changes().any(|(owner, _)| *owner == self.cx.me()) {
+        if !self.has_stewardship(app) && !changes().any(|(owner, _)| *owner == self.cx.me()) {
             return None;
         }
         let stamps = changes().filter_map(|(owner, key)| Some(self.state.ledger().get(owner, key)?.record.stamp));
-        let age_ms = stamps.max().map_or(0, |last| self.civil_now().wall.saturating_sub(last));
+        let age_ms = stamps.max().map_or(0, |last| self.majority_now().wall.saturating_sub(last));
         Some(self.cx.now().ms + self.kept_ms(app).saturating_sub(age_ms))
     }
 
     /// Whether this peer has a stewardship record for an app.
-    fn cared_for(&self, app: &AppId) -> bool {
+    fn has_stewardship(&self, app: &AppId) -> bool {
         self.state.index().stewardships.get(app).is_some_and(|all| all.contains_key(&self.cx.me()))
     }
 
     /// Deletes this peer's stewardship record for an app.
-    pub(in crate::brain) fn forget_care(&mut self, app: &AppId) {
-        if self.cared_for(app) {
+    pub(in crate::brain) fn delete_stewardship(&mut self, app: &AppId) {
+        if self.has_stewardship(app) {
             self.read_own(Kind::STEWARDSHIP, &app.to_string(), None);
             self.cx.write(Kind::STEWARDSHIP, &app.to_string(), None, Urgency::Ordinary);
         }
@@ -139,7 +139,7 @@ impl Brain {
         if !self.state.is_gone(app) {
             return Vec::new();
         }
-        self.forget_care(app);
+        self.delete_stewardship(app);
         let is_end =
             |stored: &Arc<Stored>| change_of(stored).is_some_and(|change| Document::is_deletion(&change.bytes));
         let held = self.state.index().changes_of(app).filter_map(|(owner, key)| self.state.ledger().get(owner, key));
@@ -169,12 +169,12 @@ impl Brain {
         if is_bare {
             self.retention.gc.bare.insert(app.clone(), since);
         }
-        self.retention.gc.agenda.look_by(app, since + kept_ms);
+        self.retention.gc.timers.schedule(app, since + kept_ms);
         rest
     }
 
     /// Drops changes that their owner has collected.
-    pub(in crate::brain) fn changes_forgotten(&mut self, changes: &[Arc<Stored>]) {
+    pub(in crate::brain) fn drop_collected(&mut self, changes: &[Arc<Stored>]) {
         let mut apps = BTreeSet::new();
         for one in changes {
             let record = &one.record;
@@ -187,27 +187,27 @@ impl Brain {
                 apps.insert(change.app);
             }
         }
-        apps.into_iter().for_each(|app| self.document_forgotten(app));
+        apps.into_iter().for_each(|app| self.document_collected(app));
     }
 
     /// Handles the collection of part of a document. That implies that the app was deleted, even if this peer has not
     /// seen the deletion.
-    fn document_forgotten(&mut self, app: AppId) {
+    fn document_collected(&mut self, app: AppId) {
         if self.state.index().changes_of(&app).next().is_some() {
             self.state.truncate_document(&app);
-            if self.forget_at(&app).is_some() {
+            if self.collect_at(&app).is_some() {
                 // A peer that was away may have changed the app since. Collect those changes too.
-                self.retention.gc.agenda.look_by(&app, self.cx.now().ms);
+                self.retention.gc.timers.schedule(&app, self.cx.now().ms);
             }
         } else {
             self.state.remove_document(&app);
-            self.forget_care(&app);
+            self.delete_stewardship(&app);
             // An unknown app has no steward, so a machine that was away must stop its leftover tasks itself.
             let own =
                 self.state.index().claims.get(&app).into_iter().flat_map(|held| held.values().flat_map(Slots::values));
             let own: Vec<ClaimId> =
                 own.flatten().filter(|entry| entry.owner == self.cx.me()).map(|entry| entry.claim.id).collect();
-            own.into_iter().for_each(|claim| self.stop_asked(claim, StopReason::Unwanted));
+            own.into_iter().for_each(|claim| self.stop_claim(claim, StopReason::Unwanted));
         }
         self.dirty.mark_app(app);
     }

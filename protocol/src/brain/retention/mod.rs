@@ -6,15 +6,15 @@
 mod event_log;
 mod gc;
 
-use self::event_log::Journal;
-use self::gc::Forgetting;
+use self::event_log::EventLog;
+use self::gc::Collector;
 pub use gc::FORGET_AFTER_MS;
 
 /// State of the event log and of garbage collection.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
-    event_log: Journal,
-    gc: Forgetting,
+    event_log: EventLog,
+    gc: Collector,
 }
 
 impl Retention {

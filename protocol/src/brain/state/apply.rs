@@ -90,7 +90,7 @@ impl Brain {
     /// Restores the stored state: loads all records, applies the admissions, and then applies the rest.
     pub(in crate::brain) fn restore(&mut self, mut restored: Restored) {
         // An earlier version may have stored records that are no longer accepted.
-        restored.records.retain(|one| self.spares_members(&one.record));
+        restored.records.retain(|one| self.preserves_admissions(&one.record));
         for (owner, complete, floor) in restored.owners {
             self.state.ledger.restore_owner(owner, complete, floor);
         }
@@ -131,7 +131,7 @@ impl Brain {
             let change = value.filter(|_| kind == Kind::CHANGE).map(|value| (app_of_change(value), one.record.stamp));
             (kind != Kind::MACHINE, kind != Kind::CHANGE, change)
         });
-        self.gossip.buried(&self.cx, &records);
+        self.gossip.track_tombstones(&self.cx, &records);
         for one in records {
             self.read(one.record.owner, &one.record.key, Value::Stored(&one), None);
         }
@@ -156,11 +156,11 @@ impl Brain {
     /// Whether an admission makes its peer a member. Either an admitted peer wrote it, or it is the founder's own and
     /// the cluster id proves that.
     fn counts(&self, owner: PeerId, admission: &Admission) -> bool {
-        self.lets_in(&owner, admission) && (admission.peer == owner || self.state.ledger.is_admitted(&owner))
+        self.is_valid_admission(&owner, admission) && (admission.peer == owner || self.state.ledger.is_admitted(&owner))
     }
 
     /// Whether an admission is valid, provided that `owner` is a member. Only the founder may admit itself.
-    fn lets_in(&self, owner: &PeerId, admission: &Admission) -> bool {
+    fn is_valid_admission(&self, owner: &PeerId, admission: &Admission) -> bool {
         let is_proved = match &admission.nonce {
             Some(nonce) => admission.peer == *owner && ClusterId::of_founder(owner, nonce) == self.cx.config().cluster,
             None => admission.peer != *owner,
@@ -170,12 +170,12 @@ impl Brain {
 
     /// Whether a record leaves all memberships intact. Admissions are never revoked. An invalid admission could only
     /// overwrite a valid one, which peers that start or join later would then miss.
-    pub(in crate::brain) fn spares_members(&self, record: &Record) -> bool {
-        let lets_in = |value: &[u8]| {
+    pub(in crate::brain) fn preserves_admissions(&self, record: &Record) -> bool {
+        let is_valid_admission = |value: &[u8]| {
             let admission = decode::<Admission>(value);
-            admission.is_ok_and(|one| *record.key.id == *one.peer.hex() && self.lets_in(&record.owner, &one))
+            admission.is_ok_and(|one| *record.key.id == *one.peer.hex() && self.is_valid_admission(&record.owner, &one))
         };
-        record.key.kind != Kind::ADMISSION || record.value.as_deref().is_some_and(lets_in)
+        record.key.kind != Kind::ADMISSION || record.value.as_deref().is_some_and(is_valid_admission)
     }
 
     /// Applies one record of an admitted owner.
@@ -190,9 +190,9 @@ impl Brain {
                     }
                     self.state.index.machine(owner, machine);
                     self.member_read(owner);
-                    self.steward.room_may_be_free();
+                    self.steward.capacity_changed();
                     if is_relief {
-                        self.gossip.pass_on(&mut self.cx, &self.state, owner, key, from);
+                        self.gossip.forward_liveness(&mut self.cx, &self.state, owner, key, from);
                     }
                 }
                 DecodedValue::Gone => {}
@@ -204,7 +204,7 @@ impl Brain {
                     let is_charge = self.cluster.members().is_charge(&verdict.subject, verdict.life);
                     self.cluster.record_suspicion(self.cx.now(), &owner, &verdict.subject, verdict.life);
                     if is_charge {
-                        self.gossip.pass_on(&mut self.cx, &self.state, owner, key, from);
+                        self.gossip.forward_liveness(&mut self.cx, &self.state, owner, key, from);
                     }
                 }
             }
@@ -305,7 +305,7 @@ impl Brain {
         match self.state.change_document(&change, stored) {
             Ok(true) => {
                 if is_old {
-                    self.steward.not_new(&change.app);
+                    self.steward.mark_synced(&change.app);
                 }
                 self.dirty.mark_specs();
                 self.dirty.mark_app(change.app);
@@ -367,7 +367,7 @@ impl Brain {
             Some(_) => {
                 let Some(image) = self.typed::<Image>(owner, value) else { return };
                 self.state.index.images.entry(name.to_string()).or_default().insert(owner, image);
-                self.steward.room_may_be_free();
+                self.steward.capacity_changed();
             }
         }
         self.dirty.notify_machines();

@@ -105,7 +105,11 @@ impl State {
     }
 
     /// Records a peer's latest clock report. Returns the previous one.
-    pub(super) fn record_vitals(&mut self, owner: PeerId, vitals: ReceivedClockReport) -> Option<ReceivedClockReport> {
+    pub(super) fn record_clock_report(
+        &mut self,
+        owner: PeerId,
+        vitals: ReceivedClockReport,
+    ) -> Option<ReceivedClockReport> {
         self.index.vitals.insert(owner, vitals)
     }
 

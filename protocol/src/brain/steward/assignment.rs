@@ -19,7 +19,7 @@ const MATURE_MS: u64 = 60_000;
 /// steward everything first, and apps would move again as each other peer matured.
 const COHORT_MS: u64 = 15_000;
 /// Clock differences below this are ignored, in ms.
-pub(in crate::brain) const CLOCKS_MS: u64 = 1_000;
+pub(in crate::brain) const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// How long other peers may still use the previous set of eligible peers after it changes, in ms. A peer that became an
 /// app's steward through the change waits this long before it places a new app.
 pub(super) const DOUBT_MS: u64 = 1_000;
@@ -35,7 +35,7 @@ type Eligible = Arc<Vec<(PeerId, u64)>>;
 
 /// The peers that are eligible as stewards. Clones share memory.
 #[derive(Clone, Debug)]
-pub(super) struct Electorate {
+pub(super) struct Assignment {
     eligible: Eligible,
     /// Recent assignments, by the app's ring position. Ranking all peers for each record of an app would cost more than
     /// applying the record.
@@ -47,7 +47,7 @@ pub(super) struct Electorate {
     until_ms: u64,
 }
 
-impl Electorate {
+impl Assignment {
     pub fn new(now: Now) -> Self {
         Self { eligible: Arc::default(), found: Arc::default(), former: Vec::new(), stale: true, until_ms: now.ms }
     }
@@ -106,14 +106,14 @@ pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> u64 {
 impl Steward {
     /// Whether this peer stewards an app.
     pub(super) fn is_steward_of(&mut self, cx: &Context, app: &AppId) -> bool {
-        self.electorate.find(app) == Some(cx.me())
+        self.assignment.find(app) == Some(cx.me())
     }
 
     /// Whether other peers may still consider another peer the app's steward, because they learn of membership changes
     /// at different times. This also holds for a peer that has just started and knows no members yet.
     pub(super) fn is_in_doubt(&self, cx: &Context, app: &AppId) -> bool {
         let (now, ring) = (cx.now().ms, app.ring());
-        let former = self.electorate.former.iter().filter(|(until_ms, _)| *until_ms > now);
+        let former = self.assignment.former.iter().filter(|(until_ms, _)| *until_ms > now);
         former.map(|(_, eligible)| heaviest(eligible, ring)).any(|steward| steward != Some(cx.me()))
     }
 }
@@ -140,17 +140,17 @@ impl Brain {
             eligible.extend(self.cluster.members().live().map(|peer| (peer, peer.ring())));
         }
         let now = self.cx.now().ms;
-        let electorate = &mut self.steward.electorate;
-        electorate.former.retain(|(until_ms, _)| *until_ms > now);
-        let changed = eligible != *electorate.eligible;
+        let assignment = &mut self.steward.assignment;
+        assignment.former.retain(|(until_ms, _)| *until_ms > now);
+        let changed = eligible != *assignment.eligible;
         if changed {
-            let before = std::mem::replace(&mut electorate.eligible, Arc::new(eligible));
-            electorate.found = Arc::default();
-            electorate.former.truncate(FORMER_MAX - 1);
-            electorate.former.insert(0, (now + DOUBT_MS, before));
+            let before = std::mem::replace(&mut assignment.eligible, Arc::new(eligible));
+            assignment.found = Arc::default();
+            assignment.former.truncate(FORMER_MAX - 1);
+            assignment.former.insert(0, (now + DOUBT_MS, before));
         }
-        electorate.stale = false;
-        electorate.until_ms = now + young_ms.map_or(MATURE_MS, |ms| ms.min(MATURE_MS));
+        assignment.stale = false;
+        assignment.until_ms = now + young_ms.map_or(MATURE_MS, |ms| ms.min(MATURE_MS));
         changed
     }
 
@@ -164,17 +164,17 @@ impl Brain {
 
     /// The steward of an app: the eligible peer with the highest rendezvous weight.
     pub(crate) fn steward_of(&self, app: &AppId) -> Option<PeerId> {
-        self.steward.electorate.steward_of(app)
+        self.steward.assignment.steward_of(app)
     }
 
     /// Whether a peer could reasonably consider itself an app's steward, given that views of the membership differ.
     /// That is the case if fewer than three eligible peers outrank it, or if it was the steward recently.
     pub fn may_steward(&self, app: &AppId, peer: &PeerId) -> bool {
-        let (ring, electorate) = (app.ring(), &self.steward.electorate);
+        let (ring, assignment) = (app.ring(), &self.steward.assignment);
         let weight = rendezvous(ring, peer.ring());
-        let heavier = electorate.eligible.iter().filter(|(_, place)| rendezvous(ring, *place) > weight);
+        let heavier = assignment.eligible.iter().filter(|(_, place)| rendezvous(ring, *place) > weight);
         heavier.take(PLAUSIBLE).count() < PLAUSIBLE
-            || electorate.former.iter().any(|(_, eligible)| heaviest(eligible, ring) == Some(*peer))
+            || assignment.former.iter().any(|(_, eligible)| heaviest(eligible, ring) == Some(*peer))
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
                 brain.index_mut().machines.insert(id, machine(now.wall - age_s * 1_000).into());
             }
             brain.find_eligible();
-            let eligible = &brain.steward.electorate.eligible;
+            let eligible = &brain.steward.assignment.eligible;
             let found = peers.map(|peer| eligible.iter().any(|(one, _)| *one == peer));
             assert_eq!(found, expected, "{ages_s:?}");
         }

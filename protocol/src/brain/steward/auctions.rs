@@ -41,7 +41,7 @@ impl Steward {
         self.next_auction
     }
 
-    pub(in crate::brain) fn bid_came(&mut self, cx: &mut Context, from: PeerId, bid: Bid) {
+    pub(in crate::brain) fn handle_bid(&mut self, cx: &mut Context, from: PeerId, bid: Bid) {
         let id = bid.auction;
         match self.auctions.get_mut(&id).filter(|auction| auction.asked.contains(&from)) {
             Some(auction) => {
@@ -65,7 +65,7 @@ impl Steward {
     }
 
     /// Adds an unsolicited offer to an open auction as an ordinary bid.
-    fn bid_unasked(&mut self, cx: &mut Context, id: u64, from: PeerId, bid: Bid) {
+    fn add_offer_as_bid(&mut self, cx: &mut Context, id: u64, from: PeerId, bid: Bid) {
         let Some(auction) = self.auctions.get_mut(&id) else { return };
         if auction.bids.contains_key(&from) {
             return cx.send(from, Message::Release(Release { auction: bid.auction, bid: bid.bid }));
@@ -77,7 +77,7 @@ impl Steward {
         auction.close_early(cx.now().ms);
     }
 
-    pub(in crate::brain) fn decline_came(&mut self, cx: &Context, from: PeerId, decline: Decline) {
+    pub(in crate::brain) fn handle_decline(&mut self, cx: &Context, from: PeerId, decline: Decline) {
         if let Some(auction) = self.auctions.get_mut(&decline.auction)
             && auction.asked.contains(&from)
         {
@@ -108,7 +108,7 @@ impl Brain {
             service.image == HOST_IMAGE || self.state.index().images.get(&image).is_some_and(|at| at.contains_key(peer))
         };
         let has = self.tasks_by_machine(app, name);
-        let crowd = self.crowd_of(app, name, service, &has);
+        let crowd = self.spread_counts(app, name, service, &has);
         let rank = self.rank_of(app, name, service.priority, &slots);
         let stale_ms = STALE_MS.max(3 * every_ms(self.cluster.members().live_count()));
         let mut candidates = Vec::new();
@@ -146,13 +146,17 @@ impl Brain {
             true => wanted_for_all(&candidates, slots.len() as u32, &need),
             false => wanted(slots.len() as u32, &need),
         };
-        let tries =
-            self.steward.tended.get(app).and_then(|tended| tended.waiting.get(name)).map(|waiting| waiting.tries);
+        let tries = self
+            .steward
+            .stewarded
+            .get(app)
+            .and_then(|stewarded| stewarded.waiting.get(name))
+            .map(|waiting| waiting.tries);
         // If the machines that appear to have capacity declined, try preemption on every second attempt.
-        let seeks_prey =
+        let tries_preemption =
             candidates.iter().all(|candidate| candidate.fits == 0) || tries.is_some_and(|tries| tries % 2 == 1);
-        let mut asked = match seeks_prey && !together {
-            true => self.with_prey(&candidates, &need, service.priority),
+        let mut asked = match tries_preemption && !together {
+            true => self.preemption_candidates(&candidates, &need, service.priority),
             false => Vec::new(),
         };
         let over_others = !asked.is_empty();
@@ -165,12 +169,12 @@ impl Brain {
                 Some(constraint) => format!("no eligible machine: {constraint}"),
                 None => "no machine is accepting tasks".into(),
             };
-            return self.wait_for_room(app, name, slots.len() as u32, rank, vec![reason], false);
+            return self.mark_pending(app, name, slots.len() as u32, rank, vec![reason], false);
         }
         let next = asked.split_off(wanted.min(asked.len()));
         let id = self.steward.next_auction(&mut self.cx);
         let solicit = self.solicit_for(id, app, name, service, slots.len() as u32);
-        let fell_short = self.steward.tended.get(app).is_some_and(|tended| tended.waiting.contains_key(name));
+        let fell_short = self.steward.stewarded.get(app).is_some_and(|stewarded| stewarded.waiting.contains_key(name));
         let solicit = Arc::new(Solicit { rank, gang: together, presses: together && fell_short, ..solicit });
         for peer in &asked {
             self.cx.send(*peer, Message::Solicit(solicit.clone()));
@@ -202,7 +206,7 @@ impl Brain {
 
     /// A random sample of the machines that the ledger shows as full, but on which preemption would free enough
     /// capacity.
-    fn with_prey(&mut self, candidates: &[Candidate], need: &Resources, priority: i32) -> Vec<PeerId> {
+    fn preemption_candidates(&mut self, candidates: &[Candidate], need: &Resources, priority: i32) -> Vec<PeerId> {
         let could = |peer: &PeerId| {
             let mut left = self.state.index().used(peer).clone();
             let prey = self
@@ -233,7 +237,7 @@ impl Brain {
         spec: &ServiceSpec,
         count: u32,
     ) -> Solicit {
-        let wall = self.civil_now().wall;
+        let wall = self.majority_now().wall;
         Solicit {
             auction,
             app: app.clone(),
@@ -274,10 +278,10 @@ impl Brain {
     /// The queue rank of these slots. A preempted task waits from the time of its preemption and keeps credit for the
     /// time that it ran.
     fn rank_of(&self, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
-        let now = self.civil_now();
-        let tended = self.steward.tended.get(app);
-        let waiting = tended.and_then(|tended| tended.waiting.get(service)).map(|waiting| waiting.rank);
-        let waited = tended.and_then(|tended| tended.waited.get(service)).copied();
+        let now = self.majority_now();
+        let stewarded = self.steward.stewarded.get(app);
+        let waiting = stewarded.and_then(|stewarded| stewarded.waiting.get(service)).map(|waiting| waiting.rank);
+        let waited = stewarded.and_then(|stewarded| stewarded.waited.get(service)).copied();
         let held = self.state.index().slots(app, service);
         let preempted = slots.iter().filter_map(|slot| {
             let last = held?.get(&slot.slot)?.iter().max_by_key(|entry| entry.claim.attempt)?;
@@ -304,7 +308,7 @@ impl Brain {
 
     /// The spread counts of a service. A machine that failed to start a task counts as having it, so another is tried
     /// first.
-    fn crowd_of(&self, app: &AppId, name: &str, spec: &ServiceSpec, has: &BTreeMap<PeerId, u32>) -> SpreadCounts {
+    fn spread_counts(&self, app: &AppId, name: &str, spec: &ServiceSpec, has: &BTreeMap<PeerId, u32>) -> SpreadCounts {
         // Pack GPU batch work. Spreading it would leave no whole GPU for the tasks that need one.
         let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
         let mut crowd = match packs {
@@ -373,7 +377,7 @@ impl Brain {
         let has = self.tasks_by_machine(&app, &service);
         let mut awards = match spec {
             Some(spec) => {
-                let crowd = self.crowd_of(&app, &service, spec, &has);
+                let crowd = self.spread_counts(&app, &service, spec, &has);
                 decide(&slots, &bids, crowd, |peer| self.labels(peer))
             }
             None => BTreeMap::new(),
@@ -401,9 +405,9 @@ impl Brain {
                 reasons.push("no machine responded".into());
             }
             let rank = self.rank_of(&app, &service, solicit.priority, &slots);
-            self.wait_for_room(&app, &service, (slots.len() - given) as u32, rank, reasons, given > 0);
-        } else if let Some(tended) = self.steward.tended.get_mut(&app).filter(|_| !moves) {
-            tended.waiting.remove(&service);
+            self.mark_pending(&app, &service, (slots.len() - given) as u32, rank, reasons, given > 0);
+        } else if let Some(stewarded) = self.steward.stewarded.get_mut(&app).filter(|_| !moves) {
+            stewarded.waiting.remove(&service);
         }
         self.dirty.touch(app.clone());
         self.dirty.notify_app(app);
@@ -481,30 +485,30 @@ impl Brain {
 
     /// Marks tasks that fit nowhere as pending, and schedules a retry. If `progressed` is set, other tasks of the
     /// service were placed, and the retry is immediate.
-    fn wait_for_room(
+    fn mark_pending(
         &mut self,
         app: &AppId,
         service: &str,
         count: u32,
         rank: Rank,
         reasons: Vec<String>,
-        gets_on: bool,
+        progressed: bool,
     ) {
         let ms = self.cx.now().ms;
         let chance = self.cx.draw();
-        let Some(tended) = self.steward.tended.get_mut(app) else { return };
-        let before = tended.waiting.get(service);
-        let tries = before.filter(|_| !gets_on).map_or(0, |before| before.tries + 1);
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let before = stewarded.waiting.get(service);
+        let tries = before.filter(|_| !progressed).map_or(0, |before| before.tries + 1);
         let most_ms = 250u64.saturating_mul(1 << tries.min(8)).min(RETRY_MAX_MS);
         // Add jitter. Two stewards that retry in step could block each other's capacity forever.
-        let again_ms = if gets_on { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
-        tended.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons });
-        self.steward.agenda.look_by(app, again_ms);
+        let again_ms = if progressed { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
+        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons });
+        self.steward.timers.schedule(app, again_ms);
         self.steward.waits(app);
     }
 
     /// Handles a machine's acceptance or rejection of an award.
-    pub(in crate::brain) fn verdict_came(&mut self, from: PeerId, verdict: AwardResult) {
+    pub(in crate::brain) fn handle_award_result(&mut self, from: PeerId, verdict: AwardResult) {
         let Some(out) = self.steward.outstanding.get_mut(&verdict.bid).filter(|out| out.machine == from) else {
             return;
         };
@@ -514,7 +518,7 @@ impl Brain {
                 let is_new = out.claims.replace(claims).is_none();
                 let award = out.award.clone();
                 if is_new {
-                    self.tell_placed(&award, &from);
+                    self.log_placement(&award, &from);
                 }
             }
             Err(reason) => {
@@ -534,8 +538,8 @@ impl Brain {
         }
         let Award { app, service, slots, priority, .. } = award;
         let rank = self.rank_of(app, service, *priority, slots);
-        self.wait_for_room(app, service, slots.len() as u32, rank, vec![format!("1 × {reason}")], false);
-        let waiting = self.steward.tended.get_mut(app).and_then(|tended| tended.waiting.get_mut(service));
+        self.mark_pending(app, service, slots.len() as u32, rank, vec![format!("1 × {reason}")], false);
+        let waiting = self.steward.stewarded.get_mut(app).and_then(|stewarded| stewarded.waiting.get_mut(service));
         if let Some(waiting) = waiting {
             // The next auction ends in an award again, which resets the backoff, so enforce a minimum delay.
             waiting.again_ms = waiting.again_ms.max(self.cx.now().ms + REFUSED_MS);
@@ -544,7 +548,7 @@ impl Brain {
 
     /// Resends unanswered awards to live machines. A machine that is down may have accepted its award, so the slots are
     /// not reassigned until the machine is lost.
-    pub(super) fn award_again(&mut self) {
+    pub(super) fn resend_awards(&mut self) {
         let now = self.cx.now().ms;
         let due: Vec<BidId> = self
             .steward
@@ -577,7 +581,7 @@ impl Brain {
     }
 
     /// Drops the outstanding awards whose claims have arrived or whose machine is lost.
-    pub(super) fn see_claims(&mut self, app: &AppId) {
+    pub(super) fn drop_settled_awards(&mut self, app: &AppId) {
         let seen = |out: &Outstanding| {
             let claims = out.claims.as_ref();
             claims
@@ -605,8 +609,9 @@ impl Brain {
         let release = Message::Release(Release { auction: bid.auction, bid: bid.bid });
         let spec = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
         let service_spec = spec.as_ref().and_then(|spec| spec.services.get(&service));
-        let tended = self.steward.tended.get_mut(&app);
-        let waiting = tended.filter(|tended| tended.settle_until.is_none()).and_then(|t| t.waiting.get_mut(&service));
+        let stewarded = self.steward.stewarded.get_mut(&app);
+        let waiting =
+            stewarded.filter(|stewarded| stewarded.settle_until.is_none()).and_then(|t| t.waiting.get_mut(&service));
         let (Some(waiting), Some(spec), Some(service_spec)) = (waiting, &spec, service_spec) else {
             return self.cx.send(from, release);
         };
@@ -619,7 +624,7 @@ impl Brain {
         } else if let Some(id) = self.steward.auction_of(&app, &service, revision) {
             // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked
             // work.
-            self.steward.bid_unasked(&mut self.cx, id, from, bid);
+            self.steward.add_offer_as_bid(&mut self.cx, id, from, bid);
         } else {
             let mut slots = self.plan(&app, spec, &service).missing;
             slots.truncate(bid.count as usize);

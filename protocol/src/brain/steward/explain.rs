@@ -16,7 +16,7 @@ use crate::wire::market::DeclineReason;
 
 /// The state of this peer's attempts to place one service.
 #[derive(Debug)]
-pub(crate) struct Efforts<'a> {
+pub(crate) struct PlacementAttempts<'a> {
     /// The current plan. On a peer that is not the steward, the plan that it would make as the steward.
     pub plan: Plan,
     /// The monotonic end of the settling period, in ms. Until then the steward waits to learn which tasks already run.
@@ -36,8 +36,8 @@ pub(crate) struct Efforts<'a> {
 impl Steward {
     /// Keeps the responses of an auction that left tasks unplaced, until the next auction.
     pub(super) fn keep_answers(&mut self, auction: &Auction) {
-        if let Some(tended) = self.tended.get_mut(&auction.app) {
-            tended.answers.insert(auction.service.clone(), AuctionResponses::of(auction));
+        if let Some(stewarded) = self.stewarded.get_mut(&auction.app) {
+            stewarded.answers.insert(auction.service.clone(), AuctionResponses::of(auction));
         }
     }
 }
@@ -80,26 +80,26 @@ impl Brain {
     }
 
     /// The state of this peer's attempts to place one service.
-    pub(crate) fn efforts<'a>(&'a self, app: &AppId, spec: &AppSpec, service: &str) -> Efforts<'a> {
-        let tended = self.steward.tended.get(app);
-        let mut efforts = Efforts {
+    pub(crate) fn attempts<'a>(&'a self, app: &AppId, spec: &AppSpec, service: &str) -> PlacementAttempts<'a> {
+        let stewarded = self.steward.stewarded.get(app);
+        let mut attempts = PlacementAttempts {
             plan: self.plan(app, spec, service),
-            settle_ms: tended.and_then(|tended| tended.settle_until),
+            settle_ms: stewarded.and_then(|stewarded| stewarded.settle_until),
             in_auction: BTreeMap::new(),
             asked: (0, 0),
             awarded: BTreeMap::new(),
-            waiting: tended.and_then(|tended| tended.waiting.get(service)),
-            answers: tended.and_then(|tended| tended.answers.get(service)),
+            waiting: stewarded.and_then(|stewarded| stewarded.waiting.get(service)),
+            answers: stewarded.and_then(|stewarded| stewarded.answers.get(service)),
             has: self.tasks_by_machine(app, service),
         };
         for auction in self.steward.auctions.values().filter(|one| one.app == *app && one.service == service) {
-            efforts.in_auction.extend(auction.slots.iter().map(|slot| (slot.slot.as_str(), auction.deadline_ms)));
-            efforts.asked.0 += auction.asked.len();
-            efforts.asked.1 += auction.bids.len() + auction.declines.len();
+            attempts.in_auction.extend(auction.slots.iter().map(|slot| (slot.slot.as_str(), auction.deadline_ms)));
+            attempts.asked.0 += auction.asked.len();
+            attempts.asked.1 += auction.bids.len() + auction.declines.len();
         }
         for out in self.steward.outstanding.values().filter(|out| out.app == *app && out.service == service) {
-            efforts.awarded.extend(out.award.slots.iter().map(|slot| (slot.slot.as_str(), out.machine)));
+            attempts.awarded.extend(out.award.slots.iter().map(|slot| (slot.slot.as_str(), out.machine)));
         }
-        efforts
+        attempts
     }
 }

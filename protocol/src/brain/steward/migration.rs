@@ -19,11 +19,11 @@ use crate::wire::Message;
 use crate::wire::market::{Slot, Solicit};
 
 /// Maximum number of queued migrations per app.
-const ORDERS_MAX: usize = 128;
+const MIGRATIONS_MAX: usize = 128;
 
 /// A requested migration of one task.
 #[derive(Clone, Debug)]
-pub(super) struct Order {
+pub(super) struct Migration {
     claim: ClaimId,
     to: PeerId,
     /// The monotonic time at which the migration is abandoned, in ms. Set when the target machine is solicited.
@@ -33,20 +33,20 @@ pub(super) struct Order {
 impl Steward {
     /// Whether a claim must end once its replacement is ready.
     pub(super) fn is_moving(&self, app: &AppId, claim: &ClaimId) -> bool {
-        let orders = self.tended.get(app).map(|tended| &tended.orders);
-        orders.and_then(|orders| orders.front()).is_some_and(|order| order.claim == *claim)
+        let migrations = self.stewarded.get(app).map(|stewarded| &stewarded.migrations);
+        migrations.and_then(|migrations| migrations.front()).is_some_and(|migration| migration.claim == *claim)
     }
 
-    fn stand(&self, state: &State, app: &AppId, order: &Order) -> Stand {
+    fn migration_status(&self, state: &State, app: &AppId, migration: &Migration) -> MigrationStatus {
         let claims = state.index().claims.get(app).into_iter().flat_map(|services| services.values());
         let mut slots = claims.flat_map(|slots| slots.values());
-        let Some(entries) = slots.find(|entries| entries.iter().any(|entry| entry.claim.id == order.claim)) else {
-            return Stand::Gone;
+        let Some(entries) = slots.find(|entries| entries.iter().any(|entry| entry.claim.id == migration.claim)) else {
+            return MigrationStatus::Gone;
         };
-        let old = entries.iter().find(|entry| entry.claim.id == order.claim && !entry.claim.state.has_ended());
-        let Some(old) = old else { return Stand::Gone };
+        let old = entries.iter().find(|entry| entry.claim.id == migration.claim && !entry.claim.state.has_ended());
+        let Some(old) = old else { return MigrationStatus::Gone };
         let task = &old.claim.task;
-        let begun = entries.iter().any(|one| one.claim.id != order.claim && !one.claim.state.has_ended());
+        let begun = entries.iter().any(|one| one.claim.id != migration.claim && !one.claim.state.has_ended());
         let asked = self.auctions.values().any(|auction| {
             auction.app == *app && auction.service == task.service && auction.slots.iter().any(|s| s.slot == task.slot)
         });
@@ -54,10 +54,10 @@ impl Steward {
             out.app == *app && out.service == task.service && out.award.slots.iter().any(|s| s.slot == task.slot)
         });
         if begun || asked || awarded || old.claim.state != ClaimState::Running {
-            return Stand::Waits;
+            return MigrationStatus::InProgress;
         }
         let attempt = entries.iter().map(|entry| entry.claim.attempt).max().unwrap_or(0).saturating_add(1);
-        Stand::Stays {
+        MigrationStatus::NotStarted {
             service: task.service.clone(),
             slot: Slot { slot: task.slot.clone(), attempt, of: old.claim.of },
         }
@@ -74,39 +74,44 @@ impl Brain {
         }
     }
 
-    pub(in crate::brain) fn move_asked(&mut self, app: AppId, claim: ClaimId, to: PeerId) {
-        let Some(tended) = self.steward.tended.get_mut(&app) else { return };
-        if tended.orders.len() < ORDERS_MAX && !tended.orders.iter().any(|order| order.claim == claim) {
-            tended.orders.push_back(Order { claim, to, until_ms: None });
+    pub(in crate::brain) fn handle_move(&mut self, app: AppId, claim: ClaimId, to: PeerId) {
+        let Some(stewarded) = self.steward.stewarded.get_mut(&app) else { return };
+        if stewarded.migrations.len() < MIGRATIONS_MAX
+            && !stewarded.migrations.iter().any(|migration| migration.claim == claim)
+        {
+            stewarded.migrations.push_back(Migration { claim, to, until_ms: None });
             self.dirty.touch(app);
         }
     }
 
     /// Advances an app's first migration. Only one task migrates at a time.
-    pub(super) fn move_on(&mut self, app: &AppId, spec: &AppSpec) {
+    pub(super) fn advance_migration(&mut self, app: &AppId, spec: &AppSpec) {
         let now = self.cx.now().ms;
-        while let Some(order) = self.steward.tended.get(app).and_then(|tended| tended.orders.front()).cloned() {
-            match self.steward.stand(&self.state, app, &order) {
-                Stand::Waits if order.until_ms.is_none_or(|until| now < until) => {
-                    order.until_ms.into_iter().for_each(|until| self.steward.agenda.look_by(app, until));
+        while let Some(migration) =
+            self.steward.stewarded.get(app).and_then(|stewarded| stewarded.migrations.front()).cloned()
+        {
+            match self.steward.migration_status(&self.state, app, &migration) {
+                MigrationStatus::InProgress if migration.until_ms.is_none_or(|until| now < until) => {
+                    migration.until_ms.into_iter().for_each(|until| self.steward.timers.schedule(app, until));
                     return;
                 }
-                Stand::Stays { service, slot } if order.until_ms.is_none() => {
+                MigrationStatus::NotStarted { service, slot } if migration.until_ms.is_none() => {
                     let deadline_ms = spec.services.get(&service).map_or(0, ServiceSpec::start_deadline_ms);
                     let until = now.saturating_add(deadline_ms);
-                    if self.ask_one(app, spec, &service, slot, order.to) {
-                        if let Some(first) = self.steward.tended.get_mut(app).and_then(|t| t.orders.front_mut()) {
+                    if self.ask_one(app, spec, &service, slot, migration.to) {
+                        if let Some(first) = self.steward.stewarded.get_mut(app).and_then(|t| t.migrations.front_mut())
+                        {
                             first.until_ms = Some(until);
                         }
-                        return self.steward.agenda.look_by(app, until);
+                        return self.steward.timers.schedule(app, until);
                     }
                 }
                 // The target had no capacity, the replacement did not start, or the old task is gone.
-                Stand::Waits | Stand::Stays { .. } | Stand::Gone => {}
+                MigrationStatus::InProgress | MigrationStatus::NotStarted { .. } | MigrationStatus::Gone => {}
             }
-            if let Some(tended) = self.steward.tended.get_mut(app) {
-                tended.orders.pop_front();
-                self.steward.agenda.look_by(app, now);
+            if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
+                stewarded.migrations.pop_front();
+                self.steward.timers.schedule(app, now);
             }
         }
     }
@@ -166,11 +171,11 @@ impl Brain {
 }
 
 /// The progress of a migration.
-enum Stand {
+enum MigrationStatus {
     /// The task runs on its old machine, and no machine has been solicited.
-    Stays { service: String, slot: Slot },
+    NotStarted { service: String, slot: Slot },
     /// An auction, an award or a replacement is in progress.
-    Waits,
+    InProgress,
     /// The old claim has ended.
     Gone,
 }

@@ -8,7 +8,7 @@ use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::{Now, rfc3339};
 use crate::brain::Brain;
-use crate::brain::cluster::ALIKE_WITHIN_MS;
+use crate::brain::cluster::CLOCKS_AGREE_MS;
 use crate::brain::context::Urgency;
 use crate::ledger::index::Slots;
 use crate::ledger::{Document, Edit};
@@ -25,11 +25,11 @@ static NO_SLOTS: Slots = Slots::new();
 static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 
 /// By service, the slots in an open auction or an outstanding award.
-pub(super) type Given = BTreeMap<String, BTreeSet<String>>;
+pub(super) type SlotsInFlight = BTreeMap<String, BTreeSet<String>>;
 
 /// The steward's in-memory state for one service.
 #[derive(Debug, Default)]
-pub(super) struct Mind {
+pub(super) struct ServiceState {
     pub watch: RolloutTimers,
     pub progress: Option<Progress>,
     /// Missed runs up to this wall-clock time have been reported, in ms.
@@ -46,12 +46,12 @@ pub(super) struct Mind {
 
 impl Steward {
     /// The slots of an app that are about to be claimed.
-    pub(super) fn given(&self, app: &AppId) -> Given {
+    pub(super) fn given(&self, app: &AppId) -> SlotsInFlight {
         let auctions = self.auctions.values().filter(|auction| auction.app == *app);
         let asked = auctions.map(|auction| (&auction.service, &auction.slots));
         let awards = self.outstanding.values().filter(|out| out.app == *app);
         let awarded = awards.map(|out| (&out.service, &out.award.slots));
-        let mut given = Given::new();
+        let mut given = SlotsInFlight::new();
         for (service, slots) in asked.chain(awarded) {
             given.entry(service.clone()).or_default().extend(slots.iter().map(|slot| slot.slot.clone()));
         }
@@ -75,9 +75,9 @@ impl Brain {
         let outcomes = outcomes.unwrap_or(&NO_OUTCOMES);
         let machines = (service.mode == Mode::Global).then(|| self.machine_slots(app, name, service));
         let gate = self.gate(app, spec, service, revision, claims, outcomes);
-        let mind = self.steward.tended.get(app).and_then(|tended| tended.minds.get(name));
+        let service_state = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.service_states.get(name));
         let cursor = document.cursors.get(name).copied().unwrap_or(0);
-        let planted = self.planted_for(service);
+        let planted = self.inject_rollout_bug(service);
         let service = planted.as_ref().unwrap_or(service);
         let work = Work {
             spec: service,
@@ -93,15 +93,15 @@ impl Brain {
             machines: machines.as_ref(),
             given,
             order: document.orders.get(name),
-            progress: mind.and_then(|mind| mind.progress.as_ref()),
-            watch: mind.map(|mind| mind.watch).unwrap_or_default(),
+            progress: service_state.and_then(|service_state| service_state.progress.as_ref()),
+            watch: service_state.map(|service_state| service_state.watch).unwrap_or_default(),
         };
-        let now = if service.schedule.is_some() { self.civil_now() } else { self.cx.now() };
+        let now = if service.schedule.is_some() { self.majority_now() } else { self.cx.now() };
         reconcile(now, Some(work), claims, self)
     }
 
     /// Injected bugs: overrides a service's rollout settings.
-    fn planted_for(&self, service: &ServiceSpec) -> Option<ServiceSpec> {
+    fn inject_rollout_bug(&self, service: &ServiceSpec) -> Option<ServiceSpec> {
         let (at_once, holds) = (self.cx.has(InjectedBug::RollAllAtOnce), self.cx.has(InjectedBug::HoldChanges));
         let mut planted = (at_once || holds).then(|| service.clone())?;
         if at_once {
@@ -170,12 +170,12 @@ impl Brain {
         if let Some(schedule) = &service.schedule {
             let cursor = document.cursors.get(name).copied().unwrap_or(0);
             let claims = self.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
-            let now = self.civil_now();
+            let now = self.majority_now();
             let due = cron::due(now, service, schedule, cursor, claims, |machine| {
                 self.cluster.members().loss(self.cx.now(), machine, service.lost_after_ms()) == Loss::Lost
             });
             // The steward's clock may be slightly behind, so a due run is shown as pending only after a margin.
-            let soon_ms = schedule.starting_deadline_ms.map_or(ALIKE_WITHIN_MS, |most| ALIKE_WITHIN_MS.min(most / 2));
+            let soon_ms = schedule.starting_deadline_ms.map_or(CLOCKS_AGREE_MS, |most| CLOCKS_AGREE_MS.min(most / 2));
             for instant in &due.run {
                 let names = due.slots(*instant, service);
                 let is_late = instant.saturating_add(soon_ms) <= now.wall;
@@ -215,33 +215,33 @@ impl Brain {
     }
 
     /// Loads the latest rollout progress of each service from the records of previous stewards.
-    pub(super) fn take_over_minds(&self, app: &AppId) -> BTreeMap<String, Mind> {
-        let mut minds: BTreeMap<String, Mind> = BTreeMap::new();
+    pub(super) fn inherit_service_states(&self, app: &AppId) -> BTreeMap<String, ServiceState> {
+        let mut service_states: BTreeMap<String, ServiceState> = BTreeMap::new();
         let records = self.state.index().stewardships.get(app).into_iter().flat_map(|all| all.values());
         for (service, progress) in records.flat_map(|record| &record.rollouts) {
-            let mind = minds.entry(service.clone()).or_default();
-            if mind.progress.as_ref().is_none_or(|held| held.turn < progress.turn) {
-                mind.progress = Some(progress.clone());
+            let service_state = service_states.entry(service.clone()).or_default();
+            if service_state.progress.as_ref().is_none_or(|held| held.turn < progress.turn) {
+                service_state.progress = Some(progress.clone());
             }
         }
-        minds
+        service_states
     }
 
     /// Merges the rollout progress that another steward recorded, during a partition or until just now. The current
     /// steward's progress wins. If it has none, it adopts the other's.
-    pub(super) fn heed_others(&mut self, app: &AppId, name: &str) {
+    pub(super) fn merge_rollout_progress(&mut self, app: &AppId, name: &str) {
         let Some(records) = self.state.index().stewardships.get(app) else { return };
         let others = records.iter().filter(|(owner, _)| **owner != self.cx.me());
         let theirs = others.filter_map(|(_, record)| record.rollouts.get(name)).max_by_key(|progress| progress.turn);
-        let (Some(theirs), passed) = (theirs, self.civil_now().wall) else { return };
-        let Some(tended) = self.steward.tended.get_mut(app) else { return };
-        let Some(mind) = tended.minds.get_mut(name) else {
-            let mind = Mind { passed, progress: Some(theirs.clone()), ..Mind::default() };
-            tended.minds.insert(name.to_string(), mind);
+        let (Some(theirs), passed) = (theirs, self.majority_now().wall) else { return };
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let Some(service_state) = stewarded.service_states.get_mut(name) else {
+            let service_state = ServiceState { passed, progress: Some(theirs.clone()), ..ServiceState::default() };
+            stewarded.service_states.insert(name.to_string(), service_state);
             return;
         };
-        match &mut mind.progress {
-            None => mind.progress = Some(theirs.clone()),
+        match &mut service_state.progress {
+            None => service_state.progress = Some(theirs.clone()),
             Some(mine) if mine.turn < theirs.turn || mine.turn == theirs.turn && *mine != *theirs => {
                 mine.turn = theirs.turn.saturating_add(1);
             }
@@ -250,47 +250,53 @@ impl Brain {
     }
 
     /// Stores the rollout and schedule state from a plan, and logs the resulting events.
-    pub(super) fn keep_in_mind(&mut self, app: &AppId, name: &str, plan: &mut Plan) {
-        let wall = self.civil_now().wall;
-        let Some(tended) = self.steward.tended.get_mut(app) else { return };
+    pub(super) fn update_service_state(&mut self, app: &AppId, name: &str, plan: &mut Plan) {
+        let wall = self.majority_now().wall;
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
         let (progress, due, twice) = (plan.progress.take(), plan.due.take(), std::mem::take(&mut plan.twice));
         let is_idle = progress.is_none() && due.is_none() && plan.watch == RolloutTimers::default();
-        if is_idle && !tended.minds.contains_key(name) {
+        if is_idle && !stewarded.service_states.contains_key(name) {
             return;
         }
-        let mind = tended.minds.entry(name.to_string()).or_insert_with(|| Mind { passed: wall, ..Mind::default() });
-        mind.watch = plan.watch;
+        let service_state = stewarded
+            .service_states
+            .entry(name.to_string())
+            .or_insert_with(|| ServiceState { passed: wall, ..ServiceState::default() });
+        service_state.watch = plan.watch;
         let mut notes: Vec<(&'static str, String)> = Vec::new();
         if let Some(mut progress) = progress {
-            let before = mind.progress.as_ref();
+            let before = service_state.progress.as_ref();
             if before != Some(&progress) {
                 let moved = before.is_none_or(|before| before.phase != progress.phase || before.to != progress.to);
                 progress.turn = before.map_or(0, |before| before.turn).saturating_add(1);
-                notes.extend(moved.then(|| words(&progress)).flatten());
-                mind.progress = Some(progress);
+                notes.extend(moved.then(|| rollout_event(&progress)).flatten());
+                service_state.progress = Some(progress);
             }
         }
         if let Some(due) = due {
-            for (instant, why) in due.passed.iter().filter(|(instant, _)| *instant > mind.passed) {
+            for (instant, why) in due.passed.iter().filter(|(instant, _)| *instant > service_state.passed) {
                 notes.push(("missed", format!("skipped the run scheduled for {}: {why}", rfc3339(*instant))));
             }
-            mind.passed = due.passed.iter().map(|(instant, _)| *instant).max().unwrap_or(0).max(mind.passed);
-            let is_steady = mind.clock.look(Now { wall, ..self.cx.now() });
-            mind.settled = if due.write && is_steady { due.settled } else { 0 };
+            service_state.passed =
+                due.passed.iter().map(|(instant, _)| *instant).max().unwrap_or(0).max(service_state.passed);
+            let is_steady = service_state.clock.look(Now { wall, ..self.cx.now() });
+            service_state.settled = if due.write && is_steady { due.settled } else { 0 };
             if let Some(next) = due.next {
-                self.steward.agenda.look_by(app, self.cx.now().ms.saturating_add(next.saturating_sub(wall).max(1)));
+                self.steward.timers.schedule(app, self.cx.now().ms.saturating_add(next.saturating_sub(wall).max(1)));
             }
         }
-        let Some(mind) = self.steward.tended.get_mut(app).and_then(|tended| tended.minds.get_mut(name)) else {
+        let Some(service_state) =
+            self.steward.stewarded.get_mut(app).and_then(|stewarded| stewarded.service_states.get_mut(name))
+        else {
             return;
         };
         // A duplicate that has left the ledger cannot be reported again, so it need not be remembered.
-        let before = std::mem::replace(&mut mind.twice, twice.into_iter().collect());
-        let fresh: Vec<String> = mind.twice.difference(&before).cloned().collect();
-        let hushed = self.cx.has(InjectedBug::HushOverlaps);
-        for task in fresh.into_iter().map(|slot| format!("{}.{name}.{slot}", app.name)).filter(|_| !hushed) {
+        let before = std::mem::replace(&mut service_state.twice, twice.into_iter().collect());
+        let fresh: Vec<String> = service_state.twice.difference(&before).cloned().collect();
+        let suppressed = self.cx.has(InjectedBug::HushOverlaps);
+        for task in fresh.into_iter().map(|slot| format!("{}.{name}.{slot}", app.name)).filter(|_| !suppressed) {
             // A previous steward may already have reported it.
-            if !self.is_written("overlap", &task) {
+            if !self.is_logged("overlap", &task) {
                 self.note(
                     "overlap",
                     task,
@@ -303,15 +309,23 @@ impl Brain {
 
     /// A service's spec at an earlier revision.
     pub(super) fn former(&mut self, app: &AppId, name: &str, revision: u64) -> Option<Arc<ServiceSpec>> {
-        let known = self.steward.tended.get(app)?.minds.get(name).and_then(|mind| mind.former.as_ref());
+        let known = self
+            .steward
+            .stewarded
+            .get(app)?
+            .service_states
+            .get(name)
+            .and_then(|service_state| service_state.former.as_ref());
         if let Some((_, former)) = known.filter(|(of, _)| *of == revision) {
             return Some(former.clone());
         }
         let former = Arc::new(self.state.service_at(app, name, revision)?);
-        let passed = self.civil_now().wall;
-        let minds = &mut self.steward.tended.get_mut(app)?.minds;
-        let mind = minds.entry(name.to_string()).or_insert_with(|| Mind { passed, ..Mind::default() });
-        mind.former = Some((revision, former.clone()));
+        let passed = self.majority_now().wall;
+        let service_states = &mut self.steward.stewarded.get_mut(app)?.service_states;
+        let service_state = service_states
+            .entry(name.to_string())
+            .or_insert_with(|| ServiceState { passed, ..ServiceState::default() });
+        service_state.former = Some((revision, former.clone()));
         Some(former)
     }
 
@@ -329,9 +343,10 @@ impl Brain {
 
     /// Rolls a failed rollout back by writing the previous spec as an ordinary change.
     pub(super) fn revert(&mut self, app: &AppId, name: &str, revision: u64) {
-        let Some(spec) = self.service_again(app, name, revision) else {
-            let mind = self.steward.tended.get_mut(app).and_then(|tended| tended.minds.get_mut(name));
-            if let Some(progress) = mind.and_then(|mind| mind.progress.as_mut()) {
+        let Some(spec) = self.service_for_rollback(app, name, revision) else {
+            let service_state =
+                self.steward.stewarded.get_mut(app).and_then(|stewarded| stewarded.service_states.get_mut(name));
+            if let Some(progress) = service_state.and_then(|service_state| service_state.progress.as_mut()) {
                 progress.phase = Phase::Failed;
             }
             let task = format!("{}.{name}", app.name);
@@ -355,7 +370,12 @@ impl Brain {
 
     /// A service's spec at an earlier revision, prepared for a rollback. It keeps the current replica count, which is
     /// not part of a revision, unless that count would be invalid.
-    pub(in crate::brain) fn service_again(&mut self, app: &AppId, name: &str, revision: u64) -> Option<ServiceSpec> {
+    pub(in crate::brain) fn service_for_rollback(
+        &mut self,
+        app: &AppId,
+        name: &str,
+        revision: u64,
+    ) -> Option<ServiceSpec> {
         let before = self.state.service_at(app, name, revision)?;
         let now = self.state.documents()[app].spec.services.get(name).filter(|now| now.mode == before.mode);
         let scaled = ServiceSpec { replicas: now.map_or(before.replicas, |now| now.replicas), ..before.clone() };
@@ -382,7 +402,7 @@ fn settled_by_back<'a>(service: &str, conflicts: &'a [String]) -> Vec<&'a str> {
 }
 
 /// The event kind and text for a rollout's phase.
-fn words(progress: &Progress) -> Option<(&'static str, String)> {
+fn rollout_event(progress: &Progress) -> Option<(&'static str, String)> {
     let reason = progress.reason.as_deref().unwrap_or_default();
     let (updated, total) = (progress.updated, progress.total);
     let text = match progress.phase {

@@ -31,17 +31,18 @@ impl Brain {
     /// Records outcomes and schedule cursors, for all of an app's services in one change.
     pub(super) fn settle(&mut self, app: &AppId, outcomes: BTreeMap<String, Vec<Outcome>>) {
         let now = self.cx.now().ms;
-        let Some(tended) = self.steward.tended.get_mut(app) else { return };
-        let settled = tended.minds.iter().filter(|(_, mind)| mind.settled > 0);
-        let cursors: BTreeMap<String, u64> = settled.map(|(service, mind)| (service.clone(), mind.settled)).collect();
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let settled = stewarded.service_states.iter().filter(|(_, service_state)| service_state.settled > 0);
+        let cursors: BTreeMap<String, u64> =
+            settled.map(|(service, service_state)| (service.clone(), service_state.settled)).collect();
         if outcomes.is_empty() && cursors.is_empty() {
             return;
         }
-        if now < tended.outcomes_ms + OUTCOMES_MS {
-            return self.steward.agenda.look_by(app, tended.outcomes_ms + OUTCOMES_MS);
+        if now < stewarded.outcomes_ms + OUTCOMES_MS {
+            return self.steward.timers.schedule(app, stewarded.outcomes_ms + OUTCOMES_MS);
         }
-        tended.outcomes_ms = now;
-        tended.minds.values_mut().for_each(|mind| mind.settled = 0);
+        stewarded.outcomes_ms = now;
+        stewarded.service_states.values_mut().for_each(|service_state| service_state.settled = 0);
         let all =
             outcomes.into_iter().flat_map(|(service, some)| some.into_iter().map(move |one| (service.clone(), one)));
         let all: Vec<(String, Outcome)> = all.collect();
@@ -70,7 +71,7 @@ impl Brain {
 
     /// Logs the placement of tasks. Batch tasks are skipped: their exit is logged anyway, and thousands of short runs
     /// would flush the log.
-    pub(super) fn tell_placed(&mut self, award: &Award, machine: &PeerId) {
+    pub(super) fn log_placement(&mut self, award: &Award, machine: &PeerId) {
         let service =
             self.state.documents().get(&award.app).and_then(|document| document.spec.services.get(&award.service));
         if service.is_none_or(ServiceSpec::is_batch) {
@@ -86,9 +87,9 @@ impl Brain {
         }
     }
 
-    pub(super) fn tell_overlap(&mut self, app: &AppId, overlaps: u32) {
-        let Some(tended) = self.steward.tended.get_mut(app) else { return };
-        let before = std::mem::replace(&mut tended.overlaps, overlaps);
+    pub(super) fn log_overlap(&mut self, app: &AppId, overlaps: u32) {
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let before = std::mem::replace(&mut stewarded.overlaps, overlaps);
         if overlaps > before {
             self.note("overlap", app.name.clone(), format!("{overlaps} tasks are temporarily running twice"));
         }
@@ -99,11 +100,13 @@ impl Brain {
         let now = self.cx.now().ms;
         let revisions = self.state.documents().get(app).filter(|document| !document.deleted);
         let revisions = revisions.map(|document| BTreeMap::clone(&document.revisions)).unwrap_or_default();
-        let Some(tended) = self.steward.tended.get_mut(app) else { return };
-        tended.minds.retain(|service, _| spec.services.contains_key(service));
-        let minds = tended.minds.iter();
-        let rollouts = minds.filter_map(|(name, mind)| Some((name.clone(), mind.progress.clone()?))).collect();
-        let pending: Vec<Pending> = tended
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        stewarded.service_states.retain(|service, _| spec.services.contains_key(service));
+        let service_states = stewarded.service_states.iter();
+        let rollouts = service_states
+            .filter_map(|(name, service_state)| Some((name.clone(), service_state.progress.clone()?)))
+            .collect();
+        let pending: Vec<Pending> = stewarded
             .waiting
             .iter()
             .filter_map(|(service, waiting)| {
@@ -121,15 +124,15 @@ impl Brain {
         let record = Stewardship { revisions, restarts: BTreeMap::new(), rollouts, pending };
         // A single run with nothing pending needs no stewardship record.
         let worth_it = !record.pending.is_empty() || !spec.single_run;
-        if tended.record.as_ref() == Some(&record) || (tended.record.is_none() && !worth_it) {
+        if stewarded.record.as_ref() == Some(&record) || (stewarded.record.is_none() && !worth_it) {
             return;
         }
-        if now < tended.record_ms + RECORD_MS && tended.record_ms > 0 {
-            self.steward.agenda.look_by(app, tended.record_ms + RECORD_MS);
+        if now < stewarded.record_ms + RECORD_MS && stewarded.record_ms > 0 {
+            self.steward.timers.schedule(app, stewarded.record_ms + RECORD_MS);
             return;
         }
-        tended.record_ms = now;
-        tended.record = Some(record.clone());
+        stewarded.record_ms = now;
+        stewarded.record = Some(record.clone());
         let value = encode(&(app.clone(), record.clone()));
         self.state.record_stewardship(self.cx.me(), app.clone(), record);
         self.dirty.notify_app(app.clone());
@@ -139,7 +142,7 @@ impl Brain {
     /// Removes the single runs that finished long ago or exceed the limit.
     pub(super) fn remove_old_runs(&mut self) {
         let mut finished: Vec<(u64, AppId)> = Vec::new();
-        for app in self.steward.tended.keys() {
+        for app in self.steward.stewarded.keys() {
             let Some(document) = self.state.documents().get(app).filter(|doc| doc.spec.single_run && !doc.deleted)
             else {
                 continue;
@@ -159,8 +162,8 @@ impl Brain {
         for (at, (_, app)) in finished.into_iter().enumerate() {
             // Use this peer's own clock, because the machine's may be wrong.
             let now = self.cx.now().ms;
-            let Some(tended) = self.steward.tended.get_mut(&app) else { continue };
-            let seen = *tended.finished_ms.get_or_insert(now);
+            let Some(stewarded) = self.steward.stewarded.get_mut(&app) else { continue };
+            let seen = *stewarded.finished_ms.get_or_insert(now);
             if at < surplus || now.saturating_sub(seen) > SINGLE_RUN_MS.min(self.cx.config().forget_after_ms) {
                 let change = ChangeId(self.cx.draw16());
                 self.edit(&app, &Edit::Delete, STEWARD, change, Urgency::Ordinary);

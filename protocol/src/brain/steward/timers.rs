@@ -6,14 +6,14 @@ use crate::base::ids::AppId;
 
 /// One deadline per app, indexed by app and by time, so that the few due apps are found among thousands.
 #[derive(Debug, Default)]
-pub(in crate::brain) struct Agenda {
+pub(in crate::brain) struct Timers {
     by_app: BTreeMap<AppId, u64>,
     by_time: BTreeSet<(u64, AppId)>,
 }
 
-impl Agenda {
+impl Timers {
     /// Schedules an app for the monotonic time `ms`, unless it is already scheduled earlier.
-    pub(in crate::brain) fn look_by(&mut self, app: &AppId, ms: u64) {
+    pub(in crate::brain) fn schedule(&mut self, app: &AppId, ms: u64) {
         match self.by_app.get_mut(app) {
             Some(held) if *held <= ms => return,
             Some(held) => {
@@ -26,7 +26,7 @@ impl Agenda {
     }
 
     /// Cancels an app's timer.
-    pub(in crate::brain) fn strike(&mut self, app: &AppId) {
+    pub(in crate::brain) fn cancel(&mut self, app: &AppId) {
         if let Some(ms) = self.by_app.remove(app) {
             self.by_time.remove(&(ms, app.clone()));
         }
@@ -56,13 +56,13 @@ mod tests {
     #[test]
     fn earliest_deadline_wins_and_each_app_is_due_once() {
         let app = |name: &str| AppId { namespace: "default".into(), name: name.into(), generation: 1 };
-        let mut agenda = Agenda::default();
+        let mut timers = Timers::default();
         for (name, ms) in [("a", 9), ("b", 5), ("a", 3), ("b", 7), ("c", 4)] {
-            agenda.look_by(&app(name), ms);
+            timers.schedule(&app(name), ms);
         }
-        agenda.strike(&app("c"));
-        assert_eq!(agenda.next(), Some(3));
-        assert_eq!(agenda.take_due(5), [app("a"), app("b")]);
-        assert_eq!((agenda.next(), agenda.take_due(u64::MAX)), (None, vec![]));
+        timers.cancel(&app("c"));
+        assert_eq!(timers.next(), Some(3));
+        assert_eq!(timers.take_due(5), [app("a"), app("b")]);
+        assert_eq!((timers.next(), timers.take_due(u64::MAX)), (None, vec![]));
     }
 }

@@ -6,7 +6,7 @@ use super::NAMES_MAX;
 use super::words::{amount, dimension, of, time};
 use crate::api::MachineReason;
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Efforts;
+use crate::brain::PlacementAttempts;
 use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::resources::PORT_PREFIX;
@@ -42,7 +42,7 @@ impl View<'_> {
         &self,
         app: &AppId,
         spec: &ServiceSpec,
-        efforts: &Efforts<'_>,
+        attempts: &PlacementAttempts<'_>,
     ) -> Vec<MachineReason> {
         let need = spec.need();
         let mut groups: BTreeMap<Why, Group> = BTreeMap::new();
@@ -50,20 +50,20 @@ impl View<'_> {
             if self.brain.members().state(peer) == State::Left {
                 continue;
             }
-            let has = efforts.has.get(peer).copied().unwrap_or(0);
+            let has = attempts.has.get(peer).copied().unwrap_or(0);
             if spec.mode == Mode::Global && has > 0 {
                 // It has the one that is meant for it.
                 continue;
             }
             let why = match self.brain.passed_over(app, peer, machine, spec, has) {
                 Some(passed_over) => self.passed_over_words(peer, passed_over),
-                None => self.answer_words(app, peer, machine, &need, efforts),
+                None => self.answer_words(app, peer, machine, &need, attempts),
             };
             let free_of = |dimension: &str| machine.capacity.free(self.brain.index().used(peer), dimension);
             let why = match why {
                 Why::Full(dimension) if free_of(&dimension) >= need.get(&dimension) => Why::Reserved(dimension),
-                Why::Bid if efforts.plan.together => {
-                    let room = efforts.answers.and_then(|answers| answers.bids.get(peer)).copied();
+                Why::Bid if attempts.plan.together => {
+                    let room = attempts.answers.and_then(|answers| answers.bids.get(peer)).copied();
                     Why::TooFew { room: room.unwrap_or(0), of: spec.replicas }
                 }
                 why => why,
@@ -102,17 +102,17 @@ impl View<'_> {
         peer: &PeerId,
         machine: &Machine,
         need: &Resources,
-        efforts: &Efforts<'_>,
+        attempts: &PlacementAttempts<'_>,
     ) -> Why {
         let short = machine.capacity.lacks(self.brain.index().used(peer), need);
         let too_small = machine.capacity.lacks(&Resources::default(), need);
-        let why = match efforts.answers.and_then(|answers| answers.declines.get(peer)) {
+        let why = match attempts.answers.and_then(|answers| answers.declines.get(peer)) {
             Some(reason) => declined(reason.clone()),
-            None if efforts.answers.is_some_and(|answers| answers.silent.contains(peer)) => Why::Silent,
+            None if attempts.answers.is_some_and(|answers| answers.silent.contains(peer)) => Why::Silent,
             None => match (too_small, short) {
                 (Some(dimension), _) => Why::TooSmall(dimension),
                 (None, Some(dimension)) => Why::Full(dimension),
-                (None, None) if efforts.answers.is_some_and(|answers| answers.bids.contains_key(peer)) => Why::Bid,
+                (None, None) if attempts.answers.is_some_and(|answers| answers.bids.contains_key(peer)) => Why::Bid,
                 (None, None) => Why::Fits,
             },
         };

@@ -93,7 +93,7 @@ impl View<'_> {
 
     fn explain_service(&self, app: &AppId, document: &Document, name: &str, slot: Option<&str>) -> ServiceExplained {
         let spec = &document.spec.services[name];
-        let efforts = self.brain.efforts(app, &document.spec, name);
+        let attempts = self.brain.attempts(app, &document.spec, name);
         let mut told = ServiceExplained {
             service: name.to_string(),
             wanted: if slot.is_some() { 1 } else { self.brain.shown_slots(app, document, name, spec).len() as u32 },
@@ -106,12 +106,12 @@ impl View<'_> {
             tasks: Vec::new(),
             machines: Vec::new(),
         };
-        let placeless = self.explain_tasks(app, document, name, slot, &efforts, &mut told);
+        let placeless = self.explain_tasks(app, document, name, slot, &attempts, &mut told);
         if told.waiting > 0 || placeless > 0 {
-            told.steward = self.explain_steward(&efforts, placeless);
+            told.steward = self.explain_steward(&attempts, placeless);
         }
         if placeless > 0 {
-            told.machines = self.explain_machines(app, spec, &efforts);
+            told.machines = self.explain_machines(app, spec, &attempts);
         }
         told
     }

@@ -6,7 +6,7 @@ use super::TASKS_MAX;
 use super::words::{count, time};
 use crate::api::{ServiceExplained, WaitingTask};
 use crate::base::ids::{AppId, PeerId};
-use crate::brain::Efforts;
+use crate::brain::PlacementAttempts;
 use crate::brain::revision_of;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
@@ -23,14 +23,14 @@ impl View<'_> {
         document: &Document,
         service: &str,
         only: Option<&str>,
-        efforts: &Efforts<'_>,
+        attempts: &PlacementAttempts<'_>,
         told: &mut ServiceExplained,
     ) -> u32 {
         let spec = &document.spec.services[service];
         let revision = revision_of(document, service, spec);
         let slots = self.brain.index().slots(app, service);
         let volume = self.waits_for_volume(app, spec);
-        let missing: BTreeSet<&str> = efforts.plan.missing.iter().map(|missing| missing.slot.as_str()).collect();
+        let missing: BTreeSet<&str> = attempts.plan.missing.iter().map(|missing| missing.slot.as_str()).collect();
         let mut placeless = 0;
         for slot in self.brain.shown_slots(app, document, service, spec) {
             if only.is_some_and(|only| only != slot) {
@@ -48,7 +48,7 @@ impl View<'_> {
             if live.is_some_and(|entry| entry.claim.state == ClaimState::Running) {
                 told.running += 1;
                 // What is to take its place is started before it ends, and may find no room.
-                if efforts.waiting.is_some() && missing.contains(slot.as_str()) {
+                if attempts.waiting.is_some() && missing.contains(slot.as_str()) {
                     placeless += 1;
                     let why = "it runs, and what is to take its place finds none".to_string();
                     told.tasks.push(WaitingTask { task: format!("{}.{service}.{slot}", app.name), why });
@@ -57,11 +57,11 @@ impl View<'_> {
                 continue;
             }
             told.waiting += 1;
-            placeless += u32::from(live.is_none() && !efforts.plan.waits.contains_key(&slot));
+            placeless += u32::from(live.is_none() && !attempts.plan.waits.contains_key(&slot));
             if told.tasks.len() < TASKS_MAX {
                 let why = match (&volume, live) {
                     (Some(volume), None) => volume.clone(),
-                    _ => self.why(&slot, spec.gang, live, entries, efforts),
+                    _ => self.why(&slot, spec.gang, live, entries, attempts),
                 };
                 told.tasks.push(WaitingTask { task: format!("{}.{service}.{slot}", app.name), why });
             }
@@ -75,7 +75,7 @@ impl View<'_> {
         gang: bool,
         live: Option<&ClaimEntry>,
         all: &[ClaimEntry],
-        efforts: &Efforts<'_>,
+        attempts: &PlacementAttempts<'_>,
     ) -> String {
         let name = |peer: &PeerId| self.brain.state().machine_name(peer);
         let left = |until_ms: u64| time(until_ms.saturating_sub(self.now.ms));
@@ -94,13 +94,13 @@ impl View<'_> {
                 _ => format!("{at} has accepted it {age} ago and is about to start it"),
             };
         }
-        if let Some(settle_ms) = efforts.settle_ms.filter(|settle_ms| *settle_ms > self.now.ms) {
+        if let Some(settle_ms) = attempts.settle_ms.filter(|settle_ms| *settle_ms > self.now.ms) {
             return format!(
                 "the steward is new to the app, and listens for what already runs for another {}",
                 left(settle_ms)
             );
         }
-        match efforts.plan.waits.get(slot) {
+        match attempts.plan.waits.get(slot) {
             Some(Wait::Lost { machine, until_ms }) => {
                 return format!("{} is down; replaced in {}, unless it comes back", name(machine), left(*until_ms));
             }
@@ -138,18 +138,18 @@ impl View<'_> {
             Some(Wait::Turn) => return "as many of its service run as may at once".into(),
             None => {}
         }
-        if let Some(machine) = efforts.awarded.get(slot) {
+        if let Some(machine) = attempts.awarded.get(slot) {
             return format!("{} was chosen, and its word is awaited", name(machine));
         }
-        if let Some(until_ms) = efforts.in_auction.get(slot) {
-            let (asked, heard) = efforts.asked;
+        if let Some(until_ms) = attempts.in_auction.get(slot) {
+            let (asked, heard) = attempts.asked;
             return format!(
                 "bids are under way: {heard} of {asked} machines have answered, decided in {}",
                 left(*until_ms)
             );
         }
-        match efforts.waiting {
-            Some(_) if efforts.plan.together => "all of its gang start together, and not all have a place".into(),
+        match attempts.waiting {
+            Some(_) if attempts.plan.together => "all of its gang start together, and not all have a place".into(),
             Some(_) => "no machine takes it".into(),
             None => "it is to be placed next".into(),
         }
@@ -163,10 +163,10 @@ impl View<'_> {
     }
 
     /// What the steward is at; of another peer nothing is known of that.
-    pub(super) fn explain_steward(&self, efforts: &Efforts<'_>, placeless: u32) -> Vec<String> {
+    pub(super) fn explain_steward(&self, attempts: &PlacementAttempts<'_>, placeless: u32) -> Vec<String> {
         let mut said = Vec::new();
-        if let Some(waiting) = efforts.waiting.filter(|_| placeless > 0) {
-            let since = time(self.brain.civil_now().wall.saturating_sub(waiting.rank.since));
+        if let Some(waiting) = attempts.waiting.filter(|_| placeless > 0) {
+            let since = time(self.brain.majority_now().wall.saturating_sub(waiting.rank.since));
             let again = time(waiting.again_ms.saturating_sub(self.now.ms));
             let tries = count(u64::from(waiting.tries) + 1, "time");
             let tasks = count(u64::from(waiting.count), "task");

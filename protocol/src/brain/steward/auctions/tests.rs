@@ -2,7 +2,7 @@ use super::*;
 use crate::base::ids::{ChangeId, ClaimId, TaskId};
 use crate::base::time::Now;
 use crate::brain::context::Urgency;
-use crate::brain::steward::Tended;
+use crate::brain::steward::StewardedApp;
 use crate::brain::test_support::{app, founder, machine};
 use crate::ledger::Edit;
 use crate::membership::Member;
@@ -15,16 +15,16 @@ fn award_that_may_always_be_rejected_is_retried_with_a_delay() {
     for (reason, waits) in [(NackReason::NoPort, true), (NackReason::NoRoom, false), (NackReason::Expired, false)] {
         let mut brain = founder();
         let machine = brain.cx.me();
-        brain.steward.tended.insert(app.clone(), Tended::default());
+        brain.steward.stewarded.insert(app.clone(), StewardedApp::default());
         let (service, slots) = ("web".to_string(), vec![Slot::default()]);
         let award = Award { app: app.clone(), service: service.clone(), slots, ..Award::default() };
         let (app, award) = (app.clone(), Arc::new(award));
         let out = Outstanding { app, service, machine, award, again_ms: 0, claims: None };
         brain.steward.outstanding.insert(bid, out);
-        brain.verdict_came(machine, AwardResult { auction: 0, bid, answer: Err(reason) });
-        let tended = brain.steward.tended.values().next().unwrap();
-        let waiting = tended.waiting.get("web").filter(|waiting| waiting.again_ms > brain.cx.now().ms);
-        assert_eq!(waiting.is_some(), waits, "{:?}", tended.waiting);
+        brain.handle_award_result(machine, AwardResult { auction: 0, bid, answer: Err(reason) });
+        let stewarded = brain.steward.stewarded.values().next().unwrap();
+        let waiting = stewarded.waiting.get("web").filter(|waiting| waiting.again_ms > brain.cx.now().ms);
+        assert_eq!(waiting.is_some(), waits, "{:?}", stewarded.waiting);
         assert!(brain.steward.outstanding.is_empty());
     }
 }
@@ -71,7 +71,7 @@ fn unanswered_award_stands_until_its_machine_is_lost() {
                     now.ms += 500;
                     beat(&mut brain, now);
                 }
-                brain.award_again();
+                brain.resend_awards();
                 let loss = brain.cluster.members().loss(brain.cx.now(), &machine, waits_ms);
                 let is_there = !brain.steward.outstanding.is_empty();
                 assert_eq!(
@@ -98,7 +98,7 @@ fn batch_work_is_packed_on_gpus_unless_spread_is_requested() {
         let spread = Some(spread.to_string()).filter(|label| !label.is_empty()).into_iter().collect();
         let placement = Placement { spread, ..Placement::default() };
         let spec = ServiceSpec { restart, reservations, placement, ..ServiceSpec::default() };
-        let found = brain.crowd_of(&app("train"), "work", &spec, &has).at(&brain.cx.me(), &BTreeMap::new());
+        let found = brain.spread_counts(&app("train"), "work", &spec, &has).at(&brain.cx.me(), &BTreeMap::new());
         assert_eq!(found, crowd, "{restart:?}, {gpu_milli}");
     }
 }

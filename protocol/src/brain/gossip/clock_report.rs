@@ -13,7 +13,7 @@ use crate::brain::Brain;
 use crate::brain::cluster::Cluster;
 use crate::brain::context::Context;
 use crate::brain::state::State;
-use crate::brain::steward::{CLOCKS_MS, maturity_ms};
+use crate::brain::steward::{CLOCK_TOLERANCE_MS, maturity_ms};
 use crate::effect::{BadInput, Effect};
 use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::index::ReceivedClockReport;
@@ -21,18 +21,18 @@ use crate::ledger::record::Signature;
 use crate::model::ClockReport;
 use crate::wire::{Have, Message};
 
-/// Interval between clock reports, in ms. It is longer in large clusters; see [`VITALS_MS_PER_PEER`].
-const VITALS_MS: u64 = 10_000;
+/// Interval between clock reports, in ms. It is longer in large clusters; see [`REPORT_MS_PER_PEER`].
+const REPORT_MS: u64 = 10_000;
 /// The same interval per cluster member, in ms.
-const VITALS_MS_PER_PEER: u64 = 40;
+const REPORT_MS_PER_PEER: u64 = 40;
 /// Minimum interval before a clock change triggers a new report, in ms.
-const VITALS_MS_MIN: u64 = 2_000;
+const REPORT_MS_MIN: u64 = 2_000;
 /// Number of peers whose clock reports are announced with an anti-entropy exchange.
 const EXCHANGED: usize = 256;
 /// Maximum number of clock reports in one message.
-const VITALS_MAX: usize = 256;
+const REPORTS_MAX: usize = 256;
 /// Approximate encoded size of one clock report without image names.
-const VITALS_BYTES: usize = 512;
+const REPORT_BYTES: usize = 512;
 /// Maximum size of the clock reports in one message.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// Delay before an unanswered request is repeated, in ms.
@@ -46,7 +46,7 @@ const TAKEN_MS: u64 = 500;
 
 /// The state of creating, announcing and requesting clock reports.
 #[derive(Debug, Default)]
-pub(super) struct Spreading {
+pub(super) struct ClockReports {
     due_ms: u64,
     /// The clocks at the time of the last report.
     shown: Now,
@@ -64,7 +64,7 @@ pub(super) struct Spreading {
     ages: Vec<u64>,
 }
 
-impl Spreading {
+impl ClockReports {
     pub fn new(now: Now) -> Self {
         Self { started: now.wall, due_ms: now.ms, shown: now, ..Self::default() }
     }
@@ -77,7 +77,7 @@ impl Spreading {
     /// Whether the wall clock was set since the last report.
     fn is_set(&self, now: Now) -> bool {
         let passed_ms = now.ms - self.shown.ms;
-        passed_ms >= VITALS_MS_MIN && now.wall.abs_diff(self.shown.wall.saturating_add(passed_ms)) > CLOCKS_MS
+        passed_ms >= REPORT_MS_MIN && now.wall.abs_diff(self.shown.wall.saturating_add(passed_ms)) > CLOCK_TOLERANCE_MS
     }
 
     /// The version held for a peer; 0 means none.
@@ -103,7 +103,7 @@ impl Spreading {
 
 /// The interval between clock reports in a cluster of this size, in ms.
 pub(in crate::brain) fn every_ms(members: usize) -> u64 {
-    VITALS_MS.max(members as u64 * VITALS_MS_PER_PEER)
+    REPORT_MS.max(members as u64 * REPORT_MS_PER_PEER)
 }
 
 /// The version of a clock report, which orders those of one peer. A later start outranks any counter.
@@ -119,9 +119,9 @@ impl Gossip {
 
     /// Takes the versions to announce on all links, up to the limit that receivers read. The rest go with the next
     /// flush.
-    pub(super) fn fresh_vitals(&mut self, cx: &Context, cluster: &Cluster) -> Vec<(u64, u64)> {
+    pub(super) fn fresh_reports(&mut self, cx: &Context, cluster: &Cluster) -> Vec<(u64, u64)> {
         let fresh = &mut self.vitals.fresh;
-        let next = fresh.keys().nth(VITALS_MAX).copied();
+        let next = fresh.keys().nth(REPORTS_MAX).copied();
         let rest = next.map(|next| fresh.split_off(&next)).unwrap_or_default();
         let now = std::mem::replace(fresh, rest);
         if next.is_some() {
@@ -131,12 +131,12 @@ impl Gossip {
     }
 
     /// Requests the announced clock reports that are newer than those held, from the first peer that announces them.
-    pub(super) fn want_vitals(&mut self, cx: &mut Context, state: &State, from: PeerId, there: &[(u64, u64)]) {
+    pub(super) fn request_reports(&mut self, cx: &mut Context, state: &State, from: PeerId, there: &[(u64, u64)]) {
         let (now, me) = (cx.now().ms, cx.me().ring());
         let mut want = Vec::new();
-        for (ring, age) in there.iter().take(VITALS_MAX) {
+        for (ring, age) in there.iter().take(REPORTS_MAX) {
             if *ring == me {
-                self.outlive(cx, *age);
+                self.supersede_own_report(cx, *age);
                 continue;
             }
             // Most versions are already held, and most others are already requested, so check those cases first.
@@ -155,18 +155,18 @@ impl Gossip {
 
     /// Handles an announcement of this peer's own report. A version above the current one means that the clock was set
     /// back before this start. The version is raised, or other peers would ignore new clock reports.
-    fn outlive(&mut self, cx: &Context, age: u64) {
-        let spreading = &mut self.vitals;
-        let own = spreading.started.saturating_add(spreading.counter);
+    fn supersede_own_report(&mut self, cx: &Context, age: u64) {
+        let reports = &mut self.vitals;
+        let own = reports.started.saturating_add(reports.counter);
         if age > own && age < CLOCK_MS_MAX {
-            spreading.started = age;
-            spreading.due_ms = cx.now().ms;
+            reports.started = age;
+            reports.due_ms = cx.now().ms;
         }
     }
 }
 
 impl Brain {
-    pub(in crate::brain) fn vitals_turn(&mut self) {
+    pub(in crate::brain) fn clock_report_tick(&mut self) {
         if self.gossip.vitals.due_ms <= self.cx.now().ms || self.gossip.vitals.is_set(self.cx.now()) {
             // Add jitter, because all machines may have started together. The second report is spread over a whole
             // interval.
@@ -176,37 +176,37 @@ impl Brain {
                 _ => (every_ms * 3 / 4, every_ms / 2),
             };
             self.gossip.vitals.due_ms = self.cx.now().ms + least + self.cx.draw() % span;
-            self.make_vitals();
+            self.create_report();
         }
     }
 
-    fn make_vitals(&mut self) {
+    fn create_report(&mut self) {
         if self.agent.bidder().capacity.0.is_empty() {
             return;
         }
         self.gossip.vitals.counter += 1;
         self.gossip.vitals.shown = self.cx.now();
-        let right_ms = self.cluster.majority_offset_ms(self.cx.now());
+        let majority_ms = self.cluster.majority_offset_ms(self.cx.now());
         let vitals = ClockReport {
             started: self.gossip.vitals.started,
             counter: self.gossip.vitals.counter,
             at: self.cx.now().wall,
-            ahead_ms: Some(right_ms.saturating_neg()).filter(|ahead_ms| *ahead_ms != 0),
+            ahead_ms: Some(majority_ms.saturating_neg()).filter(|ahead_ms| *ahead_ms != 0),
             ..ClockReport::default()
         };
         self.gossip.vitals.unsigned = Some(vitals.clone());
         self.cx.emit(Effect::SignVitals { vitals });
     }
 
-    pub(in crate::brain) fn vitals_signed(&mut self, counter: u64, signature: Signature) {
+    pub(in crate::brain) fn report_signed(&mut self, counter: u64, signature: Signature) {
         let unsigned = &mut self.gossip.vitals.unsigned;
         let Some(vitals) = unsigned.take_if(|vitals| vitals.counter == counter) else { return };
         let signed = Arc::new(SignedClockReport::new(self.cx.me(), vitals, signature));
-        self.hear_vitals(signed);
+        self.accept_report(signed);
     }
 
     /// Stores a clock report and announces it with the next flush.
-    fn hear_vitals(&mut self, signed: Arc<SignedClockReport>) {
+    fn accept_report(&mut self, signed: Arc<SignedClockReport>) {
         self.gossip.gather(self.cx.now().ms, self.cluster.members().live_count());
         let ring = signed.owner.ring();
         self.gossip.vitals.asked.remove(&ring);
@@ -218,42 +218,42 @@ impl Brain {
         // Batching delays differ between one report and the next.
         let late_ms = 2 * gather_ms(self.cluster.members().live_count());
         let shows = signed.vitals.at;
-        let before = self.state.record_vitals(owner, ReceivedClockReport { signed, read_ms: self.cx.now().ms });
+        let before = self.state.record_clock_report(owner, ReceivedClockReport { signed, read_ms: self.cx.now().ms });
         let believed = before.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
         // A clock change alters the apparent age of the machine's incarnation, which can change the steward assignment.
         if let Some(machine) = self.state.index().machines.get(&owner)
-            && maturity_ms(machine, shows).abs_diff(maturity_ms(machine, believed)) > CLOCKS_MS + late_ms
+            && maturity_ms(machine, shows).abs_diff(maturity_ms(machine, believed)) > CLOCK_TOLERANCE_MS + late_ms
         {
             self.steward.members_changed();
         }
     }
 
     /// Whether an owner's last report arrived too recently to accept a new one.
-    fn is_rash(&self, owner: &PeerId) -> bool {
+    fn is_too_soon(&self, owner: &PeerId) -> bool {
         self.state.index().vitals.get(owner).is_some_and(|heard| self.cx.now().ms < heard.read_ms + TAKEN_MS)
     }
 
-    pub(in crate::brain) fn take_vitals(&mut self, from: PeerId, all: Vec<Arc<SignedClockReport>>) {
-        for signed in all.into_iter().take(VITALS_MAX) {
+    pub(in crate::brain) fn take_reports(&mut self, from: PeerId, all: Vec<Arc<SignedClockReport>>) {
+        for signed in all.into_iter().take(REPORTS_MAX) {
             if signed.vitals.images.len() > IMAGES_MAX {
                 self.cx.report(Some(from), BadInput::Malformed);
             } else if age(&signed.vitals) == 0 {
                 self.cx.report(Some(signed.owner), BadInput::Unreadable);
             } else if self.gossip.is_newer(&self.cx, &self.state, &signed)
                 && self.state.ledger().is_admitted(&signed.owner)
-                && !self.is_rash(&signed.owner)
+                && !self.is_too_soon(&signed.owner)
             {
-                self.hear_vitals(signed);
+                self.accept_report(signed);
             }
         }
     }
 
-    pub(in crate::brain) fn vitals_wanted(&mut self, from: PeerId, rings: &[u64]) {
+    pub(in crate::brain) fn send_reports(&mut self, from: PeerId, rings: &[u64]) {
         let held = |ring: &u64| self.state.index().vitals.get(self.state.ledger().peer_at(*ring)?.0);
-        let held = rings.iter().take(VITALS_MAX).filter_map(held).map(|heard| heard.signed.clone());
+        let held = rings.iter().take(REPORTS_MAX).filter_map(held).map(|heard| heard.signed.clone());
         let mut parts: Vec<(usize, Vec<Arc<SignedClockReport>>)> = Vec::new();
         for one in held.collect::<Vec<_>>() {
-            let bytes = VITALS_BYTES + one.vitals.images.iter().map(|name| name.len() + 8).sum::<usize>();
+            let bytes = REPORT_BYTES + one.vitals.images.iter().map(|name| name.len() + 8).sum::<usize>();
             match parts.last_mut().filter(|(sum, _)| sum + bytes <= MESSAGE_BYTES_MAX) {
                 Some((sum, part)) => {
                     *sum += bytes;
@@ -266,7 +266,7 @@ impl Brain {
     }
 
     /// Announces the versions of some clock reports along with an anti-entropy exchange.
-    pub(super) fn announce_vitals(&mut self, peer: PeerId) {
+    pub(super) fn announce_reports(&mut self, peer: PeerId) {
         let known = self.state.index().vitals.len();
         let skip = if known > EXCHANGED { self.cx.draw() as usize % known } else { 0 };
         let some = self.state.index().vitals.values().cycle().skip(skip).take(EXCHANGED.min(known));
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn clock_change_triggers_a_new_report() {
         let at = |ms, wall| Now { ms, wall };
-        let spreading = Spreading::new(at(1_000, 50_000));
+        let reports = ClockReports::new(at(1_000, 50_000));
         for (now, is_set) in [
             (at(1_000, 50_000), false),
             (at(9_000, 58_000), false),
@@ -295,7 +295,7 @@ mod tests {
             (at(9_000, 0), true),
             (at(2_900, 3_658_000), false),
         ] {
-            assert_eq!(spreading.is_set(now), is_set, "{now:?}");
+            assert_eq!(reports.is_set(now), is_set, "{now:?}");
         }
     }
 }
