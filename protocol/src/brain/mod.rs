@@ -20,7 +20,8 @@
 //! | `requests` | client requests and the replication of their changes |
 //! | `retention` | the event log and garbage collection of removed apps |
 //!
-//! `dispatch` routes peer messages, and `inspect` gives read-only access. `sim_support` and `later` serve the simulator.
+//! `dispatch` routes peer messages, and `inspect` gives read-only access. `sim_support` and `later` serve the
+//! simulator.
 
 mod agent;
 mod cluster;

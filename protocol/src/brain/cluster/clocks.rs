@@ -139,8 +139,8 @@ impl Brain {
     }
 
     /// How far a machine's wall clock is ahead of the majority, in ms. `None` if the offset is unknown, or if the
-    /// machine is not a neighbour and the offset is too small to be reported. `majority_ms` is the majority's offset from
-    /// this peer's clock.
+    /// machine is not a neighbour and the offset is too small to be reported. `majority_ms` is the majority's offset
+    /// from this peer's clock.
     pub(crate) fn clock_offset_ms(&self, now: Now, of: &PeerId, majority_ms: i64) -> Option<i64> {
         let measured = if *of == self.cx.me() { Some(0) } else { self.cluster.clocks.offset_ms(now, of) };
         measured

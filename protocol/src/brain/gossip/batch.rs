@@ -43,7 +43,8 @@ impl ForwardBatch {
         count.max(before) > LOAD_THRESHOLD
     }
 
-    /// Counts a frame and returns whether to forward it now. Otherwise it is held until [`ForwardBatch::due`] returns it.
+    /// Counts a frame and returns whether to forward it now. Otherwise it is held until [`ForwardBatch::due`] returns
+    /// it.
     pub fn admit(&mut self, now_ms: u64, frame: &Arc<Frame>, from: &PeerId) -> bool {
         let second = now_ms / 1000;
         if second > self.second {

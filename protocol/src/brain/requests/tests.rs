@@ -1,3 +1,5 @@
+//! Tests of the size limits on changes.
+
 use super::*;
 use crate::brain::test_support::{app, founder};
 use crate::ledger::record::{Proof, Record, RecordKey, SCHEMA, Signature};

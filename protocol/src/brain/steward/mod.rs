@@ -55,8 +55,8 @@ const SWEEP_MS: u64 = 30_000;
 const RESEND_MS: u64 = 2_000;
 /// Maximum number of slots in one auction.
 const SLOTS_MAX: usize = 2_048;
-/// An app with more claims and services than this is reconciled at most every [`RECONCILE_MS`]. Each task reports several
-/// times, and each reconciliation examines all of them.
+/// An app with more claims and services than this is reconciled at most every [`RECONCILE_MS`]. Each task reports
+/// several times, and each reconciliation examines all of them.
 const LARGE: usize = 20;
 const RECONCILE_MS: u64 = 25;
 

@@ -1,3 +1,5 @@
+//! Tests of link handling and of the validation of incoming admission records.
+
 use super::*;
 use crate::Restored;
 use crate::base::codec::encode;

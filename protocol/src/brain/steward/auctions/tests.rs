@@ -1,3 +1,5 @@
+//! Tests of auctions, awards and the rank of pending tasks.
+
 use super::*;
 use crate::base::ids::{ChangeId, ClaimId, TaskId};
 use crate::base::time::Now;
