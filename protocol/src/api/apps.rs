@@ -1,4 +1,4 @@
-//! Apps: what is wanted, how it came to be so, and why something waits.
+//! Request and response types for apps: specs, history, rollouts, explanations and events.
 
 use std::collections::BTreeMap;
 
@@ -6,54 +6,54 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::AppSpec;
 
-/// `PUT /v1/apps/{app}`.
+/// The body of `PUT /v1/apps/{app}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeployBody {
-    /// 32 hexadecimal digits, made by the client: sending twice is harmless.
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
     pub change: String,
     pub spec: AppSpec,
-    /// Reads the names of images anew, though the app's stay the same.
+    /// Resolve image tags again, even if the app already has digests for them.
     #[serde(default)]
     pub resolve: bool,
-    /// Names without a digest have been asked for just now (`POST /v1/apps/{app}/images`), and no registry is asked again.
+    /// The client has just resolved the images with `POST /v1/apps/{app}/images`, so the peer contacts no registry.
     #[serde(default)]
     pub asked: bool,
 }
 
-/// `POST /v1/apps/{app}/images`: what the names of images mean to an app that is about to be deployed.
+/// The body of `POST /v1/apps/{app}/images`, which resolves the image names of an app before a deploy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImagesBody {
     pub spec: AppSpec,
-    /// Also those that the app has already.
+    /// Also resolve the images that the app already has digests for.
     #[serde(default)]
     pub resolve: bool,
 }
 
-/// Answers it.
+/// The response of `POST /v1/apps/{app}/images`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolved {
-    /// By service. One that is not here keeps what it has.
+    /// The digests by service. A service that is absent keeps its digest.
     pub digests: BTreeMap<String, String>,
-    /// By service: the whole names of images that no machine has, and that were named without their registry.
+    /// The fully qualified names, by service, of images that were named without a registry and that no machine has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, String>,
-    /// What could not be found out, one sentence each.
+    /// One message for each image that could not be resolved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
 }
 
-/// `POST /v1/runs`.
+/// The body of `POST /v1/runs`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunBody {
-    /// 32 hexadecimal digits, made by the client: sending twice is harmless.
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
     pub change: String,
-    /// The name of the app that the run becomes, a DNS label, made by the client.
+    /// The name of the run's app: a DNS label chosen by the client.
     pub app: String,
-    /// One service or more; `single_run` is set by the peer.
+    /// One or more services. The peer sets `single_run`.
     pub spec: AppSpec,
 }
 
-/// `POST /v1/apps/{app}/scale`; without a service all of the app's.
+/// The body of `POST /v1/apps/{app}/scale`. Without `service`, it scales all services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScaleBody {
     pub change: String,
@@ -62,46 +62,47 @@ pub struct ScaleBody {
     pub replicas: u32,
 }
 
-/// Answers every change to a document.
+/// The response to any change of an app's document.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changed {
     pub app: String,
     pub generation: u32,
-    /// Peers that hold the change on disk, the answering one included.
+    /// The number of peers that have stored the change, including the responding one.
     pub copies: u32,
-    /// Whether the document reads differently now.
+    /// Whether the document changed.
     pub changed: bool,
-    /// What whoever deployed should know of it, one sentence each.
+    /// Messages for the user.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
 }
 
-/// `GET /v1/apps/{app}`.
+/// The response of `GET /v1/apps/{app}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct App {
     pub app: String,
     pub generation: u32,
     pub spec: AppSpec,
-    /// The name of the machine whose peer is the app's steward.
+    /// The machine whose peer is the app's steward.
     #[serde(default)]
     pub steward: Option<String>,
-    /// Fields that several people set at once, one sentence each.
+    /// One message for each field that was set concurrently to different values.
     #[serde(default)]
     pub conflicts: Vec<String>,
 }
 
-/// What people should know of an app of which so many fields were set by several at once.
+/// The warning for an app with this many conflicting fields, or `None` if there are none.
 pub fn conflict_remark(app: &str, conflicts: usize) -> Option<String> {
     let fields = match conflicts {
         0 => return None,
         1 => "1 field was".to_string(),
         count => format!("{count} fields were"),
     };
-    let way_out = format!("`rialto history {app}` shows what was lost, the next deploy settles it");
-    Some(format!("{app}: {fields} set in two places at once; {way_out}"))
+    let way_out =
+        format!("`rialto history {app}` shows the discarded values, and the next deploy resolves the conflict");
+    Some(format!("{app}: {fields} changed concurrently; {way_out}"))
 }
 
-/// `GET /v1/apps/{app}/history`; the oldest first.
+/// The response of `GET /v1/apps/{app}/history`, oldest revision first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     pub app: String,
@@ -113,33 +114,33 @@ pub struct History {
 /// One change to an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionRow {
-    /// The change's id: a beginning of it names it where that is unique.
+    /// The id of the change. A unique prefix also identifies it.
     pub revision: String,
-    /// RFC 3339, by the clock of the machine at which it was made.
+    /// The time in RFC 3339, by the clock of the machine that accepted the change.
     pub at: String,
     pub author: String,
-    /// The machine at which it was made.
+    /// The machine that accepted the change.
     pub machine: String,
     pub summary: String,
     pub generation: u32,
 }
 
-/// `POST /v1/apps/{app}/rollback`.
+/// The body of `POST /v1/apps/{app}/rollback`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackBody {
     pub change: String,
-    /// A revision of the app's history, or a beginning of it.
+    /// A revision from the app's history, or a unique prefix of one.
     pub to: String,
 }
 
-/// `POST /v1/apps/{app}/run`: a service that runs to its end runs once more.
+/// The body of `POST /v1/apps/{app}/run`, which starts another run of a batch service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DispatchBody {
     pub change: String,
     pub service: String,
 }
 
-/// `POST /v1/apps/{app}/rollout`; without a service of the only one that is being changed.
+/// The body of `POST /v1/apps/{app}/rollout`. Without `service`, it applies to the only active rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutBody {
     pub change: String,
@@ -149,83 +150,85 @@ pub struct RolloutBody {
     pub action: String,
 }
 
-/// `GET /v1/apps/{app}/rollout` -> `{"rollouts": [RolloutRow]}`.
+/// The response of `GET /v1/apps/{app}/rollout`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollouts {
     pub rollouts: Vec<RolloutRow>,
 }
 
-/// How the last change of a service stands.
+/// The status of a service's latest rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutRow {
     pub service: String,
     /// `going`, `canary`, `paused`, `failed`, `reverting` or `done`.
     pub phase: String,
-    /// Tasks of the new revision, of how many; and how many of them failed while they were watched.
+    /// The number of tasks at the new revision. `total` is the desired number, and `failed` counts failures during
+    /// monitoring.
     pub updated: u32,
     pub total: u32,
     pub failed: u32,
-    /// It brings back what was before.
+    /// Whether this rollout is a rollback.
     pub back: bool,
-    /// Revisions, in hexadecimal.
+    /// The old revision in hexadecimal. `to` is the new one.
     pub from: String,
     pub to: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// `GET /v1/apps` -> `{"apps": [App]}`.
+/// The response of `GET /v1/apps`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Apps {
     pub apps: Vec<App>,
 }
 
-/// `GET /v1/explain/{name}`, of an app, a service (`app.service`) or a task (`app.service.slot`): why tasks wait.
+/// The response of `GET /v1/explain/{name}`: why the tasks of an `app`, `app.service` or `app.service.slot` are
+/// pending.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     pub app: String,
     pub generation: u32,
-    /// The name of the machine whose peer looks after the app.
+    /// The machine whose peer is the app's steward.
     pub steward: Option<String>,
-    /// The machine whose peer tells this.
+    /// The machine whose peer produced this explanation.
     pub told_by: String,
-    /// It is the steward that tells: it knows what the machines answered. Another peer knows only the ledger.
+    /// Whether that peer is the steward. Only the steward knows the auction responses; other peers use the ledger.
     pub by_steward: bool,
     pub services: Vec<ServiceExplained>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
 }
 
-/// One service of an explained app.
+/// The explanation for one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceExplained {
     pub service: String,
-    /// Replicas that are wanted; of them run, have finished, and wait:
+    /// The number of desired tasks, of which some are `running`, `finished` or `waiting`.
     pub wanted: u32,
     pub running: u32,
     pub finished: u32,
     pub waiting: u32,
-    /// What one task needs, by dimension.
+    /// The resources that one task reserves.
     pub need: BTreeMap<String, u64>,
-    /// Where its volumes hold it, sentence by sentence.
+    /// Messages about how volumes restrict the placement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
-    /// What the steward is at, sentence by sentence.
+    /// Messages about the steward's placement attempts.
     pub steward: Vec<String>,
-    /// The first hundred tasks that wait.
+    /// The first 100 pending tasks.
     pub tasks: Vec<WaitingTask>,
-    /// Why machines do not take those that have no place, the commonest reason first.
+    /// The reasons why machines do not accept the unplaced tasks, most common first.
     pub machines: Vec<MachineReason>,
 }
 
-/// A task that does not run.
+/// A pending task and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingTask {
     pub task: String,
     pub why: String,
 }
 
-/// Machines that do not take a task for one reason.
+/// The machines that do not accept a task for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineReason {
     /// `full`, `too-small`, `port`, `reserved`, `constraint`, `forbidden`, `draining`, `down`, `suspect`, `restarting`,
@@ -233,30 +236,30 @@ pub struct MachineReason {
     pub code: String,
     pub text: String,
     pub count: u32,
-    /// Their names, the first 64.
+    /// The names of the first 64 machines.
     pub machines: Vec<String>,
 }
 
-/// `GET /v1/apps/{app}/events` -> `{"events": [AppEvent]}`.
+/// The response of `GET /v1/apps/{app}/events`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppEvents {
     pub events: Vec<AppEvent>,
 }
 
-/// One thing that happened to an app, whoever saw it. Every peer holds the last hundred that each has seen.
+/// An event of an app. Every peer stores the last 100 events that each peer recorded for the app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppEvent {
-    /// The same at every peer; it rises with the time at which it was seen.
+    /// An id that is the same at every peer and sorts by time.
     pub id: String,
-    /// RFC 3339, by the clocks of most neighbours of whoever saw it.
+    /// The time in RFC 3339, by the majority of clocks among the recording peer's neighbours.
     pub at: String,
-    /// Whoever saw it.
+    /// The machine that recorded the event.
     pub machine: String,
     pub what: String,
     pub subject: String,
     pub text: String,
-    /// What to give as `after`, to any peer, to be told what is new since: also what others saw before this and is heard of
-    /// only later. Of a list the last event has it.
+    /// A cursor to pass as `after` to any peer. It also yields older events that arrive late. In a list, only the last
+    /// event has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Images, and the registries that they come from.
+//! Request and response types for images and registry logins.
 
 use std::collections::BTreeMap;
 
@@ -7,143 +7,144 @@ use serde::{Deserialize, Serialize};
 use super::ErrorBody;
 use crate::model::health::HealthCheck;
 
-/// `GET /v1/images` -> `{"images": [ImageRow]}`.
+/// The response of `GET /v1/images`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Images {
     pub images: Vec<ImageRow>,
 }
 
-/// One image that a machine of the cluster has.
+/// An image that at least one machine has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRow {
     pub name: String,
     pub digest: String,
     pub bytes: u64,
-    /// The names of the machines that have it.
+    /// The machines that have the image.
     pub machines: Vec<String>,
 }
 
-/// `GET /v1/images/{name}`: an image, and what it says of itself.
+/// The response of `GET /v1/images/{name}`: an image and its configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageDetail {
     #[serde(flatten)]
     pub image: ImageRow,
-    pub says: ImageSays,
+    pub says: ImageConfig,
 }
 
-/// What an image says of itself: its containers are so where their service says nothing else.
+/// The configuration of an image. It supplies the defaults for a service's containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ImageSays {
+pub struct ImageConfig {
     pub entrypoint: Vec<String>,
     pub command: Vec<String>,
-    /// `NAME=VALUE`.
+    /// Variables as `NAME=VALUE`.
     pub environment: Vec<String>,
     pub working_dir: String,
     pub user: String,
     pub stop_signal: Option<String>,
-    /// `80/tcp`: where its programs listen. Tasks of an app reach these in any case.
+    /// The ports that the image declares, such as `80/tcp`. They are informational.
     pub exposed_ports: Vec<String>,
-    /// Paths that hold data.
+    /// The paths that the image declares as volumes.
     pub volumes: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub health: Option<HealthCheck>,
-    /// Digests of the unpacked layers, lowest first.
+    /// The digests of the uncompressed layers, base layer first.
     pub layers: Vec<String>,
 }
 
-/// One line of `POST /v1/images/{name}/pull` (`application/x-ndjson`): how far it is, and what came of it.
+/// One line of the response of `POST /v1/images/{name}/pull` (`application/x-ndjson`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PullLine {
-    /// A layer, as it is now. The first line of each names them all, lowest first.
+    /// The progress of one layer. The first lines list all layers, base layer first.
     Layer(LayerRow),
-    /// The last line: the image is here.
+    /// The last line of a successful pull.
     Pulled(ImageRow),
-    /// The last line: it could not be had.
+    /// The last line of a failed pull.
     Failed(ErrorBody),
 }
 
-/// A layer of an image on its way.
+/// The progress of one layer of a pull.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerRow {
-    /// Of the packed layer, `sha256:…`.
+    /// The digest of the compressed layer, as `sha256:…`.
     pub digest: String,
-    /// Bytes that are here.
+    /// The bytes downloaded so far.
     pub bytes: u64,
     pub bytes_total: u64,
     /// `waiting`, `fetching`, `unpacking` or `ready`.
     pub state: String,
 }
 
-/// `POST /v1/blobs/{digest}/turn?failed=`, of a peer that needs a blob: who is to ask the registry for it.
+/// The response of `POST /v1/blobs/{digest}/turn?failed=`: the peer that is elected to download a blob from the
+/// registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BlobTurn {
-    /// The identity of a peer, perhaps of the one that asks.
+pub struct BlobDownloader {
+    /// The id of the elected peer, which may be the requesting one.
     pub peer: String,
 }
 
-/// `GET /v1/pulls` -> `{"pulls": [PullRow]}`: images on their way to this machine, or to those where tasks of `app` are
-/// about to start.
+/// The response of `GET /v1/pulls`: the pulls in progress on this machine, or on the machines that are starting tasks
+/// of `app`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulls {
     pub pulls: Vec<PullRow>,
 }
 
-/// An image on its way to a machine.
+/// A pull in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullRow {
     pub machine: String,
-    /// Its name, as services say it.
+    /// The image name as services specify it.
     pub image: String,
-    /// Bytes of its packed layers that are here.
+    /// The compressed bytes downloaded so far.
     pub bytes: u64,
-    /// 0 until it is known what it is made of.
+    /// The total compressed size, or 0 until the manifest is known.
     pub bytes_total: u64,
 }
 
-/// `DELETE /v1/images/{name}`, `POST /v1/blobs/gc` -> `{"machines": [FreedRow]}`.
+/// The response of `DELETE /v1/images/{name}` and `POST /v1/blobs/gc`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freed {
     pub machines: Vec<FreedRow>,
 }
 
-/// What a machine has given back.
+/// The images and disk space that one machine freed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreedRow {
     pub machine: String,
-    /// The images that it has no more.
+    /// The removed images.
     pub images: Vec<String>,
-    /// Bytes on its disk.
+    /// The freed disk space in bytes.
     pub bytes: u64,
-    /// Why it has given nothing back.
+    /// The error, if the machine freed nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// `GET /v1/logins` -> `{"logins": [LoginRow]}`: the registries that people have logged in at.
+/// The response of `GET /v1/logins`: the registries with stored credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logins {
     pub logins: Vec<LoginRow>,
 }
 
-/// One registry that opens to the whole cluster.
+/// A registry whose credentials are available to the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginRow {
     /// `HOST[:PORT]`.
     pub registry: String,
-    /// RFC 3339.
+    /// The time of the login, in RFC 3339.
     pub set_at: String,
 }
 
-/// Body of `PUT /v1/logins/{registry}`.
+/// The body of `PUT /v1/logins/{registry}`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginBody {
     pub user: String,
     pub password: String,
 }
 
-/// Nothing prints a password.
+/// Omits the password.
 impl std::fmt::Debug for LoginBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "LoginBody({}, …)", self.user)

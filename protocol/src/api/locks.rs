@@ -1,100 +1,100 @@
-//! The lock group, and locks held through this peer.
+//! Request and response types for the lock group, locks and elections.
 
 use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 
-/// `GET /v1/locks`: the lock group, as the answering peer knows it.
+/// The response of `GET /v1/locks`: the state of the lock group at the responding peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locks {
-    /// A machine's name; none: nobody is known to lead.
+    /// The leader's machine, if one is known.
     pub leader: Option<String>,
-    /// Machines by name. Empty at a peer that has no part in the group.
+    /// The voters' machines. The list is empty at a peer that is not in the group.
     pub voters: Vec<String>,
-    /// Those that take in what voters know, to vote later.
+    /// The machines that replicate the log in order to become voters.
     pub learners: Vec<String>,
-    /// Locks can be had.
+    /// Whether the group has a quorum and can grant locks.
     pub quorum: bool,
-    /// The answering peer votes.
+    /// Whether the responding peer is a voter.
     pub votes: bool,
-    /// Rises whenever the group is made anew by force.
+    /// Increases each time a new group is forced.
     pub epoch: u64,
-    /// Rises with each change of leaders.
+    /// The Raft term.
     pub term: u64,
-    /// That of the last change; fencing tokens are revisions.
+    /// The revision of the last change. Fencing tokens are revisions.
     pub revision: i64,
     pub keys: u64,
     pub bytes: u64,
     pub leases: u64,
 }
 
-/// `POST /v1/locks/sessions`: asks for a lease, which waits and holds.
+/// The body of `POST /v1/locks/sessions`, which creates a lease for waiting on and holding locks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockSessionBody {
     pub ttl_seconds: u32,
 }
 
-/// A lease: granted, or renewed by `POST /v1/locks/sessions/{session}/renew`. `DELETE` ends it. Its owner reckons its end
-/// from when it asked.
+/// A lease. `POST /v1/locks/sessions/{session}/renew` renews it, and `DELETE` revokes it. The holder must measure the
+/// TTL from the time it sent the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockSession {
-    /// Its number, in hexadecimal digits.
+    /// The lease id in hexadecimal.
     pub session: String,
     pub ttl_seconds: u32,
 }
 
-/// `POST /v1/locks/queues/{name}`: takes a place in the queue of a lock, or an election. The answer is lines
-/// ([`LockLine`]); whoever does not read it to its end leaves the queue.
+/// The body of `POST /v1/locks/queues/{name}`, which joins the queue of a lock or election. The response is a stream of
+/// [`LockLine`]. A client that closes it early leaves the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockPlaceBody {
+pub struct LockEntryBody {
     pub session: String,
-    /// What others see of whoever holds or leads.
+    /// A value that observers see for the holder or leader.
     #[serde(default)]
     pub value: String,
-    /// How long it may wait, ms; 0: not at all; absent: for ever.
+    /// The maximum wait in ms. Zero means no wait, and absent means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
 }
 
-/// One line of the answer to [`LockPlaceBody`].
+/// One line of the response to [`LockEntryBody`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LockLine {
-    /// So many are before it.
+    /// The number of entries ahead in the queue.
     Waiting(u64),
-    /// The last line: it holds, or leads.
-    Held(LockPlace),
-    /// The last line: it does not come to that.
+    /// The last line: the client holds the lock or is the leader.
+    Held(LockEntry),
+    /// The last line: the request failed.
     Failed(ErrorBody),
 }
 
-/// Whoever holds a lock, leads, or waits for it.
+/// A holder, leader or waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockPlace {
-    /// The lease, in hexadecimal digits.
+pub struct LockEntry {
+    /// The lease id in hexadecimal.
     pub session: String,
-    /// The fencing token: who comes later in a queue has a higher one.
+    /// The fencing token. It increases along the queue.
     pub token: i64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value: String,
-    /// What the lease was granted for; 0: it hangs on none.
+    /// The TTL of the lease, or 0 if the entry has no lease.
     pub ttl_seconds: i64,
-    /// What is left of the lease unless it is renewed, ms; absent: it was not asked for.
+    /// The remaining time of the lease in ms, if it was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
 }
 
-/// `GET /v1/locks/queues/{name}`: a lock or an election; with `?follow=true` a line of it whenever it has changed.
+/// The response of `GET /v1/locks/queues/{name}`. With `?follow=true`, one line is sent for each change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockQueue {
     pub name: String,
-    /// Who holds, or leads.
-    pub holder: Option<LockPlace>,
-    /// Who waits, in order.
-    pub waiting: Vec<LockPlace>,
+    /// The holder or leader.
+    pub holder: Option<LockEntry>,
+    /// The waiters, in order.
+    pub waiting: Vec<LockEntry>,
 }
 
-/// `GET /v1/locks/queues`: all locks and elections that somebody holds or waits for.
+/// The response of `GET /v1/locks/queues`: all locks and elections with a holder or waiter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockQueues {
     pub queues: Vec<LockQueue>,

@@ -1,10 +1,10 @@
-//! The members, and how this one is.
+//! Request and response types for machines, cluster status, rebalancing, invitations and diagnostics.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/machines` -> `{"machines": [MachineRow]}`.
+/// The response of `GET /v1/machines`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Machines {
     pub machines: Vec<MachineRow>,
@@ -14,7 +14,7 @@ pub struct Machines {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachineRow {
     pub name: String,
-    /// The peer's identity in hexadecimal.
+    /// The peer id in hexadecimal.
     pub id: String,
     /// `alive|suspect|down|draining|left|no-executor`.
     pub state: String,
@@ -23,34 +23,34 @@ pub struct MachineRow {
     pub memory_bytes: u64,
     pub cpu_millis_free: u64,
     pub memory_bytes_free: u64,
-    /// Of the disk that tasks write to; 0 from machines that do not count it.
+    /// The size of the disk that tasks write to, or 0 if the machine does not report it.
     #[serde(default)]
     pub disk_bytes: u64,
     #[serde(default)]
     pub disk_bytes_free: u64,
-    /// GPUs and other things that are counted.
+    /// GPUs and other countable resources.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<ResourceRow>,
     pub labels: BTreeMap<String, String>,
     pub version: String,
-    /// Seconds since its present life began.
+    /// The seconds since the peer's current incarnation began.
     pub age_seconds: u64,
-    /// How far its wall clock is ahead of what most show, ms. Of a machine with which the answering peer exchanges no
-    /// heartbeats that is known by its own word, from a second on.
+    /// The offset of the machine's wall clock from the majority, in ms. For a machine that exchanges no heartbeats with
+    /// the responding peer, it is self-reported and present only from one second upwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
-    /// Why it runs nothing.
+    /// The reason why the machine cannot run tasks.
     #[serde(default)]
     pub reason: Option<String>,
-    /// The answering peer.
+    /// Whether this is the responding peer.
     #[serde(default)]
     pub this: bool,
-    /// How many records it has written, as far as the answering peer holds them: what `machine rm --last` names.
+    /// The number of this machine's records that the responding peer holds. `machine rm --last` takes this number.
     #[serde(default)]
     pub written: u64,
 }
 
-/// Something of a machine's that is counted; of GPUs those that are wholly free are free.
+/// A countable resource of a machine. A GPU counts as free only if no part of it is reserved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceRow {
     pub name: String,
@@ -58,123 +58,124 @@ pub struct ResourceRow {
     pub free: u64,
 }
 
-/// `GET /v1/status`.
+/// The response of `GET /v1/status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     pub cluster_id: String,
-    /// The answering machine's name.
+    /// The responding machine.
     pub machine: String,
     pub version: String,
     pub machines_alive: u32,
     pub machines_known: u32,
     pub tasks_running: u32,
     pub tasks_pending: u32,
-    /// Replacements held back by the storm gate.
+    /// The number of replacements that the mass-failure guard is holding.
     pub holding_back: u32,
-    /// Milliseconds until held replacements go ahead; none where nothing is held.
+    /// The time in ms until the held replacements proceed, if a hold has an end.
     #[serde(default)]
     pub holding_back_ms: Option<u64>,
-    /// What does not work, sentence by sentence: a taken DNS port, a missing right.
+    /// Messages about problems, such as a DNS port in use or a missing capability.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Bad input by kind, since the start.
+    /// The counts of rejected input since the peer started, by kind.
     #[serde(default)]
     pub refused: BTreeMap<String, u64>,
-    /// The addresses of this machine's tasks; none where they use the machine's network.
+    /// The subnet of this machine's tasks. It is absent if they use the host network.
     #[serde(default)]
     pub subnet: Option<String>,
-    /// The ways from here to the tasks of other machines.
+    /// The routes from this machine to the tasks of other machines.
     #[serde(default)]
     pub links: Vec<LinkRow>,
 }
 
-/// The way from one machine to the tasks of another.
+/// The route from one machine to the tasks of another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkRow {
     /// The other machine's name.
     pub machine: String,
-    /// The addresses of its tasks.
+    /// The subnet of its tasks.
     pub subnet: String,
-    /// `direct` on one segment, or `vxlan`.
+    /// `direct` on a shared network segment, and `vxlan` otherwise.
     pub path: String,
     /// The other machine's address.
     pub via: String,
-    /// Whether somebody between the two could not read along.
+    /// Whether task traffic on this route is encrypted.
     pub encrypted: bool,
 }
 
-/// `GET /v1/rebalance`: what would be moved; `POST /v1/rebalance` has it moved.
+/// The response of `GET /v1/rebalance`, which plans moves, and of `POST /v1/rebalance`, which starts them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebalance {
     pub before: EvennessRow,
     pub after: EvennessRow,
     pub moves: Vec<MoveRow>,
-    /// The stewards were told to make the moves.
+    /// Whether the moves were sent to the stewards.
     pub begun: bool,
 }
 
-/// How even the machines are.
+/// A measure of how evenly machines are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvennessRow {
-    /// What is taken of the scarcest dimension of the fullest machine, in thousandths, and of the emptiest.
+    /// The utilisation of the fullest machine's scarcest resource, in thousandths. `emptiest_permille` is the same for
+    /// the emptiest machine.
     pub fullest_permille: u64,
     pub emptiest_permille: u64,
-    /// Thousandths of GPUs that are free and that typical tasks could not use.
+    /// The free GPU capacity that typical tasks cannot use, in thousandths of a GPU.
     pub stranded_gpu_milli: u64,
 }
 
-/// A task that is to be moved.
+/// A planned move of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveRow {
     /// `app.service.slot`.
     pub task: String,
     pub from: String,
     pub to: String,
-    /// What it pays beyond what it costs, in thousandths of a machine's scarcest dimension, or of a GPU.
+    /// The benefit of the move minus its cost, in thousandths of a machine's scarcest resource or of a GPU.
     pub pays: i64,
 }
 
-/// `POST /v1/invitations`.
+/// The body of `POST /v1/invitations`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InviteBody {
     pub ttl_seconds: u64,
     pub uses: u32,
 }
 
-/// Answers an invitation.
+/// The response of `POST /v1/invitations`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invited {
-    /// `rialto1.…`: whoever holds it may join.
+    /// The join token (`rialto1.…`). Any machine that has it can join.
     pub token: String,
     pub expires_at: String,
     pub uses: u32,
 }
 
-/// `GET /v1/events` -> `{"events": [EventRow]}`.
+/// The response of `GET /v1/events`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Events {
     pub events: Vec<EventRow>,
 }
 
-/// One thing that happened, as this peer saw it.
+/// An event that this peer observed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRow {
-    /// Rises with each event of this peer.
+    /// Increases with each event of this peer.
     pub id: u64,
-    /// RFC 3339.
+    /// The time in RFC 3339.
     pub at: String,
     pub what: String,
     pub subject: String,
     pub text: String,
 }
 
-/// `GET /v1/doctor` -> `{"checks": [Check]}`.
+/// The response of `GET /v1/doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Doctor {
     pub checks: Vec<Check>,
 }
 
-/// One thing that was looked at.
+/// The result of one diagnostic check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     pub name: String,

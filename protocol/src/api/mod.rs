@@ -1,5 +1,6 @@
-//! The shapes of the HTTP API under `/v1/`: what every peer answers and every client reads.
-//! Field names are a contract: other tools depend on them.
+//! The request and response types of the HTTP API under `/v1/`. Field names are a stable contract.
+//!
+//! [`plan`] compares two app specs, and [`session`] defines the frames of `exec`, `attach` and `cp`.
 
 mod apps;
 mod images;
@@ -19,31 +20,31 @@ pub use machines::*;
 pub use tasks::*;
 pub use volumes::*;
 
-/// Every answer says how fresh it is.
+/// The envelope of every response, which shows how current the data is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Answer<T> {
-    /// Wall clock of the answering peer, ms since 1970.
+pub struct Envelope<T> {
+    /// The responding peer's wall clock, in ms since the Unix epoch.
     pub as_of: u64,
-    /// Machines that the answering peer holds for alive, itself included.
+    /// The number of machines that the responding peer considers alive, including itself.
     pub members_seen: u32,
     #[serde(flatten)]
     pub data: T,
 }
 
-/// Every refusal.
+/// The body of every error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
     pub code: ErrorCode,
     pub message: String,
-    /// A way out, where one is known.
+    /// A suggested next step.
     #[serde(default)]
     pub hint: Option<String>,
-    /// `file:line:column`, a field, or a machine.
+    /// The location of the error: `file:line:column`, a field or a machine.
     #[serde(default, rename = "where")]
     pub place: Option<String>,
 }
 
-/// The kinds of refusal, each with its HTTP status.
+/// The kind of an error, which determines its HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
@@ -52,10 +53,10 @@ pub enum ErrorCode {
     Denied,
     NotFound,
     Conflict,
-    /// Nothing that is known of could ever hold it.
+    /// No known machine could ever run the task.
     Unplaceable,
     TimedOut,
-    /// The machine that has it cannot be reached.
+    /// The machine that has the requested data is unreachable.
     Unreachable,
     Busy,
     NotSupported,
@@ -63,7 +64,7 @@ pub enum ErrorCode {
 }
 
 impl ErrorCode {
-    /// The HTTP status.
+    /// The HTTP status code.
     pub fn status(self) -> u16 {
         match self {
             ErrorCode::Invalid => 400,
@@ -80,3 +81,10 @@ impl ErrorCode {
         }
     }
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use {
+    BlobDownloader as BlobTurn, Envelope as Answer, ImageConfig as ImageSays, LockEntry as LockPlace,
+    LockEntryBody as LockPlaceBody,
+};

@@ -1,4 +1,5 @@
-//! What a deploy would change, told before it is done: service by service, field by field, and how many tasks restart.
+//! Computes the effect of a deploy before it happens: the changed services and fields, and the tasks that start,
+//! restart or stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,46 +9,46 @@ use serde_json::Value;
 use crate::api::VolumeRow;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 
-/// The longest value of a field that is told whole, in characters.
+/// Field values are truncated to this many characters.
 const VALUE_CHARS_MAX: usize = 120;
-/// What a history says of a deploy has so many characters, and the number of what it leaves out.
+/// A history summary has about this many characters, followed by the number of omitted changes.
 const SUMMARY_CHARS_MAX: usize = 72;
 
-/// What a deploy of an app would change.
+/// The changes that a deploy would make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub app: String,
-    /// Whether there is such an app now.
+    /// Whether the app does not exist yet.
     pub is_new: bool,
     pub services: Vec<ServicePlan>,
-    /// What whoever deploys should know of it, one sentence each.
+    /// Messages for the user.
     pub notes: Vec<String>,
 }
 
-/// What becomes of one service.
+/// The changes to one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePlan {
     pub service: String,
     pub change: Change,
     pub fields: Vec<FieldChange>,
-    /// Tasks that are started beyond those that there are.
+    /// The number of additional tasks.
     pub starts: u32,
-    /// Tasks that are replaced by others of the new revision.
+    /// The number of tasks that are replaced by the new revision.
     pub restarts: u32,
-    /// Tasks that end, and are not replaced.
+    /// The number of tasks that stop without a replacement.
     pub stops: u32,
-    /// What becomes of the one task on each machine, which the numbers above leave out.
+    /// The action for each task of a global service. The counts above exclude these tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub each_machine: Option<Fate>,
-    /// It runs at given times: nothing starts now.
+    pub each_machine: Option<TaskAction>,
+    /// Whether the service is scheduled, so that no task starts at once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
 }
 
-/// What becomes of a task.
+/// The action that a deploy takes on a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fate {
+pub enum TaskAction {
     Starts,
     Restarts,
     Ends,
@@ -62,10 +63,10 @@ pub enum Change {
     Unchanged,
 }
 
-/// One field of a service, as JSON; `None` where it is not set.
+/// A changed field of a service. Values are JSON, and `None` means unset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldChange {
-    /// `container.health.retries`, `environment.LEVEL`.
+    /// The field's path, such as `container.health.retries` or `environment.LEVEL`.
     pub field: String,
     pub before: Option<String>,
     pub after: Option<String>,
@@ -78,8 +79,8 @@ impl Plan {
     }
 }
 
-/// Compares what an app is with what it is to be. What a peer adds when an app is deployed (addresses, digests) is no
-/// change.
+/// Compares an app's current spec with a new one. Values that the peer adds at deploy time, such as addresses and
+/// digests, do not count as changes.
 pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let nothing = BTreeMap::new();
     let before = now.map_or(&nothing, |spec| &spec.services);
@@ -99,7 +100,7 @@ fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) ->
             (if fields.is_empty() { Change::Unchanged } else { Change::Changed }, fields)
         }
         (None, Some(then)) => {
-            // What is as it would be anyhow is not told.
+            // Default values are omitted.
             let plain = ServiceSpec { replicas: 1, ..ServiceSpec::default() };
             let mut fields = fields(&plain, then);
             fields.iter_mut().for_each(|field| field.before = None);
@@ -111,9 +112,9 @@ fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) ->
     let is_new = now.map(ServiceSpec::revision) != then.as_ref().map(ServiceSpec::revision);
     let (before, after) = (now.map_or(0, numbered), then.as_ref().map_or(0, numbered));
     let each_machine = match (now.is_some_and(is_everywhere), then.as_ref().is_some_and(is_everywhere)) {
-        (false, true) => Some(Fate::Starts),
-        (true, true) => is_new.then_some(Fate::Restarts),
-        (true, false) => Some(Fate::Ends),
+        (false, true) => Some(TaskAction::Starts),
+        (true, true) => is_new.then_some(TaskAction::Restarts),
+        (true, false) => Some(TaskAction::Ends),
         (false, false) => None,
     };
     ServicePlan {
@@ -128,17 +129,17 @@ fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) ->
     }
 }
 
-/// The tasks that it has by their number: not those at given times, nor the one on each machine.
+/// The number of numbered tasks. Scheduled and global services have none.
 fn numbered(service: &ServiceSpec) -> u32 {
     if service.mode == Mode::Replicated && service.schedule.is_none() { service.replicas } else { 0 }
 }
 
-/// Whether it has a task on each machine; one that was stopped has none.
+/// Whether the service is global and not stopped.
 fn is_everywhere(service: &ServiceSpec) -> bool {
     service.mode == Mode::Global && service.replicas > 0
 }
 
-/// As the peer would write it down: what it gave the service before stays.
+/// The spec as the peer would store it, with the values that it assigned earlier.
 fn as_deployed(then: &ServiceSpec, now: &ServiceSpec) -> ServiceSpec {
     let mut then = then.clone();
     then.address = now.address;
@@ -167,7 +168,7 @@ fn fields(now: &ServiceSpec, then: &ServiceSpec) -> Vec<FieldChange> {
         .collect()
 }
 
-/// Fields by their paths; lists are told whole.
+/// Flattens a value into fields by path. A list is one field.
 fn flatten(value: &Value, path: String, found: &mut BTreeMap<String, Value>) {
     match value {
         Value::Object(map) => {
@@ -188,23 +189,23 @@ fn shortened(text: String, chars_max: usize) -> String {
     }
 }
 
-/// What a deploy or a rollback has changed, for the history: `deploy: web.image shop:2, web.environment.LEVEL`.
+/// Summarises a deploy or rollback for the history, such as `deploy: web.image shop:2, web.environment.LEVEL`.
 pub fn summary(verb: &str, now: &AppSpec, then: &AppSpec) -> String {
-    // Of an app that begins all is new.
+    // The first deploy lists no changes.
     let services = if now.services.is_empty() { Vec::new() } else { plan("", Some(now), then).services };
     let changes: Vec<String> = services.into_iter().flat_map(changes).collect();
-    let mut said = verb.to_string();
+    let mut text = verb.to_string();
     for (at, change) in changes.iter().enumerate() {
-        if at > 0 && said.chars().count() + change.chars().count() > SUMMARY_CHARS_MAX {
-            return format!("{said} and {} more", changes.len() - at);
+        if at > 0 && text.chars().count() + change.chars().count() > SUMMARY_CHARS_MAX {
+            return format!("{text} and {} more", changes.len() - at);
         }
-        said += if at == 0 { ": " } else { ", " };
-        said += change;
+        text += if at == 0 { ": " } else { ", " };
+        text += change;
     }
-    said
+    text
 }
 
-/// What became of one service, its image first.
+/// The changes of one service, with the image first.
 fn changes(plan: ServicePlan) -> Vec<String> {
     let ServicePlan { service, change, mut fields, .. } = plan;
     match change {
@@ -212,19 +213,19 @@ fn changes(plan: ServicePlan) -> Vec<String> {
         Change::Removed => return vec![format!("{service} removed")],
         Change::Changed | Change::Unchanged => {}
     }
-    // What peers add goes without saying: since when a schedule holds, and what the new name of an image means.
+    // Fields that the peer adds are omitted: the start of a schedule, and the digest of a new image.
     fields.retain(|field| field.field != "schedule.since");
     fields.dedup_by(|next, last| next.field == "image_digest" && last.field == "image");
     fields.sort_by_key(|field| field.field != "image");
-    let said = |field: &FieldChange| match told(field) {
+    let text = |field: &FieldChange| match safe_value(field) {
         Some(value) => format!("{service}.{} {value}", field.field),
         None => format!("{service}.{}", field.field),
     };
-    fields.iter().map(|field| shortened(said(field), SUMMARY_CHARS_MAX)).collect()
+    fields.iter().map(|field| shortened(text(field), SUMMARY_CHARS_MAX)).collect()
 }
 
-/// The new value, where it is an image's name, told without where it is from, or a number: texts may be secret.
-fn told(change: &FieldChange) -> Option<&str> {
+/// The new value, if it is a number or an image name without its registry. Other strings may be secret.
+fn safe_value(change: &FieldChange) -> Option<&str> {
     let value = change.after.as_deref()?;
     match change.field.as_str() {
         "image" => value.trim_matches('"').split('@').next()?.rsplit('/').next(),
@@ -232,7 +233,7 @@ fn told(change: &FieldChange) -> Option<&str> {
     }
 }
 
-/// Said once, whatever the number of services.
+/// One note for all single-replica services that may run twice.
 fn notes(spec: &AppSpec) -> Vec<String> {
     let is_alone =
         |service: &ServiceSpec| service.replicas == 1 && service.mode == Mode::Replicated && service.may_overlap();
@@ -240,40 +241,47 @@ fn notes(spec: &AppSpec) -> Vec<String> {
         spec.services.iter().filter(|(_, service)| is_alone(service)).map(|(name, _)| name.as_str()).collect();
     let named = match alone[..] {
         [] => return Vec::new(),
-        [one] => format!("{one} has one replica: it"),
+        [one] => format!("{one} has one replica and"),
         [.., last] => {
-            format!("{} and {last} have one replica each: such a service", alone[..alone.len() - 1].join(", "))
+            format!("{} and {last} have one replica each and", alone[..alone.len() - 1].join(", "))
         }
     };
     vec![format!(
-        "{named} may run twice while the network is split; 'x-rialto: {{singleton: strict}}' keeps it from that, and needs \
-         the lock group"
+        "{named} may run twice during a network partition; 'x-rialto: {{singleton: strict}}' prevents that but \
+             needs a lock quorum"
     )]
 }
 
-/// Where the named volumes of an app's services hold their tasks. `volumes`: those of the cluster; `None`: not known.
+/// Notes on how named volumes restrict the placement of an app. `volumes` lists the cluster's volumes, if they are
+/// known.
 pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) -> Vec<String> {
     let of = |(service, spec): (&String, &ServiceSpec)| {
         let names = spec.container.mounts.volumes.iter().filter_map(|volume| Some(volume.name.as_ref()?.of(app)));
-        let said = names.map(|name| {
+        let text = names.map(|name| {
             let counts = |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down");
             match volumes.map(|rows| rows.iter().find(counts)) {
-                None => format!("{service} runs on one machine, where volume {name} is"),
+                None => format!("{service} runs on the machine that has volume {name}"),
                 Some(None) => {
-                    format!("{service} stays on the machine where it starts first: volume {name} is made there")
+                    format!(
+                        "{service} stays on the machine where it first starts, because volume {name} is created there"
+                    )
                 }
                 Some(Some(row)) if row.state == "down" => {
-                    format!("{service} waits for {}, which is down: volume {name} is there", row.machine)
+                    format!("{service} waits for {}, which has volume {name} and is down", row.machine)
                 }
                 Some(Some(row)) => {
-                    format!("{service} runs on {} and nowhere else: volume {name} is there", row.machine)
+                    format!("{service} runs only on {}, which has volume {name}", row.machine)
                 }
             }
         });
-        said.collect::<Vec<_>>()
+        text.collect::<Vec<_>>()
     };
     spec.services.iter().flat_map(of).collect()
 }
+
+// Names of release 0.1.0.
+#[doc(hidden)]
+pub use TaskAction as Fate;
 
 #[cfg(test)]
 mod tests {
@@ -315,12 +323,12 @@ mod tests {
         assert_eq!(plan.services[1].fields[1].after.as_deref(), Some("2"));
         let of_new: Vec<_> =
             plan.services[4].fields.iter().map(|field| (field.field.as_str(), &field.before)).collect();
-        assert_eq!(of_new, [("image", &None)], "what is as it would be anyhow is not told");
+        assert_eq!(of_new, [("image", &None)], "default values are omitted");
         assert!(!plan.is_new && !plan.is_empty());
     }
 
     #[test]
-    fn a_history_says_what_a_deploy_has_changed_and_no_secret() {
+    fn a_summary_lists_changes_without_secret_values() {
         let of = |change: fn(&mut ServiceSpec)| {
             let mut changed = web(2);
             change(&mut changed);
@@ -336,7 +344,7 @@ mod tests {
         let environed = of(|web| web.environment = [("LEVEL".to_string(), "7".to_string())].into());
         let much = of(|web| web.environment = (10..30).map(|n| (format!("NAME_{n}"), "hush".to_string())).collect());
         let long = of(|web| web.environment = [("N".repeat(200), "hush".to_string())].into());
-        for (now, then, said) in [
+        for (now, then, text) in [
             (&AppSpec::default(), &now, "deploy"),
             (&now, &now, "deploy"),
             (&now, &imaged, "deploy: web.image web:2, web.command, web.replicas 3"),
@@ -344,13 +352,13 @@ mod tests {
             (&now, &spec(&[("shop", web(1)), ("web", web(2))]), "deploy: db removed, shop added"),
             (&now, &much, "deploy: web.environment.NAME_10, web.environment.NAME_11 and 18 more"),
         ] {
-            assert_eq!(summary("deploy", now, then), said);
+            assert_eq!(summary("deploy", now, then), text);
         }
         assert!(summary("deploy", &now, &long).chars().count() < 90);
     }
 
     #[test]
-    fn tasks_on_each_machine_and_at_given_times_are_not_counted() {
+    fn global_and_scheduled_tasks_are_not_counted() {
         let each = ServiceSpec { mode: Mode::Global, ..web(1) };
         let newer = ServiceSpec { image: "web:2".into(), ..each.clone() };
         let nightly = ServiceSpec { schedule: Some(Schedule::default()), ..web(3) };
@@ -361,17 +369,17 @@ mod tests {
             let plan = plan("shop", Some(&of(now)), &of(then)).services.remove(0);
             ((plan.starts, plan.restarts, plan.stops), plan.each_machine, plan.scheduled)
         };
-        assert_eq!(one(None, Some(&each)), ((0, 0, 0), Some(Fate::Starts), false));
+        assert_eq!(one(None, Some(&each)), ((0, 0, 0), Some(TaskAction::Starts), false));
         assert_eq!(one(Some(&each), Some(&each)), ((0, 0, 0), None, false));
-        assert_eq!(one(Some(&each), Some(&newer)), ((0, 0, 0), Some(Fate::Restarts), false));
-        assert_eq!(one(Some(&each), None), ((0, 0, 0), Some(Fate::Ends), false));
-        assert_eq!(one(Some(&web(2)), Some(&each)), ((0, 0, 2), Some(Fate::Starts), false));
+        assert_eq!(one(Some(&each), Some(&newer)), ((0, 0, 0), Some(TaskAction::Restarts), false));
+        assert_eq!(one(Some(&each), None), ((0, 0, 0), Some(TaskAction::Ends), false));
+        assert_eq!(one(Some(&web(2)), Some(&each)), ((0, 0, 2), Some(TaskAction::Starts), false));
         assert_eq!(one(None, Some(&nightly)), ((0, 0, 0), None, true));
         assert_eq!(one(Some(&nightly), None), ((0, 0, 0), None, false));
     }
 
     #[test]
-    fn what_a_peer_adds_is_no_change() {
+    fn values_added_by_the_peer_are_not_changes() {
         let deployed = ServiceSpec {
             address: Some(Ipv4Addr::new(10, 216, 0, 9)),
             image_digest: Some("sha256:00".into()),
@@ -389,13 +397,16 @@ mod tests {
     }
 
     #[test]
-    fn where_volumes_are_is_said() {
+    fn notes_give_the_location_of_volumes() {
         let mut db = web(1);
         let name = Some(Named::Own("data".into()));
         db.container.mounts.volumes =
             vec![VolumeMount { path: "/data".into(), name, read_only: false, no_copy: false }];
         let then = spec(&[("db", db), ("web", web(1))]);
-        assert!(plan("shop", None, &then).notes[0].starts_with("web has one replica"), "of what has a volume one runs");
+        assert!(
+            plan("shop", None, &then).notes[0].starts_with("web has one replica"),
+            "a service with a volume never runs twice"
+        );
         let row = |state: &str| VolumeRow {
             name: "shop/data".into(),
             id: String::new(),
@@ -408,10 +419,10 @@ mod tests {
             path: None,
         };
         for (volumes, expected) in [
-            (None, "db runs on one machine, where volume shop/data is"),
-            (Some(vec![]), "db stays on the machine where it starts first: volume shop/data is made there"),
-            (Some(vec![row("given up"), row("here")]), "db runs on m3 and nowhere else: volume shop/data is there"),
-            (Some(vec![row("down")]), "db waits for m3, which is down: volume shop/data is there"),
+            (None, "db runs on the machine that has volume shop/data"),
+            (Some(vec![]), "db stays on the machine where it first starts, because volume shop/data is created there"),
+            (Some(vec![row("given up"), row("here")]), "db runs only on m3, which has volume shop/data"),
+            (Some(vec![row("down")]), "db waits for m3, which has volume shop/data and is down"),
         ] {
             assert_eq!(volume_notes("shop", &then, volumes.as_deref()), [expected]);
         }

@@ -1,63 +1,62 @@
-//! What the two ends of a session with a container say to each other: a person's terminal or
-//! archive at one end, a process of the container's machine at the other.
+//! The framing of container sessions (`exec`, `attach` and `cp`), between a client and a process on the container's
+//! machine.
 //!
-//! Frames follow one another over one connection, made by an HTTP request that asks to upgrade to
-//! [`UPGRADE`]; whoever is in between only carries bytes. The first frame is the client's
-//! [`Frame::Open`], the last one [`Frame::Ended`] or [`Frame::Failed`]. A frame is: its kind (one
-//! byte), the length of what follows (four bytes, little-endian), and that.
+//! An HTTP request upgrades the connection to [`UPGRADE`]. Peers in between only forward bytes. The first frame is the
+//! client's [`Frame::Open`], and the last is [`Frame::Ended`] or [`Frame::Failed`]. A frame consists of its kind (one
+//! byte), its payload length (four bytes, little-endian) and its payload.
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::ErrorCode;
 
-/// The protocol that a request for a session asks to upgrade to.
+/// The protocol name in the HTTP `Upgrade` header.
 pub const UPGRADE: &str = "rialto-session";
-/// The longest payload of a frame.
+/// The maximum payload size of a frame.
 pub const FRAME_BYTES_MAX: usize = 64 << 10;
 const HEAD: usize = 5;
 
-/// Something that one end says.
+/// A message of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// What is wanted: the client's first word.
+    /// The client's request. It is the first frame.
     Open(Open),
-    /// Standard input, or an archive.
+    /// Standard input or archive data.
     Input(Vec<u8>),
-    /// There is no more input.
+    /// The end of the input.
     InputEnd,
-    /// The terminal has another size now.
+    /// The terminal was resized.
     Resize(Size),
-    /// A signal for the process, by its number.
+    /// A signal number for the process.
     Signal(u8),
-    /// Standard output, or an archive; of a terminal everything.
+    /// Standard output, archive data, or all output of a terminal.
     Output(Vec<u8>),
     /// Standard error.
     ErrorOutput(Vec<u8>),
-    /// The process has ended: its code, 128 + n where signal n ended it. Of a copy 0.
+    /// The exit code, or 128 + n after signal n. A copy ends with 0.
     Ended(i32),
-    /// It could not be done.
+    /// The request failed.
     Failed(Failed),
 }
 
-/// What a session is for.
+/// The purpose of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Open {
-    /// Another process in the container.
+    /// Run another process in the container.
     Exec(Exec),
-    /// The streams of the container's first process.
+    /// Attach to the streams of the container's main process.
     Attach {
-        /// Input is for it, too.
+        /// Whether to forward input too.
         input: bool,
         #[serde(default)]
         size: Option<Size>,
     },
-    /// A tar archive of what lies at a path.
+    /// Read a path as a tar archive.
     Read { path: String },
-    /// Puts the entries of a tar archive into the folder at a path.
+    /// Extract a tar archive into the directory at a path.
     Write {
         path: String,
-        /// With the owners and times that the archive says, and not as root's.
+        /// Keep the archive's owners and times instead of creating the files as root.
         #[serde(default)]
         kept: bool,
     },
@@ -68,26 +67,26 @@ pub enum Open {
 #[serde(default)]
 pub struct Exec {
     pub command: Vec<String>,
-    /// `NAME=VALUE`, beside the container's own.
+    /// Variables as `NAME=VALUE`, in addition to the container's.
     pub environment: Vec<String>,
-    /// As whom, instead of the container's user.
+    /// Overrides the container's user.
     pub user: Option<String>,
-    /// Where, instead of the container's working folder.
+    /// Overrides the container's working directory.
     pub working_dir: Option<String>,
-    /// On a terminal of this size.
+    /// Allocate a terminal of this size.
     pub terminal: Option<Size>,
-    /// Whether input will come.
+    /// Whether the client sends input.
     pub input: bool,
 }
 
-/// Of a terminal, in characters.
+/// The size of a terminal, in characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
     pub columns: u16,
     pub rows: u16,
 }
 
-/// Why a session came to nothing.
+/// The reason why a session failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failed {
     pub code: ErrorCode,
@@ -95,7 +94,7 @@ pub struct Failed {
 }
 
 impl Frame {
-    /// The frame's bytes. A payload that is too long is cut: whoever makes frames keeps to the bound.
+    /// Encodes the frame. A payload above [`FRAME_BYTES_MAX`] is truncated, so callers must split their data.
     pub fn encode(&self) -> Vec<u8> {
         let (kind, payload): (u8, Vec<u8>) = match self {
             Frame::Open(open) => (1, json(open)),
@@ -118,22 +117,22 @@ impl Frame {
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
-    // Strings, numbers and lists of them: nothing that JSON could refuse.
+    // These types contain only strings, numbers and lists, so encoding cannot fail.
     serde_json::to_vec(value).unwrap_or_default()
 }
 
-/// What came is no frame.
+/// An error in decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     #[error("a frame of {0} bytes is too long")]
     TooLong(usize),
-    #[error("there is no frame of kind {0}")]
+    #[error("unknown frame kind {0}")]
     UnknownKind(u8),
-    #[error("a frame of kind {0} cannot be read")]
+    #[error("cannot parse a frame of kind {0}")]
     Unreadable(u8),
 }
 
-/// Takes bytes as they come, and gives frames.
+/// An incremental frame decoder.
 #[derive(Debug, Default)]
 pub struct Decoder {
     bytes: Vec<u8>,
@@ -141,18 +140,18 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Takes bytes.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.at);
         self.at = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next whole frame, if there is one.
+    /// Returns the next complete frame, if there is one.
     ///
     /// # Errors
     ///
-    /// What came is no frame; nothing after it can be read.
+    /// Fails on an invalid frame. The stream cannot be decoded any further.
     pub fn pull(&mut self) -> Result<Option<Frame>, SessionError> {
         let rest = &self.bytes[self.at..];
         let Some((head, rest)) = rest.split_first_chunk::<HEAD>() else { return Ok(None) };
@@ -187,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_back_however_the_bytes_are_cut() {
+    fn frames_round_trip_for_any_chunk_size() {
         let exec =
             Exec { command: vec!["sh".into()], terminal: Some(Size { columns: 80, rows: 24 }), ..Exec::default() };
         let frames = [
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused() {
+    fn invalid_frames_are_rejected() {
         for bytes in [&[99, 0, 0, 0, 0][..], &[2, 0, 0, 0, 9], &[4, 1, 0, 0, 0, 1], &[1, 1, 0, 0, 0, b'{']] {
             let mut decoder = Decoder::default();
             decoder.push(bytes);

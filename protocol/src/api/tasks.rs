@@ -1,4 +1,4 @@
-//! What runs, what it uses, what it says.
+//! Response types for tasks, their resource usage and their logs.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 
-/// `GET /v1/tasks?app=&service=&all=true` -> `{"tasks": [TaskRow]}`.
+/// The response of `GET /v1/tasks?app=&service=&all=true`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tasks {
     pub tasks: Vec<TaskRow>,
-    /// "holding back 4 replacements for 43 s …": what a person should know beside the rows.
+    /// Messages for the user, such as a note about held replacements.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
 }
@@ -29,30 +29,30 @@ pub struct TaskRow {
     pub address: Option<String>,
     pub ports: Vec<PortRow>,
     pub attempt: u32,
-    /// RFC 3339.
+    /// The start time in RFC 3339.
     pub started_at: Option<String>,
     pub exit_code: Option<i32>,
-    /// The claim, in hexadecimal; none while pending.
+    /// The claim id in hexadecimal. It is absent while the task is pending.
     #[serde(default)]
     pub claim: Option<String>,
-    /// Why it waits, failed or was lost.
+    /// The reason why the task is pending, failed or was lost.
     #[serde(default)]
     pub reason: Option<String>,
     #[serde(default)]
     pub oom_killed: bool,
-    /// `starting`, `healthy` or `unhealthy`, of a running task with a health check.
+    /// `starting`, `healthy` or `unhealthy`, for a running task with a health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<String>,
-    /// Its machine was lost: it may have run, and will not again.
+    /// Whether the task's machine was lost. The task may have run, and it will not run again.
     #[serde(default)]
     pub lost: bool,
-    /// Its steward has written down how it ended: nothing more will come of it.
+    /// Whether the steward has recorded the task's final outcome.
     #[serde(default, skip_serializing_if = "is_false")]
     pub done: bool,
-    /// It runs an older revision than its app wants now.
+    /// Whether the task runs an older revision than the desired one.
     #[serde(default)]
     pub outdated: bool,
-    /// The claim is durable since: RFC 3339.
+    /// The time at which the claim was accepted, in RFC 3339.
     #[serde(default)]
     pub accepted_at: Option<String>,
     #[serde(default)]
@@ -64,8 +64,8 @@ pub fn has_ended(row: &TaskRow) -> bool {
     matches!(row.state.as_str(), "exited" | "failed" | "stopped" | "preempted" | "superseded")
 }
 
-/// Each slot's present row: the live one, else the first, rows being ordered newest first. A copy that gave way to
-/// another tells nothing of the task while there is that other.
+/// Selects each slot's current row: the live one, or else the first, given rows in newest-first order. A superseded
+/// copy is selected only if the slot has no other row.
 pub fn present<'a>(rows: impl IntoIterator<Item = &'a TaskRow>) -> BTreeMap<&'a str, &'a TaskRow> {
     let rank = |row: &TaskRow| match (has_ended(row) || row.lost, row.state.as_str()) {
         (false, _) => 2,
@@ -86,16 +86,16 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// `GET /v1/stats?app=&service=&here=` -> `{"stats": [StatsRow]}`: what running tasks use.
+/// The response of `GET /v1/stats?app=&service=&here=`: the resource usage of running tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
     pub stats: Vec<StatsRow>,
-    /// Machines that did not answer.
+    /// Messages about machines that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
 }
 
-/// What one task uses: counters since its start, and what it holds now.
+/// The resource usage of one task. Counters start with the task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatsRow {
     /// `app.service.slot`.
@@ -104,29 +104,29 @@ pub struct StatsRow {
     pub service: String,
     pub slot: String,
     pub machine: String,
-    /// The claim, in hexadecimal.
+    /// The claim id in hexadecimal.
     pub claim: String,
-    /// Wall clock of its machine, ms, at which this was read.
+    /// The time of the sample, in ms by the machine's wall clock.
     pub at: u64,
-    /// Processor time since the start, microseconds.
+    /// The CPU time since the start, in microseconds.
     pub cpu_us: u64,
-    /// Thousandths of a core, over the time between two reads; a single read knows only the mean since the start.
+    /// The CPU usage between two samples, in thousandths of a core. A single sample gives the mean since the start.
     pub cpu_millis: u64,
-    /// Thousandths of a core.
+    /// The CPU limit, in thousandths of a core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_limit_millis: Option<u64>,
-    /// What it holds, without files that can be dropped.
+    /// The memory in use, without reclaimable file cache.
     pub memory_bytes: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_limit_bytes: Option<u64>,
-    /// Processes and threads.
+    /// The number of processes and threads.
     pub pids: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pids_limit: Option<u64>,
-    /// From and to disks, since the start.
+    /// The bytes read from disks since the start.
     pub read_bytes: u64,
     pub written_bytes: u64,
-    /// By its own network; none where it has the machine's.
+    /// The bytes received on the task's network. It is absent with the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,20 +140,20 @@ pub struct PortRow {
     pub host: u16,
     pub container: u16,
     pub protocol: String,
-    /// It listens on every machine.
+    /// Whether the port is published on every machine.
     #[serde(default)]
     pub ingress: bool,
 }
 
-/// One line of a followed run or log (`application/x-ndjson`).
+/// One line of a streamed run or log (`application/x-ndjson`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogLine {
-    /// Output of a task: base64, for it need not be text. `stream` is `stdout` or `stderr`; `at` is the wall clock of
-    /// its machine, ms.
+    /// Output of a task, with `data` in base64. `stream` is `stdout` or `stderr`, and `at` is the machine's wall clock
+    /// in ms.
     Output { task: String, stream: String, at: u64, data: String },
-    /// The task is in another state now.
+    /// The task's state changed.
     State(Box<TaskRow>),
-    /// Something could not be read: a dead machine's log is never an empty success.
+    /// A log could not be read. An unreachable machine gives this error, never an empty log.
     Failed(ErrorBody),
 }

@@ -1,8 +1,8 @@
-//! Volumes and secrets.
+//! Request and response types for volumes and secrets.
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/volumes` -> `{"volumes": [VolumeRow]}`.
+/// The response of `GET /v1/volumes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volumes {
     pub volumes: Vec<VolumeRow>,
@@ -11,30 +11,30 @@ pub struct Volumes {
 /// One volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRow {
-    /// `APP/NAME`, or `NAME` of one that apps share.
+    /// `APP/NAME`, or `NAME` if apps share it.
     pub name: String,
-    /// In hexadecimal: the name of its folder.
+    /// The id in hexadecimal, which is also the name of the volume's directory.
     pub id: String,
     /// The machine that holds it.
     pub machine: String,
-    /// `here`, `down` (its machine is), `given up` (another of its name counts, or it was released), or `gone` (its
-    /// machine is no member any more).
+    /// `here`, `down` (its machine is down), `given up` (released, or superseded by another volume of this name) or
+    /// `gone` (its machine was removed).
     pub state: String,
-    /// RFC 3339.
+    /// The time in RFC 3339.
     pub made_at: String,
-    /// Services that name it: `APP/SERVICE`.
+    /// The services that mount it, as `APP/SERVICE`.
     pub services: Vec<String>,
-    /// What it takes, and how many files it has: only where its machine was asked for this one volume.
+    /// The size in bytes. Like `files` and `path`, it is present only in the response for a single volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<u64>,
-    /// Where it lies on its machine: as `bytes`.
+    /// The volume's path on its machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
 
-/// `GET /v1/secrets` -> `{"secrets": [SecretRow]}`: what is set, never what it says.
+/// The response of `GET /v1/secrets`. It never contains values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secrets {
     pub secrets: Vec<SecretRow>,
@@ -43,15 +43,15 @@ pub struct Secrets {
 /// One secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRow {
-    /// `APP/NAME`, or `NAME` of one that apps share.
+    /// `APP/NAME`, or `NAME` if apps share it.
     pub name: String,
-    /// RFC 3339.
+    /// The time in RFC 3339.
     pub set_at: String,
-    /// Services that get it as a file: `APP/SERVICE`.
+    /// The services that receive it, as `APP/SERVICE`.
     pub services: Vec<String>,
 }
 
-/// Body of `PUT /v1/secrets/{name}`.
+/// The body of `PUT /v1/secrets/{name}`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretBody {
     /// Base64 (RFC 4648, with padding).
@@ -59,33 +59,33 @@ pub struct SecretBody {
 }
 
 impl SecretBody {
-    /// What a secret says, as it travels.
+    /// Encodes a secret's value.
     pub fn of(value: &[u8]) -> Self {
         use base64::Engine;
         Self { value: base64::engine::general_purpose::STANDARD.encode(value) }
     }
 }
 
-/// Nothing prints what a secret says.
+/// Omits the value.
 impl std::fmt::Debug for SecretBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SecretBody(…)")
     }
 }
 
-/// Answers a secret that was set or removed.
+/// The response to setting or removing a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretSet {
     pub name: String,
-    /// It said something else before.
+    /// Whether the value changed.
     pub changed: bool,
 }
 
-/// Body of `POST /v1/volumes`.
+/// The body of `POST /v1/volumes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBody {
     pub name: String,
-    /// By name or id; the one that is asked where none is named.
+    /// The machine's name or id. The default is the responding machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
 }

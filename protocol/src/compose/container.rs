@@ -1,4 +1,4 @@
-//! The keys of a service that say how its containers are made.
+//! Parses the service keys that configure its containers.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use super::extension::duration;
 use super::parse::{Reader, join};
 use super::quantity::{memory, shown};
 use super::tree::{Entry, Node, Value};
-use super::{health, keys, secrets, service, support, volumes};
+use super::{health, keys, secrets, service, suggest, volumes};
 use crate::model::ServiceSpec;
 use crate::model::container::{
     CAPABILITIES, Container, DeviceFile, OPTIONS_MAX, Seccomp, Tmpfs, ULIMITS, Ulimit, path_fault, sysctl_fault,
 };
 
-/// Takes what is a container's out of a service.
+/// Removes the container keys from a service's entries and stores their values in `service`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
     let mut container = Container::default();
     let mut take = |key: &str| level.remove(key).map(|entry| (entry.value, join(path, key)));
@@ -26,7 +26,7 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     }
     if let Some((node, path)) = take("user") {
         let read = |text: &str| match text.is_empty() || text.starts_with(':') {
-            true => Err("a user is written as NAME, NUMBER or USER:GROUP".to_string()),
+            true => Err("invalid user; use NAME, UID or USER:GROUP".to_string()),
             false => Ok(text.to_string()),
         };
         container.user = reader.value(&node, &path, read);
@@ -90,7 +90,7 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     if let Some((node, path)) = take("stop_signal") {
         let read = |text: &str| match text.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c)) {
             true if !text.is_empty() => Ok(text.to_string()),
-            _ => Err(format!("'{}' is no signal like SIGQUIT or 3", shown(text))),
+            _ => Err(format!("invalid signal '{}'; use a name or a number, such as SIGQUIT or 3", shown(text))),
         };
         container.stop_signal = reader.value(&node, &path, read);
     }
@@ -106,19 +106,19 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
             Some(count) if [0, count].contains(&service.limits.get(service::PIDS)) => {
                 service.limits.set(service::PIDS, count);
             }
-            Some(_) => reader.wrong(node.place, &path, "deploy.resources.limits.pids says otherwise"),
+            Some(_) => reader.error(node.place, &path, "conflicts with deploy.resources.limits.pids; set only one"),
             None => {}
         }
     }
     service.container = container;
 }
 
-/// `true` or `false`.
+/// Parses `true` or `false`.
 pub fn switch(text: &str) -> Result<bool, String> {
     match text {
         "true" => Ok(true),
         "false" => Ok(false),
-        other => Err(format!("'{}' is neither true nor false", shown(other))),
+        other => Err(format!("invalid value '{}'; expected true or false", shown(other))),
     }
 }
 
@@ -126,19 +126,19 @@ fn absolute(text: &str) -> Result<String, String> {
     path_fault(text).map_or_else(|| Ok(text.to_string()), Err)
 }
 
-/// `NET_RAW`, `CAP_NET_RAW`, in any case; `ALL`.
+/// Parses `ALL` or a capability name, in any case and with or without `CAP_`.
 fn capability(text: &str) -> Result<String, String> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
     if name == "ALL" || CAPABILITIES.contains(&name) {
         return Ok(name.to_string());
     }
-    let near = support::nearest(&name.to_lowercase(), &CAPABILITIES.map(|one| one))
+    let near = suggest::nearest(&name.to_lowercase(), &CAPABILITIES.map(|one| one))
         .map(|near| format!("; did you mean {near}?"));
-    Err(format!("'{}' is no capability{}", shown(text), near.unwrap_or_default()))
+    Err(format!("unknown capability '{}'{}", shown(text), near.unwrap_or_default()))
 }
 
-/// `/run` or `/run:size=64m,mode=755`.
+/// Parses `/run` or `/run:size=64m,mode=755`.
 fn tmpfs(text: &str) -> Result<Tmpfs, String> {
     let (path, options) = text.split_once(':').unwrap_or((text, ""));
     let mut tmpfs = Tmpfs { path: absolute(path)?, ..Tmpfs::default() };
@@ -147,11 +147,13 @@ fn tmpfs(text: &str) -> Result<Tmpfs, String> {
             Some(("size", size)) => tmpfs.bytes = Some(memory(size)?),
             Some(("mode", mode)) => {
                 let read = u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777);
-                tmpfs.mode = Some(read.ok_or_else(|| format!("'{}' is no mode like 1777", shown(mode)))?);
+                tmpfs.mode = Some(
+                    read.ok_or_else(|| format!("invalid mode '{}'; use octal digits, such as 1777", shown(mode)))?,
+                );
             }
-            // What every one of them is.
+            // Every tmpfs has these options already.
             None if ["rw", "nosuid", "nodev", "noexec"].contains(&option) => {}
-            _ => return Err(format!("'{}' is no option of tmpfs: size=64m and mode=755 are", shown(option))),
+            _ => return Err(format!("unsupported tmpfs option '{}'; supported options: size, mode", shown(option))),
         }
     }
     Ok(tmpfs)
@@ -169,12 +171,12 @@ fn security(reader: &mut Reader, node: Node, path: &str, container: &mut Contain
             ("seccomp", "unconfined") => container.seccomp = Seccomp::Unconfined,
             ("seccomp", file) if !file.is_empty() => container.seccomp = Seccomp::File(file.into()),
             ("apparmor" | "label" | "systempaths" | "credentialspec", _) => {
-                reader.wrong(item.place, path, format!("{key} is not honoured by Rialto"));
+                reader.error(item.place, path, format!("the option {key} is not supported"));
             }
             _ => {
-                let hint = "write seccomp=FILE, seccomp=unconfined or no-new-privileges:true";
-                let message = format!("'{}' is no security option", shown(&text));
-                reader.wrong_with(item.place, path, message, Some(hint.into()));
+                let hint = "use seccomp=FILE, seccomp=unconfined or no-new-privileges:true";
+                let message = format!("unknown security option '{}'", shown(&text));
+                reader.error_with_hint(item.place, path, message, Some(hint.into()));
             }
         }
     }
@@ -185,12 +187,14 @@ fn ulimits(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Ulim
     for entry in reader.map(node, path).unwrap_or_default() {
         let path = join(path, &entry.key);
         if !ULIMITS.contains(&entry.key.as_str()) {
-            reader.wrong(entry.at, &path, format!("no such limit; there are {}", ULIMITS.join(", ")));
+            reader.error(entry.at, &path, format!("unknown ulimit; supported ulimits: {}", ULIMITS.join(", ")));
             continue;
         }
         let read = |text: &str| match text {
             "-1" | "unlimited" => Ok(u64::MAX),
-            number => number.parse().map_err(|_| format!("'{}' is no limit: a number, or -1 for none", shown(number))),
+            number => number
+                .parse()
+                .map_err(|_| format!("invalid limit '{}'; use a number, or -1 for unlimited", shown(number))),
         };
         let place = entry.value.place;
         let limit = match entry.value.value {
@@ -203,7 +207,7 @@ fn ulimits(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Ulim
                 match (one("soft"), one("hard")) {
                     (Some(soft), Some(hard)) => Some(Ulimit { soft, hard }),
                     _ => {
-                        reader.wrong(place, &path, "both soft and hard are needed");
+                        reader.error(place, &path, "both soft and hard are required");
                         None
                     }
                 }
@@ -212,7 +216,7 @@ fn ulimits(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Ulim
         };
         match limit {
             Some(limit) if limit.soft > limit.hard => {
-                reader.wrong(place, &path, "the soft limit is above the hard one")
+                reader.error(place, &path, "the soft limit exceeds the hard limit")
             }
             Some(limit) => drop(limits.insert(entry.key, limit)),
             None => {}
@@ -221,11 +225,11 @@ fn ulimits(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Ulim
     limits
 }
 
-/// A mapping, or a list of `NAME=VALUE`.
+/// Parses a mapping or a list of `NAME=VALUE`.
 fn sysctls(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     let mut add = |reader: &mut Reader, at, name: &str, value: String| match sysctl_fault(name) {
-        Some(message) => reader.wrong(at, path, message),
+        Some(message) => reader.error(at, path, message),
         None => drop(settings.insert(name.to_string(), value)),
     };
     match node.value {
@@ -243,7 +247,7 @@ fn sysctls(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Stri
                 let Some(text) = reader.text(&item, path) else { continue };
                 match text.split_once('=') {
                     Some((name, value)) => add(reader, item.place, name, value.to_string()),
-                    None => reader.wrong(item.place, path, "a setting is written as NAME=VALUE"),
+                    None => reader.error(item.place, path, "invalid sysctl; use NAME=VALUE"),
                 }
             }
         }
@@ -251,7 +255,7 @@ fn sysctls(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Stri
     settings
 }
 
-/// A device in the short form or the long one.
+/// Parses a device in the short or long syntax.
 fn device_file(reader: &mut Reader, node: Node, path: &str) -> Option<DeviceFile> {
     if let Value::Scalar(_) = node.value {
         return reader.value(&node, path, device);
@@ -264,34 +268,34 @@ fn device_file(reader: &mut Reader, node: Node, path: &str) -> Option<DeviceFile
     };
     let (source, target, access) = (part("source"), part("target"), part("permissions"));
     let Some(source) = source else {
-        reader.wrong(place, path, "the device has no source");
+        reader.error(place, path, "the device has no source");
         return None;
     };
     let target = target.unwrap_or_else(|| source.clone());
     let text = format!("{source}:{target}:{}", access.as_deref().unwrap_or("rwm"));
-    device(&text).map_err(|message| reader.wrong(place, path, message)).ok()
+    device(&text).map_err(|message| reader.error(place, path, message)).ok()
 }
 
-/// Compose's hooks: one, and of that the command.
+/// Parses a list of Compose hooks. Only one hook is supported, and only its command.
 fn hook(reader: &mut Reader, node: Node, path: &str) -> Option<Vec<String>> {
     let place = node.place;
     let mut hooks = reader.items(node, path, OPTIONS_MAX);
     if hooks.len() > 1 {
-        reader.wrong(place, path, "only one hook is run; write what is to be done into one command");
+        reader.error(place, path, "only one hook is supported; combine the commands into one");
         return None;
     }
     let mut level = reader.level(hooks.pop()?, path, &keys::HOOK)?;
     let Some(command) = level.remove("command") else {
-        reader.wrong(place, path, "the hook has no command");
+        reader.error(place, path, "the hook has no command");
         return None;
     };
     Some(service::command(reader, command.value, &join(path, "command")))
 }
 
-/// `/dev/A`, `/dev/A:/dev/B` or `/dev/A:/dev/B:rwm`.
+/// Parses `/dev/A`, `/dev/A:/dev/B` or `/dev/A:/dev/B:rwm`.
 fn device(text: &str) -> Result<DeviceFile, String> {
     let parts: Vec<&str> = text.split(':').collect();
-    let wrong = || format!("'{}' is no device: write /dev/A, /dev/A:/dev/B or /dev/A:/dev/B:rw", shown(text));
+    let wrong = || format!("invalid device '{}'; use /dev/A, /dev/A:/dev/B or /dev/A:/dev/B:rw", shown(text));
     let (host, container, access) = match parts[..] {
         [host] => (host, host, "rwm"),
         [host, access] if !access.starts_with('/') => (host, host, access),

@@ -1,18 +1,17 @@
-//! `depends_on`: what has to be true of other services before this one is started.
+//! Parses and validates `depends_on`: the conditions that other services must meet before a service starts.
 
 use std::collections::BTreeMap;
 
 use super::parse::{Reader, join};
-use super::tree::{Node, Place, Value};
-use super::{keys, support};
+use super::tree::{Node, Position, Value};
+use super::{keys, suggest};
 use crate::model::app::DependencyFault;
 use crate::model::{Condition, Dependencies, Restart, ServiceSpec};
 
-/// The most services that one waits for.
+/// The maximum number of dependencies of one service.
 const DEPENDENCIES_MAX: usize = 1_000;
 
-/// Reads the short form, a list of names, or the long one. Where who is waited for need not be there (`required: false`),
-/// the path is in `optional`.
+/// Parses the short or long syntax. Dependencies with `required: false` are recorded in [`Reader::optional`].
 pub fn read(reader: &mut Reader, node: Node, path: &str) -> Dependencies {
     let place = node.place;
     let mut all = Dependencies::new();
@@ -33,18 +32,18 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Dependencies {
                 let Some(mut level) = reader.level(entry.value, &path, &keys::DEPENDENCY) else { continue };
                 let mut condition = Condition::ServiceStarted;
                 if !level.contains_key("condition") {
-                    reader.wrong(entry.at, &join(&path, "condition"), "what is waited for is missing");
+                    reader.error(entry.at, &join(&path, "condition"), "this key is required");
                 }
-                if let Some(said) = level.remove("condition") {
+                if let Some(entry) = level.remove("condition") {
                     let read = |text: &str| {
                         let known = Condition::ALL.iter().find(|(word, _)| *word == text);
                         let words: Vec<&str> = Condition::ALL.iter().map(|(word, _)| *word).collect();
-                        known.map(|(_, condition)| *condition).ok_or_else(|| support::none_of(text, &words))
+                        known.map(|(_, condition)| *condition).ok_or_else(|| suggest::none_of(text, &words))
                     };
-                    condition = reader.value(&said.value, &join(&path, "condition"), read).unwrap_or_default();
+                    condition = reader.value(&entry.value, &join(&path, "condition"), read).unwrap_or_default();
                 }
-                let optional = level.remove("required").is_some_and(|said| {
-                    reader.value(&said.value, &join(&path, "required"), super::container::switch) == Some(false)
+                let optional = level.remove("required").is_some_and(|entry| {
+                    reader.value(&entry.value, &join(&path, "required"), super::container::switch) == Some(false)
                 });
                 if optional {
                     reader.optional.insert(path);
@@ -54,13 +53,13 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Dependencies {
         }
     }
     if all.len() > DEPENDENCIES_MAX {
-        reader.wrong(place, path, format!("a service waits for at most {DEPENDENCIES_MAX} others"));
+        reader.error(place, path, format!("a service may have at most {DEPENDENCIES_MAX} dependencies"));
     }
     all
 }
 
-/// Leaves out what need not be there, refuses names of no service and circles, and lets end what is to succeed.
-pub fn check(reader: &mut Reader, place: Place, services: &mut BTreeMap<String, ServiceSpec>) {
+/// Drops optional dependencies that do not exist, reports unknown services and cycles, and sets restart defaults.
+pub fn check(reader: &mut Reader, place: Position, services: &mut BTreeMap<String, ServiceSpec>) {
     let names: Vec<String> = services.keys().cloned().collect();
     let optional = std::mem::take(&mut reader.optional);
     for (waiting, service) in services.iter_mut() {
@@ -73,14 +72,14 @@ pub fn check(reader: &mut Reader, place: Place, services: &mut BTreeMap<String, 
         let path = format!("services.{service}.depends_on");
         let place = awaited.get(&join(&path, &on)).copied().unwrap_or(place);
         let names: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != service).collect();
-        let near = support::nearest(&on, &names).filter(|near| *near != on);
-        reader.wrong_with(place, &path, message, near.map(|near| format!("did you mean '{near}'?")));
+        let near = suggest::nearest(&on, &names).filter(|near| *near != on);
+        reader.error_with_hint(place, &path, message, near.map(|near| format!("did you mean '{near}'?")));
     }
     *services = spec.services;
     awaited_end(reader, services);
 }
 
-/// What others wait for to succeed runs to its end where the file says nothing else, as every service of Compose does.
+/// Defaults `restart` to `no` for a service that must complete successfully. Compose has that default for all services.
 fn awaited_end(reader: &mut Reader, services: &mut BTreeMap<String, ServiceSpec>) {
     let awaits = |(waiting, service): (&String, &ServiceSpec)| {
         let to_succeed = service.depends_on.iter().filter(|(_, on)| **on == Condition::ServiceCompletedSuccessfully);
@@ -93,8 +92,8 @@ fn awaited_end(reader: &mut Reader, services: &mut BTreeMap<String, ServiceSpec>
             service.restart = Restart::No;
             continue;
         };
-        let message = format!("{waiting} waits for it to succeed, and it is kept up and never done");
-        let hint = "write restart: no; in a restart_policy that is condition: none";
-        reader.wrong_with(at, &join(&path, "restart"), message, Some(hint.into()));
+        let message = format!("{waiting} waits for this service to complete, but its restart policy keeps it running");
+        let hint = "set restart: no, or condition: none in restart_policy";
+        reader.error_with_hint(at, &join(&path, "restart"), message, Some(hint.into()));
     }
 }

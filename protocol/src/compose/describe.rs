@@ -1,4 +1,4 @@
-//! What is written of the table of keys: `docs/compose.md`, and the JSON schema of `x-rialto`.
+//! Generates `docs/compose.md` and the JSON schema of `x-rialto` from the table of keys.
 
 use std::fmt::Write;
 
@@ -9,16 +9,23 @@ use super::keys::{self, Key, Level, Shape, Support};
 const HEAD: &str = "\
 # Compose keys
 
-<!-- Made of the table in protocol/src/compose/keys: RIALTO_WRITE=1 cargo test --release --workspace --test compose -->
+<!-- Generated from protocol/src/compose/keys. Regenerate with: RIALTO_WRITE=1 cargo test --workspace --test compose -->
 
-Every key of the [Compose specification](https://compose-spec.io), and what becomes of it. What is *warned* about is passed
-over, and the app is the same without it (`--strict` refuses it, too); what is *refused* would make another app of it. Keys
-that nobody knows are refused. Where the specification wants text a number will do: it is taken as it is written. [The app
-file](app-file.md) says more of what is honoured; extensions (`x-…`) may stand anywhere.
+This page lists every key of the [Compose specification](https://compose-spec.io) with its status in Rialto.
+[The app file](app-file.md) is the guide to the supported keys.
+
+| Status | Meaning |
+|---|---|
+| supported | Rialto applies the key. |
+| ignored | The app behaves the same without the key. Rialto prints a warning, and `--strict` makes that an error. |
+| rejected | The app would behave differently without the key, so the deploy fails. |
+
+Unknown keys are rejected. Extension keys (`x-…`) are allowed anywhere. A number is accepted wherever the specification
+expects a string, and keeps its spelling.
 
 ";
 
-/// `docs/compose.md`.
+/// The content of `docs/compose.md`.
 pub fn markdown() -> String {
     let mut text = String::from(HEAD);
     let mut seen = Vec::new();
@@ -31,23 +38,23 @@ fn level(level: &'static Level, text: &mut String, seen: &mut Vec<&'static str>)
         return;
     }
     seen.push(level.path);
-    let title = if level.path.is_empty() { "The file".to_string() } else { format!("`{}`", level.path) };
-    let _ = write!(text, "## {title}\n\n| key | | |\n|---|---|---|\n");
+    let title = if level.path.is_empty() { "Top level".to_string() } else { format!("`{}`", level.path) };
+    let _ = write!(text, "## {title}\n\n| Key | Status | Notes |\n|---|---|---|\n");
     for key in level.keys {
-        let (what, note) = match key.support {
-            Support::Honoured => ("honoured", key.note.to_string()),
+        let (status, note) = match key.support {
+            Support::Supported => ("supported", key.note.to_string()),
             Support::Only(values) => {
                 let values: Vec<String> = values.iter().map(|value| format!("`{value}`")).collect();
                 let because = if key.note.is_empty() { String::new() } else { format!("; {}", key.note) };
-                ("honoured", format!("{}, and nothing else{because}", values.join(", ")))
+                ("supported", format!("only {}{because}", values.join(", ")))
             }
-            Support::Warned => ("warned", key.note.to_string()),
-            Support::Refused => ("refused", key.note.to_string()),
+            Support::Ignored => ("ignored", key.note.to_string()),
+            Support::Rejected => ("rejected", key.note.to_string()),
         };
-        let _ = writeln!(text, "| `{}` | {what} | {} |", key.name, note.replace('|', "\\|"));
+        let _ = writeln!(text, "| `{}` | {status} | {} |", key.name, note.replace('|', "\\|"));
     }
     text.push('\n');
-    for key in level.keys.iter().filter(|key| key.support == Support::Honoured && key.name != "build") {
+    for key in level.keys.iter().filter(|key| key.support == Support::Supported && key.name != "build") {
         within(key.shape, text, seen);
     }
 }
@@ -61,12 +68,12 @@ fn within(shape: Shape, text: &mut String, seen: &mut Vec<&'static str>) {
     }
 }
 
-/// The JSON schema (draft-07) of `x-rialto` of a service: `docs/x-rialto.schema.json`.
+/// The JSON schema (draft-07) of a service's `x-rialto` key: the content of `docs/x-rialto.schema.json`.
 pub fn extension_schema() -> Value {
     let mut schema = object(&keys::EXTENSION);
     if let Value::Object(map) = &mut schema {
         map.insert("$schema".into(), json!("https://json-schema.org/draft-07/schema"));
-        map.insert("title".into(), json!("x-rialto of a service of an app file"));
+        map.insert("title".into(), json!("The x-rialto key of a service in an app file"));
     }
     schema
 }
@@ -114,14 +121,14 @@ fn of(shape: Shape) -> Value {
     }
 }
 
-/// Whether a key of the specification is in the table; `path` leads to it, without the names that files choose.
+/// Whether the table covers a key of the Compose specification. `path` omits user-chosen names, such as service names.
 pub fn knows(path: &[&str]) -> bool {
     let mut here = Shape::Map(&keys::TOP);
     for (at, name) in path.iter().enumerate() {
         let Some(level) = level_of(here) else { return false };
         let Some(key) = level.key(name) else { return false };
-        // Nothing under it is looked at.
-        if key.support == Support::Refused && at + 1 < path.len() {
+        // A rejected key covers everything below it.
+        if key.support == Support::Rejected && at + 1 < path.len() {
             return true;
         }
         here = key.shape;

@@ -1,41 +1,42 @@
-//! Files of variables, one `NAME=VALUE` a line: `.env` and what `env_file` names.
+//! Parses environment files with one `NAME=VALUE` per line: `.env` and the files of `env_file`.
 
 use std::collections::BTreeMap;
 
-use super::interpolate::{self, Fault};
+use super::interpolate::{self, InterpolationError};
 
-/// The most variables that files set together.
+/// The maximum total number of variables from files.
 pub const VARIABLES_MAX: usize = 10_000;
 
-/// What is wrong, and in which line.
+/// A syntax error and its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct SyntaxError {
     pub line: u32,
     pub message: String,
 }
 
-/// Reads such a file as Compose does, and adds what it sets to what those before it did. Single quotes keep all, double
-/// quotes know `\n`, `\r`, `\t`, `\"`, `\\` and `\$`, both may hold several lines; variables are filled in outside of single
-/// quotes, by `look` and then from what was set before. A name alone has its value by `look`. `raw` takes everything behind
-/// the `=` as it is.
+/// Parses an environment file as Compose does, and adds its variables to `variables`.
 ///
-/// Names that nobody set come back, each with its line.
+/// Single quotes are literal. Double quotes support `\n`, `\r`, `\t`, `\"`, `\\` and `\$`. Both may span lines. Outside
+/// single quotes, variables are interpolated from `lookup` and then from earlier definitions. A name without `=` takes
+/// its value from `lookup`. With `raw`, everything after `=` is literal.
+///
+/// Returns the variables that were referenced but not set, with their line numbers.
 ///
 /// # Errors
 ///
-/// The first line that says nothing.
+/// Returns the first invalid line.
 pub fn parse(
     text: &str,
     raw: bool,
-    look: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
     variables: &mut BTreeMap<String, String>,
-) -> Result<Vec<(u32, String)>, Broken> {
+) -> Result<Vec<(u32, String)>, SyntaxError> {
     let mut unset = Vec::new();
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut line = 1;
     while !rest.is_empty() {
         let begun = line;
-        let wrong = move |message: &str| Broken { line: begun, message: message.into() };
+        let wrong = move |message: &str| SyntaxError { line: begun, message: message.into() };
         let (here, below) = rest.split_once('\n').unwrap_or((rest, ""));
         let written = here.trim();
         if written.is_empty() || written.starts_with('#') {
@@ -44,22 +45,22 @@ pub fn parse(
             continue;
         }
         if variables.len() >= VARIABLES_MAX {
-            return Err(wrong("there are too many variables"));
+            return Err(wrong("too many variables"));
         }
         let written = written.strip_prefix("export ").map_or(written, str::trim_start);
         let end = written.find(['=', ':']).filter(|_| !raw).or_else(|| written.find('=')).unwrap_or(written.len());
         let name = written[..end].trim_end();
         if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c == '\0' || "'\"$".contains(c)) {
-            return Err(wrong("this is no NAME=VALUE"));
+            return Err(wrong("expected NAME=VALUE"));
         }
         let Some(value) = written.get(end + 1..) else {
-            variables.extend(look(name).map(|value| (name.to_string(), value)));
+            variables.extend(lookup(name).map(|value| (name.to_string(), value)));
             rest = below;
             line += 1;
             continue;
         };
         if raw {
-            // Only the end of the line is no part of the value.
+            // Only the line ending is removed from the value.
             let value = here.split_once('=').map_or("", |(_, value)| value).trim_end_matches('\r');
             variables.insert(name.into(), value.into());
             rest = below;
@@ -69,13 +70,13 @@ pub fn parse(
         let value = value.trim_start();
         let (value, is_literal, after) = match value.chars().next() {
             Some(quote @ ('\'' | '"')) => {
-                // Quoted text may go on below: look for its end in all that is left.
+                // A quoted value may span lines, so the search covers the rest of the file.
                 let opened = here.trim_end().len() - value.len() + 1;
                 let tail = &rest[opened..];
-                let end = closing(tail, quote).ok_or_else(|| wrong("the quotation marks are not closed"))?;
+                let end = closing(tail, quote).ok_or_else(|| wrong("unterminated quote"))?;
                 let after = tail[end + 1..].split_once('\n').map_or((&tail[end + 1..], ""), |both| both);
                 if !after.0.trim().is_empty() && !after.0.trim_start().starts_with('#') {
-                    return Err(wrong("something stands behind the quotation marks"));
+                    return Err(wrong("unexpected text after the closing quote"));
                 }
                 line += tail[..end].matches('\n').count() as u32;
                 let value = &tail[..end];
@@ -86,17 +87,21 @@ pub fn parse(
         let value = if is_literal {
             value
         } else {
-            let look = |name: &str| look(name).or_else(|| variables.get(name).cloned());
+            let lookup = |name: &str| lookup(name).or_else(|| variables.get(name).cloned());
             let mut missing = Vec::new();
-            let filled = interpolate::fill(&value, &look, &mut missing).map_err(|fault| match fault {
-                Fault::Required { name, message } => wrong(&format!("{name} is needed: {message}")),
-                Fault::Malformed | Fault::TooDeep => wrong("a ${ begins no variable; within '…' it is taken as it is"),
+            let filled = interpolate::fill(&value, &lookup, &mut missing).map_err(|fault| match fault {
+                InterpolationError::Required { name, message } => {
+                    wrong(&format!("the required variable {name} is not set: {message}"))
+                }
+                InterpolationError::Malformed | InterpolationError::TooDeep => {
+                    wrong("invalid ${ expression; use single quotes for literal text")
+                }
             })?;
             unset.extend(missing.into_iter().map(|name| (begun, name)));
             filled
         };
         if value.contains('\0') {
-            return Err(wrong("a value cannot hold a NUL character"));
+            return Err(wrong("a value cannot contain a NUL character"));
         }
         variables.insert(name.into(), value);
         rest = after;
@@ -105,7 +110,7 @@ pub fn parse(
     Ok(unset)
 }
 
-/// Where the quotation ends that was opened before; a backslash in double quotes keeps the next character.
+/// Finds the closing quote. In double quotes, a backslash escapes the next character.
 fn closing(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices() {
@@ -119,7 +124,7 @@ fn closing(text: &str, quote: char) -> Option<usize> {
     None
 }
 
-/// `\$` becomes `$$`, which filling in makes a dollar sign again.
+/// Resolves escapes. `\$` becomes `$$`, which interpolation turns into a dollar sign.
 fn unescaped(text: &str) -> String {
     let mut read = String::with_capacity(text.len());
     let mut rest = text.chars();
@@ -140,7 +145,7 @@ fn unescaped(text: &str) -> String {
     read
 }
 
-/// Without the comment, which a blank sets apart from what is before it: `#ff0000` is a value.
+/// Removes a trailing comment. A comment needs whitespace before it, so `#ff0000` is a value.
 fn uncommented(value: &str) -> &str {
     let bytes = value.as_bytes();
     let starts = |at: &usize| bytes[*at] == b'#' && bytes[at - 1].is_ascii_whitespace();
@@ -152,8 +157,8 @@ fn uncommented(value: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// As after a file that set FILE, in a shell that has HOME.
-    fn read(text: &str) -> Result<BTreeMap<String, String>, Broken> {
+    /// Parses `text` after a file that set FILE, in a shell that has HOME.
+    fn read(text: &str) -> Result<BTreeMap<String, String>, SyntaxError> {
         let mut variables = BTreeMap::from([("FILE".to_string(), "before".to_string())]);
         parse(text, false, &|name| (name == "HOME").then(|| "/root".to_string()), &mut variables)?;
         Ok(variables)
@@ -189,13 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn names_that_nobody_set_are_told_with_their_line() {
+    fn unset_variables_are_reported_with_their_line() {
         let unset = parse("A=1\nB=\"\n$A$C\"\nD='$E'\n", false, &|_| None, &mut BTreeMap::new());
         assert_eq!(unset.unwrap(), [(2, "C".to_string())]);
     }
 
     #[test]
-    fn mistakes_name_their_line() {
+    fn errors_name_their_line() {
         for (text, line) in [
             ("A=1\n\n=2\n", 3),
             ("A='1\n2", 1),

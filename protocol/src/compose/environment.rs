@@ -1,21 +1,21 @@
-//! `environment:`, as a mapping or as a list of `NAME=VALUE`, and `env_file:`.
+//! Parses `environment` (a mapping or a list of `NAME=VALUE`) and `env_file`.
 
 use std::collections::BTreeMap;
 
 use super::container::switch;
+use super::inputs::ReadError;
 use super::parse::{Reader, join};
 use super::quantity::shown;
-use super::surroundings::Unread;
-use super::tree::{Entry, Node, Place, Value};
+use super::tree::{Entry, Node, Position, Value};
 use super::{keys, load};
 
-/// The most files of one service.
+/// The maximum number of `env_file` entries per service.
 const FILES_MAX: usize = 32;
 
-/// Takes the variables of a service out of it. `environment` goes over the files that `env_file` names, and is seen by them.
+/// Returns a service's variables. `environment` overrides the files of `env_file`, and those files can refer to it.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str) -> BTreeMap<String, String> {
     let own = match level.remove("environment") {
-        Some(entry) => said(reader, entry.value, &join(path, "environment")),
+        Some(entry) => declared(reader, entry.value, &join(path, "environment")),
         None => BTreeMap::new(),
     };
     let mut variables = match level.remove("env_file") {
@@ -25,15 +25,15 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     for (name, value) in own {
         match value {
             Some(value) => drop(variables.insert(name, value)),
-            // As in Compose: what nobody sets is not set.
+            // As in Compose, a variable without a value is removed.
             None => drop(variables.remove(&name)),
         }
     }
     variables
 }
 
-/// What the app file says itself; `None`: the name has no value, here or anywhere.
-fn said(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Option<String>> {
+/// Parses `environment`. `None` means that the variable has no value in the file, the shell or `.env`.
+fn declared(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Option<String>> {
     let mut own = BTreeMap::new();
     match node.value {
         Value::List(items) => {
@@ -59,37 +59,36 @@ fn said(reader: &mut Reader, node: Node, path: &str) -> BTreeMap<String, Option<
             }
         }
         other => {
-            reader.wrong(node.place, path, format!("a mapping or a list is expected here, not {}", other.kind()));
+            reader.error(node.place, path, format!("expected a mapping or a list, found {}", other.kind()));
         }
     }
     own
 }
 
-/// A name without a value takes it from the surroundings.
+/// Adds one variable. A name without a value takes it from the shell or `.env`.
 fn add(
     reader: &mut Reader,
     variables: &mut BTreeMap<String, Option<String>>,
-    at: Place,
+    at: Position,
     path: &str,
     name: &str,
     value: Option<String>,
 ) {
     if name.is_empty() || name.contains(['=', '\0']) || name.chars().any(char::is_whitespace) {
-        reader.wrong(at, path, format!("'{}' cannot be the name of a variable", shown(name)));
+        reader.error(at, path, format!("invalid variable name '{}'", shown(name)));
         return;
     }
     let value = value.or_else(|| reader.scope_of(at).variable(name));
     if value.is_none() {
-        let message =
-            "the variable has no value here, and none is set in the shell or in .env: the task does not have it";
+        let message = "the variable has no value here, in the shell or in .env, so it is not set in the task";
         reader.warn(at, &join(path, name), message);
     }
     if variables.insert(name.to_string(), value).is_some() {
-        reader.wrong(at, &join(path, name), "this variable is set twice");
+        reader.error(at, &join(path, name), "this variable is set twice");
     }
 }
 
-/// Reads `env_file`: the later files go over the earlier.
+/// Reads the files of `env_file`. Later files override earlier ones.
 fn files(
     reader: &mut Reader,
     node: Node,
@@ -103,23 +102,23 @@ fn files(
     let mut variables = BTreeMap::new();
     for item in items {
         let Some(Named { at, file, required, raw }) = named(reader, item, path) else { continue };
-        let source = match reader.surroundings().read(reader.base(at), &file) {
+        let source = match reader.inputs().read(reader.base(at), &file) {
             Ok(source) => source,
-            Err(Unread::Missing) if !required => continue,
-            Err(unread) => {
-                reader.wrong(at, path, format!("{}: {}", shown(&file), load::told(&unread)));
+            Err(ReadError::Missing) if !required => continue,
+            Err(error) => {
+                reader.error(at, path, format!("{}: {}", shown(&file), load::describe_read_error(&error)));
                 continue;
             }
         };
         let scope = reader.scope_of(at).clone();
-        let look = |name: &str| scope.variable(name).or_else(|| own.get(name).cloned().flatten());
-        load::env_file(reader, source, raw, &look, &mut variables);
+        let lookup = |name: &str| scope.variable(name).or_else(|| own.get(name).cloned().flatten());
+        load::env_file(reader, source, raw, &lookup, &mut variables);
     }
     variables
 }
 
 struct Named {
-    at: Place,
+    at: Position,
     file: String,
     required: bool,
     raw: bool,
@@ -133,7 +132,7 @@ fn named(reader: &mut Reader, item: Node, path: &str) -> Option<Named> {
     let mut level = reader.level(item, path, &keys::ENV_FILE)?;
     let mut part = |key: &'static str| level.remove(key).map(|entry| (entry, join(path, key)));
     let Some((entry, inner)) = part("path") else {
-        reader.wrong(at, path, "the path is missing");
+        reader.error(at, path, "path is required");
         return None;
     };
     let file = reader.text(&entry.value, &inner)?;
@@ -143,7 +142,7 @@ fn named(reader: &mut Reader, item: Node, path: &str) -> Option<Named> {
     };
     let format = |text: &str| match text {
         "raw" => Ok(true),
-        other => Err(format!("'{}' is no format; raw is", shown(other))),
+        other => Err(format!("unsupported format '{}'; supported values: raw", shown(other))),
     };
     let raw = match part("format") {
         Some((entry, inner)) => reader.value(&entry.value, &inner, format)?,

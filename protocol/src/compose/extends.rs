@@ -1,4 +1,4 @@
-//! `extends`: a service that begins as another one, of the same file or of one beside it.
+//! Resolves `extends`: a service that is based on another service of the same or another file.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use super::load::FILES_MAX;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Value};
-use super::{keys, load, merge, support};
+use super::{keys, load, merge, suggest};
 
-/// How long a chain of services may be.
+/// The maximum length of an `extends` chain.
 const DEPTH_MAX: usize = 16;
 
-/// Extends every service of a file. `None` where one cannot be, which is noted.
+/// Resolves `extends` for every service of a file. Reports an error and returns `None` if that fails.
 pub fn extend(reader: &mut Reader, root: &mut Node, file: u16) -> Option<()> {
     let Value::Map(top) = &root.value else { return Some(()) };
     let Some(services) = top.iter().find(|entry| entry.key == "services") else { return Some(()) };
@@ -33,14 +33,14 @@ pub fn extend(reader: &mut Reader, root: &mut Node, file: u16) -> Option<()> {
     Some(())
 }
 
-/// The files that are extended from, each read once.
+/// The files that `extends` refers to. Each is read once.
 struct Files {
     roots: BTreeMap<u16, Node>,
     by_name: BTreeMap<String, u16>,
 }
 
 impl Files {
-    /// The service as it is when everything that it extends is in it. `chain` are those that lead here.
+    /// Returns a service merged with everything that it extends. `chain` holds the services that led to it.
     fn service(
         &mut self,
         reader: &mut Reader,
@@ -55,10 +55,10 @@ impl Files {
         if chain.contains(&link) || chain.len() == DEPTH_MAX {
             let names: Vec<String> = chain.iter().chain([&link]).map(|(_, name)| shown(name)).collect();
             let message = match chain.contains(&link) {
-                true => format!("services extend each other in a circle: {}", names.join(" -> ")),
-                false => format!("more than {DEPTH_MAX} services extend each other: {}", names.join(" -> ")),
+                true => format!("extends forms a cycle: {}", names.join(" -> ")),
+                false => format!("the extends chain is longer than {DEPTH_MAX} services: {}", names.join(" -> ")),
             };
-            reader.wrong(extends.at, &path, message);
+            reader.error(extends.at, &path, message);
             return None;
         }
         let (name, other) = meant(reader, &extends, &path)?;
@@ -76,8 +76,13 @@ impl Files {
                 Some(Value::Map(entries)) => entries.iter().map(|entry| entry.key.as_str()).collect(),
                 _ => Vec::new(),
             };
-            let hint = support::nearest(&name, &names).map(|near| format!("did you mean '{near}'?"));
-            reader.wrong_with(extends.at, &path, format!("there is no service {} to extend", shown(&name)), hint);
+            let hint = suggest::nearest(&name, &names).map(|near| format!("did you mean '{near}'?"));
+            reader.error_with_hint(
+                extends.at,
+                &path,
+                format!("cannot extend the unknown service {}", shown(&name)),
+                hint,
+            );
             return None;
         };
         chain.push(link);
@@ -86,7 +91,7 @@ impl Files {
         let base = base?;
         let weight = base.value.weight();
         if weight > reader.copies {
-            reader.wrong(extends.at, &path, "services that are extended say too much in all");
+            reader.error(extends.at, &path, "the extended services are too large in total");
             return None;
         }
         reader.copies -= weight;
@@ -94,15 +99,15 @@ impl Files {
     }
 
     fn open(&mut self, reader: &mut Reader, extends: &Entry, other: &str, path: &str) -> Option<u16> {
-        let source = reader.read_beside(extends.value.place, other, path)?;
+        let source = reader.read_relative(extends.value.place, other, path)?;
         if let Some(known) = self.by_name.get(&source.name) {
             return Some(*known);
         }
         if reader.files() >= FILES_MAX {
-            reader.wrong(extends.at, path, format!("an app is made of at most {FILES_MAX} files"));
+            reader.error(extends.at, path, format!("an app may consist of at most {FILES_MAX} files"));
             return None;
         }
-        // Its own paths are taken from beside it.
+        // Paths in that file are relative to the file itself.
         let file = reader.add_file(source.name.clone(), source.name.clone());
         let root = load::read(reader, &source.text, file)?;
         self.by_name.insert(source.name, file);
@@ -111,7 +116,7 @@ impl Files {
     }
 }
 
-/// Which service is meant, and of which file.
+/// Parses the service name and the optional file of an `extends` entry.
 fn meant(reader: &mut Reader, extends: &Entry, path: &str) -> Option<(String, Option<String>)> {
     if let Value::Scalar(_) = extends.value.value {
         return Some((reader.text(&extends.value, path)?, None));
@@ -119,7 +124,7 @@ fn meant(reader: &mut Reader, extends: &Entry, path: &str) -> Option<(String, Op
     let mut level = reader.level(extends.value.clone(), path, &keys::EXTENDS)?;
     let file = level.remove("file").and_then(|entry| reader.text(&entry.value, &join(path, "file")));
     let Some(service) = level.remove("service") else {
-        reader.wrong(extends.at, &join(path, "service"), "the service that is extended is missing");
+        reader.error(extends.at, &join(path, "service"), "the name of the service to extend is required");
         return None;
     };
     Some((reader.text(&service.value, &join(path, "service"))?, file))

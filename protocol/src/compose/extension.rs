@@ -1,21 +1,21 @@
-//! What Compose has no words for: `x-rialto` of a service.
+//! Parses `x-rialto`, the extension for service settings that Compose lacks.
 
 use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::Node;
-use super::{container, keys, kinds, schedule, service};
+use super::{container, keys, schedule, service, workload};
 use crate::model::health::HealthCheck;
 use crate::model::placement::{ENTRIES_MAX, OnHeal, PRIORITY_MAX, ServiceRef, TIME_MS_MAX};
 use crate::model::resources::DISK_BYTES;
 use crate::model::{ServiceSpec, Singleton};
 
-/// Reads `x-rialto`; `restart_said`: the file says when a task that has ended is started again.
-pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec, restart_said: bool) {
+/// Parses `x-rialto`. `has_restart` is true if the file sets a restart policy.
+pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec, has_restart: bool) {
     let Some(mut level) = reader.level(node, path, &keys::EXTENSION) else { return };
     if let Some(entry) = level.remove("priority") {
         let read = |text: &str| match text.parse::<i32>() {
             Ok(priority) if priority.abs() <= PRIORITY_MAX => Ok(priority),
-            _ => Err(format!("'{}' is no priority from -{PRIORITY_MAX} to {PRIORITY_MAX}", shown(text))),
+            _ => Err(format!("invalid priority '{}'; expected -{PRIORITY_MAX} to {PRIORITY_MAX}", shown(text))),
         };
         service.priority = reader.value(&entry.value, &join(path, "priority"), read).unwrap_or(0);
     }
@@ -26,7 +26,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let read = |text: &str| match text {
             "strict" => Ok(Singleton::Strict),
             "no" | "false" => Ok(Singleton::No),
-            other => Err(format!("'{}' is neither strict nor no", shown(other))),
+            other => Err(format!("invalid value '{}'; expected strict or no", shown(other))),
         };
         service.singleton = reader.value(&entry.value, &join(path, "singleton"), read).unwrap_or_default();
     }
@@ -43,7 +43,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let test = reader.value(&entry.value, &path, HealthCheck::address);
         let check = service.container.health.get_or_insert_default();
         if check.test.is_some() {
-            reader.wrong(place, &path, "healthcheck.test says already what is to be tried");
+            reader.error(place, &path, "conflicts with healthcheck.test; set only one");
         }
         check.test = test;
     }
@@ -51,7 +51,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let path = join(path, "apart_from");
         let read = |text: &str| match ServiceRef::read("self", text) {
             Some(_) => Ok(text.to_string()),
-            None => Err(format!("'{}' is neither SERVICE nor APP/SERVICE", shown(text))),
+            None => Err(format!("invalid service '{}'; use SERVICE or APP/SERVICE", shown(text))),
         };
         let items = reader.items(entry.value, &path, ENTRIES_MAX);
         service.placement.apart_from = items.iter().filter_map(|item| reader.value(item, &path, read)).collect();
@@ -59,9 +59,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     if let Some(entry) = level.remove("schedule") {
         service.schedule = schedule::read(reader, entry.value, &join(path, "schedule"));
     }
-    kinds::batch(reader, &mut level, path, service, restart_said);
+    workload::batch(reader, &mut level, path, service, has_restart);
     if let Some(entry) = level.remove("canary") {
-        let read = |text: &str| text.parse::<u32>().map_err(|_| format!("'{}' is no number of tasks", shown(text)));
+        let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of tasks '{}'", shown(text)));
         service.rollout.canary = reader.value(&entry.value, &join(path, "canary"), read).unwrap_or(0);
     }
     if let Some(entry) = level.remove("progress_deadline") {
@@ -72,7 +72,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         let read = |text: &str| match text {
             "keep_original" => Ok(OnHeal::KeepOriginal),
             "keep_replacement" => Ok(OnHeal::KeepReplacement),
-            other => Err(format!("'{}' is neither keep_original nor keep_replacement", shown(other))),
+            other => Err(format!("invalid value '{}'; expected keep_original or keep_replacement", shown(other))),
         };
         service.on_heal = reader.value(&entry.value, &join(path, "on_heal"), read).unwrap_or_default();
     }
@@ -87,9 +87,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     }
 }
 
-/// Milliseconds of a duration as Compose writes it: `10m`, `1h30m`, `500ms`.
+/// Parses a Compose duration, such as `10m`, `1h30m` or `500ms`, into milliseconds.
 pub fn duration(text: &str) -> Result<u64, String> {
-    let wrong = || format!("'{}' is no duration like 30s, 10m or 1h30m", shown(text));
+    let wrong = || format!("invalid duration '{}'; use a value such as 30s, 10m or 1h30m", shown(text));
     let (mut rest, mut sum) = (text, 0u64);
     if rest.is_empty() {
         return Err(wrong());
@@ -112,7 +112,7 @@ pub fn duration(text: &str) -> Result<u64, String> {
         rest = after;
     }
     if sum > TIME_MS_MAX {
-        return Err(format!("'{}' is more than thirty days", shown(text)));
+        return Err(format!("the duration '{}' exceeds 30 days", shown(text)));
     }
     Ok(sum)
 }

@@ -1,4 +1,4 @@
-//! `healthcheck:`, and the addresses of `x-rialto: health`.
+//! Parses `healthcheck`.
 
 use super::extension::duration;
 use super::keys;
@@ -7,7 +7,7 @@ use super::quantity::shown;
 use super::tree::{Node, Value};
 use crate::model::health::{HealthCheck, HealthTest};
 
-/// Reads `healthcheck`.
+/// Parses a service's `healthcheck`.
 pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<HealthCheck> {
     let place = node.place;
     let mut level = reader.level(node, path, &keys::HEALTHCHECK)?;
@@ -21,7 +21,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<HealthCheck> 
         check.test = Some(HealthTest::Nothing);
     }
     if let Some(entry) = level.remove("retries") {
-        let read = |text: &str| text.parse::<u32>().map_err(|_| format!("'{}' is no number of retries", shown(text)));
+        let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of retries '{}'", shown(text)));
         check.retries = reader.value(&entry.value, &join(path, "retries"), read);
     }
     for (key, field) in [
@@ -35,12 +35,12 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Option<HealthCheck> 
         }
     }
     if let Some(message) = check.fault() {
-        reader.wrong(place, path, message);
+        reader.error(place, path, message);
     }
     Some(check)
 }
 
-/// A line for the shell, or `[NONE]`, `[CMD, WORD…]`, `[CMD-SHELL, LINE]`.
+/// Parses a shell command, `[NONE]`, `[CMD, ARG…]` or `[CMD-SHELL, LINE]`.
 fn test(reader: &mut Reader, node: Node, path: &str) -> Option<HealthTest> {
     let place = node.place;
     let Value::List(items) = node.value else {
@@ -52,9 +52,8 @@ fn test(reader: &mut Reader, node: Node, path: &str) -> Option<HealthTest> {
         Some("CMD") if words.len() > 1 => Some(HealthTest::Command(words[1..].to_vec())),
         Some("CMD-SHELL") if words.len() == 2 => Some(HealthTest::Shell(words[1].clone())),
         _ => {
-            let hint =
-                "write a line for the shell, or [CMD, curl, -f, \"http://localhost\"], [CMD-SHELL, LINE], [NONE]";
-            reader.wrong_with(place, path, "a list here begins with CMD, CMD-SHELL or NONE", Some(hint.into()));
+            let hint = "use a shell command, [CMD, curl, -f, \"http://localhost\"], [CMD-SHELL, LINE] or [NONE]";
+            reader.error_with_hint(place, path, "the list must start with CMD, CMD-SHELL or NONE", Some(hint.into()));
             None
         }
     }

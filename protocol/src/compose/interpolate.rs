@@ -1,39 +1,43 @@
-//! Variables in an app file: `$NAME`, `${NAME}` and what Compose can say of their absence.
+//! Variable interpolation: `$NAME`, `${NAME}` and Compose's forms for defaults and required variables.
 
 use super::tree::{Node, Value};
 
-/// So deep a default may hold variables whose defaults hold variables.
+/// The maximum nesting depth of defaults.
 const DEPTH_MAX: u32 = 8;
 
-/// Why text cannot be filled in.
+/// An interpolation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// A `${` that begins no variable.
+pub enum InterpolationError {
+    /// A `${` that does not start a valid expression.
     Malformed,
-    /// `${NAME:?message}`, and there is no such variable.
+    /// The variable of `${NAME:?message}` is not set.
     Required { name: String, message: String },
-    /// Defaults within defaults within defaults.
+    /// Defaults are nested deeper than [`DEPTH_MAX`].
     TooDeep,
 }
 
-/// Fills the variables of a text in; `$$` is a dollar sign, and so is one that no name follows. Names that are written
-/// without a word for their absence and that there are not are empty, and added to `unset`.
+/// Interpolates the variables in `text`. `$$`, and a `$` without a name, give a literal dollar sign. An unset variable
+/// without a default becomes empty and is added to `unset`.
 ///
 /// # Errors
 ///
-/// The first thing that is wrong with it.
-pub fn fill(text: &str, look: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<String>) -> Result<String, Fault> {
-    fill_within(text, look, unset, 0)
+/// Returns the first error in the text.
+pub fn fill(
+    text: &str,
+    lookup: &dyn Fn(&str) -> Option<String>,
+    unset: &mut Vec<String>,
+) -> Result<String, InterpolationError> {
+    fill_within(text, lookup, unset, 0)
 }
 
 fn fill_within(
     text: &str,
-    look: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
     unset: &mut Vec<String>,
     depth: u32,
-) -> Result<String, Fault> {
+) -> Result<String, InterpolationError> {
     if depth > DEPTH_MAX {
-        return Err(Fault::TooDeep);
+        return Err(InterpolationError::TooDeep);
     }
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
@@ -44,17 +48,17 @@ fn fill_within(
             filled.push('$');
             rest = after;
         } else if let Some(after) = rest.strip_prefix('{') {
-            let end = closing(after).ok_or(Fault::Malformed)?;
+            let end = closing(after).ok_or(InterpolationError::Malformed)?;
             let inner = &after[..end];
             rest = &after[end + 1..];
-            filled.push_str(&braced(inner, look, unset, depth)?);
+            filled.push_str(&braced(inner, lookup, unset, depth)?);
         } else {
             let (name, after) = rest.split_at(name_length(rest));
             rest = after;
             match name.is_empty() {
-                // As in Compose: `$(date)` is for a shell, and `x$` an expression.
+                // As in Compose, `$(date)` and `x$` stay as they are.
                 true => filled.push('$'),
-                false => filled.push_str(&plain(name, look, unset)),
+                false => filled.push_str(&plain(name, lookup, unset)),
             }
         }
     }
@@ -62,24 +66,24 @@ fn fill_within(
     Ok(filled)
 }
 
-/// What is between the braces.
+/// Evaluates the expression between the braces.
 fn braced(
     inner: &str,
-    look: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
     unset: &mut Vec<String>,
     depth: u32,
-) -> Result<String, Fault> {
+) -> Result<String, InterpolationError> {
     let (name, rest) = inner.split_at(name_length(inner));
     if name.is_empty() {
-        return Err(Fault::Malformed);
+        return Err(InterpolationError::Malformed);
     }
     if rest.is_empty() {
-        return Ok(plain(name, look, unset));
+        return Ok(plain(name, lookup, unset));
     }
-    // With the colon an empty value is as good as none.
+    // With a colon, an empty value counts as unset.
     let (colon, rest) = rest.strip_prefix(':').map_or((false, rest), |rest| (true, rest));
-    let value = look(name).filter(|value| !(colon && value.is_empty()));
-    let mut word = |word: &str| fill_within(word, look, unset, depth + 1);
+    let value = lookup(name).filter(|value| !(colon && value.is_empty()));
+    let mut word = |word: &str| fill_within(word, lookup, unset, depth + 1);
     if let Some(default) = rest.strip_prefix('-') {
         return value.map_or_else(|| word(default), Ok);
     }
@@ -89,14 +93,14 @@ fn braced(
     if let Some(message) = rest.strip_prefix('?') {
         return match value {
             Some(value) => Ok(value),
-            None => Err(Fault::Required { name: name.into(), message: word(message)? }),
+            None => Err(InterpolationError::Required { name: name.into(), message: word(message)? }),
         };
     }
-    Err(Fault::Malformed)
+    Err(InterpolationError::Malformed)
 }
 
-fn plain(name: &str, look: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<String>) -> String {
-    look(name).unwrap_or_else(|| {
+fn plain(name: &str, lookup: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<String>) -> String {
+    lookup(name).unwrap_or_else(|| {
         if !unset.iter().any(|known| known == name) {
             unset.push(name.to_string());
         }
@@ -104,7 +108,7 @@ fn plain(name: &str, look: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<Stri
     })
 }
 
-/// How much of the beginning is a name: letters, digits and underscores, no digit first.
+/// The length of the variable name at the start of `text`: letters, digits and underscores, with no leading digit.
 fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 0;
@@ -112,7 +116,7 @@ fn name_length(text: &str) -> usize {
     text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
 }
 
-/// Where the brace closes that was opened before; every other within opens and closes, too, as those of JSON do.
+/// Finds the matching closing brace. Nested braces, as in JSON, are balanced.
 fn closing(text: &str) -> Option<usize> {
     let mut open = 0;
     for (at, c) in text.char_indices() {
@@ -126,46 +130,46 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-/// What is said of a text that was filled in, and of one that could not be.
-pub enum Told<'a> {
+/// A warning or error from interpolating a tree.
+pub enum Diagnostic<'a> {
     Unset(&'a str),
-    Fault(&'a Fault),
-    /// All values together have become too long.
+    InterpolationError(&'a InterpolationError),
+    /// The total size of all values exceeds the limit.
     TooMuch,
 }
 
-/// Fills in every single value of a tree; keys stay as they are. `room` is how many bytes all values may still have.
+/// Interpolates every scalar value of a tree, but no key. `budget` is the remaining byte budget for all values.
 pub fn tree(
     node: &mut Node,
-    look: &dyn Fn(&str) -> Option<String>,
-    room: &mut usize,
-    tell: &mut dyn FnMut(&Node, Told<'_>),
+    lookup: &dyn Fn(&str) -> Option<String>,
+    budget: &mut usize,
+    report: &mut dyn FnMut(&Node, Diagnostic<'_>),
 ) {
     match &mut node.value {
         Value::Null | Value::Reset => {}
         Value::Scalar(text) => {
             let mut unset = Vec::new();
             let filled = match text.contains('$') {
-                true => fill(text, look, &mut unset),
+                true => fill(text, lookup, &mut unset),
                 false => Ok(std::mem::take(text)),
             };
             match filled {
-                Ok(filled) if filled.len() <= *room => {
-                    *room -= filled.len();
+                Ok(filled) if filled.len() <= *budget => {
+                    *budget -= filled.len();
                     node.value = Value::Scalar(filled);
                 }
-                Ok(_) => tell(node, Told::TooMuch),
-                Err(fault) => tell(node, Told::Fault(&fault)),
+                Ok(_) => report(node, Diagnostic::TooMuch),
+                Err(fault) => report(node, Diagnostic::InterpolationError(&fault)),
             }
             for name in &unset {
-                tell(node, Told::Unset(name));
+                report(node, Diagnostic::Unset(name));
             }
         }
-        Value::List(items) => items.iter_mut().for_each(|item| tree(item, look, room, tell)),
-        Value::Map(entries) => entries.iter_mut().for_each(|entry| tree(&mut entry.value, look, room, tell)),
+        Value::List(items) => items.iter_mut().for_each(|item| tree(item, lookup, budget, report)),
+        Value::Map(entries) => entries.iter_mut().for_each(|entry| tree(&mut entry.value, lookup, budget, report)),
         Value::Override(value) => {
             let mut inner = Node { place: node.place, value: std::mem::replace(value, Value::Null) };
-            tree(&mut inner, look, room, tell);
+            tree(&mut inner, lookup, budget, report);
             **value = inner.value;
         }
     }
@@ -175,18 +179,18 @@ pub fn tree(
 mod tests {
     use super::*;
 
-    fn filled(text: &str) -> Result<String, Fault> {
-        let look = |name: &str| match name {
+    fn filled(text: &str) -> Result<String, InterpolationError> {
+        let lookup = |name: &str| match name {
             "A" => Some("a".to_string()),
             "_b1" => Some("b".to_string()),
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        fill(text, &look, &mut Vec::new())
+        fill(text, &lookup, &mut Vec::new())
     }
 
     #[test]
-    fn every_form_of_compose_is_filled_in() {
+    fn every_compose_form_is_interpolated() {
         for (text, want) in [
             ("", ""),
             ("no dollar", "no dollar"),
@@ -215,19 +219,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_form_is_refused() {
+    fn malformed_expressions_are_rejected() {
         for text in ["${", "${}", "${A", "${1}", "${A!x}", "${A:}", "${ A}", "${A b}"] {
-            assert_eq!(filled(text), Err(Fault::Malformed), "{text}");
+            assert_eq!(filled(text), Err(InterpolationError::Malformed), "{text}");
         }
-        let required = |name: &str, message: &str| Fault::Required { name: name.into(), message: message.into() };
+        let required =
+            |name: &str, message: &str| InterpolationError::Required { name: name.into(), message: message.into() };
         assert_eq!(filled("${NONE:?set it, $A}"), Err(required("NONE", "set it, a")));
         assert_eq!(filled("${EMPTY:?}"), Err(required("EMPTY", "")));
         let deep = format!("{}x{}", "${N:-".repeat(20), "}".repeat(20));
-        assert_eq!(filled(&deep), Err(Fault::TooDeep));
+        assert_eq!(filled(&deep), Err(InterpolationError::TooDeep));
     }
 
     #[test]
-    fn names_that_nobody_set_are_told_once() {
+    fn unset_variables_are_reported_once() {
         let mut unset = Vec::new();
         fill("$X ${Y} ${X} ${Z:-}", &|_| None, &mut unset).unwrap();
         assert_eq!(unset, ["X", "Y"]);

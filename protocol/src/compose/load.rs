@@ -1,20 +1,20 @@
-//! From files to one tree: they are read, filled in, extended, joined, and what is in no active profile is left out.
+//! Builds one tree from an app's files: parsing, interpolation, `extends`, `include`, merging and profiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::interpolate::{self, Fault, Told};
+use super::inputs::{ReadError, Source};
+use super::interpolate::{self, Diagnostic, InterpolationError};
 use super::parse::{Reader, join};
 use super::quantity::shown;
-use super::surroundings::{Source, Unread};
-use super::tree::{self, Entry, Node, Place, Value};
+use super::tree::{self, Entry, Node, Position, Value};
 use super::{FILE_BYTES_MAX, dotenv, extends, keys, merge};
 
-/// The most files of one app, with those that are included and extended.
+/// The maximum number of files of one app, including included and extended files.
 pub const FILES_MAX: usize = 64;
-/// How deep files include files.
+/// The maximum nesting depth of `include`.
 const DEPTH_MAX: usize = 8;
 
-/// One tree of several files, the later over the earlier. `None` where there is none, which is noted.
+/// Merges files into one tree, with later files taking precedence. Reports an error and returns `None` on failure.
 pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     let env_files = reader.env_files();
     variables(reader, &sources.first()?.name, &env_files);
@@ -24,9 +24,9 @@ pub fn load(reader: &mut Reader, sources: Vec<Source>) -> Option<Node> {
     Some(root)
 }
 
-/// Files that are one app, or one that is included.
+/// Loads the files of one project: the app itself or an included one.
 fn project(reader: &mut Reader, sources: Vec<Source>, depth: usize) -> Option<Node> {
-    // Paths are taken from beside the first file, as Compose does.
+    // As in Compose, paths are relative to the first file.
     let base = sources.first()?.name.clone();
     let files: Vec<(u16, String)> =
         sources.into_iter().map(|source| (reader.add_file(source.name, base.clone()), source.text)).collect();
@@ -45,36 +45,36 @@ fn project(reader: &mut Reader, sources: Vec<Source>, depth: usize) -> Option<No
     whole
 }
 
-/// The tree of one file, with its variables filled in.
+/// Parses one file and interpolates its variables.
 pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
-    let start = Place { file, line: 1, column: 1 };
+    let start = Position { file, line: 1, column: 1 };
     if text.len() > FILE_BYTES_MAX {
-        reader.wrong(start, "", format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10));
+        reader.error(start, "", format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10));
         return None;
     }
     let mut root = match tree::read(text, file) {
         Ok(root) => root,
         Err(broken) => {
-            reader.wrong(broken.place, "", broken.message);
+            reader.error(broken.place, "", broken.message);
             return None;
         }
     };
     match &mut root.value {
         Value::Null => {
-            let hint = "the least is:\n    services:\n      web:\n        image: NAME";
-            reader.wrong_with(start, "", "the file is empty", Some(hint.into()));
+            let hint = "a minimal file:\n    services:\n      web:\n        image: NAME";
+            reader.error_with_hint(start, "", "the file is empty", Some(hint.into()));
             return None;
         }
         Value::Map(entries) => {
             let own = entries.iter_mut().filter(|entry| !entry.key.starts_with("x-"));
-            // What could not be filled in would only be called wrong once more.
+            // Stop here, because a value that failed to interpolate would cause a second error.
             if own.map(|entry| fill(reader, &mut entry.value, &entry.key)).filter(|is_filled| !is_filled).count() > 0 {
                 return None;
             }
         }
         other => {
             let kind = other.kind();
-            reader.wrong(root.place, "", format!("a mapping is expected here, not {kind}"));
+            reader.error(root.place, "", format!("expected a mapping, found {kind}"));
             return None;
         }
     }
@@ -82,7 +82,7 @@ pub fn read(reader: &mut Reader, text: &str, file: u16) -> Option<Node> {
     Some(root)
 }
 
-/// YAML has a key once; who joins files could not tell which was meant.
+/// Reports duplicate keys, which would make merging ambiguous.
 fn each_key_once(reader: &mut Reader, node: &Node, path: &str) {
     match &node.value {
         Value::Map(entries) => {
@@ -90,7 +90,7 @@ fn each_key_once(reader: &mut Reader, node: &Node, path: &str) {
             for entry in entries {
                 let path = join(path, &entry.key);
                 if !seen.insert(&entry.key) {
-                    reader.wrong(entry.at, &path, "this key is here twice");
+                    reader.error(entry.at, &path, "duplicate key");
                 }
                 each_key_once(reader, &entry.value, &path);
             }
@@ -100,33 +100,35 @@ fn each_key_once(reader: &mut Reader, node: &Node, path: &str) {
     }
 }
 
-/// Whether every variable could be filled in.
+/// Interpolates a subtree and returns whether that succeeded.
 fn fill(reader: &mut Reader, node: &mut Node, key: &str) -> bool {
-    let mut told: Vec<(Place, String, Option<&'static str>, bool)> = Vec::new();
-    let mut room = reader.room;
-    let look = |name: &str| reader.scope.variable(name);
-    interpolate::tree(node, &look, &mut room, &mut |node, what| {
-        told.push(match what {
-            Told::Unset(name) => (node.place, unset(name), None, false),
-            Told::Fault(Fault::Malformed) => {
-                let hint = "write ${NAME} or ${NAME:-default}; $$ is a dollar sign that the task shall see";
-                (node.place, "a ${ begins no variable".into(), Some(hint), true)
+    let mut messages: Vec<(Position, String, Option<&'static str>, bool)> = Vec::new();
+    let mut budget = reader.budget;
+    let lookup = |name: &str| reader.scope.variable(name);
+    interpolate::tree(node, &lookup, &mut budget, &mut |node, what| {
+        messages.push(match what {
+            Diagnostic::Unset(name) => (node.place, unset(name), None, false),
+            Diagnostic::InterpolationError(InterpolationError::Malformed) => {
+                let hint = "use ${NAME} or ${NAME:-default}; use $$ for a literal dollar sign";
+                (node.place, "invalid ${ expression".into(), Some(hint), true)
             }
-            Told::Fault(Fault::TooDeep) => (node.place, "defaults are nested too deeply".into(), None, true),
-            Told::Fault(Fault::Required { name, message }) => {
-                let because = if message.is_empty() { "it is not set" } else { message.as_str() };
-                let hint = "set it in the shell, or in a file .env beside this one";
-                (node.place, format!("the variable {} is needed: {}", shown(name), shown(because)), Some(hint), true)
+            Diagnostic::InterpolationError(InterpolationError::TooDeep) => {
+                (node.place, "defaults are nested too deeply".into(), None, true)
             }
-            Told::TooMuch => (node.place, "the values of the file are too long in all".into(), None, true),
+            Diagnostic::InterpolationError(InterpolationError::Required { name, message }) => {
+                let because = if message.is_empty() { "it has no value" } else { message.as_str() };
+                let hint = "set it in the shell or in a .env file next to this file";
+                (node.place, format!("the variable {} is required: {}", shown(name), shown(because)), Some(hint), true)
+            }
+            Diagnostic::TooMuch => (node.place, "the values in the file are too large in total".into(), None, true),
         });
     });
-    reader.room = room;
-    let is_filled = told.iter().all(|(.., is_wrong)| !is_wrong);
-    for (place, message, hint, is_wrong) in told {
+    reader.budget = budget;
+    let is_filled = messages.iter().all(|(.., is_wrong)| !is_wrong);
+    for (place, message, hint, is_wrong) in messages {
         let path = path_to(node, place, key).unwrap_or_else(|| key.into());
         match is_wrong {
-            true => reader.wrong_with(place, &path, message, hint.map(Into::into)),
+            true => reader.error_with_hint(place, &path, message, hint.map(Into::into)),
             false => reader.warn(place, &path, message),
         }
     }
@@ -134,11 +136,11 @@ fn fill(reader: &mut Reader, node: &mut Node, key: &str) -> bool {
 }
 
 fn unset(name: &str) -> String {
-    format!("the variable {} is not set, and taken for empty", shown(name))
+    format!("the variable {} is not set; using an empty string", shown(name))
 }
 
-/// The path of the value that stands at a place.
-fn path_to(node: &Node, place: Place, path: &str) -> Option<String> {
+/// The key path of the value at a position.
+fn path_to(node: &Node, place: Position, path: &str) -> Option<String> {
     match &node.value {
         Value::Map(entries) => entries.iter().find_map(|entry| path_to(&entry.value, place, &join(path, &entry.key))),
         Value::List(items) => items.iter().find_map(|item| path_to(item, place, path)),
@@ -146,7 +148,7 @@ fn path_to(node: &Node, place: Place, path: &str) -> Option<String> {
     }
 }
 
-/// Reads what `.env`, or the files named in its place, set for the files that are read next.
+/// Loads `.env`, or the files that replace it, for the app files that are read next.
 pub fn variables(reader: &mut Reader, base: &str, files: &[String]) {
     let named: Vec<(&str, bool)> = match files {
         [] => vec![(".env", false)],
@@ -155,12 +157,12 @@ pub fn variables(reader: &mut Reader, base: &str, files: &[String]) {
     let mut found = Vec::new();
     for (path, is_named) in named {
         let from = if is_named { "" } else { base };
-        match reader.surroundings().read(from, path) {
+        match reader.inputs().read(from, path) {
             Ok(source) => found.push(source),
-            Err(Unread::Missing) if !is_named => {}
-            Err(unread) => {
+            Err(ReadError::Missing) if !is_named => {}
+            Err(error) => {
                 let file = reader.add_file(path.into(), base.into());
-                reader.wrong(Place { file, line: 1, column: 1 }, "", told(&unread));
+                reader.error(Position { file, line: 1, column: 1 }, "", describe_read_error(&error));
             }
         }
     }
@@ -176,19 +178,20 @@ fn set(reader: &mut Reader, files: Vec<Source>) {
     reader.scope = outer.within(variables);
 }
 
-/// Adds the variables of a file to those of the files before it. What is wrong with it is noted.
+/// Adds the variables of an environment file to `variables`, and reports its errors and warnings.
 pub fn env_file(
     reader: &mut Reader,
     source: Source,
     raw: bool,
-    look: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
     variables: &mut BTreeMap<String, String>,
 ) {
     let read = match source.text.len() > FILE_BYTES_MAX {
-        true => {
-            Err(dotenv::Broken { line: 1, message: format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10) })
-        }
-        false => dotenv::parse(&source.text, raw, look, variables),
+        true => Err(dotenv::SyntaxError {
+            line: 1,
+            message: format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10),
+        }),
+        false => dotenv::parse(&source.text, raw, lookup, variables),
     };
     if matches!(&read, Ok(names) if names.is_empty()) {
         return;
@@ -197,25 +200,25 @@ pub fn env_file(
     match read {
         Ok(names) => {
             for (line, name) in names {
-                reader.warn(Place { file, line, column: 1 }, "", unset(&name));
+                reader.warn(Position { file, line, column: 1 }, "", unset(&name));
             }
         }
-        Err(broken) => reader.wrong(Place { file, line: broken.line, column: 1 }, "", broken.message),
+        Err(broken) => reader.error(Position { file, line: broken.line, column: 1 }, "", broken.message),
     }
 }
 
-pub fn told(unread: &Unread) -> String {
-    match unread {
-        Unread::Missing => "there is no such file".into(),
-        Unread::Failed(why) => why.clone(),
+pub fn describe_read_error(error: &ReadError) -> String {
+    match error {
+        ReadError::Missing => "file not found".into(),
+        ReadError::Failed(why) => why.clone(),
     }
 }
 
-/// Adds the parts of the files that a file includes.
+/// Loads the files of `include` and merges them into `root`.
 fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
     let Some(Entry { at, value, .. }) = root.take("include") else { return Some(()) };
     if depth == DEPTH_MAX {
-        reader.wrong(at, "include", "files include each other too deeply");
+        reader.error(at, "include", "includes are nested too deeply");
         return None;
     }
     let items = reader.items(value, "include", FILES_MAX);
@@ -234,14 +237,14 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
             }
         };
         if paths.is_empty() {
-            reader.wrong(place, "include", "the path is missing");
+            reader.error(place, "include", "path is required");
             continue;
         }
         let mut sources = Vec::new();
         for path in paths {
-            let Some(source) = reader.read_beside(place, &path, "include") else { continue };
+            let Some(source) = reader.read_relative(place, &path, "include") else { continue };
             if reader.files() + sources.len() >= FILES_MAX {
-                reader.wrong(place, "include", format!("an app is made of at most {FILES_MAX} files"));
+                reader.error(place, "include", format!("an app may consist of at most {FILES_MAX} files"));
                 return None;
             }
             sources.push(source);
@@ -251,7 +254,7 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
         if env_files.is_empty() {
             variables(reader, base, &[]);
         } else {
-            let found = env_files.iter().filter_map(|path| reader.read_beside(place, path, "include")).collect();
+            let found = env_files.iter().filter_map(|path| reader.read_relative(place, path, "include")).collect();
             set(reader, found);
         }
         let included = project(reader, sources, depth + 1);
@@ -261,22 +264,22 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
     Some(())
 }
 
-/// Adds what an included file holds, part by part. What the file that includes it says of a part goes over that: where what
-/// lies `under` it stands is remembered.
+/// Merges an included file into `root`, definition by definition. The including file takes precedence. `under` records
+/// the origin of each included definition that it overrides.
 fn add(
     reader: &mut Reader,
     root: &mut Node,
     included: Node,
-    place: Place,
-    under: &mut BTreeMap<(String, String), Place>,
+    place: Position,
+    under: &mut BTreeMap<(String, String), Position>,
 ) {
     let (Value::Map(entries), Value::Map(theirs)) = (&mut root.value, included.value) else { return };
     for Entry { key, at, value } in theirs {
         let Value::Map(parts) = value.value else {
-            // An included file's name is its own.
+            // The `name` of an included file is ignored.
             continue;
         };
-        // So is what it keeps for its own aliases.
+        // Its extensions are ignored too.
         if key.starts_with("x-") {
             continue;
         }
@@ -297,15 +300,15 @@ fn add(
             let known = &mut ours[at];
             let name = (key.clone(), part.key.clone());
             let held = under.get(&name).copied().unwrap_or(known.at);
-            // Several may include one file.
+            // A file may be included more than once.
             if reader.is_same(held, part.at) {
                 continue;
             }
-            // The app's own network is declared by everybody.
+            // Every file may declare the app's own network.
             if held.file != place.file && key != "networks" {
-                let message = "another included file has it already";
-                let hint = "name one of them otherwise".into();
-                reader.wrong_with(place, &join(&key, &part.key), message, Some(hint));
+                let message = "another included file defines the same name";
+                let hint = "rename one of them".into();
+                reader.error_with_hint(place, &join(&key, &part.key), message, Some(hint));
                 continue;
             }
             under.insert(name, part.at);
@@ -315,7 +318,7 @@ fn add(
     }
 }
 
-/// Leaves out the services that are in no active profile; `None` where nothing is left.
+/// Removes the services that are in no active profile. Returns `None` if no service remains.
 fn leave_out(reader: &mut Reader, root: &mut Node) -> Option<()> {
     let active = reader.profiles();
     let place = root.place;
@@ -334,8 +337,13 @@ fn leave_out(reader: &mut Reader, root: &mut Node) -> Option<()> {
         named.sort();
         named.dedup();
         named.truncate(10);
-        let hint = format!("name one by --profile: {}", named.join(", "));
-        reader.wrong_with(place, "services", "every service is in a profile, and none of these is active", Some(hint));
+        let hint = format!("activate one with --profile: {}", named.join(", "));
+        reader.error_with_hint(
+            place,
+            "services",
+            "every service is in a profile, and no such profile is active",
+            Some(hint),
+        );
         return None;
     }
     Some(())

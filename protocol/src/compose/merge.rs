@@ -1,27 +1,27 @@
-//! Putting two files together, as Compose does: what is single is replaced, mappings are joined key by key, lists one behind
-//! the other, with an entry that means the same thing only once; and a few keys have rules of their own.
+//! Merges two files by Compose's rules. Scalars are replaced, mappings are merged by key, and lists are concatenated.
+//! Some keys have their own rule.
 
 use std::collections::BTreeSet;
 
 use super::tree::{Entry, Node, Value};
 
-/// How what stands at a path is joined.
+/// The merge rule for a path.
 enum Rule {
     Usual,
     Replace,
-    /// `NAME=VALUE` in a list or a mapping: by name.
+    /// A list of `NAME=VALUE` or a mapping, merged by name.
     Dict,
-    /// Names in a list, or a mapping from them: by name, and what a name alone means.
+    /// A list of names or a mapping, merged by name. The function gives the value of a bare name.
     Names(fn(&Node) -> Value),
-    /// A list in which an entry of the same identity gives way.
+    /// A list in which a later entry replaces one with the same identity.
     Unique(fn(&Node) -> Option<String>),
-    /// A single value is a list of one.
+    /// A list, where a scalar counts as a list of one.
     Sequence,
-    /// Another `driver` starts anew.
+    /// A mapping that is replaced if its `driver` differs.
     ByDriver,
 }
 
-/// `over` goes over `base`. `path` leads from the top of the file.
+/// Merges `over` onto `base`. `path` is the key path from the top of the file.
 pub fn merge(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     let place = over.place;
     let keys: Vec<&str> = path.iter().map(String::as_str).collect();
@@ -60,7 +60,7 @@ pub fn merge(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     }
 }
 
-/// Removes what is left of `!reset` and `!override` when there is nothing more to join.
+/// Resolves the `!reset` and `!override` tags that remain after the last merge.
 pub fn settle(node: &mut Node) {
     match &mut node.value {
         Value::Null | Value::Scalar(_) => {}
@@ -110,21 +110,21 @@ fn rule(path: &[&str]) -> Rule {
     }
 }
 
-fn joined_lists(place: super::tree::Place, one: Vec<Node>, other: Vec<Node>) -> Node {
+fn joined_lists(place: super::tree::Position, one: Vec<Node>, other: Vec<Node>) -> Node {
     Node { place, value: Value::List(one.into_iter().chain(other).collect()) }
 }
 
-/// Keys keep the order in which they were seen first.
+/// Merges two mappings. Keys keep the order of their first appearance.
 fn join_maps(
-    base: super::tree::Place,
-    place: super::tree::Place,
+    base: super::tree::Position,
+    place: super::tree::Position,
     one: Value,
     other: Value,
     path: &mut Vec<String>,
 ) -> Node {
     let (mut entries, other) = match (one, other) {
         (Value::Map(one), Value::Map(other)) => (one, other),
-        // One of them could not be read as a mapping: whoever reads what is left says so.
+        // One side is not a mapping. The parser reports the type error later.
         (_, other) => return Node { place, value: other },
     };
     for entry in other {
@@ -141,11 +141,11 @@ fn join_maps(
             (None, _) => entries.push(entry),
         }
     }
-    // Where both are at fault, the first file is looked at first.
+    // Errors about the merged mapping point to the earlier file.
     Node { place: base.min(place), value: Value::Map(entries) }
 }
 
-/// A list of `NAME=VALUE` as a mapping; anything else as it is.
+/// Converts a list of `NAME=VALUE` to a mapping. Other values are unchanged.
 fn dict(value: Value) -> Value {
     let Value::List(items) = value else { return value };
     if items.iter().any(|item| item.scalar().is_none()) {
@@ -162,7 +162,7 @@ fn dict(value: Value) -> Value {
     Value::Map(entries.collect())
 }
 
-/// A list of names as a mapping from them; anything else as it is.
+/// Converts a list of names to a mapping. Other values are unchanged.
 fn names(value: Value, alone: fn(&Node) -> Value) -> Value {
     let Value::List(items) = value else { return value };
     if items.iter().any(|item| item.scalar().is_none()) {
@@ -175,13 +175,13 @@ fn names(value: Value, alone: fn(&Node) -> Value) -> Value {
     Value::Map(entries.collect())
 }
 
-/// What a name alone means in `depends_on`.
+/// The value of a bare name in `depends_on`.
 fn started(name: &Node) -> Value {
     let condition = Node { place: name.place, value: Value::Scalar("service_started".into()) };
     Value::Map(vec![Entry { key: "condition".into(), at: name.place, value: condition }])
 }
 
-fn sequence(place: super::tree::Place, value: Value) -> Vec<Node> {
+fn sequence(place: super::tree::Position, value: Value) -> Vec<Node> {
     match value {
         Value::List(items) => items,
         Value::Null => Vec::new(),
@@ -189,7 +189,7 @@ fn sequence(place: super::tree::Place, value: Value) -> Vec<Node> {
     }
 }
 
-/// What makes two ports the same: everything but their names and modes.
+/// The identity of a port: its numbers and protocol.
 fn port(node: &Node) -> Option<String> {
     match &node.value {
         Value::Scalar(text) => {
@@ -205,7 +205,7 @@ fn port(node: &Node) -> Option<String> {
     }
 }
 
-/// Where in the container it is: `source:target`, `target` or `target:` in the long form.
+/// The identity of a mount or device: its path in the container.
 fn target(node: &Node) -> Option<String> {
     match &node.value {
         Value::Scalar(text) => {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_joined_by_composes_rules() {
+    fn files_are_merged_by_compose_rules() {
         for (base, over, want) in [
             ("{image: a, user: x}", "{image: b}", "{image: b, user: x}"),
             ("{command: [a, b]}", "{command: [c]}", "{command: [c]}"),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_alone_may_say_it_too() {
+    fn tags_also_work_in_a_single_file() {
         let mut node = tree::read("a: !reset 1\nb: !override [x]\nc: {d: !reset {e: 1}}\n", 0).unwrap();
         settle(&mut node);
         assert_eq!(shown(&node), "{b: [x], c: {}}");

@@ -1,14 +1,14 @@
-//! App files: what people write, in Compose format, read into an [`AppSpec`].
+//! Parses app files in the [Compose format](https://compose-spec.io) into an [`AppSpec`].
 //!
-//! A file is read in two steps. The tree step turns YAML into nodes that know their line and
-//! column; the parse step walks that tree, takes what it knows and refuses everything else by name
-//! and place. A file with several mistakes is told of all of them at once, up to a bound.
+//! Loading has three steps:
 //!
-//! Between the two what belongs together becomes one tree: variables are filled in, services extended, files joined.
-//! What a file refers to is read by whoever calls, through [`Surroundings`].
+//! 1. `tree` parses YAML into nodes that carry their line and column.
+//! 2. `load` builds one tree with `interpolate`, `dotenv`, `extends` and `merge`.
+//! 3. `parse` and `service` walk the tree, with one module per group of keys.
 //!
-//! The format is the Compose specification's (<https://compose-spec.io>). What becomes of each of its keys is said in one
-//! table, `keys`, of which `docs/compose.md` is made.
+//! The table in `keys` gives the support status of every key, and [`describe`] generates the reference from it. The
+//! parser reports all errors at once, up to [`PROBLEMS_MAX`]. It performs no I/O: the caller supplies files and
+//! variables through [`Inputs`].
 
 mod container;
 mod depends;
@@ -19,9 +19,9 @@ mod environment;
 mod extends;
 mod extension;
 mod health;
+mod inputs;
 mod interpolate;
 mod keys;
-mod kinds;
 mod load;
 mod merge;
 mod networks;
@@ -33,62 +33,62 @@ mod rollout;
 mod schedule;
 mod secrets;
 mod service;
-mod support;
-mod surroundings;
+mod shell_words;
+mod suggest;
 mod tree;
 mod volumes;
-mod words;
+mod workload;
 
 use std::fmt;
 
 use crate::model::AppSpec;
 
+pub use inputs::{Inputs, NoInputs, Options, ReadError, Source};
 pub use networks::mode as network_mode;
 pub use parse::{label_like, load_files, named_files, parse};
 pub use ports::port;
 pub use quantity::{cpus, cpus_limit, memory, memory_limit};
 pub use secrets::ToSet;
-pub use surroundings::{Nothing, Options, Source, Surroundings, Unread};
 
-/// The longest file that is read, in bytes.
+/// The maximum size of a file, in bytes.
 pub const FILE_BYTES_MAX: usize = 256 << 10;
-/// The most entries of `devices` and of `generic_resources`.
+/// The maximum number of entries in `devices` and in `generic_resources`.
 pub const RESOURCES_MAX: usize = 32;
-/// The most mistakes that are told of at once.
+/// The maximum number of errors, and of warnings, that are reported.
 pub const PROBLEMS_MAX: usize = 20;
 
-/// An app file that was read.
+/// A parsed app file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppFile {
-    /// What `COMPOSE_PROJECT_NAME` or the file's `name:` says, a DNS label.
+    /// The app's name from `COMPOSE_PROJECT_NAME` or the file's `name`, as a DNS label.
     pub name: Option<String>,
     pub spec: AppSpec,
-    /// Secrets that are to be set before it is deployed, and where each is read: by the client, beside the file.
+    /// The secrets that the client must set before the deploy, and their sources.
     pub secrets: ToSet,
-    /// What is passed over.
+    /// Warnings, such as ignored keys.
     pub warnings: Vec<Problem>,
-    /// What a machine has to allow before it runs there.
+    /// The permissions that a machine must grant to run the app.
     pub conditions: Vec<Problem>,
 }
 
-/// One mistake in an app file.
+/// An error or warning in an app file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The file, as the caller named it.
     pub file: String,
-    /// Counts from 1.
+    /// The line, starting at 1.
     pub line: u32,
-    /// Counts characters, from 1.
+    /// The column in characters, starting at 1.
     pub column: u32,
-    /// The path of the key, `services.web.ports`; empty for the file as a whole.
+    /// The key path, such as `services.web.ports`. It is empty for the file as a whole.
     pub key: String,
     pub message: String,
-    /// A way out, where one is known.
+    /// A suggested fix.
     pub hint: Option<String>,
 }
 
 impl Problem {
-    /// `file:line:column`.
+    /// The position as `file:line:column`.
     pub fn place(&self) -> String {
         format!("{}:{}:{}", self.file, self.line, self.column)
     }
@@ -111,6 +111,8 @@ impl fmt::Display for Problem {
 // Names of release 0.1.0.
 #[doc(hidden)]
 pub use crate::model::limits::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
+#[doc(hidden)]
+pub use inputs::{Inputs as Surroundings, NoInputs as Nothing, ReadError as Unread};
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
-//! `networks:` and `network_mode:`. The services of an app share one network, `default`, that is the app's alone;
-//! what is more are networks of the cluster that services of several apps share by name.
+//! Parses `networks` and `network_mode`. All services of an app share its private network `default`. External networks
+//! are shared between apps by name.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use super::{container, keys};
 use crate::model::NetworkMode;
 use crate::model::app::is_dns_label;
 
-/// The most networks of an app.
+/// The maximum number of networks of an app.
 pub const NETWORKS_MAX: usize = 32;
-/// The app's own.
+/// The name of the app's private network.
 const OWN: &str = "default";
 
-/// Reads the networks at the top of the file: what the file calls them, and what the cluster does; the app's own has no
-/// name there.
+/// Parses the top-level `networks`. Maps each name in the file to its cluster-wide name, or to `None` for the app's
+/// private network.
 pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Option<String>> {
     let place = node.place;
     let mut networks = BTreeMap::new();
     let Some(entries) = reader.map(node, "networks") else { return networks };
     if entries.len() > NETWORKS_MAX {
-        reader.wrong(place, "networks", format!("an app has at most {NETWORKS_MAX} networks"));
+        reader.error(place, "networks", format!("an app may have at most {NETWORKS_MAX} networks"));
         return networks;
     }
     let mut own = Vec::new();
@@ -35,7 +35,7 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Option<String>> 
                 None => continue,
             },
         };
-        // Older files name it there: `external: {name: town}`.
+        // The legacy syntax is `external: {name: shared}`.
         let (is_external, inner) = match level.remove("external") {
             Some(Entry { value, .. }) if matches!(value.value, Value::Map(_)) => {
                 let inner = reader.level(value, &join(&path, "external"), &keys::EXTERNAL);
@@ -50,7 +50,7 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Option<String>> 
         let name = name.and_then(|entry| reader.text(&entry.value, &join(&path, "name")));
         if !is_external {
             if name.is_some() {
-                let message = "only what apps share has a name in the cluster: 'external: true' shares it";
+                let message = "the name is ignored; set 'external: true' to share the network between apps";
                 reader.warn(at, &join(&path, "name"), message);
             }
             own.push((at, path));
@@ -61,18 +61,17 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Option<String>> 
         if is_dns_label(&name) {
             networks.insert(key, Some(name));
         } else {
-            reader.wrong(at, &path, format!("'{}' cannot be a network's name: it is no DNS label", shown(&name)));
+            reader.error(at, &path, format!("invalid network name '{}'; it must be a DNS label", shown(&name)));
         }
     }
     if own.len() > 1 {
         let (at, path) = own.swap_remove(1);
-        reader.warn(at, &path, "the services of an app share one network: several of its own separate nothing");
+        reader.warn(at, &path, "all services of an app share one network, so separate networks do not isolate them");
     }
     networks
 }
 
-/// Reads the networks of a service, as a list or a mapping: those that it shares with other apps, by the names that
-/// they have in the cluster.
+/// Parses a service's `networks`, as a list or a mapping. Returns the cluster-wide names of the external ones.
 pub fn of_service(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
     let items: Vec<Node> = match node.value {
         Value::List(items) => items,
@@ -87,7 +86,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
             items
         }
         other => {
-            reader.wrong(node.place, path, format!("a list of networks is expected here, not {}", other.kind()));
+            reader.error(node.place, path, format!("expected a list of networks, found {}", other.kind()));
             Vec::new()
         }
     };
@@ -98,7 +97,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
         let read = |name: &str| match known.get(name) {
             Some(name) => Ok(name.clone()),
             None if name == OWN => Ok(None),
-            None => Err(format!("'{}' is none of the networks at the top of the file", shown(name))),
+            None => Err(format!("the network '{}' is not defined in the top-level networks", shown(name))),
         };
         if let Some(Some(name)) = reader.value(&item, path, read)
             && !networks.contains(&name)
@@ -109,7 +108,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
     networks
 }
 
-/// Warns where a service speaks of another by its `container_name`: to Docker that is a host name, here nobody has it.
+/// Warns if a service refers to another by its `container_name`. Docker resolves that name, but Rialto does not.
 pub fn container_names(reader: &mut Reader, services: &[Entry]) {
     let mut names: BTreeMap<&str, &String> = BTreeMap::new();
     for entry in services {
@@ -120,7 +119,7 @@ pub fn container_names(reader: &mut Reader, services: &[Entry]) {
     for entry in services {
         for key in ["environment", "command", "healthcheck"] {
             if let Some(node) = entry.value.get(key) {
-                // What it has of its own name is no host.
+                // A service's own container name is not treated as a reference.
                 let others = names.iter().filter(|(_, service)| **service != &entry.key);
                 let others = others.map(|(name, service)| (*name, *service)).collect();
                 hosts(reader, node, &join(&join("services", &entry.key), key), &others);
@@ -133,10 +132,14 @@ fn hosts(reader: &mut Reader, node: &Node, path: &str, names: &BTreeMap<&str, &S
     match &node.value {
         Value::Scalar(text) => {
             for word in text.split(|c: char| !c.is_ascii_alphanumeric() && !"_.-/".contains(c)) {
-                // `http://db/x` has a host, and `/db/x` has none.
+                // `http://db/x` contains a host name, but `/db/x` does not.
                 let host = word.trim_start_matches("//").split('/').next().unwrap_or_default();
                 if let Some(service) = names.get(host) {
-                    let message = format!("'{}' names no host: it is found as '{}'", shown(host), shown(service));
+                    let message = format!(
+                        "the container name '{}' does not resolve; use the service name '{}'",
+                        shown(host),
+                        shown(service)
+                    );
                     reader.warn(node.place, path, message);
                 }
             }
@@ -149,23 +152,20 @@ fn hosts(reader: &mut Reader, node: &Node, path: &str, names: &BTreeMap<&str, &S
     }
 }
 
-/// The networks of a service that names none: the file may say that `default` is one of the cluster's.
-pub fn unsaid(reader: &Reader) -> Vec<String> {
+/// The external networks of a service without a `networks` key. The file may declare `default` as external.
+pub fn of_default(reader: &Reader) -> Vec<String> {
     reader.networks.get(OWN).cloned().flatten().into_iter().collect()
 }
 
-/// A `network_mode`.
+/// Parses a `network_mode`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// Returns a message that lists the supported values.
 pub fn mode(text: &str) -> Result<NetworkMode, String> {
     match text {
         "host" => Ok(NetworkMode::Host),
         "bridge" | "default" => Ok(NetworkMode::Task),
-        other => Err(format!(
-            "'{}' is neither bridge (a network of each task's own, which it has anyway) nor host (the machine's)",
-            shown(other)
-        )),
+        other => Err(format!("unsupported network mode '{}'; supported values: bridge, host", shown(other))),
     }
 }

@@ -1,12 +1,12 @@
-//! From a tree to an app: the top of the file, and what every level shares.
+//! The parser's entry points, the top level of a file, and [`Reader`], which collects errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::inputs::{Inputs, NoInputs, Options, Scope, Source};
 use super::keys::{self, Level};
 use super::quantity::shown;
 use super::secrets::ToSet;
-use super::surroundings::{Nothing, Options, Scope, Source, Surroundings};
-use super::tree::{Entry, Node, Place, Value};
+use super::tree::{Entry, Node, Position, Value};
 use super::{AppFile, PROBLEMS_MAX, Problem, depends, load, networks, secrets, service, volumes};
 use crate::model::app::is_dns_label;
 use crate::model::container::OPTIONS_MAX;
@@ -14,31 +14,30 @@ use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::volume::{Content, Named};
 use crate::model::{AppSpec, ServiceSpec};
 
-/// The most bytes that the values of all files come to when their variables are filled in.
+/// The maximum total size of all values after interpolation, in bytes.
 const VALUE_BYTES_MAX: usize = 4 << 20;
-/// The most nodes that `extends` copies.
+/// The maximum number of nodes that `extends` may copy.
 const COPIES_MAX: usize = 200_000;
 
-/// Reads an app file that stands alone. `file` is what it is called in messages.
+/// Parses a single app file without variables or other files. `file` is its name in messages.
 ///
 /// # Errors
 ///
-/// Every mistake that was found, in the order of the file, at most [`PROBLEMS_MAX`].
+/// Returns the errors in file order, at most [`PROBLEMS_MAX`].
 pub fn parse(text: &str, file: &str) -> Result<AppFile, Vec<Problem>> {
     let source = Source { name: file.into(), text: text.into() };
-    load_files(vec![source], &Options::default(), &Nothing)
+    load_files(vec![source], &Options::default(), &NoInputs)
 }
 
-/// Reads the files of an app, the later over the earlier, as Compose puts them together.
+/// Parses and merges the files of an app as Compose does. Later files take precedence.
 ///
 /// # Errors
 ///
-/// Every mistake that was found, in the order of the files, at most [`PROBLEMS_MAX`]; where it is strict, also
-/// everything that would be warned about.
-pub fn load_files(files: Vec<Source>, options: &Options, around: &dyn Surroundings) -> Result<AppFile, Vec<Problem>> {
-    let mut reader = Reader::new(around, options);
+/// Returns the errors in file order, at most [`PROBLEMS_MAX`]. In strict mode, warnings count as errors.
+pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) -> Result<AppFile, Vec<Problem>> {
+    let mut reader = Reader::new(inputs, options);
     let found = load::load(&mut reader, files).and_then(|root| reader.app(root));
-    let in_order = |problems: &mut Vec<(Place, Problem)>| -> Vec<Problem> {
+    let in_order = |problems: &mut Vec<(Position, Problem)>| -> Vec<Problem> {
         problems.sort_by_key(|(place, _)| *place);
         std::mem::take(problems).into_iter().map(|(_, problem)| problem).collect()
     };
@@ -57,9 +56,9 @@ pub fn load_files(files: Vec<Source>, options: &Options, around: &dyn Surroundin
     }
 }
 
-/// The app files that `COMPOSE_FILE` names: in the shell, or in the `.env` of the folder in which a deploy is asked for.
-pub fn named_files(options: &Options, around: &dyn Surroundings) -> Vec<String> {
-    let mut reader = Reader::new(around, options);
+/// The app files that `COMPOSE_FILE` lists, in the shell or in the `.env` of the current directory.
+pub fn named_files(options: &Options, inputs: &dyn Inputs) -> Vec<String> {
+    let mut reader = Reader::new(inputs, options);
     if options.env_files.is_empty() {
         load::variables(&mut reader, "", &[]);
     }
@@ -67,54 +66,54 @@ pub fn named_files(options: &Options, around: &dyn Surroundings) -> Vec<String> 
     named.split(':').filter(|name| !name.is_empty()).map(Into::into).collect()
 }
 
-/// A file: what it is called, from beside which one it names others, and which variables it sees.
+/// A loaded file: its name, the file that its paths are relative to, and its variables.
 struct File<'a> {
     name: String,
     base: String,
     scope: Scope<'a>,
 }
 
-/// Collects what is wrong while the tree is walked.
+/// The parser's state, including the errors and warnings found so far.
 pub struct Reader<'a> {
     files: Vec<File<'a>>,
-    problems: Vec<(Place, Problem)>,
-    warnings: Vec<(Place, Problem)>,
-    conditions: Vec<(Place, Problem)>,
-    around: &'a dyn Surroundings,
+    problems: Vec<(Position, Problem)>,
+    warnings: Vec<(Position, Problem)>,
+    conditions: Vec<(Position, Problem)>,
+    inputs: &'a dyn Inputs,
     options: &'a Options,
-    /// The variables that the files see which are read now.
+    /// The variables visible to the files that are being read.
     pub scope: Scope<'a>,
-    /// How many bytes of values the files may still come to.
-    pub room: usize,
-    /// How many nodes may still be taken over by `extends`.
+    /// The remaining byte budget for values.
+    pub budget: usize,
+    /// The remaining node budget for `extends`.
     pub copies: usize,
-    /// Networks that the file names, and what the cluster calls them; `None`: the app's own.
+    /// The declared networks and their cluster-wide names. `None` is the app's private network.
     pub networks: BTreeMap<String, Option<String>>,
-    /// Volumes that the file names, and what the cluster calls them; what configs and secrets hold.
+    /// The declared volumes, configs and secrets.
     pub volumes: BTreeMap<String, Named>,
     pub configs: BTreeMap<String, Content>,
     pub secrets: BTreeMap<String, Content>,
-    /// Secrets that the client is to set.
+    /// The secrets that the client must set.
     pub to_set: ToSet,
-    /// Each `services.NAME.depends_on.OTHER` that the app need not have.
+    /// The paths `services.NAME.depends_on.OTHER` that have `required: false`.
     pub optional: BTreeSet<String>,
-    /// Where each `services.NAME.depends_on.OTHER` stands.
-    pub awaited: BTreeMap<String, Place>,
-    /// Where each `services.NAME` stands whose file says when its tasks are started again.
-    pub restarted: BTreeMap<String, Place>,
+    /// The position of each `services.NAME.depends_on.OTHER`.
+    pub awaited: BTreeMap<String, Position>,
+    /// The position of each `services.NAME` that sets a restart policy.
+    pub restarted: BTreeMap<String, Position>,
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(around: &'a dyn Surroundings, options: &'a Options) -> Self {
+    pub fn new(inputs: &'a dyn Inputs, options: &'a Options) -> Self {
         Self {
             files: Vec::new(),
             problems: Vec::new(),
             warnings: Vec::new(),
             conditions: Vec::new(),
-            around,
+            inputs,
             options,
-            scope: Scope::new(around),
-            room: VALUE_BYTES_MAX,
+            scope: Scope::new(inputs),
+            budget: VALUE_BYTES_MAX,
             copies: COPIES_MAX,
             networks: BTreeMap::new(),
             volumes: BTreeMap::new(),
@@ -127,44 +126,44 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes note of a mistake.
-    pub fn wrong(&mut self, at: Place, key: &str, message: impl Into<String>) {
-        self.wrong_with(at, key, message, None);
+    /// Records an error.
+    pub fn error(&mut self, at: Position, key: &str, message: impl Into<String>) {
+        self.error_with_hint(at, key, message, None);
     }
 
-    /// Takes note of a mistake and a way out.
-    pub fn wrong_with(&mut self, at: Place, key: &str, message: impl Into<String>, hint: Option<String>) {
+    /// Records an error with an optional hint.
+    pub fn error_with_hint(&mut self, at: Position, key: &str, message: impl Into<String>, hint: Option<String>) {
         if self.problems.len() < PROBLEMS_MAX {
             let problem = self.problem(at, key, message.into(), hint);
             self.problems.push((at, problem));
         }
     }
 
-    /// Takes note of what is passed over.
-    pub fn warn(&mut self, at: Place, key: &str, message: impl Into<String>) {
+    /// Records a warning.
+    pub fn warn(&mut self, at: Position, key: &str, message: impl Into<String>) {
         if self.warnings.len() < PROBLEMS_MAX {
             let problem = self.problem(at, key, message.into(), None);
-            // Several services may read one file of variables.
+            // Several services may read the same environment file.
             if self.warnings.iter().all(|(_, known)| *known != problem) {
                 self.warnings.push((at, problem));
             }
         }
     }
 
-    /// Takes note of what a machine has to allow, or to have.
-    pub fn depends(&mut self, at: Place, key: &str, message: impl Into<String>) {
+    /// Records a permission that a machine must grant.
+    pub fn depends(&mut self, at: Position, key: &str, message: impl Into<String>) {
         if self.conditions.len() < PROBLEMS_MAX {
             let problem = self.problem(at, key, message.into(), None);
             self.conditions.push((at, problem));
         }
     }
 
-    fn problem(&self, at: Place, key: &str, message: String, hint: Option<String>) -> Problem {
+    fn problem(&self, at: Position, key: &str, message: String, hint: Option<String>) -> Problem {
         let file = self.files.get(usize::from(at.file)).map(|file| file.name.clone()).unwrap_or_default();
         Problem { file, line: at.line, column: at.column, key: shown_path(key), message, hint }
     }
 
-    /// Counts a file in, and says its number. `base` is the file from beside which it names others.
+    /// Registers a file and returns its index. Its paths are relative to the file `base`.
     pub fn add_file(&mut self, name: String, base: String) -> u16 {
         self.files.push(File { name, base, scope: self.scope.clone() });
         u16::try_from(self.files.len() - 1).unwrap_or(u16::MAX)
@@ -174,34 +173,34 @@ impl<'a> Reader<'a> {
         self.files.len()
     }
 
-    pub fn surroundings(&self) -> &'a dyn Surroundings {
-        self.around
+    pub fn inputs(&self) -> &'a dyn Inputs {
+        self.inputs
     }
 
-    /// The file from beside which something at this place names others.
-    pub fn base(&self, at: Place) -> &str {
+    /// The file that paths at this position are relative to.
+    pub fn base(&self, at: Position) -> &str {
         self.files.get(usize::from(at.file)).map_or("", |file| file.base.as_str())
     }
 
-    /// A file that is named at a place. That it cannot be read is noted.
-    pub fn read_beside(&mut self, at: Place, path: &str, key: &str) -> Option<Source> {
-        match self.around.read(self.base(at), path) {
+    /// Reads a file that is referenced at a position. Records an error if that fails.
+    pub fn read_relative(&mut self, at: Position, path: &str, key: &str) -> Option<Source> {
+        match self.inputs.read(self.base(at), path) {
             Ok(source) => Some(source),
-            Err(unread) => {
-                self.wrong(at, key, format!("{}: {}", shown(path), load::told(&unread)));
+            Err(error) => {
+                self.error(at, key, format!("{}: {}", shown(path), load::describe_read_error(&error)));
                 None
             }
         }
     }
 
-    /// The variables that the file sees in which something stands.
-    pub fn scope_of(&self, at: Place) -> &Scope<'a> {
+    /// The variables visible at a position.
+    pub fn scope_of(&self, at: Position) -> &Scope<'a> {
         self.files.get(usize::from(at.file)).map_or(&self.scope, |file| &file.scope)
     }
 
-    /// Whether two places are one, of a file that was read twice.
-    pub fn is_same(&self, one: Place, other: Place) -> bool {
-        let name = |at: Place| self.files.get(usize::from(at.file)).map(|file| &file.name);
+    /// Whether two positions are the same, in a file that may have been loaded twice.
+    pub fn is_same(&self, one: Position, other: Position) -> bool {
+        let name = |at: Position| self.files.get(usize::from(at.file)).map(|file| &file.name);
         (name(one), one.line, one.column) == (name(other), other.line, other.column)
     }
 
@@ -238,7 +237,12 @@ impl<'a> Reader<'a> {
         let services = match top.remove("services") {
             Some(node) => self.services(node.value),
             None => {
-                self.wrong_with(place, "services", "the file names no services", Some("add a services: key".into()));
+                self.error_with_hint(
+                    place,
+                    "services",
+                    "the file defines no services",
+                    Some("add a services: key".into()),
+                );
                 BTreeMap::new()
             }
         };
@@ -247,8 +251,8 @@ impl<'a> Reader<'a> {
         Some(AppFile { name, spec, secrets, warnings: Vec::new(), conditions: Vec::new() })
     }
 
-    /// What `COMPOSE_PROJECT_NAME` says. Compose allows more than DNS does: it is made a label, as a folder's name is.
-    fn project_name(&self, place: Place) -> Option<Node> {
+    /// The value of `COMPOSE_PROJECT_NAME`, converted to a DNS label because Compose allows more characters.
+    fn project_name(&self, place: Position) -> Option<Node> {
         let name = label_like(&self.scope.variable("COMPOSE_PROJECT_NAME")?);
         (!name.is_empty()).then_some(Node { place, value: Value::Scalar(name) })
     }
@@ -256,17 +260,13 @@ impl<'a> Reader<'a> {
     fn app_name(&mut self, node: &Node) -> Option<String> {
         let name = self.text(node, "name")?;
         if name == "machine" {
-            self.wrong(
-                node.place,
-                "name",
-                "no app can be named machine: NAME.machine.rialto.internal are the machines",
-            );
+            self.error(node.place, "name", "the app name 'machine' is reserved for NAME.machine.rialto.internal");
             return None;
         }
         if is_dns_label(&name) {
             return Some(name);
         }
-        self.not_a_label(node.place, "name", "an app's name", &name);
+        self.not_a_label(node.place, "name", "app name", &name);
         None
     }
 
@@ -274,14 +274,14 @@ impl<'a> Reader<'a> {
         let place = node.place;
         let Some(entries) = self.map(node, "services") else { return BTreeMap::new() };
         if entries.is_empty() || entries.len() > SERVICES_MAX {
-            self.wrong(place, "services", format!("an app has 1 to {SERVICES_MAX} services"));
+            self.error(place, "services", format!("an app must have 1 to {SERVICES_MAX} services"));
         }
         networks::container_names(self, &entries);
         let mut services: BTreeMap<String, ServiceSpec> = BTreeMap::new();
         for Entry { key: name, at, value } in entries {
             let path = format!("services.{name}");
             if !is_dns_label(&name) {
-                self.not_a_label(at, &path, "a service's name", &name);
+                self.not_a_label(at, &path, "service name", &name);
             }
             if let Some(service) = service::read(self, value, at, &path) {
                 services.insert(name, service);
@@ -290,22 +290,22 @@ impl<'a> Reader<'a> {
         depends::check(self, place, &mut services);
         let tasks: u64 = services.values().map(|service| u64::from(service.replicas)).sum();
         if tasks > u64::from(REPLICAS_MAX) {
-            self.wrong(place, "services", format!("{tasks} tasks in all are more than {REPLICAS_MAX}"));
+            self.error(place, "services", format!("the app has {tasks} tasks in total; the limit is {REPLICAS_MAX}"));
         }
         services
     }
 
-    fn not_a_label(&mut self, at: Place, path: &str, what: &str, name: &str) {
-        let message = format!("'{}' cannot be {what}: it is part of DNS names", shown(name));
+    fn not_a_label(&mut self, at: Position, path: &str, what: &str, name: &str) {
+        let message = format!("invalid {what} '{}'; it must be a DNS label", shown(name));
         let like = label_like(name);
         let hint = match is_dns_label(&like) {
             true => format!("write '{like}'"),
             false => "use 1 to 63 lower-case letters, digits and hyphens, without a hyphen at either end".into(),
         };
-        self.wrong_with(at, path, message, Some(hint));
+        self.error_with_hint(at, path, message, Some(hint));
     }
 
-    /// The entries of a level by key; what the level does not honour is warned about or refused.
+    /// Returns the supported entries of a mapping, and reports its ignored, rejected and unknown keys.
     pub fn level(&mut self, node: Node, path: &str, level: &Level) -> Option<BTreeMap<&'static str, Entry>> {
         let mut known = BTreeMap::new();
         for entry in self.map(node, path)? {
@@ -323,47 +323,47 @@ impl<'a> Reader<'a> {
         match node.value {
             Value::Map(entries) => Some(entries),
             other => {
-                self.wrong(node.place, path, format!("a mapping is expected here, not {}", other.kind()));
+                self.error(node.place, path, format!("expected a mapping, found {}", other.kind()));
                 None
             }
         }
     }
 
-    /// The items of a list that is not too long.
+    /// The items of a list with at most `most` entries.
     pub fn items(&mut self, node: Node, path: &str, most: usize) -> Vec<Node> {
         match node.value {
             Value::List(items) if items.len() <= most => items,
             Value::List(_) => {
-                self.wrong(node.place, path, format!("at most {most} entries are allowed here"));
+                self.error(node.place, path, format!("at most {most} entries are allowed here"));
                 Vec::new()
             }
             other => {
-                self.wrong(node.place, path, format!("a list is expected here, not {}", other.kind()));
+                self.error(node.place, path, format!("expected a list, found {}", other.kind()));
                 Vec::new()
             }
         }
     }
 
-    /// Refuses single values that a list has twice.
+    /// Reports duplicate scalars in a list.
     pub fn each_once(&mut self, items: &[Node], path: &str) {
         let mut seen = BTreeSet::new();
         for item in items {
             if let Some(text) = item.scalar()
                 && !seen.insert(text)
             {
-                self.wrong(item.place, path, format!("'{}' is here twice", shown(text)));
+                self.error(item.place, path, format!("duplicate entry '{}'", shown(text)));
             }
         }
     }
 
-    /// The texts of a list, each once.
+    /// The strings of a list without duplicates.
     pub fn words(&mut self, node: Node, path: &str, most: usize) -> Vec<String> {
         let items = self.items(node, path, most);
         self.each_once(&items, path);
         items.iter().filter_map(|item| self.text(item, path)).collect()
     }
 
-    /// A single text, or those of a list.
+    /// One string, or the strings of a list.
     pub fn one_or_more(&mut self, node: Node, path: &str) -> Vec<String> {
         match &node.value {
             Value::Scalar(_) => self.text(&node, path).into_iter().collect(),
@@ -371,33 +371,33 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A single value as text.
+    /// A scalar as a string.
     pub fn text(&mut self, node: &Node, path: &str) -> Option<String> {
         let Value::Scalar(text) = &node.value else {
-            self.wrong(node.place, path, format!("a single value is expected here, not {}", node.value.kind()));
+            self.error(node.place, path, format!("expected a single value, found {}", node.value.kind()));
             return None;
         };
         if text.contains('\0') {
-            self.wrong(node.place, path, "a value cannot hold a NUL character");
+            self.error(node.place, path, "a value cannot contain a NUL character");
             return None;
         }
         Some(text.clone())
     }
 
-    /// A single value through a reader of its own.
+    /// Parses a scalar with `read`, and records its error.
     pub fn value<T>(&mut self, node: &Node, path: &str, read: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
         let text = self.text(node, path)?;
         match read(&text) {
             Ok(value) => Some(value),
             Err(message) => {
-                self.wrong(node.place, path, message);
+                self.error(node.place, path, message);
                 None
             }
         }
     }
 }
 
-/// `path.key`.
+/// Joins a key path and a key.
 pub fn join(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_string() } else { format!("{path}.{key}") }
 }
@@ -406,7 +406,7 @@ fn shown_path(path: &str) -> String {
     path.split('.').map(shown).collect::<Vec<_>>().join(".")
 }
 
-/// The DNS label that is nearest to a name: lower case, everything else a hyphen. It may be empty.
+/// Converts a name to a DNS label: lower case, with hyphens for other characters. The result may be empty.
 pub fn label_like(name: &str) -> String {
     let mut label = String::new();
     for c in name.chars().flat_map(char::to_lowercase) {

@@ -1,4 +1,4 @@
-//! Where tasks may run: `deploy.placement`.
+//! Parses `deploy.placement`.
 
 use super::keys;
 use super::parse::{Reader, join};
@@ -11,7 +11,7 @@ use crate::model::placement::ENTRIES_MAX;
 
 const LABELS: &str = "node.labels.";
 
-/// Reads `constraints`, `preferences` and `max_replicas_per_node`.
+/// Parses `constraints`, `preferences` and `max_replicas_per_node`.
 pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec) {
     let Some(mut level) = reader.level(node, path, &keys::PLACEMENT) else { return };
     if let Some(entry) = level.remove("constraints") {
@@ -26,7 +26,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
             let place = item.place;
             let Some(mut level) = reader.level(item, &path, &keys::PREFERENCE) else { continue };
             let Some(spread) = level.remove("spread") else {
-                reader.wrong(place, &path, "a preference says what to spread over: spread: node.labels.NAME");
+                reader.error(place, &path, "spread is required; use spread: node.labels.NAME");
                 continue;
             };
             let label = reader.value(&spread.value, &join(&path, "spread"), label);
@@ -36,7 +36,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     if let Some(entry) = level.remove("max_replicas_per_node") {
         let read = |text: &str| match text.parse::<u32>() {
             Ok(most) if most <= REPLICAS_MAX => Ok(most),
-            _ => Err(format!("'{}' is no number of replicas from 0 (any) to {REPLICAS_MAX}", shown(text))),
+            _ => Err(format!("invalid number of replicas '{}'; expected 0 (unlimited) to {REPLICAS_MAX}", shown(text))),
         };
         let most = reader.value(&entry.value, &join(path, "max_replicas_per_node"), read);
         service.placement.max_per_machine = most.unwrap_or(0);
@@ -46,6 +46,6 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
 fn label(text: &str) -> Result<String, String> {
     match text.strip_prefix(LABELS) {
         Some(label) if !label.is_empty() => Ok(label.to_string()),
-        _ => Err(format!("'{}' cannot be spread over: write node.labels.NAME", shown(text))),
+        _ => Err(format!("cannot spread over '{}'; use node.labels.NAME", shown(text))),
     }
 }

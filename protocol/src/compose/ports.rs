@@ -1,4 +1,4 @@
-//! `ports:`, in Compose's short form (`8080:80/udp`) and long form (`target`, `published`, …).
+//! Parses `ports` in the short syntax (`8080:80/udp`) and the long syntax (`target`, `published`, …).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,7 +11,7 @@ use crate::model::app::is_dns_label;
 use crate::model::limits::PORTS_MAX;
 use crate::model::{PortMode, PortSpec};
 
-/// Reads the ports of a service.
+/// Parses the ports of a service.
 pub fn read(reader: &mut Reader, node: Node, path: &str) -> Vec<PortSpec> {
     let place = node.place;
     let items = reader.items(node, path, PORTS_MAX);
@@ -24,13 +24,13 @@ pub fn read(reader: &mut Reader, node: Node, path: &str) -> Vec<PortSpec> {
         };
         for port in read {
             match ports.iter().find_map(|other| clash(other, &port)) {
-                Some(clash) => reader.wrong(at, path, clash),
+                Some(clash) => reader.error(at, path, clash),
                 None => ports.push(port),
             }
         }
     }
     if ports.len() > PORTS_MAX {
-        reader.wrong(place, path, format!("a service has at most {PORTS_MAX} ports"));
+        reader.error(place, path, format!("a service may have at most {PORTS_MAX} ports"));
     }
     ports
 }
@@ -43,27 +43,27 @@ fn clash(one: &PortSpec, other: &PortSpec) -> Option<String> {
         return None;
     }
     match (one.host, other.host) {
-        (Some(a), Some(b)) if a == b => Some(format!("host port {a} is here twice")),
+        (Some(a), Some(b)) if a == b => Some(format!("duplicate host port {a}")),
         _ if one.container == other.container && one.host == other.host => {
-            Some(format!("port {} is here twice", one.container))
+            Some(format!("duplicate port {}", one.container))
         }
         _ => None,
     }
 }
 
-/// A port in the short form: `80`, `8080:80`, with `/tcp` or `/udp` behind.
+/// Parses one port in the short syntax: `80` or `8080:80`, optionally followed by `/tcp` or `/udp`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// Returns a message that describes the expected syntax.
 pub fn port(text: &str) -> Result<PortSpec, String> {
     match <[PortSpec; 1]>::try_from(short(text)?) {
         Ok([port]) => Ok(port),
-        Err(_) => Err(format!("'{}' is a range of ports; write one for each", shown(text))),
+        Err(_) => Err(format!("'{}' is a port range; list each port separately", shown(text))),
     }
 }
 
-/// Every port that the short form names: `8000-8010:80-90` are eleven.
+/// Parses the short syntax and expands ranges such as `8000-8010:80-90`.
 fn short(text: &str) -> Result<Vec<PortSpec>, String> {
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = self::protocol(protocol)?;
@@ -73,12 +73,15 @@ fn short(text: &str) -> Result<Vec<PortSpec>, String> {
     };
     let host = host.map(|host| host.strip_prefix("0.0.0.0:").unwrap_or(host));
     if host.is_some_and(|host| host.contains(':') || host.contains('.')) {
-        return Err(format!("'{}': a port is published on every address; leave the address out", shown(text)));
+        return Err(format!(
+            "'{}': host addresses are not supported; remove the address to publish on all addresses",
+            shown(text)
+        ));
     }
     let containers = range(container)?;
     let hosts = host.map(range).transpose()?;
     if hosts.as_ref().is_some_and(|hosts| hosts.len() != containers.len()) {
-        return Err(format!("'{}': both ranges have to be of one length", shown(text)));
+        return Err(format!("'{}': the two port ranges differ in length", shown(text)));
     }
     let of = |(at, container): (usize, u16)| {
         let host = hosts.as_ref().map(|hosts| hosts.start() + at as u16);
@@ -90,18 +93,18 @@ fn short(text: &str) -> Result<Vec<PortSpec>, String> {
 fn protocol(text: &str) -> Result<String, String> {
     match text {
         "tcp" | "udp" => Ok(text.to_string()),
-        other => Err(format!("'{}' is no protocol; write tcp or udp", shown(other))),
+        other => Err(format!("invalid protocol '{}'; expected tcp or udp", shown(other))),
     }
 }
 
 fn number(text: &str) -> Result<u16, String> {
     match text.parse::<u16>() {
         Ok(number @ 1..) if text.bytes().all(|b| b.is_ascii_digit()) => Ok(number),
-        _ => Err(format!("'{}' is no port; write a number from 1 to 65535, or HOST:CONTAINER", shown(text))),
+        _ => Err(format!("invalid port '{}'; use a number from 1 to 65535, or HOST:CONTAINER", shown(text))),
     }
 }
 
-/// `80`, or `8000-8010`; the protocol behind it is read by others.
+/// Parses `80` or `8000-8010`, and ignores a protocol suffix.
 pub fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let numbers = text.split_once('/').map_or(text, |(numbers, _)| numbers);
     let Some((from, to)) = numbers.split_once('-') else {
@@ -110,8 +113,10 @@ pub fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     };
     match (number(from), number(to)) {
         (Ok(from), Ok(to)) if from <= to && usize::from(to - from) < PORTS_MAX => Ok(from..=to),
-        (Ok(from), Ok(to)) if from <= to => Err(format!("'{}': a service has at most {PORTS_MAX} ports", shown(text))),
-        _ => Err(format!("'{}' is no range of ports like 8000-8010", shown(text))),
+        (Ok(from), Ok(to)) if from <= to => {
+            Err(format!("'{}': a service may have at most {PORTS_MAX} ports", shown(text)))
+        }
+        _ => Err(format!("invalid port range '{}'; use a range such as 8000-8010", shown(text))),
     }
 }
 
@@ -119,7 +124,7 @@ fn long(reader: &mut Reader, node: Node, path: &str) -> Option<PortSpec> {
     let place = node.place;
     let level = reader.level(node, path, &keys::PORT)?;
     if !level.contains_key("target") {
-        reader.wrong(place, path, "the port has no target");
+        reader.error(place, path, "the port has no target");
     }
     Some(PortSpec {
         container: part(reader, &level, path, "target", number)?,
@@ -130,7 +135,7 @@ fn long(reader: &mut Reader, node: Node, path: &str) -> Option<PortSpec> {
     })
 }
 
-/// One part of the long form; `None` where it is absent, or wrong and noted.
+/// Parses one key of the long syntax. Returns `None` if it is absent or invalid.
 fn part<T>(
     reader: &mut Reader,
     level: &BTreeMap<&'static str, Entry>,
@@ -145,16 +150,17 @@ fn mode(text: &str) -> Result<PortMode, String> {
     match text {
         "ingress" => Ok(PortMode::Ingress),
         "host" => Ok(PortMode::Host),
-        other => {
-            Err(format!("'{}' is neither ingress (on every machine) nor host (only where a task runs)", shown(other)))
-        }
+        other => Err(format!(
+            "invalid mode '{}'; expected ingress (on every machine) or host (only on the task's machine)",
+            shown(other)
+        )),
     }
 }
 
-/// A name becomes part of a SRV record's: at most 15 characters (RFC 6335).
+/// Parses a port name. It becomes part of an SRV name, which allows 15 characters (RFC 6335).
 fn name(text: &str) -> Result<String, String> {
     if is_dns_label(text) && text.len() <= 15 {
         return Ok(text.to_string());
     }
-    Err(format!("'{}' cannot be a port's name: 1 to 15 lower-case letters, digits and hyphens", shown(text)))
+    Err(format!("invalid port name '{}'; use 1 to 15 lower-case letters, digits and hyphens", shown(text)))
 }

@@ -1,16 +1,15 @@
-//! Amounts as people write them: cores and bytes.
+//! Parses CPU and memory quantities.
 
-/// The most cores that one task can ask for.
+/// The maximum number of cores of one task.
 const CPUS_MAX: u64 = 100_000;
 
-/// Cores as Compose writes them (`2`, `0.5`, `.25`), in thousandths. Finer parts than thousandths are
-/// refused rather than rounded away.
+/// Parses a number of cores (`2`, `0.5`, `.25`) into thousandths. A finer value is rejected instead of rounded.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// Returns a message that describes the expected syntax.
 pub fn cpus(text: &str) -> Result<u64, String> {
-    let wrong = || format!("'{}' is no number of cores; write for example 0.5 or 2", shown(text));
+    let wrong = || format!("invalid number of cores '{}'; use a value such as 0.5 or 2", shown(text));
     let (whole, part) = text.trim().split_once('.').unwrap_or((text.trim(), ""));
     let digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
     if (whole.is_empty() && part.is_empty()) || !digits(whole) || !digits(part) || whole.len() > 9 || part.len() > 9 {
@@ -23,20 +22,20 @@ pub fn cpus(text: &str) -> Result<u64, String> {
     }
     let millis: u64 = format!("{part:0<3}").parse().map_err(|_| wrong())?;
     match whole * 1000 + millis {
-        0 => Err("0 cores are too few; leave the key out for no limit".into()),
+        0 => Err("the number of cores must be above 0; omit the key for no limit".into()),
         _ if whole >= CPUS_MAX => Err(format!("more than {CPUS_MAX} cores")),
         millis => Ok(millis),
     }
 }
 
-/// A size in bytes: a number with `b`, `k`, `m`, `g`, `t` (powers of 1024), as in Compose, also as
-/// `kb`, `KiB` and so on; a number alone is bytes. `1.5g` is a size, too.
+/// Parses a size into bytes. The units are `b`, `k`, `m`, `g` and `t` (powers of 1024), also written `kb`, `KiB` and so
+/// on. A bare number means bytes. Fractions such as `1.5g` are allowed.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// Returns a message that describes the expected syntax.
 pub fn memory(text: &str) -> Result<u64, String> {
-    let wrong = || format!("'{}' is no size; write for example 512m, 2g or 16GiB", shown(text));
+    let wrong = || format!("invalid size '{}'; use a value such as 512m, 2g or 16GiB", shown(text));
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
@@ -55,41 +54,41 @@ pub fn memory(text: &str) -> Result<u64, String> {
     let parse = |s: &str| if s.is_empty() { Ok(0) } else { s.parse::<u128>().map_err(|_| wrong()) };
     let bytes = parse(whole)? * unit + parse(part)? * unit / 10u128.pow(part.len() as u32);
     match u64::try_from(bytes) {
-        Ok(0) => Err("a size of 0 is too small; leave the key out for no limit".into()),
-        // Wire and disk keep sizes as signed numbers here and there; nothing real comes near.
+        Ok(0) => Err("the size must be above 0; omit the key for no limit".into()),
+        // Some stored and transmitted formats use signed integers.
         Ok(bytes) if bytes <= i64::MAX as u64 => Ok(bytes),
-        _ => Err(format!("'{}' is more than any machine has", shown(text))),
+        _ => Err(format!("the size '{}' is too large", shown(text))),
     }
 }
 
-/// Less than this no container starts in.
+/// The minimum memory that a container needs to start.
 const MEMORY_LIMIT_MIN: u64 = 6 << 20;
-/// The kernel's quota is no finer.
+/// The kernel's smallest CPU quota, in thousandths of a core.
 const CPU_LIMIT_MIN: u64 = 10;
 
-/// A limit on cores: as [`cpus`], and at least what a container needs to start.
+/// Parses a CPU limit like [`cpus`], with a minimum of 0.01 cores.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// Returns a message that describes the expected value.
 pub fn cpus_limit(text: &str) -> Result<u64, String> {
     cpus(text).and_then(|millis| at_least(CPU_LIMIT_MIN, "0.01 cores", millis))
 }
 
-/// A limit on memory: as [`memory`], and at least what a container needs to start.
+/// Parses a memory limit like [`memory`], with a minimum of 6 MiB.
 ///
 /// # Errors
 ///
-/// A sentence that says what is expected.
+/// Returns a message that describes the expected value.
 pub fn memory_limit(text: &str) -> Result<u64, String> {
     memory(text).and_then(|bytes| at_least(MEMORY_LIMIT_MIN, "6 MiB", bytes))
 }
 
 fn at_least(least: u64, name: &str, amount: u64) -> Result<u64, String> {
-    if amount < least { Err(format!("a limit below {name} lets nothing start")) } else { Ok(amount) }
+    if amount < least { Err(format!("the limit must be at least {name}")) } else { Ok(amount) }
 }
 
-/// Text from outside, short enough for a message and without control characters.
+/// Truncates user text and replaces its control characters, for use in a message.
 pub fn shown(text: &str) -> String {
     let mut short: String = text.chars().take(60).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
     if text.chars().nth(60).is_some() {

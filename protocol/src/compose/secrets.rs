@@ -1,21 +1,21 @@
-//! `configs:` and `secrets:`, at the top of a file and of a service: files that come with the app. What a config says
-//! is part of the app; what a secret says never is.
+//! Parses `configs` and `secrets`, at the top level and in a service. A config's content becomes part of the app spec.
+//! A secret's value never does.
 
 use std::collections::BTreeMap;
 
 use super::parse::{Reader, join};
 use super::quantity::shown;
-use super::tree::{Entry, Node, Place, Value};
+use super::tree::{Entry, Node, Position, Value};
 use super::{keys, volumes};
 use crate::model::container::{OPTIONS_MAX, path_fault};
 use crate::model::volume::{CONFIG_BYTES_MAX, Content, FileMount, Named, name_fault};
 
-/// Where secrets lie unless a service says otherwise, as in Compose.
+/// The default directory of secrets, as in Compose.
 const SECRETS: &str = "/run/secrets/";
-/// Permissions where nothing is said.
+/// The default file mode.
 const MODE: u32 = 0o444;
 
-/// Which of the two is read.
+/// Selects configs or secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Config,
@@ -31,21 +31,21 @@ impl Kind {
     }
 }
 
-/// Permissions, in octal digits.
+/// Parses an octal file mode.
 pub fn mode(text: &str) -> Result<u32, String> {
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.ok_or_else(|| format!("'{}' is no mode like 0440", shown(text)))
+    mode.ok_or_else(|| format!("invalid mode '{}'; use octal digits, such as 0440", shown(text)))
 }
 
-/// Reads the definitions at the top of the file. Where a secret has to be read from is kept aside: the client sets it.
+/// Parses the top-level definitions. The source of each secret is recorded separately, for the client to set.
 pub fn top(reader: &mut Reader, node: Node, kind: Kind) -> BTreeMap<String, Content> {
     let mut known = BTreeMap::new();
     let at_top = kind.key();
     for Entry { key, at, value } in reader.map(node, at_top).unwrap_or_default() {
         let path = join(at_top, &key);
         if let Some(fault) = name_fault(&key) {
-            reader.wrong(at, &path, fault);
+            reader.error(at, &path, fault);
             continue;
         }
         let level = if kind == Kind::Config { &keys::CONFIG } else { &keys::SECRET };
@@ -64,12 +64,12 @@ pub fn top(reader: &mut Reader, node: Node, kind: Kind) -> BTreeMap<String, Cont
             }
         }
         match (kind, sources.pop(), sources.is_empty()) {
-            (_, _, false) => reader.wrong(at, &path, "it comes from one place: file, environment or content"),
+            (_, _, false) => reader.error(at, &path, "set only one of file, environment and content"),
             (_, Some(_), _) if named.is_external() => {
-                reader.wrong(at, &path, "it is external: what it says is set elsewhere");
+                reader.error(at, &path, "an external entry cannot also have a source");
             }
             (_, None, _) if !named.is_external() => {
-                reader.wrong(at, &path, "it has to come from somewhere: file, environment, or external: true");
+                reader.error(at, &path, "a source is required; set file, environment or external: true");
             }
             (Kind::Config, Some((content, place, path)), _) => {
                 if let Some(text) = read(reader, content, place, &path) {
@@ -88,14 +88,14 @@ pub fn top(reader: &mut Reader, node: Node, kind: Kind) -> BTreeMap<String, Cont
     known
 }
 
-/// What a config says. That it cannot be told is noted.
-fn read(reader: &mut Reader, content: Content, place: Place, path: &str) -> Option<String> {
+/// Reads the content of a config. Records an error if that fails.
+fn read(reader: &mut Reader, content: Content, place: Position, path: &str) -> Option<String> {
     let text = match content {
-        Content::File(file) => reader.read_beside(place, &file, path)?.text,
+        Content::File(file) => reader.read_relative(place, &file, path)?.text,
         Content::Variable(name) => match reader.scope_of(place).variable(&name) {
             Some(value) => value,
             None => {
-                reader.wrong(place, path, format!("the variable {} is not set", shown(&name)));
+                reader.error(place, path, format!("the variable {} is not set", shown(&name)));
                 return None;
             }
         },
@@ -103,17 +103,18 @@ fn read(reader: &mut Reader, content: Content, place: Place, path: &str) -> Opti
         Content::Sealed(_) => return None,
     };
     if text.len() > CONFIG_BYTES_MAX {
-        reader.wrong(place, path, format!("a config has at most {} KiB", CONFIG_BYTES_MAX >> 10));
+        reader.error(place, path, format!("a config may have at most {} KiB", CONFIG_BYTES_MAX >> 10));
         return None;
     }
     Some(text)
 }
 
-/// Where the client finds a secret: files by paths that do not depend on the file that names them, and what `.env` sets.
-fn from_here(reader: &Reader, content: Content, place: Place) -> Content {
+/// Resolves a secret's source for the client: a path no longer depends on the file that names it, and a variable
+/// becomes its value.
+fn from_here(reader: &Reader, content: Content, place: Position) -> Content {
     match content {
         Content::File(file) => match reader.base(place).rsplit_once('/') {
-            Some((folder, _)) if !file.starts_with('/') => Content::File(format!("{folder}/{file}")),
+            Some((directory, _)) if !file.starts_with('/') => Content::File(format!("{directory}/{file}")),
             _ => Content::File(file),
         },
         Content::Variable(name) => {
@@ -123,7 +124,7 @@ fn from_here(reader: &Reader, content: Content, place: Place) -> Content {
     }
 }
 
-/// Reads what a service gets, by names or with places.
+/// Parses a service's configs or secrets, in the short or long syntax.
 pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Vec<FileMount> {
     let known = if kind == Kind::Config { reader.configs.clone() } else { reader.secrets.clone() };
     let mut files = Vec::new();
@@ -132,7 +133,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Ve
     for item in items {
         let place = item.place;
         let find = |name: &str| {
-            let missing = || format!("'{}' is none of the {} at the top of the file", shown(name), kind.key());
+            let missing = || format!("'{}' is not defined in the top-level {}", shown(name), kind.key());
             known.get(name).cloned().map(|content| (name.to_string(), content)).ok_or_else(missing)
         };
         if !matches!(item.value, Value::Map(_)) {
@@ -147,13 +148,14 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Ve
             continue;
         };
         let Some(source) = level.remove("source") else {
-            reader.wrong(place, path, "a source is needed: a name from the top of the file");
+            reader.error(place, path, "source is required; use a name from the top-level section");
             continue;
         };
         let found = reader.value(&source.value, &join(path, "source"), find);
         let wanted = level.remove("target").and_then(|entry| reader.text(&entry.value, &join(path, "target")));
         let mut number = |reader: &mut Reader, key: &str| {
-            let read = |text: &str| text.parse().map_err(|_| format!("'{}' is no number of a user", shown(text)));
+            let read =
+                |text: &str| text.parse().map_err(|_| format!("invalid id '{}'; expected a number", shown(text)));
             level.remove(key).and_then(|entry| reader.value(&entry.value, &join(path, key), read)).unwrap_or(0)
         };
         let (uid, gid) = (number(reader, "uid"), number(reader, "gid"));
@@ -162,7 +164,7 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Ve
         let Some((name, content)) = found else { continue };
         let path_inside = target(kind, &name, wanted.as_deref());
         match path_fault(&path_inside) {
-            Some(fault) => reader.wrong(place, &join(path, "target"), fault),
+            Some(fault) => reader.error(place, &join(path, "target"), fault),
             None => files.push(FileMount { path: path_inside, content, uid, gid, mode: mode.unwrap_or(MODE) }),
         }
     }
@@ -177,5 +179,5 @@ fn target(kind: Kind, name: &str, wanted: Option<&str>) -> String {
     }
 }
 
-/// What the client is to set before the app is deployed, and where it reads that.
+/// The secrets that the client must set before the deploy, and their sources.
 pub type ToSet = BTreeMap<Named, Content>;

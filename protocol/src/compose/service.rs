@@ -1,27 +1,27 @@
-//! One service of an app file.
+//! Parses one service of an app file.
 
 use std::collections::BTreeMap;
 
 use super::parse::{Reader, join};
 use super::quantity::{self, shown};
-use super::tree::{Entry, Node, Place, Value};
+use super::tree::{Entry, Node, Position, Value};
 use super::{
-    container, depends, devices, environment, extension, keys, kinds, networks, placement, ports, rollout, support,
-    words,
+    container, depends, devices, environment, extension, keys, networks, placement, ports, rollout, shell_words,
+    suggest, workload,
 };
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{PORTS_MAX, REPLICAS_MAX, SERVICES_MAX, is_image_name};
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use crate::model::{NetworkMode, PortSpec, PullPolicy, Resources, Restart, ServiceSpec};
 
-/// The name of the limit on processes.
+/// The resource name of the process limit.
 pub const PIDS: &str = "pids";
 type ReadAmount = fn(&str) -> Result<u64, String>;
 
-/// Reads a service; `None` where it cannot be read on.
-pub fn read(reader: &mut Reader, node: Node, at: Place, path: &str) -> Option<ServiceSpec> {
+/// Parses a service. Returns `None` if it is not a mapping.
+pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option<ServiceSpec> {
     let mut service = ServiceSpec { replicas: 1, restart: Restart::Always, ..ServiceSpec::default() };
-    let is_image = |entry: &Entry| entry.key != "image" && support::nearest(&entry.key, &["image"]).is_some();
+    let is_image = |entry: &Entry| entry.key != "image" && suggest::nearest(&entry.key, &["image"]).is_some();
     let misspelt = matches!(&node.value, Value::Map(entries) if entries.iter().any(is_image));
     let mut level = reader.level(node, path, &keys::SERVICE)?;
     let build = level.remove("build");
@@ -31,30 +31,31 @@ pub fn read(reader: &mut Reader, node: Node, at: Place, path: &str) -> Option<Se
             if let Some(build) = build {
                 let path = join(path, "build");
                 check_build(reader, &build, &path);
-                reader.warn(build.at, &path, "nothing is built: the image is taken, as it is there");
+                reader.warn(build.at, &path, "ignored: Rialto does not build images and uses the named image");
             }
         }
         (None, Some(build)) => {
             let path = join(path, "build");
             check_build(reader, &build, &path);
-            let hint = "build the image elsewhere, bring it by 'rialto image import' or push it to a registry, and name it in image";
-            reader.wrong_with(build.at, &path, "Rialto builds no images", Some(hint.into()));
+            let hint = "build the image elsewhere, import it with 'rialto image import' or push it to a registry, and set \
+                 image";
+            reader.error_with_hint(build.at, &path, "Rialto does not build images", Some(hint.into()));
         }
-        // The key is there, with a slip of the finger: that is told of.
+        // A misspelt `image` key has already been reported.
         (None, None) if misspelt => {}
         (None, None) => {
-            let hint = "image: host runs the machine's own programs; 'rialto image import DIR' adds others";
-            reader.wrong_with(at, path, "the service names no image", Some(hint.into()));
+            let hint = "set image: host for the machine's own programs, or name an imported or registry image";
+            reader.error_with_hint(at, path, "the service has no image", Some(hint.into()));
         }
     }
     if let Some(entry) = level.remove("pull_policy") {
         let path = join(path, "pull_policy");
         service.pull = reader.value(&entry.value, &path, pull_policy).unwrap_or_default();
         if entry.value.scalar() == Some("build") {
-            reader.warn(entry.at, &path, "nothing is built: the image is taken, as it is there");
+            reader.warn(entry.at, &path, "ignored: Rialto does not build images and uses the named image");
         }
     }
-    // Who is extended, and when it is there, is decided before; what is reachable is everything.
+    // `extends` and `profiles` were applied while loading, and `expose` has no effect.
     level.remove("extends");
     if let Some(entry) = level.remove("profiles") {
         reader.words(entry.value, &join(path, "profiles"), OPTIONS_MAX);
@@ -74,11 +75,11 @@ pub fn read(reader: &mut Reader, node: Node, at: Place, path: &str) -> Option<Se
     if let Some(entry) = level.remove("depends_on") {
         service.depends_on = depends::read(reader, entry.value, &join(path, "depends_on"));
     }
-    let mut restart_said = false;
+    let mut has_restart = false;
     if let Some(entry) = level.remove("restart")
         && let Some(restart) = reader.value(&entry.value, &join(path, "restart"), restart)
     {
-        (service.restart, restart_said) = (restart, true);
+        (service.restart, has_restart) = (restart, true);
         let bound = entry.value.scalar().and_then(|text| text.split_once(':')?.1.parse().ok());
         service.batch.retries = bound.filter(|bound| *bound > 0);
     }
@@ -96,43 +97,43 @@ pub fn read(reader: &mut Reader, node: Node, at: Place, path: &str) -> Option<Se
         let (at, path) = (entry.at, join(path, "networks"));
         service.networks = networks::of_service(reader, entry.value, &path);
         if service.network_mode == NetworkMode::Host && !service.networks.is_empty() {
-            reader.wrong(at, &path, "a service on its machines' network is in no other");
+            reader.error(at, &path, "a service with network_mode: host cannot join other networks");
         }
     } else if service.network_mode != NetworkMode::Host {
-        service.networks = networks::unsaid(reader);
+        service.networks = networks::of_default(reader);
     }
     if let Some(entry) = level.remove("links") {
         links(reader, entry.value, &join(path, "links"));
     }
-    let mut replicas_said = false;
+    let mut has_replicas = false;
     if let Some(entry) = level.remove("deploy")
         && !matches!(entry.value.value, Value::Null)
     {
-        replicas_said = entry.value.get("replicas").is_some();
-        restart_said |= entry.value.get("restart_policy").is_some();
-        deploy(reader, entry.value, &join(path, "deploy"), &mut service, restart_said);
+        has_replicas = entry.value.get("replicas").is_some();
+        has_restart |= entry.value.get("restart_policy").is_some();
+        deploy(reader, entry.value, &join(path, "deploy"), &mut service, has_restart);
     }
-    if restart_said {
+    if has_restart {
         reader.restarted.insert(path.into(), at);
     }
     if let Some(entry) = level.remove("scale")
         && let Some(count) = reader.value(&entry.value, &join(path, "scale"), replicas)
     {
-        if replicas_said && service.replicas != count {
-            reader.wrong(entry.at, &join(path, "scale"), "deploy.replicas says otherwise");
+        if has_replicas && service.replicas != count {
+            reader.error(entry.at, &join(path, "scale"), "conflicts with deploy.replicas; set only one");
         }
         service.replicas = count;
     }
     as_in_deploy(reader, &mut level, path, &mut service);
     container::read(reader, &mut level, path, &mut service);
     if let Some(entry) = level.remove("x-rialto") {
-        extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, restart_said);
+        extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, has_restart);
     }
     if let Some((field, message)) = service.placement_fault().or_else(|| service.guard_fault()) {
-        reader.wrong(at, &join(path, field), message);
+        reader.error(at, &join(path, field), message);
     }
     for ask in service.container.asks() {
-        reader.depends(at, path, format!("it runs only on machines that allow {ask}"));
+        reader.depends(at, path, format!("runs only on machines that allow {ask}"));
     }
     Some(service)
 }
@@ -143,7 +144,7 @@ fn check_build(reader: &mut Reader, build: &Entry, path: &str) {
     }
 }
 
-/// Keys that say beside `image` what `deploy` has words for, too. Both may say it, if they say the same.
+/// Parses the short keys that duplicate settings under `deploy`. Both forms may be present if they agree.
 fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
     for (key, dimension, read, is_limit) in [
         ("cpus", CPU_MILLIS, quantity::cpus_limit as ReadAmount, true),
@@ -151,7 +152,7 @@ fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         ("mem_reservation", MEMORY_BYTES, quantity::memory, false),
     ] {
         let Some(entry) = level.remove(key) else { continue };
-        // In these places 0 is no limit.
+        // For these keys, 0 means no limit.
         if entry.value.scalar() == Some("0") {
             continue;
         }
@@ -161,7 +162,7 @@ fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         match amounts.get(dimension) {
             0 => amounts.set(dimension, amount),
             same if same == amount => {}
-            _ => reader.wrong(entry.at, &path, "deploy.resources says otherwise"),
+            _ => reader.error(entry.at, &path, "conflicts with deploy.resources; set only one"),
         }
     }
     if let Some(entry) = level.remove("gpus") {
@@ -169,22 +170,24 @@ fn as_in_deploy(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         match entry.value.value {
             Value::List(_) => devices::gpus_of(reader, entry.value, &path, &mut service.reservations),
             _ => {
-                let hint = "write gpus: [{count: 2}]";
-                reader.wrong_with(entry.at, &path, "how many GPUs a task needs has to be said", Some(hint.into()));
+                let hint = "use gpus: [{count: 2}]";
+                reader.error_with_hint(entry.at, &path, "the number of GPUs is required", Some(hint.into()));
             }
         }
     }
 }
 
-/// Services find each other by their names, linked or not; under another name nobody would be found.
+/// Validates `links`. Services resolve by name without them, and aliases are not supported.
 fn links(reader: &mut Reader, node: Node, path: &str) {
     let items = reader.items(node, path, SERVICES_MAX);
     reader.each_once(&items, path);
     for item in &items {
         reader.value(item, path, |link| match link.split_once(':') {
-            Some((service, alias)) if service != alias => {
-                Err(format!("'{}' is found by its own name, not as '{}'", shown(service), shown(alias)))
-            }
+            Some((service, alias)) if service != alias => Err(format!(
+                "link aliases are not supported; use the service name '{}' instead of '{}'",
+                shown(service),
+                shown(alias)
+            )),
             _ => Ok(()),
         });
     }
@@ -193,18 +196,18 @@ fn links(reader: &mut Reader, node: Node, path: &str) {
 fn replicas(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(count) if count <= REPLICAS_MAX => Ok(count),
-        _ => Err(format!("'{}' is no number of replicas from 0 to {REPLICAS_MAX}", shown(text))),
+        _ => Err(format!("invalid number of replicas '{}'; expected 0 to {REPLICAS_MAX}", shown(text))),
     }
 }
 
 fn image(reader: &mut Reader, node: &Node, path: &str) -> Option<String> {
     reader.value(node, path, |name| match is_image_name(name) {
         true => Ok(name.to_string()),
-        false => Err(format!("'{}' cannot be the name of an image", shown(name))),
+        false => Err(format!("invalid image name '{}'", shown(name))),
     })
 }
 
-/// A command: words, or a line that is split as a shell would.
+/// Parses a command: a list of arguments, or a string that is split as a shell would split it.
 pub fn command(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
     let place = node.place;
     let words = match node.value {
@@ -212,31 +215,32 @@ pub fn command(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
         Value::Null => Vec::new(),
         _ => reader
             .value(&node, path, |line| {
-                words::split(line).map_err(|unclosed| match unclosed.0 {
+                shell_words::split(line).map_err(|unclosed| match unclosed.0 {
                     '\\' => "the command ends with a lone backslash".to_string(),
-                    quote => format!("the command opens a {quote} that it does not close"),
+                    quote => format!("the command has an unterminated {quote} quote"),
                 })
             })
             .unwrap_or_default(),
     };
     if words.first().is_some_and(String::is_empty) {
-        reader.wrong(place, path, "the first word of a command is a program, and cannot be empty");
+        reader.error(place, path, "the program name of a command cannot be empty");
     }
     words
 }
 
-/// What Compose asks for now and then is asked for at each deploy: nothing is pulled while an app just runs.
+/// Parses `pull_policy`. Periodic policies resolve the tag at each deploy, because Rialto never pulls for a running
+/// app.
 fn pull_policy(text: &str) -> Result<PullPolicy, String> {
     match text {
         "missing" | "if_not_present" | "build" => Ok(PullPolicy::Missing),
         "always" | "refresh" | "daily" | "weekly" => Ok(PullPolicy::Always),
         "never" => Ok(PullPolicy::Never),
         every if every.strip_prefix("every_").is_some_and(is_period) => Ok(PullPolicy::Always),
-        other => Err(support::none_of(other, &["missing", "always", "never"])),
+        other => Err(suggest::none_of(other, &["missing", "always", "never"])),
     }
 }
 
-/// `1w`, `12h30m`.
+/// Whether the text is a period such as `1w` or `12h30m`.
 fn is_period(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_digit() || "wdhms".contains(c);
     text.starts_with(|c: char| c.is_ascii_digit())
@@ -246,17 +250,17 @@ fn is_period(text: &str) -> bool {
 
 fn restart(text: &str) -> Result<Restart, String> {
     match text {
-        // `no` is a word here, but a boolean to older YAML and to many a formatter.
+        // YAML 1.1 and many formatters turn `no` into `false`.
         "no" | "false" => Ok(Restart::No),
         "always" => Ok(Restart::Always),
         "on-failure" => Ok(Restart::OnFailure),
         "unless-stopped" => Ok(Restart::UnlessStopped),
         bound if bound.strip_prefix("on-failure:").is_some_and(|n| n.parse::<u32>().is_ok()) => Ok(Restart::OnFailure),
-        other => Err(support::none_of(other, &["no", "always", "on-failure", "unless-stopped"])),
+        other => Err(suggest::none_of(other, &["no", "always", "on-failure", "unless-stopped"])),
     }
 }
 
-fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec, restart_said: bool) {
+fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec, has_restart: bool) {
     let Some(mut level) = reader.level(node, path, &keys::DEPLOY) else { return };
     if let Some(entry) = level.remove("restart_policy") {
         let path = join(path, "restart_policy");
@@ -265,7 +269,7 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
                 "none" => Ok(Restart::No),
                 "on-failure" => Ok(Restart::OnFailure),
                 "any" => Ok(Restart::Always),
-                other => Err(support::none_of(other, &["none", "on-failure", "any"])),
+                other => Err(suggest::none_of(other, &["none", "on-failure", "any"])),
             };
             let condition = level.remove("condition");
             let read = condition.and_then(|entry| reader.value(&entry.value, &join(&path, "condition"), read));
@@ -277,7 +281,7 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
         }
     }
     if let Some(entry) = level.remove("mode") {
-        kinds::mode(reader, entry, &join(path, "mode"), service, restart_said);
+        workload::mode(reader, entry, &join(path, "mode"), service, has_restart);
     }
     if let Some(entry) = level.remove("update_config") {
         service.rollout.update = rollout::pace(reader, entry.value, &join(path, "update_config"), false);
@@ -304,19 +308,19 @@ fn deploy(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec
     for (name, word) in [(CPU_MILLIS, "cpus"), (MEMORY_BYTES, "memory")] {
         let limit = service.limits.get(name);
         if limit > 0 && service.reservations.get(name) > limit {
-            reader.wrong(place, &join(&path, word), "more is reserved than the limit allows to use");
+            reader.error(place, &join(&path, word), "the reservation exceeds the limit");
         }
     }
 }
 
-/// How often what fails is started again: 0 is no bound, as Swarm has it.
+/// Parses the maximum number of restarts after a failure. As in Swarm, 0 means unlimited.
 fn max_attempts(reader: &mut Reader, entry: &Entry, path: &str, service: &mut ServiceSpec) {
-    let read = |text: &str| text.parse::<u32>().map_err(|_| format!("'{}' is no number of attempts", shown(text)));
+    let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of attempts '{}'", shown(text)));
     let Some(bound) = reader.value(&entry.value, path, read) else { return };
     match service.restart {
         Restart::OnFailure => service.batch.retries = Some(bound).filter(|bound| *bound > 0),
         _ if bound == 0 => {}
-        _ => reader.warn(entry.at, path, "it is kept up for as long as the app is deployed: a bound is for on-failure"),
+        _ => reader.warn(entry.at, path, "ignored: max_attempts applies only with condition: on-failure"),
     }
 }
 
@@ -351,11 +355,11 @@ fn amounts(reader: &mut Reader, node: Node, path: &str, limits: bool) -> Resourc
     amounts
 }
 
-/// A limit on processes.
+/// Parses a process limit.
 pub fn pids(text: &str) -> Result<u64, String> {
     match text.parse::<u64>() {
-        // The kernel's own bound on the number of processes.
+        // This is the kernel's `PID_MAX_LIMIT`.
         Ok(count @ 1..=4_194_304) => Ok(count),
-        _ => Err(format!("'{}' is no number of processes from 1 to 4194304", shown(text))),
+        _ => Err(format!("invalid number of processes '{}'; expected 1 to 4194304", shown(text))),
     }
 }

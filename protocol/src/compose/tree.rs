@@ -1,7 +1,7 @@
-//! YAML as a tree of nodes that know where they stand.
+//! Parses YAML into a tree of nodes that carry their source position.
 //!
-//! Scalars keep the text that was written: `1.10` stays `1.10` and `0755` stays `0755`, for most
-//! values of an app file are text, whatever YAML takes them for.
+//! Scalars keep their source text, so `1.10` and `0755` are unchanged. Most values of an app file are strings, whatever
+//! type YAML would infer.
 
 use std::fmt;
 
@@ -10,33 +10,33 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Spanned, Tagged};
 
-/// Where something stands: which of the files, and line and column, from 1.
+/// A source position. Lines and columns start at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    /// Counts the files that were read, from 0.
+pub struct Position {
+    /// The index of the file, starting at 0.
     pub file: u16,
     pub line: u32,
     pub column: u32,
 }
 
-/// A value and its place.
+/// A value and its position.
 #[derive(Clone, Debug)]
 pub struct Node {
-    pub place: Place,
+    pub place: Position,
     pub value: Value,
 }
 
-/// What a node holds.
+/// The content of a node.
 #[derive(Clone, Debug)]
 pub enum Value {
     Null,
-    /// Text as it was written.
+    /// The source text of a scalar.
     Scalar(String),
     List(Vec<Node>),
     Map(Vec<Entry>),
-    /// `!reset`: what other files say here is forgotten. None is left when the files are one.
+    /// `!reset` discards the value from earlier files. It is resolved after merging.
     Reset,
-    /// `!override`: this takes the place of what other files say. None is left when the files are one.
+    /// `!override` replaces the value from earlier files. It is resolved after merging.
     Override(Box<Value>),
 }
 
@@ -44,12 +44,12 @@ pub enum Value {
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub key: String,
-    pub at: Place,
+    pub at: Position,
     pub value: Node,
 }
 
 impl Value {
-    /// What it is, for people.
+    /// The value's type, for messages.
     pub fn kind(&self) -> &'static str {
         match self {
             Value::Null => "nothing",
@@ -61,7 +61,7 @@ impl Value {
         }
     }
 
-    /// How many nodes it is made of.
+    /// The number of nodes in the value.
     pub fn weight(&self) -> usize {
         match self {
             Value::Null | Value::Scalar(_) | Value::Reset => 1,
@@ -73,7 +73,7 @@ impl Value {
 }
 
 impl Node {
-    /// The text of a single value.
+    /// The text of a scalar.
     pub fn scalar(&self) -> Option<&str> {
         match &self.value {
             Value::Scalar(text) => Some(text),
@@ -81,7 +81,7 @@ impl Node {
         }
     }
 
-    /// What a mapping has under a key.
+    /// The value of a key in a mapping.
     pub fn get(&self, key: &str) -> Option<&Node> {
         match &self.value {
             Value::Map(entries) => entries.iter().find(|entry| entry.key == key).map(|entry| &entry.value),
@@ -89,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Takes a key out of a mapping.
+    /// Removes a key from a mapping.
     pub fn take(&mut self, key: &str) -> Option<Entry> {
         let Value::Map(entries) = &mut self.value else { return None };
         let at = entries.iter().position(|entry| entry.key == key)?;
@@ -97,15 +97,15 @@ impl Node {
     }
 }
 
-/// What is wrong with a file that is no YAML, or too much of it.
+/// A YAML syntax error, or an exceeded limit.
 #[derive(Clone, Debug)]
-pub struct Broken {
-    pub place: Place,
+pub struct SyntaxError {
+    pub place: Position,
     pub message: String,
 }
 
-/// Reads one YAML document, the file of that number. Depth, aliases and the text that they repeat are bounded.
-pub fn read(text: &str, file: u16) -> Result<Node, Broken> {
+/// Parses one YAML document as the file with this index. Depth, aliases and expanded size are limited.
+pub fn read(text: &str, file: u16) -> Result<Node, SyntaxError> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: 16,
@@ -125,9 +125,9 @@ pub fn read(text: &str, file: u16) -> Result<Node, Broken> {
     match serde_saphyr::from_str_with_options::<Spanned<Raw>>(text, options) {
         Ok(raw) => Ok(node(raw, &Source { text, file })),
         Err(error) => {
-            let start = Place { file, line: 1, column: 1 };
+            let start = Position { file, line: 1, column: 1 };
             let place = error.location().map_or(start, |location| place(location, file));
-            Err(Broken { place, message: message(&error) })
+            Err(SyntaxError { place, message: message(&error) })
         }
     }
 }
@@ -135,19 +135,21 @@ pub fn read(text: &str, file: u16) -> Result<Node, Broken> {
 fn message(error: &serde_saphyr::Error) -> String {
     use serde_saphyr::Error;
     match error.without_snippet() {
-        Error::Budget { breach: BudgetBreach::Documents { .. }, .. } => "a file holds one app, not several".into(),
+        Error::Budget { breach: BudgetBreach::Documents { .. }, .. } => {
+            "the file contains several YAML documents; use one per file".into()
+        }
         Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => "lists and mappings are nested too deeply".into(),
-        Error::Budget { .. } => "the file says or repeats too much".into(),
+        Error::Budget { .. } => "the file is too large or expands too many aliases".into(),
         Error::AliasError { error, .. } => message(error),
         other => {
-            let told = other.render();
-            // The library ends its sentences with the place, which is told already.
-            told.split(" at line ").next().unwrap_or(&told).trim().to_string()
+            let messages = other.render();
+            // The library appends the position, which is reported separately.
+            messages.split(" at line ").next().unwrap_or(&messages).trim().to_string()
         }
     }
 }
 
-/// As the library hands it over; the text of plain scalars is still in the source alone.
+/// The library's output. The original text of a plain scalar must be taken from the source.
 enum Raw {
     Null,
     Plain(String),
@@ -161,12 +163,12 @@ struct Source<'a> {
     file: u16,
 }
 
-fn place(location: serde_saphyr::Location, file: u16) -> Place {
+fn place(location: serde_saphyr::Location, file: u16) -> Position {
     let number = |n: u64| u32::try_from(n).unwrap_or(u32::MAX).max(1);
-    Place { file, line: number(location.line()), column: number(location.column()) }
+    Position { file, line: number(location.line()), column: number(location.column()) }
 }
 
-/// The depth of the recursion is the tree's, which the budget bounds.
+/// Converts the library's output. The parser's depth limit bounds the recursion.
 fn node(raw: Spanned<Raw>, source: &Source) -> Node {
     let written = || {
         let span = raw.defined.span();
@@ -184,7 +186,7 @@ fn node(raw: Spanned<Raw>, source: &Source) -> Node {
     Node { place: place(raw.referenced, source.file), value }
 }
 
-/// Of all tags only those mean something that say how files are put together.
+/// Converts a mapping entry. Only the tags `!reset` and `!override` have a meaning.
 fn entry(key: Spanned<String>, Tagged(value, tag): Tagged<Spanned<Raw>>, source: &Source) -> Entry {
     let mut value = node(value, source);
     match tag.as_deref() {

@@ -1,4 +1,4 @@
-//! `volumes:`, at the top of a file and of a service: named volumes, folders of the machine, memory.
+//! Parses `volumes`, at the top level and in a service: named volumes, bind mounts and tmpfs.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::model::Container;
 use crate::model::container::{OPTIONS_MAX, Tmpfs, path_fault};
 use crate::model::volume::{Bind, Named, VolumeMount, name_fault};
 
-/// Reads the volumes at the top of the file: what the file calls them, and what the cluster does.
+/// Parses the top-level `volumes`, and maps each name in the file to its cluster-wide name.
 pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
     let mut volumes = BTreeMap::new();
     for Entry { key, at, value } in reader.map(node, "volumes").unwrap_or_default() {
@@ -26,7 +26,7 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
         };
         let named = named(reader, &key, &path, &mut level);
         if let Some(fault) = name_fault(&key) {
-            reader.wrong(at, &path, fault);
+            reader.error(at, &path, fault);
         } else if let Some(named) = named {
             volumes.insert(key, named);
         }
@@ -34,9 +34,9 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
     volumes
 }
 
-/// `external` and `name` of something that the cluster has a name for.
+/// Parses `external` and `name` of a volume, config or secret.
 pub fn named(reader: &mut Reader, key: &str, path: &str, level: &mut BTreeMap<&'static str, Entry>) -> Option<Named> {
-    // Older files name it there: `external: {name: films}`.
+    // The legacy syntax is `external: {name: films}`.
     let (external, inner) = match level.remove("external") {
         Some(Entry { value, .. }) if matches!(value.value, Value::Map(_)) => {
             let mut inner = reader.level(value, &join(path, "external"), &keys::VOLUME_EXTERNAL)?;
@@ -59,7 +59,7 @@ pub fn named(reader: &mut Reader, key: &str, path: &str, level: &mut BTreeMap<&'
     })
 }
 
-/// Reads the mounts of a service.
+/// Parses the mounts of a service.
 pub fn of_service(reader: &mut Reader, node: Node, path: &str, container: &mut Container) {
     let items = reader.items(node, path, OPTIONS_MAX);
     reader.each_once(&items, path);
@@ -98,27 +98,27 @@ fn absolute(text: &str) -> Result<String, String> {
 
 fn host_path(text: &str) -> Result<String, String> {
     if text.starts_with(['.', '~']) {
-        let message = format!("'{}' is a path beside this file, and the task may run on any machine", shown(text));
-        let way_out = "hand files over by 'configs:', keep data in a named volume, or name an absolute path that \
-                       machines have and allow";
-        return Err(format!("{message}: {way_out}"));
+        let message =
+            format!("the relative path '{}' is not supported, because the task may run on any machine", shown(text));
+        let hint = "use 'configs:' for files, a named volume for data, or an absolute path that the machines allow";
+        return Err(format!("{message}: {hint}"));
     }
     absolute(text)
 }
 
 fn known_volume(name: &str, known: &BTreeMap<String, Named>) -> Result<Named, String> {
-    let missing = || format!("'{}' is none of the volumes at the top of the file", shown(name));
+    let missing = || format!("the volume '{}' is not defined in the top-level volumes", shown(name));
     known.get(name).cloned().ok_or_else(missing)
 }
 
-/// `TARGET`, `SOURCE:TARGET` or `SOURCE:TARGET:MODE`.
+/// Parses `TARGET`, `SOURCE:TARGET` or `SOURCE:TARGET:MODE`.
 fn short(text: &str, known: &BTreeMap<String, Named>) -> Result<Mount, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts[..] {
         [target] => (None, target, ""),
         [source, target] => (Some(source), target, ""),
         [source, target, options] => (Some(source), target, options),
-        _ => return Err(format!("'{}' is no volume: write NAME:/PATH, NAME:/PATH:ro or /PATH", shown(text))),
+        _ => return Err(format!("invalid volume '{}'; use NAME:/PATH, NAME:/PATH:ro or /PATH", shown(text))),
     };
     let path = absolute(target)?;
     let (mut read_only, mut no_copy) = (false, false);
@@ -126,9 +126,11 @@ fn short(text: &str, known: &BTreeMap<String, Named>) -> Result<Mount, String> {
         match option {
             "ro" => read_only = true,
             "nocopy" => no_copy = true,
-            // What is so anyway, and what only SELinux knows.
+            // `rw` is the default, and SELinux labels are ignored.
             "rw" | "z" | "Z" => {}
-            other => return Err(format!("'{}' is no option of a volume: ro, rw and nocopy are", shown(other))),
+            other => {
+                return Err(format!("unsupported volume option '{}'; supported options: ro, rw, nocopy", shown(other)));
+            }
         }
     }
     Ok(match source {
@@ -158,13 +160,13 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
     let mut of_volume = part(reader, "volume", &keys::MOUNT_VOLUME).unwrap_or_default();
     let mut of_bind = part(reader, "bind", &keys::MOUNT_BIND).unwrap_or_default();
     let mut of_tmpfs = part(reader, "tmpfs", &keys::MOUNT_TMPFS).unwrap_or_default();
-    let Some((target, at)) = target else { return reader.wrong(place, path, "a mount needs a target") };
+    let Some((target, at)) = target else { return reader.error(place, path, "a mount needs a target") };
     let target = match absolute(&target) {
         Ok(target) => target,
-        Err(message) => return reader.wrong(at, &join(path, "target"), message),
+        Err(message) => return reader.error(at, &join(path, "target"), message),
     };
     let Some((kind, _)) = kind else {
-        return reader.wrong(place, path, "a mount needs a type: volume, bind or tmpfs");
+        return reader.error(place, path, "a mount needs a type: volume, bind or tmpfs");
     };
     let flag = |reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, key: &str| {
         let entry = level.remove(key)?;
@@ -176,7 +178,7 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
                 None => None,
                 Some((name, at)) => match known_volume(&name, &reader.volumes) {
                     Ok(named) => Some(named),
-                    Err(message) => return reader.wrong(at, &join(path, "source"), message),
+                    Err(message) => return reader.error(at, &join(path, "source"), message),
                 },
             };
             let no_copy = flag(reader, &mut of_volume, "nocopy").unwrap_or_default();
@@ -187,9 +189,9 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
                 let create = flag(reader, &mut of_bind, "create_host_path").unwrap_or(true);
                 Mount::Bind(Bind { host, path: target, read_only, create })
             }
-            Err(message) => return reader.wrong(at, &join(path, "source"), message),
+            Err(message) => return reader.error(at, &join(path, "source"), message),
         },
-        ("bind", None) => return reader.wrong(place, path, "a bind needs a source: a folder of the machine"),
+        ("bind", None) => return reader.error(place, path, "a bind mount needs a source: a path on the machine"),
         ("tmpfs", None) => {
             let size = of_tmpfs.remove("size");
             let bytes = size.and_then(|entry| reader.value(&entry.value, &join(path, "tmpfs.size"), memory));
@@ -197,10 +199,12 @@ fn long(reader: &mut Reader, node: Node, path: &str, container: &mut Container) 
             let mode = permissions.and_then(|entry| reader.value(&entry.value, &join(path, "tmpfs.mode"), mode));
             Mount::Tmpfs(Tmpfs { path: target, bytes, mode })
         }
-        ("tmpfs", Some((_, at))) => return reader.wrong(at, &join(path, "source"), "a tmpfs comes from nowhere"),
+        ("tmpfs", Some((_, at))) => {
+            return reader.error(at, &join(path, "source"), "a tmpfs mount cannot have a source");
+        }
         (other, _) => {
-            let message = format!("'{}' is no kind of mount: volume, bind and tmpfs are", shown(other));
-            return reader.wrong(place, &join(path, "type"), message);
+            let message = format!("unsupported mount type '{}'; supported values: volume, bind, tmpfs", shown(other));
+            return reader.error(place, &join(path, "type"), message);
         }
     };
     mount.put(container);

@@ -1,4 +1,4 @@
-//! Apps and images.
+//! Queries about apps and their images.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +11,18 @@ use crate::model::{AppSpec, Executor};
 use crate::view::explain::{amount, of};
 
 impl View<'_> {
-    /// Every app that lives.
+    /// All existing apps.
     pub fn apps(&self) -> Vec<App> {
         self.living().map(|(app, document)| self.app_row(app, document)).collect()
     }
 
-    /// One app that lives.
+    /// The existing app with this name.
     pub fn app(&self, name: &str) -> Option<App> {
         let app = self.brain.state().app_named(name)?;
         Some(self.app_row(app, self.brain.documents().get(app)?))
     }
 
-    /// Sentences about the app of this name, or about all, where several set the same fields at once.
+    /// Warnings about concurrent changes to the named app, or to all apps.
     pub fn conflicts(&self, name: Option<&str>) -> Vec<String> {
         const SENTENCES_MAX: usize = 20;
         let said =
@@ -30,7 +30,7 @@ impl View<'_> {
         said.take(SENTENCES_MAX).collect()
     }
 
-    /// How the last changes of an app's services stand; `None`: there is no such app.
+    /// The latest rollout of each service of an app. `None` if the app does not exist.
     pub fn rollouts(&self, app: &str) -> Option<Vec<crate::api::RolloutRow>> {
         let app = self.brain.state().app_named(app)?;
         let services = self.brain.documents().get(app)?.spec.services.keys();
@@ -61,12 +61,12 @@ impl View<'_> {
         }
     }
 
-    /// Whether the living app of this name has this change already.
+    /// Whether the existing app with this name already contains this change.
     pub fn has_change(&self, app: &str, change: &ChangeId) -> bool {
         self.brain.state().app_named(app).is_some_and(|app| self.brain.state().is_made(app, change))
     }
 
-    /// The images that live machines have, under a name each.
+    /// The images on live machines, one row per name and digest.
     pub fn images(&self) -> Vec<ImageRow> {
         let mut rows: BTreeMap<(String, String), ImageRow> = BTreeMap::new();
         for (name, machines) in &self.brain.index().images {
@@ -86,7 +86,7 @@ impl View<'_> {
         rows.into_values().collect()
     }
 
-    /// The service and dimension in which no machine that is known could ever hold a task of this app.
+    /// A message about the first service of this app that no known machine could ever run.
     pub fn unplaceable(&self, spec: &AppSpec) -> Option<String> {
         let machines = || {
             let known = self.brain.index().machines.iter();
@@ -101,12 +101,12 @@ impl View<'_> {
             }
             return Some(match lacking.into_iter().flatten().next() {
                 Some(dimension) => {
-                    // Not what is listed: GPUs are listed one by one, and asked for together.
+                    // `free` sums up GPUs, which the capacity lists one by one.
                     let all = machines().map(|machine| machine.capacity.free(&Default::default(), &dimension));
                     let (needs, most) = (of(&dimension, need.get(&dimension)), all.max().unwrap_or(0));
-                    format!("{name} needs {needs}, and the largest machine has {}", amount(&dimension, most))
+                    format!("{name} needs {needs}, but the largest machine has {}", amount(&dimension, most))
                 }
-                None => format!("{name} needs a machine that runs tasks, and there is none"),
+                None => format!("{name} cannot be placed, because no machine can run tasks"),
             });
         }
         None

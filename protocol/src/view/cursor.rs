@@ -1,7 +1,7 @@
-//! How far somebody has read an app's events, as one word. Whoever gives it back, to any peer, is told what is new since.
+//! A cursor into an app's event log. A client can pass it to any peer to get the events that it has not seen.
 //!
-//! An app's events have many writers, each with a clock of its own, and some are cut off for a while: what one of them saw
-//! an hour ago may be heard of only now. So no time tells what was read, but of each writer the last event does.
+//! Many peers write an app's events, each with its own clock, and a partition can deliver an event an hour late. A
+//! timestamp is therefore not enough. The cursor records the last event read from each writer.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,38 +10,39 @@ use std::fmt;
 use crate::api::AppEvent;
 use crate::model::event_log::EVENTS_MAX;
 
-/// The most writers that the word names. What the others wrote counts as read up to a time.
+/// The maximum number of writers in a cursor. For the others it records one id up to which everything was read.
 const WRITERS_MAX: usize = 32;
-/// Stands between the ids of which the word is made.
+/// The separator between the ids in a cursor.
 const NEXT: char = '~';
 
-/// What of an app's events was read. An event's own id is a cursor, too: everything up to it, by the clocks.
+/// The position of a reader in an app's events. An event id is also a valid cursor, and covers all events up to that
+/// id.
 #[derive(Clone, Debug, Default)]
 pub struct Cursor {
-    /// Of writers that are not named everything up to this id was read.
+    /// For writers that are not listed, everything up to this id was read.
     others: String,
     writers: BTreeMap<String, Read>,
 }
 
-/// What of one writer's events was read.
+/// The events of one writer that were read.
 #[derive(Clone, Debug, Default)]
 struct Read {
-    /// The latest time of any, ms.
+    /// The latest timestamp among them, in ms.
     at: u64,
-    /// All up to this number,
+    /// All events up to this sequence number were read.
     through: u64,
-    /// and these, while one before them is still on its way.
+    /// Later events that were read while an earlier one is still missing.
     beyond: BTreeSet<u64>,
 }
 
-/// The time, the writer and the number that an event's id is made of.
+/// Splits an event id into its timestamp, writer and sequence number.
 fn parts(id: &str) -> Option<(u64, &str, u64)> {
     let mut words = id.splitn(3, '-');
     Some((words.next()?.parse().ok()?, words.next()?, words.next()?.parse().ok()?))
 }
 
 impl Cursor {
-    /// Reads a cursor, or an event's id. What is neither has read nothing.
+    /// Parses a cursor or an event id. Any other text gives a cursor that has read nothing.
     pub fn of(text: &str) -> Self {
         let (others, named) = text.split_once(NEXT).unwrap_or((text, ""));
         let read = |(at, writer, through): (u64, &str, u64)| {
@@ -54,7 +55,7 @@ impl Cursor {
     fn has(&self, id: &str) -> bool {
         let Some((at, writer, number)) = parts(id) else { return false };
         match self.writers.get(writer) {
-            // A later event with a number that was read: its writer has forgotten how far it had counted.
+            // A later timestamp with a used number means that the writer's counter was reset.
             Some(read) => at <= read.at && (number <= read.through || read.beyond.contains(&number)),
             None => id <= self.others.as_str(),
         }
@@ -68,7 +69,7 @@ impl Cursor {
         }
         read.at = read.at.max(at);
         read.beyond.insert(number);
-        // What lies further back is overwritten, and does not come any more.
+        // Older events have been overwritten and will not arrive.
         read.through = read.through.max(number.saturating_sub(EVENTS_MAX));
         while read.beyond.remove(&read.through.saturating_add(1)) {
             read.through += 1;
@@ -76,8 +77,8 @@ impl Cursor {
         read.beyond.retain(|number| *number > read.through);
     }
 
-    /// Takes everything that a peer holds now, and returns what of it was not read before. Each has the cursor behind it in
-    /// `next`. Whatever comes to be held later is new, however old it is.
+    /// Takes all events that a peer holds and returns the unread ones, each with its cursor in `next`. An event that
+    /// arrives later counts as unread, however old it is.
     pub fn read(&mut self, events: Vec<AppEvent>) -> Vec<AppEvent> {
         let (old, mut new): (Vec<AppEvent>, Vec<AppEvent>) = events.into_iter().partition(|event| self.has(&event.id));
         old.iter().for_each(|event| self.take(&event.id));
@@ -116,21 +117,21 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_is_told_though_it_is_older() {
+    fn late_events_from_a_partition_are_returned() {
         let mut held = vec![event(10, "a", 1), event(20, "b", 1), event(50, "a", 2)];
         let told = Cursor::default().read(held.clone());
         assert_eq!(told.len(), 3);
-        // The other side of a split, and a clock that is slow.
+        // Events from the other side of a partition, and from a slow clock.
         held.extend([event(30, "b", 2), event(5, "c", 1), event(60, "a", 3)]);
         let next = told[2].next.as_deref().unwrap();
         assert_eq!(ids(&Cursor::of(next).read(held.clone())), ["b-00000002", "c-00000001", "a-00000003"]);
-        // By the cursor in the middle nothing is left out, either.
+        // A cursor from the middle of the list skips nothing either.
         let next = told[0].next.as_deref().unwrap();
         assert_eq!(Cursor::of(next).read(held).len(), 5);
     }
 
     #[test]
-    fn an_id_is_a_cursor_and_what_comes_after_it_was_given_is_new() {
+    fn an_event_id_works_as_a_cursor() {
         let mut held = vec![event(10, "a", 1), event(20, "b", 1), event(50, "a", 2)];
         let mut cursor = Cursor::of(&held[1].id);
         assert_eq!(ids(&cursor.read(held.clone())), ["a-00000002"]);
@@ -144,27 +145,27 @@ mod tests {
     }
 
     #[test]
-    fn what_overtakes_another_does_not_hide_it() {
+    fn an_event_that_arrives_early_does_not_hide_a_missing_one() {
         let mut cursor = Cursor::default();
         cursor.read(vec![event(10, "a", 1)]);
         let told = cursor.read(vec![event(10, "a", 1), event(30, "a", 3)]);
         let all = vec![event(10, "a", 1), event(20, "a", 2), event(30, "a", 3)];
         assert_eq!(ids(&Cursor::of(told[0].next.as_deref().unwrap()).read(all.clone()))[0], "a-00000002");
-        // Whoever has stayed hears the one that was missing, and then has all.
+        // A reader that keeps its cursor gets only the missing event.
         let told = cursor.read(all.clone());
         assert_eq!(ids(&told), ["a-00000002"]);
         assert!(Cursor::of(told[0].next.as_deref().unwrap()).read(all).is_empty());
     }
 
     #[test]
-    fn a_writer_that_counts_anew_is_heard() {
+    fn events_after_a_counter_reset_are_returned() {
         let mut cursor = Cursor::default();
         cursor.read((1..=9).map(|number| event(number, "a", number)).collect());
         assert_eq!(cursor.read(vec![event(100, "a", 1), event(101, "a", 2)]).len(), 2);
     }
 
     #[test]
-    fn the_word_is_bounded_and_repeats_nothing() {
+    fn the_cursor_is_bounded_and_repeats_nothing() {
         let names: Vec<String> = (0..100).map(|writer| format!("{writer:08x}")).collect();
         let wrote = |writer: usize| (1..=250).skip(150).map(move |number| (writer, number));
         let mut held: Vec<AppEvent> = (0..100)

@@ -1,4 +1,4 @@
-//! What has which name and which address: what DNS tells.
+//! Queries for DNS: the addresses of services, tasks and machines, and reverse lookups.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -8,32 +8,32 @@ use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, PortBinding, PortSpec};
 
-/// Where a healthy task of a service answers.
+/// The address and ports of a task that serves requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     pub task: String,
     pub slot: String,
     pub machine: String,
-    /// Without a port.
+    /// The IP address, without a port.
     pub address: String,
-    /// The address is the task's own, and so are all its ports.
+    /// Whether the task has its own address instead of sharing its machine's.
     pub own: bool,
     pub ports: Vec<PortBinding>,
 }
 
-/// A service as DNS names it.
+/// The DNS data of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoints {
-    /// The virtual one, which stands for all tasks.
+    /// The service's virtual IP address.
     pub address: Option<Ipv4Addr>,
-    /// As its file names them.
+    /// The ports from the app file.
     pub ports: Vec<PortSpec>,
     pub tasks: Vec<Endpoint>,
 }
 
 impl View<'_> {
-    /// The tasks of a service that DNS names: `None` where there is no such service. A suspect's
-    /// tasks, and those that are not healthy, are named only while no others are.
+    /// The tasks that DNS lists for a service, or `None` if the service does not exist. Unhealthy tasks and tasks on
+    /// suspect machines are listed only if there are no others.
     pub fn endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
         let app = self.brain.state().app_named(app)?;
         let spec = self.brain.documents().get(app)?.spec.services.get(service)?;
@@ -49,7 +49,7 @@ impl View<'_> {
         Some(Endpoints { address: spec.address, ports: spec.ports.clone(), tasks })
     }
 
-    /// The address of a machine that DNS names; `None` where there is no such machine or it is down.
+    /// The address of a machine. `None` if it does not exist or is down.
     pub fn machine_address(&self, name: &str) -> Option<String> {
         let (peer, row) = self.machine(name)?;
         (row.name == name && self.brain.members().state(&peer) <= State::Suspect)
@@ -57,8 +57,8 @@ impl View<'_> {
             .flatten()
     }
 
-    /// Whose address it is, as DNS names it, without the zone: a running task's, `1.web.shop`, a service's, `web.shop`, or
-    /// a machine's, `m1.machine`.
+    /// The DNS name of an address, without the zone: `1.web.shop` for a running task, `web.shop` for a service, or
+    /// `m1.machine` for a machine.
     pub fn whose(&self, address: IpAddr) -> Option<String> {
         if let IpAddr::V4(own) = address {
             for (app, document) in self.living() {

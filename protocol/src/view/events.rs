@@ -9,8 +9,7 @@ use crate::base::time::rfc3339;
 use crate::model::event_log::EventRecord;
 
 impl View<'_> {
-    /// What happened to an app, the oldest first by the clocks of most. What of it is new to somebody a
-    /// [`crate::view::cursor::Cursor`] tells.
+    /// The events of an app, oldest first. A [`Cursor`](crate::view::cursor::Cursor) selects the unread ones.
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
         let mut all: Vec<_> = self.brain.index().happenings.get(app).into_iter().flatten().collect();
         all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));

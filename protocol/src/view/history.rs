@@ -1,4 +1,4 @@
-//! Who changed an app and when: its document's changes are records, kept until the app has been gone for thirty days.
+//! The change history of an app. Its change records are kept until the app has been removed for 30 days.
 
 use crate::api::{History, RevisionRow};
 use crate::base::codec::decode;
@@ -15,12 +15,12 @@ fn is_rollback(change: &ChangeValue) -> bool {
 }
 
 impl View<'_> {
-    /// Who changed an app and when, the oldest first; `all`: what stewards wrote down as finished, too, and earlier
-    /// generations. `None`: there never was such an app.
+    /// The changes to an app, oldest first. `all` adds the steward's bookkeeping and earlier generations. `None` if the
+    /// app never existed.
     pub fn history(&self, name: &str, all: bool) -> Option<History> {
         let id = |generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
         let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
-        // Of those that are gone an app counts before single runs of its name, whose numbers say nothing of time.
+        // Among removed apps, a deployed app is preferred to single runs, whose generations are random.
         let gone = || generations.clone().map(|(app, _)| app).max_by_key(|app| (!app.is_drawn(), app.generation));
         let last = self.brain.state().app_named(name).or_else(gone)?;
         let document = self.brain.documents().get(last)?;
@@ -30,7 +30,7 @@ impl View<'_> {
                 let Some(record) = self.brain.ledger().get(owner, key).map(|stored| &stored.record) else { continue };
                 let value = record.value.as_ref();
                 let Some(change) = value.and_then(|value| decode::<ChangeValue>(value).ok()) else { continue };
-                // What a steward did by itself nobody misses.
+                // Losing a steward's own change is not a conflict.
                 is_lost |= change.author != STEWARD && document.lost.contains(&change.bytes[..]);
                 if change.author == STEWARD && !all && !is_rollback(&change) {
                     continue;
@@ -50,7 +50,7 @@ impl View<'_> {
             (one.0, one.1, one.2, &one.3.revision).cmp(&(other.0, other.1, other.2, &other.3.revision))
         });
         let mut conflicts = document.conflicts.clone();
-        let said = || "the app was removed, and somebody else changed it at the same time".to_string();
+        let said = || "the app was removed and changed concurrently".to_string();
         conflicts.extend(is_lost.then(said));
         Some(History {
             app: name.into(),

@@ -1,4 +1,4 @@
-//! Images: what their names mean, and who has what they are made of.
+//! Queries about images: name resolution and the peers that have a layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use crate::base::ids::{PeerId, rendezvous};
 use crate::membership::State;
 use crate::model::AppSpec;
 
-/// The most machines that are named for one layer.
+/// The maximum number of peers returned for one layer.
 const HOLDERS_MAX: usize = 4;
 
 impl View<'_> {
@@ -16,18 +16,20 @@ impl View<'_> {
         self.brain.index().image_name(name).is_some()
     }
 
-    /// Names of images that a registry is to be asked for before an app is deployed so; `anew`: also those that it has.
+    /// The image names that must be resolved at a registry before this spec is deployed. The flag includes names that
+    /// already have a digest.
     pub fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
         self.brain.names_to_resolve(app, spec, anew)
     }
 
-    /// The app with the digests that registries `told`, by the names of images. A service without one keeps what it has.
+    /// The spec with the given digests, which are keyed by image name. A service without a new digest keeps its old
+    /// one.
     pub fn with_told(&self, app: &str, spec: AppSpec, anew: bool, told: &BTreeMap<String, String>) -> AppSpec {
         self.brain.with_resolved(app, spec, anew, told)
     }
 
-    /// Other machines that have a packed layer, whatever image it is in there; `ring` begins its digest. Each machine asks
-    /// others first.
+    /// Other live peers that have a compressed layer, in any image. `ring` is the start of the layer's digest. The
+    /// order differs per peer, which spreads the load.
     pub fn having_layer(&self, ring: u64) -> Vec<PeerId> {
         let me = self.brain.me();
         let images = self.brain.index().images.values().flatten();
@@ -37,7 +39,8 @@ impl View<'_> {
         ranked(alive, ring ^ me.ring(), HOLDERS_MAX)
     }
 
-    /// The first `count` live machines for a place on the ring: all that see the same machines reckon the same.
+    /// The first `count` live peers for a key, by rendezvous hashing. Peers with the same membership view get the same
+    /// result.
     pub fn nearest(&self, ring: u64, count: usize) -> Vec<PeerId> {
         ranked(self.brain.members().live(), ring, count)
     }

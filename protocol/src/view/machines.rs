@@ -1,4 +1,4 @@
-//! Machines, and how this one is.
+//! Queries about machines and the cluster's status.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::model::{ClaimState, Executor, Resources};
 use crate::steward::slot::last_machine;
 
 impl View<'_> {
-    /// Sentences about what is held back, and about ports that several have published.
+    /// Warnings about missing volumes, held replacements and ports that several apps publish.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks = self.volume_remarks();
         let held = self.held_back();
@@ -23,34 +23,34 @@ impl View<'_> {
         remarks
     }
 
-    /// For how long so many replacements are held back, and why.
+    /// Describes for how long and why replacements are held.
     fn gate_remark(&self, held: u32) -> Option<String> {
         let seconds = |until: u64| until.saturating_sub(self.now.ms).div_ceil(1000);
         let members = self.brain.members();
         let time = match (members.held(self.now), members.pace(self.now)) {
             (Some(Held { sees, of, until_ms: Some(until) }), _) => {
-                format!("for {} s: sees {sees} of {of}", seconds(until))
+                format!("for {} s: {sees} of {of} machines are reachable", seconds(until))
             }
             (Some(Held { sees, of, until_ms: None }), _) => {
-                format!("until more machines are seen: sees {sees} of {of}")
+                format!("until more machines return: {sees} of {of} machines are reachable")
             }
             (None, Some(Pace { quiet_ms: Some(quiet), .. })) => {
-                format!("until no more machines are lost for {} s", quiet / 1000)
+                format!("until no machine has failed for {} s", quiet / 1000)
             }
             (None, Some(Pace { quiet_ms: None, until_ms })) => {
-                format!("for up to {} s, so that not all go at once", seconds(until_ms))
+                format!("for up to {} s, to stagger them", seconds(until_ms))
             }
             (None, None) => format!(
-                "for {} s: their machines were switched off with this one, and may be starting",
+                "for {} s: their machines were shut down with this one and may be starting",
                 seconds(self.brain.awaits_until(self.now.ms)?)
             ),
         };
         let plural = if held == 1 { "" } else { "s" };
-        Some(format!("holding back {held} replacement{plural} {time}; `rialto machine unfreeze` goes now"))
+        Some(format!("holding back {held} replacement{plural} {time}; `rialto machine unfreeze` ends the hold"))
     }
 
-    /// When the gate lets go what it holds back: monotonic, ms; `Some(None)`: never by itself. `None`: it holds nothing
-    /// back.
+    /// The monotonic time in ms at which the hold ends. `Some(None)` is a hold without an end, and `None` means no
+    /// hold.
     fn gate_opens_ms(&self) -> Option<Option<u64>> {
         let members = self.brain.members();
         let held = members.held(self.now).map(|held| held.until_ms);
@@ -58,8 +58,8 @@ impl View<'_> {
             .or_else(|| self.brain.awaits_until(self.now.ms).map(Some))
     }
 
-    /// Tasks that wait though their machine is down, for the gate holds their replacing back: not those that would wait
-    /// for their machine as long without it, or for a volume. And those that wait for theirs to be switched on.
+    /// The number of tasks whose replacement is held, or that wait for their machine to boot. It excludes tasks that
+    /// would wait anyway, because of `lost_after` or a volume.
     fn held_back(&self) -> u32 {
         let Some(opens_ms) = self.gate_opens_ms() else { return 0 };
         let members = self.brain.members();
@@ -84,7 +84,7 @@ impl View<'_> {
         held.sum()
     }
 
-    /// Every machine that is known, by name.
+    /// All known machines, sorted by name.
     pub fn machines(&self) -> Vec<MachineRow> {
         let right_ms = self.brain.majority_offset_ms(self.now);
         let machines = self.brain.index().machines.keys();
@@ -93,7 +93,7 @@ impl View<'_> {
         rows
     }
 
-    /// `right_ms`: how far what most clocks show is ahead of this peer's.
+    /// `right_ms` is the offset of the majority's time from this peer's clock.
     fn machine_row(&self, peer: &PeerId, right_ms: i64) -> Option<MachineRow> {
         let machine = self.brain.index().machines.get(peer)?;
         let used = self.brain.index().used(peer);
@@ -131,8 +131,8 @@ impl View<'_> {
         })
     }
 
-    /// A machine by name, by identity, or by a unique beginning of the identity. Of several of one
-    /// name one that lives is meant, and this one before others.
+    /// Finds a machine by name, id or unique id prefix. Among machines with the same name, a live one is preferred, and
+    /// then this one.
     pub fn machine(&self, name: &str) -> Option<(PeerId, MachineRow)> {
         let machines = &self.brain.index().machines;
         let rank = |peer: &PeerId| (self.brain.members().state(peer), *peer != self.brain.me(), *peer);
@@ -144,7 +144,7 @@ impl View<'_> {
         Some((peer, self.machine_row(&peer, self.brain.majority_offset_ms(self.now))?))
     }
 
-    /// The cluster as this peer sees it. Warnings and counts of bad input are the driver's to add.
+    /// The cluster's status at this peer. The driver adds its own warnings and the counts of rejected input.
     pub fn status(&self) -> Status {
         let claims = self.brain.index().all_claims();
         let running = claims.filter(|entry| entry.claim.state == ClaimState::Running && self.absence(entry).is_none());
@@ -165,18 +165,16 @@ impl View<'_> {
         }
     }
 
-    /// Sentences about machines that write more than anybody takes of one.
+    /// Warnings about peers that exceed their write budget.
     fn floods(&self) -> Vec<String> {
         let flood = |(peer, refused): (PeerId, u64)| {
             let name = self.brain.state().machine_name(&peer);
-            format!(
-                "{name} writes more than its budget: {refused} of its messages were refused lately, and not handed on"
-            )
+            format!("{name} exceeds its write budget: {refused} of its recent messages were rejected and not forwarded")
         };
         self.brain.over_budget(self.now).map(flood).collect()
     }
 
-    /// Sentences about machines that nobody can tell apart by name.
+    /// Warnings about machines that share a name.
     fn namesakes(&self) -> Vec<String> {
         let mut names: BTreeMap<&str, u32> = BTreeMap::new();
         let members = self.brain.index().machines.iter();
@@ -184,11 +182,11 @@ impl View<'_> {
             *names.entry(&machine.name).or_default() += 1;
         }
         let shared = names.into_iter().filter(|(_, count)| *count > 1);
-        shared.map(|(name, count)| format!("{count} machines are called {name}: give each its own --name")).collect()
+        shared.map(|(name, count)| format!("{count} machines are named {name}; give each a different --name")).collect()
     }
 }
 
-/// What a machine has beside cores, memory and disk: its GPUs, counted together, and what it counts itself.
+/// A machine's resources other than CPU, memory and disk: its GPUs as one row, and its custom resources.
 fn countable(capacity: &Resources, used: &Resources) -> Vec<ResourceRow> {
     let row = |name: &str, total, free| ResourceRow { name: name.to_string(), total, free };
     let gpus = capacity.gpus(used).count() as u64;

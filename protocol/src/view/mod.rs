@@ -1,4 +1,6 @@
-//! What a peer believes, in the shapes that people, DNS and the API read.
+//! Read-only queries over a brain's state, in the shapes that the API, DNS and the task network need.
+//!
+//! Each submodule adds methods to [`View`] for one subject. [`cursor`] tracks a reader's position in an event log.
 
 mod apps;
 pub mod cursor;
@@ -25,7 +27,7 @@ pub use endpoints::{Endpoint, Endpoints};
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 
-/// A read-only look at a brain at one moment.
+/// A read-only view of a brain at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     pub(crate) brain: &'a Brain,
@@ -33,27 +35,27 @@ pub struct View<'a> {
 }
 
 impl Brain {
-    /// What this peer believes, for people and for DNS.
+    /// Returns a read-only view of this peer's state.
     pub fn view(&self, now: Now) -> View<'_> {
         View { brain: self, now }
     }
 }
 
 impl View<'_> {
-    /// Machines held for alive, this one included.
+    /// The number of machines that are considered alive, including this one.
     pub fn members_seen(&self) -> u32 {
         self.brain.members().live_count() as u32
     }
 
-    /// Whether a task has finished: the document says so, or a claim of which it does not tell yet. `revision`: of the
-    /// service.
+    /// Whether a task has finished, according to the document or to a claim that is not recorded there yet. `revision`
+    /// is the service's revision.
     pub(crate) fn is_finished(&self, document: &Document, service: &str, revision: u64, slot: &str) -> bool {
         let is_meant = |of: u64| of == revision || is_apart(slot);
         let outcome = document.outcomes.get(service).and_then(|all| all.get(slot));
         if outcome.is_some_and(|outcome| is_meant(outcome.revision)) {
             return true;
         }
-        // What finished before another revision did says nothing of this one, even where the same was deployed before.
+        // A claim from before another revision's outcome does not count, even if it had the same revision as now.
         let floor = outcome.map(|outcome| outcome.attempt);
         let entries = self.brain.index().slots(&document.app, service).and_then(|slots| slots.get(slot));
         entries.into_iter().flatten().any(|entry| {
@@ -65,7 +67,7 @@ impl View<'_> {
         })
     }
 
-    /// The services of the apps that live.
+    /// The services of all existing apps.
     pub(crate) fn services(&self) -> impl Iterator<Item = (&Arc<Document>, &String)> {
         self.living().flat_map(|(_, document)| document.spec.services.keys().map(move |name| (document, name)))
     }
@@ -74,12 +76,12 @@ impl View<'_> {
         self.brain.documents().iter().filter(|(_, document)| !document.deleted && !document.is_empty())
     }
 
-    /// The name people know a machine by.
+    /// The display name of a peer's machine.
     pub fn name_of(&self, peer: &PeerId) -> String {
         self.brain.state().machine_name(peer)
     }
 
-    /// Whether a peer was a member and is none any more.
+    /// Whether a peer was removed from the cluster.
     pub fn has_departed(&self, peer: &PeerId) -> bool {
         self.brain.index().departed.contains_key(peer)
     }

@@ -1,5 +1,5 @@
-//! What the network of tasks should be like, as one peer believes: who has which subnet, which addresses stand behind
-//! a service, who may speak to whom. The peer's adapter makes its kernel so.
+//! The desired state of the task network: subnets, service backends and network membership. The node's reconciler
+//! applies it to the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -10,60 +10,60 @@ use crate::membership::State;
 use crate::model::{ClaimState, PortBinding, Range, Subnet};
 use crate::view::View;
 
-/// A machine with tasks that have addresses.
+/// A machine that has a task subnet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineNet {
     pub peer: PeerId,
     pub name: String,
     pub subnet: Subnet,
-    /// `IP:PORT` of its peer.
+    /// The addresses of its peer, as `IP:PORT`.
     pub addresses: Vec<String>,
 }
 
-/// All machines of the network.
+/// The machines of the task network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machines {
-    /// This machine's; `None` while it has none.
+    /// This machine's range and subnet, once it has them.
     pub own: Option<(Range, Subnet)>,
-    /// The others that are not down, by identity.
+    /// The other machines that are not down, sorted by id.
     pub others: Vec<MachineNet>,
 }
 
-/// One app's part of the network.
+/// The network state of one app.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppNet {
     pub services: Vec<ServiceNet>,
-    /// The addresses of tasks that may speak to each other, by the network's name.
+    /// The addresses of the tasks that may reach each other, by network name.
     pub members: BTreeMap<String, BTreeSet<Ipv4Addr>>,
-    /// Its tasks on this machine.
+    /// The app's tasks on this machine.
     pub here: Vec<TaskNet>,
 }
 
-/// A service and what stands behind it.
+/// A service and its backends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceNet {
     pub name: String,
-    /// The virtual one.
+    /// The service's virtual IP address.
     pub address: Option<Ipv4Addr>,
-    /// Its tasks that answer, anywhere: sorted.
+    /// The sorted addresses of the tasks that serve requests, on all machines.
     pub tasks: Vec<Ipv4Addr>,
-    /// Ports that every machine publishes: the number there, the protocol, the tasks' own.
+    /// The ports that every machine publishes, as (published port, protocol, task port).
     pub ingress: Vec<(u16, String, u16)>,
 }
 
-/// A task of this machine.
+/// A task on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskNet {
     pub claim: ClaimId,
     pub address: Ipv4Addr,
-    /// Names of the networks that it is in.
+    /// The names of the task's networks.
     pub networks: Vec<String>,
-    /// Ports that this machine lends it, while it answers.
+    /// The host ports that this machine forwards to the task while it runs.
     pub lent: Vec<PortBinding>,
 }
 
 impl View<'_> {
-    /// The machines of the network.
+    /// The machines of the task network.
     pub fn network_machines(&self) -> Machines {
         let readings = self.brain.index();
         let own = readings.machines.get(&self.brain.me()).and_then(|own| own.network);
@@ -81,7 +81,7 @@ impl View<'_> {
         Machines { own: own.and_then(|own| Some((own.range, own.subnet?))), others: others.collect() }
     }
 
-    /// Apps by name: the ones that are named, or all. Of one that is named and not there, there is nothing.
+    /// The network state of the named apps, or of all apps. Apps that do not exist are omitted.
     pub fn network_apps(&self, only: Option<&BTreeSet<String>>) -> BTreeMap<String, AppNet> {
         let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
         let wanted = |app: &&AppId| only.is_none_or(|only| only.contains(&app.name));
@@ -90,7 +90,7 @@ impl View<'_> {
         }
         for (app, document) in self.living() {
             for (name, service) in document.spec.services.iter().filter(|_| wanted(&app)) {
-                // Most runs have nothing that others could reach.
+                // Most single runs have no address and no published port.
                 if service.address.is_none() && service.ingress().next().is_none() {
                     continue;
                 }
@@ -100,7 +100,7 @@ impl View<'_> {
                 let mut tasks: Vec<Ipv4Addr> = tasks.collect();
                 tasks.sort_unstable();
                 tasks.dedup();
-                // A run that has finished is remembered for a while, and leaves its port to others.
+                // A finished run is kept for a while, but its ports are released.
                 if document.spec.single_run && tasks.is_empty() {
                     continue;
                 }
@@ -135,15 +135,15 @@ impl View<'_> {
         net.here.sort_by_key(|task| task.address);
     }
 
-    /// The claims of a service that requests may be sent to: those on suspect machines, and those that are not healthy,
-    /// only while there are no others.
+    /// The claims of a service that may receive requests. Unhealthy claims and claims on suspect machines are returned
+    /// only if there are no others.
     pub(crate) fn answering(&self, app: &AppId, service: &str) -> Vec<&ClaimEntry> {
         let (mut sure, mut doubtful) = (Vec::new(), Vec::new());
         let slots = self.brain.index().slots(app, service);
         for entry in slots.into_iter().flat_map(|slots| slots.values()).flatten().filter(|entry| runs(entry)) {
             match self.brain.members().state(&entry.owner) {
                 State::Alive if entry.claim.health.serves() => sure.push(entry),
-                // One that fails its check where another's machine is silent: either may be the better.
+                // An unhealthy task and a task on a suspect machine are equally uncertain.
                 State::Alive | State::Suspect => doubtful.push(entry),
                 State::Down | State::Left => {}
             }

@@ -1,4 +1,4 @@
-//! What `rialto rebalance` would do, as one peer sees it.
+//! Plans the moves of `rialto rebalance` from this peer's state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::placement::rebalance::{Evenness, MachineLoad, Movable, evenness, plan
 use crate::view::View;
 
 impl View<'_> {
-    /// The moves that would pay, in words and as orders. Only what may run beside its replacement for a while moves.
+    /// The worthwhile moves, as an API response and as commands. Only tasks that may overlap with their replacement are
+    /// moved.
     pub fn rebalance(&self) -> (Rebalance, Vec<Relocation>) {
         let brain = self.brain;
         let mut places: BTreeMap<PeerId, MachineLoad> = BTreeMap::new();
@@ -58,8 +59,8 @@ impl View<'_> {
         (told, orders.collect())
     }
 
-    /// Whether a machine would be asked to take a task, as things stand there, and is as good a place for it: what is
-    /// spread over labels stays where it is counted.
+    /// Whether a machine is eligible for a task. A task that is spread over labels moves only between machines with the
+    /// same label values.
     fn may_go(&self, task: &Movable, to: &PeerId, place: &MachineLoad) -> Option<bool> {
         let (brain, app, service) = (self.brain, &task.task.app, self.service_of(&task.task)?);
         let (here, there) = (brain.index().machines.get(&task.owner)?, brain.index().machines.get(to)?);

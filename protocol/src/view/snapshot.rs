@@ -1,7 +1,7 @@
-//! What a peer holds, whole: enough to start the brains of its cluster in another world.
+//! A snapshot of a peer's ledger, from which `rialto foresee` starts a simulation of the cluster.
 //!
-//! It is what an administrator takes from a live peer for `rialto foresee`. There are no keys in it and no
-//! tokens; but documents are, with whatever people wrote into the environment of their services.
+//! A snapshot contains no private keys and no tokens. It does contain app documents, including the environment
+//! variables of services.
 
 use std::sync::Arc;
 
@@ -12,54 +12,56 @@ use crate::base::ids::{ClusterId, PeerId};
 use crate::ledger::record::Stored;
 use crate::view::View;
 
-/// The most bytes of a snapshot that are read.
+/// The maximum size of a snapshot.
 pub const SNAPSHOT_BYTES_MAX: usize = 128 << 20;
-/// The present shape.
+/// The current snapshot format.
 pub const FORMAT: u32 = 1;
 
-/// One peer's ledger, and what it believes of the others.
+/// One peer's ledger and membership state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub format: u32,
     pub cluster: ClusterId,
-    /// The peer at which it was taken.
+    /// The peer that took the snapshot.
     pub peer: PeerId,
-    /// Its wall clock then, ms since 1970.
+    /// That peer's wall clock, in ms since the Unix epoch.
     pub as_of: u64,
-    /// How long it holds replacements back when it sees a minority, ms; `None`: for ever.
+    /// How long the peer holds replacements in a minority, in ms. `None` means indefinitely.
     pub minority_hold_ms: Option<u64>,
-    /// The peers that it held for alive, itself included.
+    /// The peers that it considered alive, including itself.
     pub live: Vec<PeerId>,
-    /// Owner, complete through, floor.
+    /// For each owner: its id, the sequence number through which its records are complete, and its floor.
     pub owners: Vec<(PeerId, u64, u64)>,
     pub records: Vec<Arc<Stored>>,
-    /// What membership keeps over a restart.
+    /// The membership state that persists across restarts.
     #[serde(with = "serde_bytes")]
     pub membership: Vec<u8>,
 }
 
-/// Why bytes are no snapshot that can be used.
+/// An error in decoding a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("no snapshot of a ledger: {0}")]
+    #[error("not a ledger snapshot: {0}")]
     Unreadable(String),
-    #[error("a snapshot of format {0}, and this program reads {FORMAT}: use a `rialto` of the peer's version")]
+    #[error(
+        "the snapshot has format {0}, but this program reads format {FORMAT}; use a `rialto` of the peer's version"
+    )]
     Format(u32),
     #[error(transparent)]
     TooLong(#[from] DecodeError),
 }
 
 impl Snapshot {
-    /// As it is sent and kept: CBOR.
+    /// Encodes the snapshot as CBOR.
     pub fn to_bytes(&self) -> Vec<u8> {
         crate::base::codec::encode(self)
     }
 
-    /// Reads what [`Snapshot::to_bytes`] wrote.
+    /// Decodes the output of [`Snapshot::to_bytes`].
     ///
     /// # Errors
     ///
-    /// The bytes are something else, of another format, or more than [`SNAPSHOT_BYTES_MAX`].
+    /// Fails if the bytes are not a snapshot, have another format, or exceed [`SNAPSHOT_BYTES_MAX`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, SnapshotError> {
         if bytes.len() > SNAPSHOT_BYTES_MAX {
             return Err(DecodeError::TooLong(bytes.len(), SNAPSHOT_BYTES_MAX).into());
@@ -71,7 +73,7 @@ impl Snapshot {
 }
 
 impl View<'_> {
-    /// Everything that this peer holds; records are shared, not copied.
+    /// Takes a snapshot. Records are shared with the ledger, not copied.
     pub fn snapshot(&self) -> Snapshot {
         let brain = self.brain;
         let owners = || brain.ledger().owners();
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_snapshot_is_refused() {
+    fn invalid_snapshots_are_rejected() {
         let snapshot = Snapshot {
             format: FORMAT,
             cluster: ClusterId([1; 16]),

@@ -1,4 +1,4 @@
-//! Tasks as a peer knows them.
+//! Queries about tasks and claims.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,49 +16,49 @@ use crate::model::app::NAMESPACE;
 use crate::model::{ClaimState, Outcome};
 use crate::steward::array;
 
-/// How many finished tasks are shown unless all are asked for.
+/// The number of finished tasks that are listed by default.
 const FINISHED_SHOWN: usize = 100;
-/// Finished tasks are shown so long at most, ms.
+/// By default, finished tasks are listed for this many ms.
 const FINISHED_MS: u64 = 3_600_000;
 
-/// Which tasks are meant.
+/// Selects tasks by app, service and slot.
 #[derive(Clone, Debug, Default)]
 pub struct TaskFilter {
     pub app: Option<String>,
     pub service: Option<String>,
     pub slot: Option<String>,
-    /// Finished ones beyond the last 100, too.
+    /// Include all finished tasks, not only the most recent 100.
     pub all: bool,
 }
 
 impl TaskFilter {
-    /// Whether a task is meant.
+    /// Whether the filter matches a task.
     pub fn takes(&self, app: &str, service: &str, slot: &str) -> bool {
         let is = |wanted: &Option<String>, held: &str| wanted.as_deref().is_none_or(|wanted| wanted == held);
         is(&self.app, app) && is(&self.service, service) && is(&self.slot, slot)
     }
 }
 
-/// A claim, and who has it: what logs and stops need.
+/// A claim and its owner, as needed to read logs or stop a task.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimAt {
     pub claim: ClaimId,
     pub owner: PeerId,
     pub owner_name: String,
-    /// Whether the owner is held for alive.
+    /// Whether the owner is considered alive.
     pub reachable: bool,
     pub row: TaskRow,
 }
 
-/// A finished task, before anybody asks for its row: there may be a hundred thousand, of which a hundred are shown.
+/// A finished task before its row is built. There may be 100,000 of them, of which only 100 are listed.
 enum Finished<'a> {
     Claim(&'a ClaimEntry),
-    /// With its app and service.
+    /// An outcome with its app and service.
     Outcome(&'a AppId, &'a str, &'a Outcome),
 }
 
 impl<'a> Finished<'a> {
-    /// Wall clock, ms; what is not known has ended now.
+    /// The end time in wall-clock ms. An outcome without one counts as ending now.
     fn ended_at(&self, now: u64) -> u64 {
         match self {
             Self::Claim(entry) => entry.claim.ended_at.unwrap_or(0),
@@ -78,7 +78,7 @@ impl<'a> Finished<'a> {
 }
 
 impl View<'_> {
-    /// Rows for `ps`: live tasks, pending slots, and the last 100 finished. Sorted by task.
+    /// The rows of `rialto ps`: live tasks, pending slots and the last 100 finished tasks, sorted by task.
     pub fn tasks(&self, filter: &TaskFilter) -> Vec<TaskRow> {
         let mut live = Vec::new();
         let mut finished = Vec::new();
@@ -95,7 +95,7 @@ impl View<'_> {
                 shown.insert((task.app.clone(), task.service.clone(), task.slot.clone()));
             }
         }
-        // Claims of which an outcome tells, too.
+        // The claims that also have a recorded outcome.
         let mut told: BTreeMap<ClaimId, &Outcome> = BTreeMap::new();
         for (app, document) in self.living_of(filter.app.as_deref()) {
             for (name, service) in &document.spec.services {
@@ -146,8 +146,8 @@ impl View<'_> {
         live
     }
 
-    /// The ended claim that an outcome is of, where it is still known. A copy of the same attempt may have been
-    /// superseded: that is not how the task ended.
+    /// The ended claim that an outcome belongs to, if it still exists. A superseded copy of the same attempt does not
+    /// count.
     fn claim_of(&self, app: &AppId, service: &str, outcome: &Outcome) -> Option<ClaimId> {
         let claims = self.brain.index().slots(app, service)?.get(&outcome.slot)?;
         let is_it = |entry: &&ClaimEntry| {
@@ -159,7 +159,7 @@ impl View<'_> {
         claims.iter().find(is_it).map(|entry| entry.claim.id)
     }
 
-    /// The row of an outcome whose claim is forgotten, or was never seen to end.
+    /// The row of an outcome whose claim was garbage-collected or never ended.
     fn outcome_row(&self, app: &AppId, service: &str, outcome: &Outcome) -> TaskRow {
         let mut row = self.row(app, service, &outcome.slot);
         row.machine = outcome.machine.map(|peer| self.brain.state().machine_name(&peer));
@@ -201,7 +201,7 @@ impl View<'_> {
         let absent = self.brain.index().slots(app, service).and_then(|slots| slots.get(slot));
         let absent = absent.into_iter().flatten().filter_map(|entry| Some((self.absence(entry)?, entry.owner)));
         let reasons: Vec<String> = absent
-            .map(|(why, owner)| format!("it ran on {}; {why}", self.brain.state().machine_name(&owner)))
+            .map(|(why, owner)| format!("last ran on {}; {why}", self.brain.state().machine_name(&owner)))
             .chain(reasons.iter().cloned())
             .collect();
         let reason = (!reasons.is_empty()).then(|| reasons.join("; "));
@@ -237,7 +237,7 @@ impl View<'_> {
         }
     }
 
-    /// Claims of the apps of one name, or of all.
+    /// The claims of all apps with this name, or of all apps.
     fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
         let id = |name: &str, generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
         let named = app.map(|name| self.brain.index().claims.range(id(name, 0)..=id(name, u32::MAX)));
@@ -256,14 +256,14 @@ impl View<'_> {
         document.and_then(named).is_some_and(|revision| revision != entry.claim.revision)
     }
 
-    /// What people should know of a task on a machine that is not heard.
+    /// A note for a live task whose machine is suspect or down.
     pub(super) fn absence(&self, entry: &ClaimEntry) -> Option<String> {
         if entry.claim.state.has_ended() {
             return None;
         }
         match self.brain.members().state(&entry.owner) {
             State::Alive => None,
-            State::Suspect => Some("its machine does not answer".into()),
+            State::Suspect => Some("its machine is not responding".into()),
             State::Down | State::Left => Some("its machine is down".into()),
         }
     }
@@ -276,7 +276,7 @@ impl View<'_> {
         pending.map(|pending| pending.reasons.clone()).unwrap_or_default()
     }
 
-    /// The living app of one name, or all.
+    /// The existing app with this name, or all existing apps.
     pub(super) fn living_of(&self, app: Option<&str>) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
         let named = app
             .and_then(|name| self.brain.state().app_named(name))
@@ -285,8 +285,8 @@ impl View<'_> {
         named.into_iter().chain(all.into_iter().flatten())
     }
 
-    /// Claims of a task (`app.service.slot`), of a service (`app.service`), of an app (`app`), or
-    /// by the claim's own hexadecimal id or a unique beginning of 8 digits; newest attempt first.
+    /// Finds the claims of `app`, `app.service` or `app.service.slot`, newest attempt first. `name` may also be a claim
+    /// id, or a unique prefix of at least 8 digits.
     pub fn claims(&self, name: &str) -> Vec<ClaimAt> {
         let mut parts = name.splitn(3, '.');
         let (app, service, slot) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
@@ -300,7 +300,7 @@ impl View<'_> {
         if found.is_empty() && name.len() >= 8 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let readings = self.brain.index();
             found = match ClaimId::from_hex(name) {
-                // Peers name claims whole, and often.
+                // Peers often look up full ids, so that case avoids a scan.
                 Some(id) => readings.machines.keys().filter_map(|owner| readings.find(owner, &id)).collect(),
                 None => readings.all_claims().filter(|entry| entry.claim.id.hex().starts_with(name)).collect(),
             };
@@ -308,7 +308,7 @@ impl View<'_> {
                 found.clear();
             }
         }
-        // The app that lives comes first, then whatever was begun last.
+        // The existing app comes first, then the most recently started claims.
         found.sort_by_key(|entry| {
             let claim = &entry.claim;
             let lives = self.brain.documents().get(&claim.task.app).is_some_and(|document| !document.deleted);
@@ -330,7 +330,8 @@ impl View<'_> {
         self.brain.index().find(&self.brain.me(), claim).map(|entry| &entry.claim.task)
     }
 
-    /// The claims of each slot of a service that waits: it is wanted, not finished, and no machine that is there has it.
+    /// The claims of each pending slot of a service. A slot is pending if it is desired, unfinished and not on a live
+    /// machine.
     pub(crate) fn waiting(&self, document: &Document, service: &str) -> impl Iterator<Item = &[ClaimEntry]> {
         let spec = &document.spec.services[service];
         let revision = revision_of(document, service, spec);
@@ -346,18 +347,18 @@ impl View<'_> {
         })
     }
 
-    /// How many tasks wait.
+    /// The number of pending tasks.
     pub(super) fn pending(&self) -> u32 {
         self.services().map(|(document, name)| self.waiting(document, name).count() as u32).sum()
     }
 }
 
-/// Where a row stands among all: numbered slots by their number, of one task the newest attempt first.
+/// The sort key of a row: numbered slots in numeric order, and the newest attempt first.
 fn place(row: &TaskRow) -> (&str, &str, u64, &str, Reverse<u32>) {
     (&row.app, &row.service, row.slot.parse().unwrap_or(u64::MAX), &row.slot, Reverse(row.attempt))
 }
 
-/// Whether a slot is of a run of its own, which no newer revision of its service touches.
+/// Whether a slot belongs to a separate run, which later revisions of its service do not affect.
 pub(super) fn is_apart(slot: &str) -> bool {
     array::parts(slot).0.is_some()
 }

@@ -1,3 +1,5 @@
+//! Tests of the queries on hand-built brain state.
+
 use super::*;
 use crate::api::ServiceExplained;
 use crate::base::codec::encode;
@@ -19,7 +21,7 @@ use crate::{Config, FORGET_AFTER_MS, Restored};
 const ME: PeerId = PeerId([1; 32]);
 const GONE: PeerId = PeerId([9; 32]);
 const NOW: Now = Now { ms: 1, wall: 1_750_000_000_000 };
-/// A run that somebody asked for.
+/// The slot of a dispatched run.
 const RUN: &str = "r1234567";
 const HOUR_MS: u64 = 3_600_000;
 
@@ -38,13 +40,13 @@ fn claim(service: &ServiceSpec, attempt: u32, state: ClaimState) -> Claim {
     Claim { id, task, attempt, revision: service.revision(), state, exit_code, ..Claim::default() }
 }
 
-/// The outcome of a slot when its service was another.
+/// The outcome of a slot under an earlier revision.
 fn former(slot: &str, attempt: u32) -> Outcome {
     let slot = slot.to_string();
     Outcome { slot, revision: 7, attempt, exit_code: Some(0), lost: false, reason: None, ended_at: None, machine: None }
 }
 
-/// A peer that knows of one service, and what became of it.
+/// A brain with one service, its outcome and its claims.
 fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Claim)>) -> Brain {
     let nonce = [1; 16];
     let config = Config {
@@ -73,13 +75,13 @@ fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Cl
     brain
 }
 
-/// What is told of the one service.
+/// The explanation of that service.
 fn explained(brain: &Brain) -> ServiceExplained {
     brain.view(brain.now()).explain(&Subject::of("job")).unwrap().services.remove(0)
 }
 
 #[test]
-fn what_runs_has_finished_or_waits_is_told_apart() {
+fn running_finished_and_pending_tasks_are_distinguished() {
     let service = work(1);
     let of = |attempt, state| claim(&service, attempt, state);
     let again = vec![(ME, of(1, ClaimState::Exited)), (ME, of(3, ClaimState::Running))];
@@ -96,7 +98,7 @@ fn what_runs_has_finished_or_waits_is_told_apart() {
 }
 
 #[test]
-fn a_run_that_is_due_here_waits_once_its_steward_has_had_time() {
+fn a_due_run_is_pending_once_the_steward_had_time_to_place_it() {
     // Every day at three in the afternoon; it is six minutes past.
     let schedule = Schedule { cron: "0 15 * * *".into(), since: NOW.wall - 86_400_000, ..Schedule::default() };
     let due = NOW.wall / 86_400_000 * 86_400_000 + 15 * 3_600_000;
@@ -110,7 +112,7 @@ fn a_run_that_is_due_here_waits_once_its_steward_has_had_time() {
 }
 
 #[test]
-fn only_what_waits_is_said_to_wait_for_a_volume() {
+fn only_pending_tasks_wait_for_a_volume() {
     let mut service = work(1);
     let name = Some(Named::Shared { name: "data".into(), external: true });
     service.container.mounts.volumes =
@@ -122,7 +124,7 @@ fn only_what_waits_is_said_to_wait_for_a_volume() {
 }
 
 #[test]
-fn how_long_ago_a_task_was_placed_is_told_by_its_machines_clock() {
+fn the_age_of_a_placement_uses_its_machines_clock() {
     let (service, other) = (work(1), PeerId([2; 32]));
     for (machine, wall) in [(ME, NOW.wall), (other, NOW.wall + HOUR_MS)] {
         let claim = Claim { accepted_at: wall - 5_000, ..claim(&service, 1, ClaimState::Accepted) };
@@ -136,7 +138,7 @@ fn how_long_ago_a_task_was_placed_is_told_by_its_machines_clock() {
 }
 
 #[test]
-fn how_long_tasks_have_no_place_is_told_by_the_clocks_of_the_most() {
+fn the_unplaced_time_uses_the_majority_clock() {
     let mut brain = peer(&work(1), None, vec![]);
     for other in [2, 3] {
         brain.record_clock(NOW, PeerId([other; 32]), &Stamp(NOW.wall - HOUR_MS, 7, Some((NOW.ms, 0))));
@@ -147,11 +149,11 @@ fn how_long_tasks_have_no_place_is_told_by_the_clocks_of_the_most() {
     brain.handle(after(60_000), Event::Request { id: 1, request });
     brain.handle(after(65_000), Event::Woke);
     let told = explained(&brain);
-    assert!(told.steward[0].contains("without a place for 5 s;"), "{told:?}");
+    assert!(told.steward[0].contains("unplaced for 5 s;"), "{told:?}");
 }
 
 #[test]
-fn what_a_steward_changes_by_itself_is_not_lost_with_its_app() {
+fn a_stewards_change_does_not_conflict_with_a_removal() {
     for (author, conflicts) in [("ada", 1), (STEWARD, 0)] {
         let mut brain = peer(&work(1), None, vec![]);
         let mut here = Document::clone(&brain.documents()[&app()]);

@@ -1,26 +1,26 @@
-//! Every file of the corpus is read, or refused for the right reason.
+//! Every file of the Compose corpus either parses or is rejected for the expected keys.
 
 use std::fs;
 
-use rialto_protocol::compose::{self, Nothing, Options, Source, Surroundings, Unread};
+use rialto_protocol::compose::{self, Inputs, NoInputs, Options, ReadError, Source};
 
-/// Files beside the app file are there, whatever they hold.
-struct Beside;
+/// Pretends that every referenced file exists.
+struct ReferencedFiles;
 
-impl Surroundings for Beside {
-    fn read(&self, _: &str, path: &str) -> Result<Source, Unread> {
+impl Inputs for ReferencedFiles {
+    fn read(&self, _: &str, path: &str) -> Result<Source, ReadError> {
         match path {
-            ".env" => Err(Unread::Missing),
+            ".env" => Err(ReadError::Missing),
             path => Ok(Source { name: path.into(), text: "beside".into() }),
         }
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        Nothing.variable(name)
+        NoInputs.variable(name)
     }
 }
 
-/// What each file cannot be deployed for; those that are not named here can.
+/// The keys for which each file is rejected. Files that are not listed must parse.
 const REFUSED: [(&str, &[&str]); 17] = [
     ("angular_compose.yaml", &["services.web.build", "services.web.volumes"]),
     ("aspnet-mssql_compose.yaml", &["services.web.build"]),
@@ -48,10 +48,10 @@ const REFUSED: [(&str, &[&str]); 17] = [
 ];
 
 #[test]
-fn other_peoples_files_are_read_or_refused_for_the_right_reason() {
-    let Some(folder) = super::corpus() else { return super::skipped() };
+fn corpus_files_parse_or_are_rejected_for_the_expected_keys() {
+    let Some(directory) = super::corpus() else { return super::skipped() };
     let mut count = 0;
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if !name.ends_with("_compose.yaml") && !name.ends_with("_compose.yml") {
@@ -61,16 +61,16 @@ fn other_peoples_files_are_read_or_refused_for_the_right_reason() {
         let text = fs::read_to_string(&path).unwrap();
         let lines = text.lines().count() as u32;
         let source = Source { name: name.clone(), text };
-        let read = compose::load_files(vec![source], &Options::default(), &Beside);
+        let read = compose::load_files(vec![source], &Options::default(), &ReferencedFiles);
         let wanted = REFUSED.iter().find(|(file, _)| *file == name).map_or(&[][..], |(_, keys)| keys);
         let problems = read.err().unwrap_or_default();
-        let told: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
         let keys: Vec<&str> = problems.iter().map(|problem| problem.key.as_str()).collect();
         for key in wanted {
-            assert!(keys.contains(key), "{name} is not refused for {key}:\n{}", told.join("\n"));
+            assert!(keys.contains(key), "{name} is not refused for {key}:\n{}", messages.join("\n"));
         }
         for key in keys {
-            assert!(wanted.contains(&key), "{name} is refused for {key}:\n{}", told.join("\n"));
+            assert!(wanted.contains(&key), "{name} is refused for {key}:\n{}", messages.join("\n"));
         }
         for problem in &problems {
             assert!((1..=lines).contains(&problem.line) && problem.column > 0, "{name}: {problem}");

@@ -1,4 +1,4 @@
-//! What is written of the table of keys is as the table is.
+//! The generated reference pages match the table of keys.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ fn is_written(file: &str, text: &str) {
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == text,
-        "docs/{file} is out of date: RIALTO_WRITE=1 cargo test --release --workspace --test compose writes it"
+        "docs/{file} is out of date; regenerate it with RIALTO_WRITE=1 cargo test --workspace --test compose"
     );
 }
 

@@ -1,4 +1,5 @@
-//! The specification's own schema as an oracle: it knows no key that the table does not, and what it refuses is refused.
+//! Uses the Compose specification's JSON schema as an oracle. The table of keys must cover it, and the parser must
+//! reject every file that it rejects.
 
 use std::fs;
 
@@ -17,7 +18,7 @@ fn resolved<'a>(root: &'a Value, mut schema: &'a Value) -> &'a Value {
     schema
 }
 
-/// Every path of keys that the schema has a word for; names that a file chooses are no part of it.
+/// Collects every key path of the schema, without user-chosen names.
 fn paths(root: &Value, schema: &Value, here: &[String], found: &mut Vec<Vec<String>>) {
     let schema = resolved(root, schema);
     if here.len() > 10 {
@@ -56,7 +57,7 @@ fn the_table_has_every_key_of_the_specification() {
     assert!(missing.is_empty(), "the table lacks {}", missing.join(", "));
 }
 
-/// Draft-07 as far as the specification's schema uses it. Where it asks for text any single value will do.
+/// A validator for the part of draft-07 that the schema uses. Any scalar counts as a string.
 fn is_valid(root: &Value, schema: &Value, value: &Value) -> bool {
     let schema = resolved(root, schema);
     let types: Vec<&str> = match &schema["type"] {
@@ -121,7 +122,7 @@ fn is_valid(root: &Value, schema: &Value, value: &Value) -> bool {
     })
 }
 
-/// A file that has most of what is honoured or warned about.
+/// A file that uses most supported and ignored keys.
 fn whole() -> Value {
     json!({
         "name": "shop",
@@ -163,7 +164,7 @@ fn whole() -> Value {
     })
 }
 
-/// A place in a value.
+/// Collects the path of every node in a value.
 fn places(value: &Value, here: &[String], found: &mut Vec<Vec<String>>) {
     found.push(here.to_vec());
     let into = |key: String| here.iter().cloned().chain([key]).collect::<Vec<_>>();
@@ -183,7 +184,7 @@ fn at<'a>(value: &'a mut Value, path: &[String]) -> &'a mut Value {
     })
 }
 
-/// What is done to one place of the file.
+/// The mutations of one node.
 fn changes(value: &Value) -> Vec<Value> {
     let mut changed = vec![
         json!(null),
@@ -217,7 +218,7 @@ fn changes(value: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn what_the_specification_refuses_is_refused() {
+fn files_that_the_schema_rejects_are_rejected() {
     let Some(schema) = schema() else { return super::skipped() };
     let whole = whole();
     assert!(is_valid(&schema, &schema, &whole), "the file that is changed is sound itself");

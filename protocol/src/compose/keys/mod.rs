@@ -1,8 +1,7 @@
-//! Every key of the Compose specification, and what becomes of it: the one table by which files are read and
-//! `docs/compose.md` is written.
+//! The table of all Compose keys and their support status. The parser and `docs/compose.md` both use it.
 //!
-//! A key is *honoured*; or *warned* about, where leaving it out changes nothing that the app could notice going wrong;
-//! or *refused*, where the app would be another one without it.
+//! A key is *supported*, *ignored* with a warning, or *rejected*. A key is ignored if the app behaves the same without
+//! it, and rejected if dropping it would change the app.
 
 mod build;
 mod deploy;
@@ -12,7 +11,7 @@ mod service;
 mod top;
 
 use super::parse::{Reader, join};
-use super::support;
+use super::suggest;
 use super::tree::{Entry, Node, Value};
 
 pub use deploy::{DEPLOY, PLACEMENT, PREFERENCE, RESTART_POLICY, UPDATE};
@@ -26,61 +25,61 @@ pub use service::{
 };
 pub use top::{EXTERNAL, INCLUDE, NETWORK, TOP};
 
-/// What one mapping of a file can hold.
+/// The keys that one mapping of a file may contain.
 pub struct Level {
-    /// What it is called in messages.
+    /// The name of the mapping in messages.
     pub name: &'static str,
-    /// Where it stands, `services.NAME.deploy`; empty for the file itself.
+    /// The path of the mapping, such as `services.NAME.deploy`. It is empty for the top level.
     pub path: &'static str,
     pub keys: &'static [Key],
 }
 
-/// One key of a level.
+/// One key of a mapping.
 pub struct Key {
     pub name: &'static str,
     pub support: Support,
-    /// What the specification lets stand here.
+    /// The values that the Compose specification allows.
     pub shape: Shape,
-    /// What it does, or what is done in its place, or what to write instead.
+    /// A description, the reason why the key is unsupported, or an alternative.
     pub note: &'static str,
 }
 
-/// What becomes of a key.
+/// The support status of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    Honoured,
-    /// Honoured where it says what is so anyway; any other value is refused.
+    Supported,
+    /// Supported only with these values, which match Rialto's fixed behaviour.
     Only(&'static [&'static str]),
-    Warned,
-    Refused,
+    Ignored,
+    Rejected,
 }
 
-/// The kinds of YAML that a key takes.
+/// The YAML types that a key accepts.
 #[derive(Clone, Copy)]
 pub enum Shape {
     Any,
-    /// A single value.
+    /// A scalar.
     Text,
     Switch,
     Integer(i64, i64),
-    /// `1h30m`.
+    /// A duration such as `1h30m`.
     Duration,
     OneOf(&'static [&'static str]),
-    /// A list of single values, each once.
+    /// A list of distinct scalars.
     Words,
-    /// A single value or a list of them.
+    /// A scalar or a list of scalars.
     OneOrMore,
-    /// A command: words in order, or a line.
+    /// A command, as a list of arguments or as one string.
     Command,
-    /// A mapping to single values, or a list of `NAME=VALUE`.
+    /// A mapping to scalars, or a list of `NAME=VALUE`.
     Dict,
     Map(&'static Level),
-    /// A mapping that has to have these keys.
+    /// A mapping with required keys.
     Needs(&'static Level, &'static [&'static str]),
     List(&'static Shape),
-    /// A mapping from names that the file chooses.
+    /// A mapping with user-chosen keys.
     Named(&'static Shape),
-    /// Either of them, or nothing.
+    /// The inner shape, or null.
     OrNothing(&'static Shape),
     Either(&'static [Shape]),
 }
@@ -89,16 +88,16 @@ const fn key(name: &'static str, support: Support, shape: Shape, note: &'static 
     Key { name, support, shape, note }
 }
 
-const fn honoured(name: &'static str, shape: Shape, note: &'static str) -> Key {
-    key(name, Support::Honoured, shape, note)
+const fn supported(name: &'static str, shape: Shape, note: &'static str) -> Key {
+    key(name, Support::Supported, shape, note)
 }
 
-const fn warned(name: &'static str, shape: Shape, note: &'static str) -> Key {
-    key(name, Support::Warned, shape, note)
+const fn ignored(name: &'static str, shape: Shape, note: &'static str) -> Key {
+    key(name, Support::Ignored, shape, note)
 }
 
-const fn refused(name: &'static str, note: &'static str) -> Key {
-    key(name, Support::Refused, Shape::Any, note)
+const fn rejected(name: &'static str, note: &'static str) -> Key {
+    key(name, Support::Rejected, Shape::Any, note)
 }
 
 const fn only(name: &'static str, values: &'static [&'static str], note: &'static str) -> Key {
@@ -106,62 +105,62 @@ const fn only(name: &'static str, values: &'static [&'static str], note: &'stati
 }
 
 impl Level {
-    /// The key of that name.
+    /// Looks up a key by name.
     pub fn key(&self, name: &str) -> Option<&'static Key> {
         self.keys.iter().find(|key| key.name == name)
     }
 
-    /// Names of keys that do something.
-    pub fn honoured(&self) -> Vec<&'static str> {
-        let honoured = |key: &&Key| matches!(key.support, Support::Honoured | Support::Only(_));
-        self.keys.iter().filter(honoured).map(|key| key.name).collect()
+    /// The names of the supported keys.
+    pub fn supported(&self) -> Vec<&'static str> {
+        let supported = |key: &&Key| matches!(key.support, Support::Supported | Support::Only(_));
+        self.keys.iter().filter(supported).map(|key| key.name).collect()
     }
 }
 
-/// Judges one entry of a level; `true` where it is honoured, and for whoever reads the level to take.
+/// Checks one entry against the table. Returns `true` if the key is supported and the caller should parse it.
 pub fn admit(reader: &mut Reader, level: &Level, entry: &Entry, path: &str) -> bool {
     let path = join(path, &entry.key);
     let Some(key) = level.key(&entry.key) else {
-        // Anybody's extensions may be anywhere; a slip in the name of ours may not.
-        let near = support::nearest(&entry.key, &["x-rialto"]).is_some();
+        // Extensions are allowed anywhere, but a misspelling of `x-rialto` is an error.
+        let near = suggest::nearest(&entry.key, &["x-rialto"]).is_some();
         if !entry.key.starts_with("x-") || near {
-            let (message, hint) = support::unknown(level, &entry.key);
-            reader.wrong_with(entry.at, &path, message, hint);
+            let (message, hint) = suggest::unknown(level, &entry.key);
+            reader.error_with_hint(entry.at, &path, message, hint);
         }
         return false;
     };
     let hint = (!key.note.is_empty()).then(|| key.note.to_string());
     match key.support {
-        Support::Honoured => return true,
+        Support::Supported => return true,
         Support::Only(values) => {
             if let Some(text) = reader.text(&entry.value, &path)
                 && !values.contains(&text.as_str())
             {
-                let message = format!("of this key only {} is done by Rialto", values.join(", "));
-                reader.wrong_with(entry.at, &path, message, hint);
+                let message = format!("unsupported value; supported values: {}", values.join(", "));
+                reader.error_with_hint(entry.at, &path, message, hint);
             }
         }
-        Support::Warned => {
+        Support::Ignored => {
             check(reader, &entry.value, &path, key.shape);
-            reader.warn(entry.at, &path, format!("this is passed over: {}", key.note));
+            reader.warn(entry.at, &path, format!("ignored: {}", key.note));
         }
-        Support::Refused => reader.wrong_with(entry.at, &path, "Compose knows this key, Rialto does not do it", hint),
+        Support::Rejected => reader.error_with_hint(entry.at, &path, "Rialto does not support this Compose key", hint),
     }
     false
 }
 
-/// Refuses what the specification does, of what nobody reads. Deeper than the tree's own depth nothing is.
+/// Validates an ignored value against the specification. The recursion is bounded by the depth of the tree.
 pub fn check(reader: &mut Reader, node: &Node, path: &str, shape: Shape) {
     let kind = node.value.kind();
     let mut expected = |what: &str| {
-        reader.wrong(node.place, path, format!("{what} is expected here, not {kind}"));
+        reader.error(node.place, path, format!("expected {what}, found {kind}"));
     };
     match (shape, &node.value) {
         (Shape::Any, _) | (Shape::OrNothing(_), Value::Null) => {}
         (Shape::OrNothing(shape), _) => check(reader, node, path, *shape),
         (Shape::Either(shapes), value) => match shapes.iter().find(|shape| shape.takes(value)) {
             Some(shape) => check(reader, node, path, *shape),
-            None => expected("another kind of value"),
+            None => expected("a different type"),
         },
         (Shape::Text | Shape::OneOrMore | Shape::Command, Value::Scalar(_)) | (Shape::Command, Value::Null) => {}
         (Shape::Switch, Value::Scalar(_)) => drop(reader.value(node, path, super::container::switch)),
@@ -192,7 +191,7 @@ pub fn check(reader: &mut Reader, node: &Node, path: &str, shape: Shape) {
         }
         (Shape::Needs(level, keys), Value::Map(_)) => {
             for key in keys.iter().filter(|key| node.get(key).is_none()) {
-                reader.wrong(node.place, &join(path, key), "this key is missing");
+                reader.error(node.place, &join(path, key), "this key is required");
             }
             check(reader, node, path, Shape::Map(level));
         }
@@ -203,8 +202,8 @@ pub fn check(reader: &mut Reader, node: &Node, path: &str, shape: Shape) {
                     Some(key) => check(reader, &entry.value, &path, key.shape),
                     None if entry.key.starts_with("x-") => {}
                     None => {
-                        let (message, hint) = support::unknown(level, &entry.key);
-                        reader.wrong_with(entry.at, &path, message, hint);
+                        let (message, hint) = suggest::unknown(level, &entry.key);
+                        reader.error_with_hint(entry.at, &path, message, hint);
                     }
                 }
             }
@@ -220,7 +219,7 @@ pub fn check(reader: &mut Reader, node: &Node, path: &str, shape: Shape) {
 }
 
 impl Shape {
-    /// Whether a value is of the kind, whatever is in it.
+    /// Whether a value has the right YAML type, regardless of its content.
     fn takes(&self, value: &Value) -> bool {
         match self {
             Shape::Any => true,

@@ -1,17 +1,20 @@
-//! Keys of volumes, configs and secrets, at the top of a file and of a service.
+//! The keys of volumes, configs and secrets, at the top level and in a service.
 
 use super::Shape::{Dict, Either, Map, OneOf, Switch, Text};
-use super::{Key, Level, honoured, only, refused, warned};
+use super::{Key, Level, ignored, only, rejected, supported};
 
 pub const VOLUME: Level = Level {
     name: "a volume",
     path: "volumes.NAME",
     keys: &[
-        honoured("external", Either(&[Switch, Map(&VOLUME_EXTERNAL)]), "`true`: it has to be there before"),
-        honoured("name", Text, "what the cluster calls it: apps that name it share it"),
+        supported("external", Either(&[Switch, Map(&VOLUME_EXTERNAL)]), "`true`: the volume must exist already"),
+        supported("name", Text, "a cluster-wide name; apps that use the same name share it"),
         only("driver", &["local"], "volumes are local to a machine"),
-        refused("driver_opts", "volumes are folders of a machine: bind a folder that machines have mounted already"),
-        warned("labels", Dict, "nobody reads them"),
+        rejected(
+            "driver_opts",
+            "volumes are local directories; use a bind mount for a file system that the machines have mounted",
+        ),
+        ignored("labels", Dict, "labels are not used"),
     ],
 };
 
@@ -19,13 +22,13 @@ pub const CONFIG: Level = Level {
     name: "a config",
     path: "configs.NAME",
     keys: &[
-        honoured("file", Text, "from beside the app file; text of at most 64 KiB"),
-        honoured("environment", Text, "a variable of the shell or of `.env`"),
-        honoured("content", Text, ""),
-        honoured("external", Either(&[Switch, Map(&CONFIG_EXTERNAL)]), "`true`: it is kept by `rialto secret set`"),
-        honoured("name", Text, "what the cluster calls one that is external"),
-        warned("labels", Dict, "nobody reads them"),
-        refused("template_driver", "what it says is taken as it is"),
+        supported("file", Text, "relative to the app file; text of at most 64 KiB"),
+        supported("environment", Text, "a variable from the shell or `.env`"),
+        supported("content", Text, ""),
+        supported("external", Either(&[Switch, Map(&CONFIG_EXTERNAL)]), "`true`: set with `rialto secret set`"),
+        supported("name", Text, "the cluster-wide name of an external config"),
+        ignored("labels", Dict, "labels are not used"),
+        rejected("template_driver", "templates are not supported; provide the final content"),
     ],
 };
 
@@ -33,18 +36,18 @@ pub const SECRET: Level = Level {
     name: "a secret",
     path: "secrets.NAME",
     keys: &[
-        honoured("file", Text, "from beside the app file; at most 64 KiB; sealed before it is sent"),
-        honoured("environment", Text, "a variable of the shell or of `.env`"),
-        honoured("external", Either(&[Switch, Map(&SECRET_EXTERNAL)]), "`true`: `rialto secret set` has set it"),
-        honoured("name", Text, "what the cluster calls it: apps that name it share it"),
-        warned("labels", Dict, "nobody reads them"),
-        refused("driver", "secrets are sealed for the machines that run who needs them, and kept by all"),
-        refused("driver_opts", "secrets have no settings"),
-        refused("template_driver", "what it says is taken as it is"),
+        supported("file", Text, "relative to the app file; at most 64 KiB; stored encrypted"),
+        supported("environment", Text, "a variable from the shell or `.env`"),
+        supported("external", Either(&[Switch, Map(&SECRET_EXTERNAL)]), "`true`: set with `rialto secret set`"),
+        supported("name", Text, "a cluster-wide name; apps that use the same name share it"),
+        ignored("labels", Dict, "labels are not used"),
+        rejected("driver", "secrets are stored encrypted in the cluster; use `rialto secret set`"),
+        rejected("driver_opts", "secrets have no driver options"),
+        rejected("template_driver", "templates are not supported; provide the final content"),
     ],
 };
 
-/// As older files name what is external.
+/// The legacy syntax `external: {name: …}`.
 pub const VOLUME_EXTERNAL: Level = external("volumes.NAME.external");
 pub const CONFIG_EXTERNAL: Level = external("configs.NAME.external");
 pub const SECRET_EXTERNAL: Level = external("secrets.NAME.external");
@@ -53,22 +56,22 @@ const fn external(path: &'static str) -> Level {
     Level { name: "external", path, keys: EXTERNAL_KEYS }
 }
 
-const EXTERNAL_KEYS: &[Key] = &[honoured("name", Text, "")];
+const EXTERNAL_KEYS: &[Key] = &[supported("name", Text, "")];
 
-/// One of `volumes` of a service, in its long form.
+/// An entry of a service's `volumes` in the long syntax.
 pub const MOUNT: Level = Level {
     name: "a mount",
     path: "services.NAME.volumes",
     keys: &[
-        honoured("type", OneOf(&["volume", "bind", "tmpfs"]), ""),
-        honoured("source", Text, "a volume of the file, or an absolute path that machines have and allow"),
-        honoured("target", Text, ""),
-        honoured("read_only", Switch, ""),
-        honoured("volume", Map(&MOUNT_VOLUME), ""),
-        honoured("bind", Map(&MOUNT_BIND), ""),
-        honoured("tmpfs", Map(&MOUNT_TMPFS), ""),
-        warned("consistency", Text, "containers and machines see the same files"),
-        refused("image", "run the image as a service, or copy from it in a build"),
+        supported("type", OneOf(&["volume", "bind", "tmpfs"]), ""),
+        supported("source", Text, "a volume of this file, or an absolute host path that machines allow"),
+        supported("target", Text, ""),
+        supported("read_only", Switch, ""),
+        supported("volume", Map(&MOUNT_VOLUME), ""),
+        supported("bind", Map(&MOUNT_BIND), ""),
+        supported("tmpfs", Map(&MOUNT_TMPFS), ""),
+        ignored("consistency", Text, "containers and the host always see the same files"),
+        rejected("image", "run the image as a service, or copy its files into your image"),
     ],
 };
 
@@ -76,9 +79,9 @@ pub const MOUNT_VOLUME: Level = Level {
     name: "volume",
     path: "services.NAME.volumes.volume",
     keys: &[
-        honoured("nocopy", Switch, "it begins empty, whatever the image has there"),
-        refused("subpath", "mount the volume whole"),
-        warned("labels", Dict, "nobody reads them"),
+        supported("nocopy", Switch, "do not initialise the volume from the image"),
+        rejected("subpath", "mount the whole volume"),
+        ignored("labels", Dict, "labels are not used"),
     ],
 };
 
@@ -86,27 +89,30 @@ pub const MOUNT_BIND: Level = Level {
     name: "bind",
     path: "services.NAME.volumes.bind",
     keys: &[
-        honoured("create_host_path", Switch, "`true`: a folder is made where there is nothing"),
-        refused("propagation", "what is mounted later is not passed on"),
-        refused("recursive", "mounts under the folder are there as they are on the machine"),
-        warned("selinux", OneOf(&["z", "Z"]), "files are not labelled"),
+        supported("create_host_path", Switch, "`true`: create the directory if it is missing"),
+        rejected("propagation", "later mounts are never propagated"),
+        rejected("recursive", "submounts are always included as they are on the host"),
+        ignored("selinux", OneOf(&["z", "Z"]), "files are not relabelled"),
     ],
 };
 
 pub const MOUNT_TMPFS: Level = Level {
     name: "tmpfs",
     path: "services.NAME.volumes.tmpfs",
-    keys: &[honoured("size", Text, "of the machine's memory, if nothing is said"), honoured("mode", Text, "octal")],
+    keys: &[
+        supported("size", Text, "by default limited only by the machine's memory"),
+        supported("mode", Text, "octal"),
+    ],
 };
 
-/// One of `configs` or `secrets` of a service, in its long form.
+/// An entry of a service's `configs` or `secrets` in the long syntax.
 pub const FILE: Level = Level { name: "a file", path: "services.NAME.configs", keys: FILE_KEYS };
 pub const SECRET_FILE: Level = Level { name: "a file", path: "services.NAME.secrets", keys: FILE_KEYS };
 
 const FILE_KEYS: &[Key] = &[
-    honoured("source", Text, "a name from the top of the file"),
-    honoured("target", Text, "`/NAME` for a config, `/run/secrets/NAME` for a secret"),
-    honoured("uid", Text, "a number; 0"),
-    honoured("gid", Text, "a number; 0"),
-    honoured("mode", Text, "octal; 0444"),
+    supported("source", Text, "a name from the top-level section"),
+    supported("target", Text, "default `/NAME` for a config and `/run/secrets/NAME` for a secret"),
+    supported("uid", Text, "numeric; default 0"),
+    supported("gid", Text, "numeric; default 0"),
+    supported("mode", Text, "octal; 0444"),
 ];

@@ -1,14 +1,14 @@
-//! Keys that say how much a task uses.
+//! The keys of resource limits and reservations.
 
 use super::Shape::{Dict, List, Map, Text, Words};
-use super::{Level, honoured, refused, warned};
+use super::{Level, ignored, rejected, supported};
 
 pub const RESOURCES: Level = Level {
     name: "deploy.resources",
     path: "services.NAME.deploy.resources",
     keys: &[
-        honoured("limits", Map(&LIMITS), "what the kernel enforces"),
-        honoured("reservations", Map(&RESERVATIONS), "what a machine sets aside"),
+        supported("limits", Map(&LIMITS), "enforced by the kernel"),
+        supported("reservations", Map(&RESERVATIONS), "reserved on the machine and used for placement"),
     ],
 };
 
@@ -16,9 +16,9 @@ pub const LIMITS: Level = Level {
     name: "limits",
     path: "services.NAME.deploy.resources.limits",
     keys: &[
-        honoured("cpus", Text, "cores, `0.5`"),
-        honoured("memory", Text, "from 6 MiB"),
-        honoured("pids", Text, "processes"),
+        supported("cpus", Text, "cores, such as `0.5`"),
+        supported("memory", Text, "from 6 MiB"),
+        supported("pids", Text, "processes"),
     ],
 };
 
@@ -26,10 +26,14 @@ pub const RESERVATIONS: Level = Level {
     name: "reservations",
     path: "services.NAME.deploy.resources.reservations",
     keys: &[
-        honoured("cpus", Text, ""),
-        honoured("memory", Text, ""),
-        honoured("devices", List(&Map(&DEVICE)), "whole GPUs"),
-        honoured("generic_resources", List(&Map(&GENERIC)), "a share of a GPU as `gpu_milli`, or anything counted"),
+        supported("cpus", Text, ""),
+        supported("memory", Text, ""),
+        supported("devices", List(&Map(&DEVICE)), "whole GPUs"),
+        supported(
+            "generic_resources",
+            List(&Map(&GENERIC)),
+            "a GPU fraction as `gpu_milli`, or any countable resource",
+        ),
     ],
 };
 
@@ -37,22 +41,22 @@ pub const DEVICE: Level = Level {
     name: "a device",
     path: "services.NAME.deploy.resources.reservations.devices",
     keys: &[
-        honoured("capabilities", Words, "`[gpu]`"),
-        honoured("count", Text, "a number"),
-        warned("driver", Text, "machines say which GPUs they have"),
-        warned("options", Dict, "machines say which GPUs they have"),
-        refused("device_ids", "write count: which of its GPUs it gives is the machine's to say"),
+        supported("capabilities", Words, "`[gpu]`"),
+        supported("count", Text, "the number of GPUs"),
+        ignored("driver", Text, "each machine declares its own GPUs"),
+        ignored("options", Dict, "each machine declares its own GPUs"),
+        rejected("device_ids", "use count; the machine chooses the GPUs"),
     ],
 };
 
 pub const GENERIC: Level = Level {
     name: "a generic resource",
     path: "services.NAME.deploy.resources.reservations.generic_resources",
-    keys: &[honoured("discrete_resource_spec", Map(&DISCRETE), "")],
+    keys: &[supported("discrete_resource_spec", Map(&DISCRETE), "")],
 };
 
 pub const DISCRETE: Level = Level {
     name: "discrete_resource_spec",
     path: "services.NAME.deploy.resources.reservations.generic_resources.discrete_resource_spec",
-    keys: &[honoured("kind", Text, ""), honoured("value", Text, "")],
+    keys: &[supported("kind", Text, ""), supported("value", Text, "")],
 };

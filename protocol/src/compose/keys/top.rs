@@ -1,29 +1,33 @@
-//! Keys of the file itself, and of what it declares beside services.
+//! The top-level keys of a file, and the keys of networks and includes.
 
 use super::Shape::{Dict, List, Map, Named, OneOrMore, OrNothing, Text, Words};
-use super::{Level, Shape, honoured, mounts, only, refused, service, warned};
+use super::{Level, Shape, ignored, mounts, only, rejected, service, supported};
 
 pub const TOP: Level = Level {
     name: "an app file",
     path: "",
     keys: &[
-        honoured("name", Text, "the app's name, a DNS label, unless `--app` or `COMPOSE_PROJECT_NAME` gives another"),
-        honoured("services", Named(&Map(&service::SERVICE)), "1 to 1,000 of them, each named by a DNS label"),
-        honoured("networks", Named(&OrNothing(&Map(&NETWORK))), "the services of an app share one network of its own"),
-        honoured(
+        supported("name", Text, "the app's name, a DNS label; `--app` and `COMPOSE_PROJECT_NAME` override it"),
+        supported("services", Named(&Map(&service::SERVICE)), "1 to 1,000 services, each named by a DNS label"),
+        supported("networks", Named(&OrNothing(&Map(&NETWORK))), "all services of an app share one private network"),
+        supported(
             "include",
             List(&Shape::Either(&[Text, Map(&INCLUDE)])),
-            "each file is read as an app of its own, and its parts are added; what this one says of a part goes over it",
+            "each file is loaded as a separate project and merged in; the including file takes precedence",
         ),
-        warned("version", Text, "the format needs no version; delete the line"),
-        honoured(
+        ignored("version", Text, "the key is obsolete; remove it"),
+        supported(
             "volumes",
             Named(&OrNothing(&Map(&mounts::VOLUME))),
-            "each lies on one machine, and its tasks run there",
+            "each volume is on one machine, and its tasks run there",
         ),
-        honoured("configs", Named(&Map(&mounts::CONFIG)), "files that travel with the app"),
-        honoured("secrets", Named(&Map(&mounts::SECRET)), "files that only the machines of their tasks can open"),
-        refused("models", "run the model as a service, and give others its name"),
+        supported("configs", Named(&Map(&mounts::CONFIG)), "files that are stored with the app"),
+        supported(
+            "secrets",
+            Named(&Map(&mounts::SECRET)),
+            "files that only the machines running their tasks can decrypt",
+        ),
+        rejected("models", "run the model as a service and connect to it by name"),
     ],
 };
 
@@ -31,9 +35,9 @@ pub const INCLUDE: Level = Level {
     name: "an include",
     path: "include",
     keys: &[
-        honoured("path", OneOrMore, "several are put together, the later over the earlier"),
-        honoured("env_file", OneOrMore, "variables for these files alone, in place of the `.env` beside them"),
-        refused("project_directory", "paths are taken from the file that names them"),
+        supported("path", OneOrMore, "several files are merged, and later files take precedence"),
+        supported("env_file", OneOrMore, "variables for the included files, instead of the `.env` next to them"),
+        rejected("project_directory", "paths are always relative to the file that contains them"),
     ],
 };
 
@@ -41,34 +45,34 @@ pub const NETWORK: Level = Level {
     name: "a network",
     path: "networks.NAME",
     keys: &[
-        honoured(
+        supported(
             "external",
             Shape::Either(&[Text, Map(&EXTERNAL)]),
-            "`true`: services of several apps share it by its name",
+            "`true`: services of several apps share the network by name",
         ),
-        honoured("name", Text, "the name of an external network in the cluster"),
-        only("driver", &["bridge", "overlay", "default"], "every network reaches over all machines"),
-        warned("driver_opts", Named(&Text), "networks have no settings"),
-        warned("attachable", Text, "nothing outside of apps is attached"),
-        warned("labels", Dict, "nobody reads them"),
+        supported("name", Text, "the cluster-wide name of an external network"),
+        only("driver", &["bridge", "overlay", "default"], "every network spans all machines"),
+        ignored("driver_opts", Named(&Text), "networks have no driver options"),
+        ignored("attachable", Text, "only tasks can join a network"),
+        ignored("labels", Dict, "labels are not used"),
         only("enable_ipv4", &["true"], "tasks have IPv4 addresses"),
-        only("enable_ipv6", &["false"], "tasks have IPv4 addresses alone"),
-        only("internal", &["false"], "tasks reach the outside; a firewall rule of the machine may forbid it"),
-        warned("ipam", Map(&IPAM), "each machine has a subnet of its own for its tasks"),
+        only("enable_ipv6", &["false"], "tasks have only IPv4 addresses"),
+        only("internal", &["false"], "tasks can reach external hosts; use the machine's firewall to prevent that"),
+        ignored("ipam", Map(&IPAM), "each machine has its own subnet for tasks"),
     ],
 };
 
-/// As older files name an external network.
+/// The legacy syntax `external: {name: …}`.
 pub const EXTERNAL: Level =
-    Level { name: "external", path: "networks.NAME.external", keys: &[honoured("name", Text, "")] };
+    Level { name: "external", path: "networks.NAME.external", keys: &[supported("name", Text, "")] };
 
 const IPAM: Level = Level {
     name: "ipam",
     path: "networks.NAME.ipam",
     keys: &[
-        warned("driver", Text, ""),
-        warned("config", List(&Map(&IPAM_CONFIG)), ""),
-        warned("options", Named(&Text), ""),
+        ignored("driver", Text, ""),
+        ignored("config", List(&Map(&IPAM_CONFIG)), ""),
+        ignored("options", Named(&Text), ""),
     ],
 };
 
@@ -76,12 +80,12 @@ const IPAM_CONFIG: Level = Level {
     name: "a subnet",
     path: "networks.NAME.ipam.config",
     keys: &[
-        warned("subnet", Text, ""),
-        warned("ip_range", Text, ""),
-        warned("gateway", Text, ""),
-        warned("aux_addresses", Named(&Text), ""),
+        ignored("subnet", Text, ""),
+        ignored("ip_range", Text, ""),
+        ignored("gateway", Text, ""),
+        ignored("aux_addresses", Named(&Text), ""),
     ],
 };
 
-/// `networks` of a service: names, or names and what is wanted there.
+/// The shape of a service's `networks`: a list of names, or a mapping from names to settings.
 pub const NETWORKS_OF_SERVICE: Shape = Shape::Either(&[Words, Named(&OrNothing(&Map(&service::NETWORK_OF_SERVICE)))]);

@@ -1,4 +1,6 @@
-mod places;
+//! Tests of the Compose parser on single files.
+
+mod positions;
 
 use proptest::prelude::*;
 
@@ -42,15 +44,15 @@ services:
 "#;
 
 fn read(text: &str) -> AppFile {
-    parse(text, "compose.yaml").unwrap_or_else(|problems| panic!("{}", told(&problems)))
+    parse(text, "compose.yaml").unwrap_or_else(|problems| panic!("{}", messages(&problems)))
 }
 
-fn told(problems: &[Problem]) -> String {
+fn messages(problems: &[Problem]) -> String {
     problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n")
 }
 
 fn refused(text: &str) -> String {
-    told(&parse(text, "compose.yaml").expect_err(text))
+    messages(&parse(text, "compose.yaml").expect_err(text))
 }
 
 fn service(body: &str) -> ServiceSpec {
@@ -60,7 +62,7 @@ fn service(body: &str) -> ServiceSpec {
 }
 
 #[test]
-fn every_honoured_key_is_read() {
+fn every_supported_key_is_read() {
     let app = read(WHOLE);
     assert_eq!(app.name.as_deref(), Some("shop"));
     assert!(!app.spec.single_run);
@@ -111,12 +113,12 @@ fn gpus_and_countable_resources_are_reserved() {
 #[test]
 fn constraints_are_read() {
     let web = service("deploy: {placement: {constraints: [node.labels.disk == ssd, 'node.hostname!=m1']}}");
-    let told: Vec<String> = web.constraints.iter().map(ToString::to_string).collect();
-    assert_eq!(told, ["node.labels.disk == ssd", "node.hostname != m1"]);
+    let messages: Vec<String> = web.constraints.iter().map(ToString::to_string).collect();
+    assert_eq!(messages, ["node.labels.disk == ssd", "node.hostname != m1"]);
 }
 
 #[test]
-fn places_and_orders_are_read() {
+fn placement_and_priority_keys_are_read() {
     let web = service(
         "deploy: {placement: {preferences: [{spread: node.labels.zone}, {spread: node.labels.rack}], max_replicas_per_node: 2}}\nx-rialto: {priority: -5, disk: 20g, gang: true, apart_from: [db, bank/db], on_heal: keep_replacement, lost_after: 500ms, stop_when_isolated: 10m}",
     );
@@ -170,7 +172,7 @@ fn a_port_may_look_like_a_number_to_base_sixty() {
 }
 
 #[test]
-fn mistakes_are_told_with_their_place_and_a_way_out() {
+fn errors_have_a_position_and_a_hint() {
     let service = |body: &str| refused(&format!("services:\n  web:\n    image: host\n    {body}\n"));
     insta::assert_snapshot!("top", refused("version: '3'\nservice:\n  web: {}\nmodels: {}\nx-a: 1\nnaem: a\n"));
     insta::assert_snapshot!("keys", service("imgae: x\n    uts: x\n    mem_limit: 5m\n    ipc: x"));
@@ -272,7 +274,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_file_is_read_or_refused_by_place(
+    fn a_damaged_file_parses_or_fails_with_a_position(
         cuts in proptest::collection::vec((any::<prop::sample::Index>(), 0usize..4, "[\\[\\]{}:,\\-&*!|>'\"%@`#$0-9a-z \n\t\\x00é]{0,4}"), 1..6),
     ) {
         let mut text = WHOLE.to_string();
@@ -304,7 +306,7 @@ proptest! {
     #[test]
     fn any_words_survive_quoting(words in proptest::collection::vec("[^\u{0}]{0,12}", 0..6)) {
         let line: Vec<String> = words.iter().map(|w| format!("'{}'", w.replace('\'', "'\\''"))).collect();
-        prop_assert_eq!(super::words::split(&line.join(" ")).unwrap(), words);
+        prop_assert_eq!(super::shell_words::split(&line.join(" ")).unwrap(), words);
     }
 }
 
@@ -332,7 +334,7 @@ fn networks_are_shared_by_their_names_in_the_cluster() {
 }
 
 #[test]
-fn containers_are_asked_for_as_compose_has_it() {
+fn container_keys_are_read_as_in_compose() {
     use crate::model::container::{Container, DeviceFile, Seccomp, Tmpfs, Ulimit};
     use crate::model::health::{HealthCheck, HealthTest};
     let words = |list: &[&str]| list.iter().map(|word| word.to_string()).collect::<Vec<_>>();
@@ -429,7 +431,7 @@ fn containers_are_asked_for_as_compose_has_it() {
 }
 
 #[test]
-fn volumes_are_named_shared_bound_or_memory() {
+fn volumes_binds_and_tmpfs_are_read() {
     use crate::model::volume::{Bind, Named, VolumeMount};
     let text = "services:
   db:
@@ -469,37 +471,37 @@ volumes:
 }
 
 #[test]
-fn what_is_no_volume_is_refused_with_the_reason() {
+fn invalid_mounts_are_rejected_with_the_reason() {
     for (mount, reason) in [
-        ("data:/x", "none of the volumes at the top"),
-        ("./here:/x", "hand files over by 'configs:'"),
-        ("/a:/x:rwx", "no option of a volume"),
-        ("/a:b:c:d", "is no volume"),
+        ("data:/x", "is not defined in the top-level volumes"),
+        ("./here:/x", "use 'configs:' for files"),
+        ("/a:/x:rwx", "unsupported volume option"),
+        ("/a:b:c:d", "invalid volume"),
         ("relative", "must be an absolute path"),
-        ("{type: npipe, target: /x}", "no kind of mount"),
+        ("{type: npipe, target: /x}", "unsupported mount type"),
         ("{type: bind, target: /x}", "needs a source"),
         ("{source: data}", "needs a target"),
         ("/a:/", "over the container's root directory"),
     ] {
         let text = format!("services:\n  web:\n    image: host\n    volumes:\n      - {mount}\n");
         let refused = parse(&text, "f");
-        let said = match refused {
-            Err(problems) => told(&problems),
+        let text = match refused {
+            Err(problems) => messages(&problems),
             Ok(app) => app.spec.services["web"].container.fault().expect(mount).1,
         };
-        assert!(said.contains(reason), "{mount}: {said}");
+        assert!(text.contains(reason), "{mount}: {text}");
     }
     let driver = refused("services:\n  a:\n    image: host\nvolumes:\n  x: {driver: nfs}\n");
     assert!(driver.contains("volumes are local to a machine"), "{driver}");
 }
 
-/// Every file says which it is, to whom.
-struct Beside;
+/// Every file contains its own path and the name of the file that refers to it.
+struct ReferencedFiles;
 
-impl Surroundings for Beside {
-    fn read(&self, from: &str, path: &str) -> Result<Source, Unread> {
+impl Inputs for ReferencedFiles {
+    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
         match path {
-            ".env" => Err(Unread::Missing),
+            ".env" => Err(ReadError::Missing),
             path => Ok(Source { name: path.into(), text: format!("{path} of {from}") }),
         }
     }
@@ -525,8 +527,8 @@ secrets:
   shared: {external: true}
 ";
     let source = Source { name: "f".into(), text: text.into() };
-    let app =
-        load_files(vec![source], &Options::default(), &Beside).unwrap_or_else(|problems| panic!("{}", told(&problems)));
+    let app = load_files(vec![source], &Options::default(), &ReferencedFiles)
+        .unwrap_or_else(|problems| panic!("{}", messages(&problems)));
     let files = &app.spec.services["web"].container.mounts.files;
     let shown: Vec<_> = files.iter().map(|file| (file.path.as_str(), file.content.clone(), file.mode)).collect();
     let shared = Named::Shared { name: "shared".into(), external: true };
@@ -543,64 +545,64 @@ secrets:
     assert_eq!(app.secrets, [(Named::Own("own".into()), Content::Variable("OWN".into()))].into());
     for (top, reason) in [
         ("secrets: {a: {content: x}}", "unknown key"),
-        ("secrets: {a: {}}", "has to come from somewhere"),
-        ("configs: {a: {content: x, file: y}}", "comes from one place"),
-        ("configs: {a: {external: true, file: y}}", "it is external"),
+        ("secrets: {a: {}}", "a source is required"),
+        ("configs: {a: {content: x, file: y}}", "set only one of"),
+        ("configs: {a: {external: true, file: y}}", "an external entry"),
     ] {
-        let said = refused(&format!("services:\n  web:\n    image: host\n{top}\n"));
-        assert!(said.contains(reason), "{top}: {said}");
+        let text = refused(&format!("services:\n  web:\n    image: host\n{top}\n"));
+        assert!(text.contains(reason), "{top}: {text}");
     }
 }
 
 #[test]
-fn what_is_passed_over_is_warned_about_and_strict_refuses_it() {
-    for (body, key, said) in [
-        ("build: .", "build", "the image is taken"),
+fn ignored_keys_warn_and_strict_mode_rejects_them() {
+    for (body, key, expected) in [
+        ("build: .", "build", "uses the named image"),
         ("container_name: x", "container_name", "tasks are named APP.SERVICE.NUMBER"),
         ("logging: {driver: x}", "logging", "rialto logs"),
         (
             "deploy: {restart_policy: {condition: any, max_attempts: 3}}",
             "deploy.restart_policy.max_attempts",
-            "a bound is for on-failure",
+            "applies only with condition: on-failure",
         ),
-        ("environment: [A]", "environment.A", "the task does not have it"),
+        ("environment: [A]", "environment.A", "not set in the task"),
     ] {
         let text = format!("services:\n  web:\n    image: host\n    {body}\n");
         let app = read(&text);
         assert_eq!(app.warnings.len(), 1, "{body}");
         assert_eq!(app.warnings[0].key, format!("services.web.{key}"));
-        assert!(app.warnings[0].message.contains(said), "{}", app.warnings[0]);
+        assert!(app.warnings[0].message.contains(expected), "{}", app.warnings[0]);
         let options = Options { strict: true, ..Options::default() };
         let source = Source { name: "f".into(), text };
-        assert_eq!(load_files(vec![source], &options, &Nothing).unwrap_err().len(), 1, "{body}");
+        assert_eq!(load_files(vec![source], &options, &NoInputs).unwrap_err().len(), 1, "{body}");
     }
 }
 
 #[test]
-fn what_a_machine_has_to_allow_is_no_mistake() {
+fn required_permissions_are_not_errors() {
     let app = read(
         "services: {web: {image: a, privileged: true}, db: {image: a, devices: [/dev/fuse], cap_add: [NET_ADMIN]}}",
     );
-    let told: Vec<&str> = app.conditions.iter().map(|one| one.message.rsplit(' ').next().unwrap()).collect();
-    assert_eq!(told, ["privileged", "cap=NET_ADMIN", "device=/dev/fuse"]);
+    let messages: Vec<&str> = app.conditions.iter().map(|one| one.message.rsplit(' ').next().unwrap()).collect();
+    assert_eq!(messages, ["privileged", "cap=NET_ADMIN", "device=/dev/fuse"]);
     assert!(app.warnings.is_empty());
 }
 
 #[test]
-fn what_is_built_is_refused_with_a_way_out() {
-    let told = refused("services:\n  web:\n    build: {context: ., target: x}\n");
+fn build_without_an_image_is_rejected_with_a_hint() {
+    let messages = refused("services:\n  web:\n    build: {context: ., target: x}\n");
     assert!(
-        told.starts_with(
-            "compose.yaml:3:5: services.web.build: Rialto builds no images\n  hint: build the image elsewhere"
+        messages.starts_with(
+            "compose.yaml:3:5: services.web.build: Rialto does not build images\n  hint: build the image elsewhere"
         ),
-        "{told}"
+        "{messages}"
     );
     assert!(refused("services: {web: {image: a, build: {contxt: .}}}").contains("did you mean 'context'?"));
 }
 
 #[test]
-fn registries_are_asked_as_the_file_says() {
-    for (said, pull) in [
+fn pull_policies_are_read() {
+    for (text, pull) in [
         ("missing", PullPolicy::Missing),
         ("if_not_present", PullPolicy::Missing),
         ("always", PullPolicy::Always),
@@ -608,7 +610,7 @@ fn registries_are_asked_as_the_file_says() {
         ("every_12h30m", PullPolicy::Always),
         ("never", PullPolicy::Never),
     ] {
-        assert_eq!(service(&format!("pull_policy: {said}")).pull, pull, "{said}");
+        assert_eq!(service(&format!("pull_policy: {text}")).pull, pull, "{text}");
     }
     assert_eq!(service("tty: false").pull, PullPolicy::Missing);
     for wrong in ["sometimes", "every_", "every_day"] {
@@ -616,11 +618,11 @@ fn registries_are_asked_as_the_file_says() {
         assert!(message.contains("services.web.pull_policy") && message.contains("always"), "{message}");
     }
     let built = read("services: {web: {image: host, pull_policy: build}}");
-    assert!(told(&built.warnings).contains("nothing is built"), "{}", told(&built.warnings));
+    assert!(messages(&built.warnings).contains("does not build images"), "{}", messages(&built.warnings));
 }
 
 #[test]
-fn short_keys_say_the_same_as_deploy() {
+fn short_keys_match_their_deploy_equivalents() {
     let web = service(
         "cpus: 0.5\nmem_limit: 64m\nmem_reservation: 32m\nscale: 3\ngpus: [{count: 2}]\npre_stop: [{command: [a, b]}]",
     );
@@ -629,11 +631,11 @@ fn short_keys_say_the_same_as_deploy() {
     assert_eq!(web.container.pre_stop.unwrap(), ["a", "b"]);
     assert!(
         refused("services: {web: {image: a, cpus: 1, deploy: {resources: {limits: {cpus: 2}}}}}")
-            .contains("says otherwise")
+            .contains("conflicts with deploy.resources")
     );
     assert!(
         refused("services: {web: {image: a, pre_stop: [{command: a, user: x}]}}")
-            .contains("it runs as the service does")
+            .contains("the hook runs with the service's settings")
     );
     let policy = |word: &str| service(&format!("deploy: {{restart_policy: {{condition: {word}}}}}")).restart;
     assert_eq!(
@@ -654,9 +656,9 @@ fn ranges_of_ports_are_one_port_each() {
 }
 
 #[test]
-fn extensions_may_be_anywhere_but_ours() {
+fn extensions_are_allowed_anywhere_except_x_rialto() {
     let app = read("x-a: {b: [1]}\nservices: {web: {x-b: 1, image: a, deploy: {x-c: }}}\n");
     assert!(app.warnings.is_empty());
-    assert!(refused("x-rialto: {}\nservices: {web: {image: a}}").contains("x-rialto is a service's"));
+    assert!(refused("x-rialto: {}\nservices: {web: {image: a}}").contains("x-rialto is allowed only in a service"));
     assert!(refused("services: {web: {image: a, x-rialtoo: {}}}").contains("did you mean 'x-rialto'?"));
 }

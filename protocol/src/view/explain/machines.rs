@@ -1,9 +1,9 @@
-//! Why each machine does not take a task of one service; machines of one reason are told together.
+//! Explains why each machine does not accept a service's task, and groups machines by reason.
 
 use std::collections::BTreeMap;
 
 use super::NAMES_MAX;
-use super::words::{amount, dimension, of, time};
+use super::format::{amount, dimension, of, time};
 use crate::api::MachineReason;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::PlacementAttempts;
@@ -14,15 +14,15 @@ use crate::model::{Machine, Mode, Resources, ServiceSpec};
 use crate::view::View;
 use crate::wire::market::DeclineReason;
 
-/// The machines of one reason.
+/// The machines that share one reason.
 #[derive(Debug, Default)]
 struct Group {
     peers: Vec<PeerId>,
-    /// The most that one of them has free of what is short.
+    /// The largest free amount of the missing resource among them.
     most: u64,
 }
 
-/// A reason, before its machines are counted: they sort by how much a person can do about them.
+/// A reason. The variants are ordered by how actionable they are.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Why {
     Full(String),
@@ -52,7 +52,7 @@ impl View<'_> {
             }
             let has = attempts.has.get(peer).copied().unwrap_or(0);
             if spec.mode == Mode::Global && has > 0 {
-                // It has the one that is meant for it.
+                // This machine already has its task.
                 continue;
             }
             let why = match self.brain.passed_over(app, peer, machine, spec, has) {
@@ -79,7 +79,7 @@ impl View<'_> {
         }
         let mut rows: Vec<MachineReason> =
             groups.into_iter().map(|(why, group)| self.reason_row(why, group, &need)).collect();
-        // Sorting is stable: of as many machines the order of the reasons stands.
+        // The sort is stable, so equal counts keep the order of the reasons.
         rows.sort_by_key(|row| std::cmp::Reverse(row.count));
         rows
     }
@@ -89,13 +89,13 @@ impl View<'_> {
         let away = |code, text| Why::Away { code, text };
         match passed_over {
             FilterReason::Down => away("down", format!("down for {}", time(since_ms))),
-            FilterReason::Suspect => away("suspect", "does not answer, and is about to be held for down".into()),
-            FilterReason::Restarting => away("restarting", "about to be restarted".into()),
+            FilterReason::Suspect => away("suspect", "not responding; it may soon be marked down".into()),
+            FilterReason::Restarting => away("restarting", "restarting".into()),
             FilterReason::Unfit(reason) => declined(reason),
         }
     }
 
-    /// What the machine said in the last auction; of one that was not asked, what the choice goes by.
+    /// The reason from the machine's response in the last auction, or from the ledger if it was not contacted.
     fn answer_words(
         &self,
         app: &AppId,
@@ -125,7 +125,7 @@ impl View<'_> {
         }
     }
 
-    /// The service whose task has a dimension of a machine for itself.
+    /// The service whose task holds an exclusive resource of a machine, such as a host port.
     fn taker(&self, app: &AppId, peer: &PeerId, dimension: &str) -> Option<String> {
         let mut claims = self.brain.index().claims_of(peer);
         let task = &claims.find(|claim| !claim.state.has_ended() && claim.need.get(dimension) > 0)?.task;
@@ -136,9 +136,7 @@ impl View<'_> {
     fn reason_row(&self, why: Why, group: Group, need: &Resources) -> MachineReason {
         let short = |name: &str| amount(name, need.get(name));
         let (code, text) = match why {
-            Why::Reserved(name) => {
-                ("reserved", format!("{} is reserved for other tasks at this moment", dimension(&name)))
-            }
+            Why::Reserved(name) => ("reserved", format!("{} is currently reserved for other tasks", dimension(&name))),
             Why::Full(name) => {
                 let free = amount(&name, group.most);
                 ("full", format!("not enough {}: needs {}, at most {free} free", dimension(&name), short(&name)))
@@ -147,13 +145,13 @@ impl View<'_> {
                 let has = amount(&name, group.most);
                 ("too-small", format!("too small: needs {}, has at most {has}", of(&name, need.get(&name))))
             }
-            Why::Port { port, taker } => ("port", format!("port {port} is taken by {taker}")),
+            Why::Port { port, taker } => ("port", format!("port {port} is in use by {taker}")),
             Why::Declined { code, text } | Why::Away { code, text } => (code, text),
-            // It bid, and nothing of a gang is given out before there is room for all.
-            Why::TooFew { room, of } => ("bid", format!("has room for {room} of {of}, and all start together")),
-            Why::Fits => ("fits", "has room; to be asked".into()),
-            Why::Bid => ("bid", "bid, and was given other tasks of the service; to be asked again".into()),
-            Why::Silent => ("silent", "was asked and did not answer in time".into()),
+            // The machine bid, but a gang is awarded only when all its tasks fit.
+            Why::TooFew { room, of } => ("bid", format!("fits {room} of {of} tasks, which must start together")),
+            Why::Fits => ("fits", "has capacity; not contacted yet".into()),
+            Why::Bid => ("bid", "bid and received other tasks of this service; it will be contacted again".into()),
+            Why::Silent => ("silent", "did not respond in time".into()),
         };
         let mut machines: Vec<String> = group.peers.iter().map(|peer| self.brain.state().machine_name(peer)).collect();
         let count = machines.len() as u32;
@@ -163,25 +161,25 @@ impl View<'_> {
     }
 }
 
-/// A machine's own word. What has a sentence of its own here is told with amounts; the others speak for themselves.
+/// Converts a machine's decline reason. Resource shortages get their amounts later.
 fn declined(reason: DeclineReason) -> Why {
     let say = |code, text: String| Why::Declined { code, text };
     match reason {
         DeclineReason::Full(dimension) if dimension.contains(' ') => say("reserved", dimension),
         DeclineReason::Full(what) if what == "disk" => say("disk-full", "its disk is nearly full".into()),
-        DeclineReason::Full(what) if what == "addresses" => say("full", "all its addresses for tasks are taken".into()),
+        DeclineReason::Full(what) if what == "addresses" => say("full", "all its task addresses are in use".into()),
         DeclineReason::Full(dimension) => Why::Full(dimension),
         DeclineReason::TooSmall(dimension) => Why::TooSmall(dimension),
-        DeclineReason::Constraint(constraint) => say("constraint", format!("{constraint} does not hold")),
+        DeclineReason::Constraint(constraint) => say("constraint", format!("the constraint {constraint} is not met")),
         DeclineReason::Draining => Why::Away { code: "draining", text: "draining".into() },
         DeclineReason::NoExecutor(_) => Why::Away { code: "no-executor", text: reason.to_string() },
         DeclineReason::Crowded(_) => say("crowded", reason.to_string()),
-        DeclineReason::Apart(other) => say("apart", format!("has a task of {other}, which it is to be apart from")),
+        DeclineReason::Apart(other) => say("apart", format!("runs a task of {other}, which apart_from excludes")),
         DeclineReason::Volume { .. } => say("volume", reason.to_string()),
         DeclineReason::Queued => say("queued", reason.to_string()),
         DeclineReason::Isolated => say("isolated", reason.to_string()),
         DeclineReason::Forbidden(ask) => {
-            let text = format!("does not allow {ask}; 'allow' in its rialtod.toml says what it allows");
+            let text = format!("does not allow {ask}; add it to 'allow' in the machine's rialtod.toml");
             say("forbidden", text)
         }
         DeclineReason::NoImage(_) => say("no-image", reason.to_string()),

@@ -1,28 +1,28 @@
-//! Why tasks wait: `rialto explain`.
+//! Explains why tasks are pending, for `rialto explain`.
 //!
-//! Nothing here decides anything. What the steward's filter says of each machine, what the machines
-//! themselves answered in its last auction, and what the comparison of desired and actual makes of each
-//! slot is put into words, and machines of one reason are told together.
+//! This module makes no decisions. It describes the results of the steward's machine filter, of its last auction and of
+//! reconciliation. `tasks` covers each slot, `machines` each machine, `volumes` the queries about volumes and secrets,
+//! and `format` the units.
 
+mod format;
 mod machines;
 mod tasks;
 mod volumes;
-mod words;
 
 use crate::api::{Explanation, ServiceExplained};
 use crate::base::ids::{AppId, PeerId};
 use crate::ledger::Document;
 use crate::view::View;
 
+pub(crate) use format::{amount, of};
 pub use volumes::{NoVolume, VolumeAt};
-pub(crate) use words::{amount, of};
 
-/// The most tasks of a service that are told of one by one.
+/// The maximum number of tasks that are listed per service.
 pub const TASKS_MAX: usize = 100;
-/// The most machines that are named for one reason.
+/// The maximum number of machines that are named per reason.
 pub const NAMES_MAX: usize = 64;
 
-/// What is to be explained: `app`, `app.service` or `app.service.slot`.
+/// The subject of an explanation: `app`, `app.service` or `app.service.slot`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub app: String,
@@ -30,19 +30,19 @@ pub struct Subject {
     pub slot: Option<String>,
 }
 
-/// Why nothing can be explained.
+/// The subject of an explanation does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExplainError {
     #[error("app {0} not found")]
     NoApp(String),
-    #[error("{app} has no service {service}; it has {has}")]
+    #[error("{app} has no service {service}; its services are {has}")]
     NoService { app: String, service: String, has: String },
-    #[error("{app}.{service} has no task {slot}: it wants {replicas}")]
+    #[error("{app}.{service} has no task {slot}; its replica count is {replicas}")]
     NoTask { app: String, service: String, slot: String, replicas: u32 },
 }
 
 impl Subject {
-    /// Reads `APP[.SERVICE[.SLOT]]`.
+    /// Parses `APP[.SERVICE[.SLOT]]`.
     pub fn of(name: &str) -> Self {
         let mut parts = name.splitn(3, '.').map(str::to_string);
         Self { app: parts.next().unwrap_or_default(), service: parts.next(), slot: parts.next() }
@@ -50,12 +50,11 @@ impl Subject {
 }
 
 impl View<'_> {
-    /// Why tasks wait, as this peer knows it. The app's steward knows what machines answered; another peer
-    /// only what the ledger says.
+    /// Explains why tasks are pending. The app's steward uses its auction results; any other peer uses only the ledger.
     ///
     /// # Errors
     ///
-    /// There is no such app, service or task.
+    /// Fails if the app, service or task does not exist.
     pub fn explain(&self, subject: &Subject) -> Result<Explanation, ExplainError> {
         let missing = || ExplainError::NoApp(subject.app.clone());
         let app = self.brain.state().app_named(&subject.app).ok_or_else(missing)?;
@@ -86,7 +85,7 @@ impl View<'_> {
         })
     }
 
-    /// The peer that looks after the living app of this name.
+    /// The steward of the existing app with this name.
     pub fn steward(&self, app: &str) -> Option<PeerId> {
         self.brain.steward_of(self.brain.state().app_named(app)?)
     }

@@ -1,9 +1,9 @@
-//! What each waiting task waits for, and what the steward is at.
+//! Explains each pending task and the steward's placement attempts.
 
 use std::collections::BTreeSet;
 
 use super::TASKS_MAX;
-use super::words::{count, time};
+use super::format::{count, time};
 use crate::api::{ServiceExplained, WaitingTask};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::PlacementAttempts;
@@ -16,7 +16,7 @@ use crate::steward::reconcile::Wait;
 use crate::view::View;
 
 impl View<'_> {
-    /// Tells of each task that does not run; how many of them have no place.
+    /// Adds the reason for each task that is not running. Returns the number of unplaced tasks.
     pub(super) fn explain_tasks(
         &self,
         app: &AppId,
@@ -47,10 +47,10 @@ impl View<'_> {
             let live = entries.iter().filter(here).min_by_key(|entry| entry.claim.state != ClaimState::Running);
             if live.is_some_and(|entry| entry.claim.state == ClaimState::Running) {
                 told.running += 1;
-                // What is to take its place is started before it ends, and may find no room.
+                // A start-first replacement may be pending while the old task still runs.
                 if attempts.waiting.is_some() && missing.contains(slot.as_str()) {
                     placeless += 1;
-                    let why = "it runs, and what is to take its place finds none".to_string();
+                    let why = "running, but no machine accepts its replacement".to_string();
                     told.tasks.push(WaitingTask { task: format!("{}.{service}.{slot}", app.name), why });
                     told.tasks.truncate(TASKS_MAX);
                 }
@@ -83,40 +83,44 @@ impl View<'_> {
             let at = name(&entry.owner);
             let age = time(self.wall_at(&entry.owner).saturating_sub(entry.claim.accepted_at));
             return match entry.claim.state {
-                ClaimState::Stopping => format!("its last run is being stopped on {at}"),
+                ClaimState::Stopping => format!("its previous run is stopping on {at}"),
                 ClaimState::Starting => {
-                    format!("{at} fetches its image or makes its container; it was placed {age} ago")
+                    format!("{at} is pulling its image or creating its container; placed {age} ago")
                 }
-                ClaimState::Accepted if gang => format!("{at} keeps room for it until all of its gang have theirs"),
+                ClaimState::Accepted if gang => format!("{at} reserves capacity for it until its whole gang is placed"),
                 ClaimState::Accepted if entry.claim.reason.is_some() => {
                     format!("{at} {}", entry.claim.reason.as_deref().unwrap_or_default())
                 }
-                _ => format!("{at} has accepted it {age} ago and is about to start it"),
+                _ => format!("{at} accepted it {age} ago and is about to start it"),
             };
         }
         if let Some(settle_ms) = attempts.settle_ms.filter(|settle_ms| *settle_ms > self.now.ms) {
             return format!(
-                "the steward is new to the app, and listens for what already runs for another {}",
+                "the app has a new steward, which waits another {} to learn about running tasks",
                 left(settle_ms)
             );
         }
         match attempts.plan.waits.get(slot) {
             Some(Wait::Lost { machine, until_ms }) => {
-                return format!("{} is down; replaced in {}, unless it comes back", name(machine), left(*until_ms));
+                return format!(
+                    "{} is down; the task is replaced in {} unless the machine returns",
+                    name(machine),
+                    left(*until_ms)
+                );
             }
             Some(Wait::Held { machine, until_ms: Some(until_ms) }) => {
                 return format!(
-                    "{} is down, and replacing is held back for another {}, for too few machines are seen",
+                    "{} is down; the replacement is held for another {}, because too few machines are reachable",
                     name(machine),
                     left(*until_ms)
                 );
             }
             Some(Wait::Held { machine, until_ms: None }) => {
-                return format!("{} is down, and replacing is held back until more machines are seen", name(machine));
+                return format!("{} is down; the replacement is held until more machines are reachable", name(machine));
             }
             Some(Wait::SwitchedOff { machine, until_ms }) => {
                 return format!(
-                    "{} is switched off; placed when that is back, or in {}",
+                    "{} was shut down; the task is placed when the machine returns, or in {}",
                     name(machine),
                     left(*until_ms)
                 );
@@ -125,44 +129,44 @@ impl View<'_> {
                 let last = all.iter().max_by_key(|entry| entry.claim.attempt);
                 let how = last.map_or(String::new(), |entry| match (&entry.claim.reason, entry.claim.exit_code) {
                     (Some(reason), _) => format!(" ({reason})"),
-                    (None, Some(code)) => format!(" (last with code {code})"),
+                    (None, Some(code)) => format!(" (last exit code {code})"),
                     (None, None) => String::new(),
                 });
                 let times = count(u64::from(*times), "time");
                 return format!(
-                    "it ended {times} in a row soon after its start{how}; started again in {}",
+                    "exited {times} in a row soon after starting{how}; next restart in {}",
                     left(*until_ms)
                 );
             }
             Some(Wait::Depends(on)) => return on.clone(),
-            Some(Wait::Turn) => return "as many of its service run as may at once".into(),
+            Some(Wait::Turn) => return "the service's parallelism limit is reached".into(),
             None => {}
         }
         if let Some(machine) = attempts.awarded.get(slot) {
-            return format!("{} was chosen, and its word is awaited", name(machine));
+            return format!("awarded to {}; waiting for its confirmation", name(machine));
         }
         if let Some(until_ms) = attempts.in_auction.get(slot) {
             let (asked, heard) = attempts.asked;
             return format!(
-                "bids are under way: {heard} of {asked} machines have answered, decided in {}",
+                "auction in progress: {heard} of {asked} machines have responded; it closes in {}",
                 left(*until_ms)
             );
         }
         match attempts.waiting {
-            Some(_) if attempts.plan.together => "all of its gang start together, and not all have a place".into(),
-            Some(_) => "no machine takes it".into(),
-            None => "it is to be placed next".into(),
+            Some(_) if attempts.plan.together => "its gang must start together, and not all of its tasks fit".into(),
+            Some(_) => "no machine accepts it".into(),
+            None => "queued for placement".into(),
         }
     }
 
-    /// What a machine's own clock shows, as far as can be told, ms: its claims go by that.
+    /// An estimate of a machine's wall clock in ms. Its claims use that clock.
     fn wall_at(&self, machine: &PeerId) -> u64 {
         let right_ms = self.brain.majority_offset_ms(self.now);
         let offset_ms = self.brain.clock_offset_ms(self.now, machine, right_ms).unwrap_or(0);
         self.now.wall.saturating_add_signed(right_ms.saturating_add(offset_ms))
     }
 
-    /// What the steward is at; of another peer nothing is known of that.
+    /// Describes the steward's placement attempts. Other peers have no such information.
     pub(super) fn explain_steward(&self, attempts: &PlacementAttempts<'_>, placeless: u32) -> Vec<String> {
         let mut said = Vec::new();
         if let Some(waiting) = attempts.waiting.filter(|_| placeless > 0) {
@@ -171,7 +175,8 @@ impl View<'_> {
             let tries = count(u64::from(waiting.tries) + 1, "time");
             let tasks = count(u64::from(waiting.count), "task");
             said.push(format!(
-                "{tasks} without a place for {since}; machines were asked {tries}, next in {again} or as soon as room is free"
+                "{tasks} unplaced for {since}; placement was tried {tries}, next try in {again} or when \
+                     capacity is freed"
             ));
         }
         said

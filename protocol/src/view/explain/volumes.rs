@@ -1,6 +1,6 @@
-//! Volumes and secrets as people see them: where each is, who uses it, and what waits for one.
+//! Queries about volumes and secrets: their locations, their users, and the tasks that wait for them.
 
-use super::words::time;
+use super::format::time;
 use crate::api::{LoginRow, SecretRow, VolumeRow};
 use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
@@ -10,49 +10,49 @@ use crate::model::secret::{KeyMaintenance, Sealed, Secret, registry_of};
 use crate::model::{AppSpec, Executor, Machine, ServiceSpec, Volume};
 use crate::view::View;
 
-/// A volume, and the machine to ask for it.
+/// A volume and the machine that holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeAt {
     pub volume: Volume,
     pub owner: PeerId,
     pub machine: String,
-    /// Whether the machine is held for alive.
+    /// Whether the machine is considered alive.
     pub reachable: bool,
-    /// Whether it is the one of its name that tasks use; else it was given up.
+    /// Whether this is the active volume of its name. Otherwise it was released or superseded.
     pub counts: bool,
 }
 
 impl VolumeAt {
     fn words(&self) -> String {
-        format!("{} on {}, made {}", self.volume.id.hex(), self.machine, rfc3339(self.volume.made_at))
+        format!("{} on {}, created {}", self.volume.id.hex(), self.machine, rfc3339(self.volume.made_at))
     }
 }
 
-/// Why no volume is meant.
+/// A name does not identify exactly one volume.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoVolume {
-    #[error("volume {0} is not known")]
+    #[error("volume {0} not found")]
     Missing(String),
-    /// Of that name there are some, which count no more.
-    #[error("volume {name} was given up: {}", listed(.all))]
+    /// Only released or superseded volumes have this name.
+    #[error("volume {name} was released: {}", listed(.all))]
     GivenUp { name: String, all: Vec<VolumeAt> },
-    /// Which one must be said.
-    #[error("more than one volume {name} is there: {}", listed(.all))]
+    /// The name is ambiguous.
+    #[error("the volume name {name} is ambiguous: {}", listed(.all))]
     Several { name: String, all: Vec<VolumeAt> },
 }
 
 impl NoVolume {
-    /// What somebody can do who means one.
+    /// A suggested next step.
     pub fn way_out(&self) -> &'static str {
         match self {
-            NoVolume::Missing(_) => "'rialto volume ls' lists them",
-            NoVolume::GivenUp { .. } => "name its machine with --machine, or the volume by its id",
-            NoVolume::Several { .. } => "name the one that is meant by its id",
+            NoVolume::Missing(_) => "list volumes with 'rialto volume ls'",
+            NoVolume::GivenUp { .. } => "select its machine with --machine, or use the volume's id",
+            NoVolume::Several { .. } => "use the volume's id",
         }
     }
 }
 
-/// The most of several volumes that are told of.
+/// The maximum number of volumes in an error message.
 const LISTED_MAX: usize = 8;
 
 fn listed(all: &[VolumeAt]) -> String {
@@ -61,30 +61,30 @@ fn listed(all: &[VolumeAt]) -> String {
 }
 
 impl View<'_> {
-    /// Why tasks of a service wait for a volume; `None`: they do not.
+    /// The reason why a service's tasks wait for a volume, if they do.
     pub(crate) fn waits_for_volume(&self, app: &AppId, spec: &ServiceSpec) -> Option<String> {
         for (name, is_external) in spec.container.mounts.names(app) {
             let Some((holder, _)) = self.brain.holder(&name) else {
                 if is_external {
-                    return Some(format!("there is no volume {name}; `rialto volume create {name}` makes it"));
+                    return Some(format!("volume {name} does not exist; create it with `rialto volume create {name}`"));
                 }
                 continue;
             };
             let machine = self.brain.state().machine_name(&holder);
             if self.brain.members().state(&holder) == State::Down {
                 let since = self.brain.members().since(&holder).map_or(0, |since| self.now.ms.saturating_sub(since));
-                let way_out = format!("`rialto volume release {name}` gives it up");
+                let way_out = format!("`rialto volume release {name}` starts over with an empty volume");
                 return Some(format!("volume {name} is on {machine}, down for {}; {way_out}", time(since)));
             }
             if self.brain.index().machines.get(&holder).is_some_and(|machine| machine.draining) {
-                return Some(format!("volume {name} is on {machine}, which is being drained"));
+                return Some(format!("volume {name} is on {machine}, which is draining"));
             }
         }
         None
     }
 
-    /// The first service whose folders no machine would show it, and what the machines say; `None`: there is none, or
-    /// there is no machine to ask.
+    /// The first service whose bind mounts no machine allows, with an error message. `None` if there is no such service
+    /// or no machine runs containers.
     pub fn unallowed_folder(&self, spec: &AppSpec) -> Option<(String, String)> {
         const MACHINES_MAX: usize = 8;
         let departed = &self.brain.index().departed;
@@ -108,51 +108,48 @@ impl View<'_> {
             }
             let says = |machine: &&Machine| {
                 let shown: Vec<&str> = machine.allows.iter().filter_map(|allow| allow.strip_prefix("bind=")).collect();
-                let shown = if shown.is_empty() { "no folder".into() } else { shown.join(", ") };
-                format!("{} shows {shown}", machine.name)
+                let shown = if shown.is_empty() { "no bind mounts".into() } else { shown.join(", ") };
+                format!("{} allows {shown}", machine.name)
             };
             let mut said: Vec<String> = machines.iter().map(says).collect();
             said.sort();
             let more = said.len().saturating_sub(MACHINES_MAX);
             said.truncate(MACHINES_MAX);
-            said.extend((more > 0).then(|| format!("and {more} more do not either")));
+            said.extend((more > 0).then(|| format!("and {more} more machines")));
             let folders: Vec<&str> = asks.iter().filter_map(|ask| ask.strip_prefix("bind=")).collect();
             let wants = folders.join(", ");
-            Some((name.clone(), format!("no machine shows {name} what it asks for, {wants}: {}", said.join("; "))))
+            Some((name.clone(), format!("no machine allows the bind mounts of {name} ({wants}): {}", said.join("; "))))
         })
     }
 
-    /// Where the volumes of a service hold its tasks.
+    /// Messages about how a service's volumes restrict its placement.
     pub(crate) fn held_by_volumes(&self, app: &AppId, spec: &ServiceSpec) -> Vec<String> {
         let said = spec.container.mounts.names(app).map(|(name, _)| match self.brain.holder(&name) {
             Some((holder, _)) => {
-                format!(
-                    "volume {name} is on {}: its tasks run there and nowhere else",
-                    self.brain.state().machine_name(&holder)
-                )
+                format!("volume {name} is on {}, so the tasks run only there", self.brain.state().machine_name(&holder))
             }
-            None => format!("volume {name} is made where the first task starts: the others go there"),
+            None => format!("volume {name} is created where the first task starts, and all tasks run there"),
         });
         said.collect()
     }
 
-    /// Sentences about services that wait for volumes.
+    /// Messages about services that wait for volumes.
     pub(crate) fn volume_remarks(&self) -> Vec<String> {
         const SENTENCES_MAX: usize = 20;
         let said = self.services().filter_map(|(document, name)| {
             let volume = self.waits_for_volume(&document.app, &document.spec.services[name])?;
             let waits = self.waiting(document, name).next().is_some();
-            waits.then(|| format!("{}.{name} waits: {volume}", document.app.name))
+            waits.then(|| format!("{}.{name} is pending: {volume}", document.app.name))
         });
         said.take(SENTENCES_MAX).collect()
     }
 
-    /// The volume that is meant by its name: the one that counts; with a machine the one there that was given up, or else
-    /// the one that counts and lies there. What is no name may be an id.
+    /// Finds a volume by name or id. Without `machine`, a name selects the active volume. With `machine`, it selects
+    /// the released volume on that machine, or else the active one there.
     ///
     /// # Errors
     ///
-    /// None is meant, or several are.
+    /// Fails if no volume or several volumes match.
     pub fn volume(&self, name: &str, machine: Option<&PeerId>) -> Result<VolumeAt, NoVolume> {
         let here = |owner: &PeerId| machine.is_none_or(|machine| machine == owner);
         let all = || self.brain.index().volumes.iter().filter(|(owner, _)| here(owner));
@@ -176,13 +173,13 @@ impl View<'_> {
         let id = VolumeId::from_hex(name).ok_or_else(|| NoVolume::Missing(name.into()))?;
         let mut of_id: Vec<VolumeAt> = all().filter(|(_, volume)| volume.id == id).map(at).collect();
         match of_id.len() {
-            // Only who makes up records makes two of one id.
+            // Only forged records can give two volumes the same id.
             2.. => Err(several(of_id)),
             _ => of_id.pop().ok_or_else(|| NoVolume::Missing(name.into())),
         }
     }
 
-    /// Every volume that is known of, by name.
+    /// All known volumes, sorted by name.
     pub fn volumes(&self) -> Vec<VolumeRow> {
         let row = |(owner, volume): (&PeerId, &Volume)| {
             let counts = self.brain.volume_counts(owner, volume);
@@ -209,12 +206,12 @@ impl View<'_> {
         rows
     }
 
-    /// The ids of this peer's own volumes.
+    /// This peer's own volumes.
     pub fn own_volumes(&self) -> Vec<Volume> {
         self.brain.index().volumes.of(&self.brain.me()).cloned().collect()
     }
 
-    /// Every secret that is set, by name.
+    /// All secrets, sorted by name.
     pub fn secrets(&self) -> Vec<SecretRow> {
         let row = |secret: &Secret| SecretRow {
             name: secret.name.clone(),
@@ -225,7 +222,7 @@ impl View<'_> {
         secrets.filter(|secret| registry_of(&secret.name).is_none()).map(row).collect()
     }
 
-    /// The registries that people have logged in at.
+    /// The registries with stored credentials.
     pub fn logins(&self) -> Vec<LoginRow> {
         let row = |secret: &Secret| {
             Some(LoginRow { registry: registry_of(&secret.name)?.to_string(), set_at: rfc3339(secret.at) })
@@ -248,23 +245,23 @@ impl View<'_> {
         found
     }
 
-    /// A secret, sealed, with its key as this peer can open it.
+    /// An encrypted secret, and its key as encrypted for this peer.
     pub fn secret(&self, name: &str) -> Option<(Secret, Option<Sealed>)> {
         let secret = self.brain.index().secrets.get(name)?;
         Some((secret.clone(), self.sealed_key(&secret.key)))
     }
 
-    /// A key as this peer can open it.
+    /// A key as encrypted for this peer.
     pub fn sealed_key(&self, key: &KeyId) -> Option<Sealed> {
         self.brain.index().secrets.sealed_to(key, &self.brain.me()).cloned()
     }
 
-    /// The key to seal under; `None`: there is none yet.
+    /// The key for encrypting new secrets, if one exists.
     pub fn secret_key(&self) -> Option<KeyId> {
         self.brain.state().current_key()
     }
 
-    /// When a key was made; 0: it is new.
+    /// The creation time of a key, or 0 if it is new.
     pub fn secret_key_made(&self, key: &KeyId) -> u64 {
         self.brain.index().secrets.made_at(key)
     }
@@ -274,12 +271,12 @@ impl View<'_> {
         self.brain.user_of(id).map(|claim| self.brain.bidder().claims[&claim].claim.task.to_string())
     }
 
-    /// Those whom a new key is to be sealed to.
+    /// The peers that a new key must be encrypted for.
     pub fn secret_readers(&self) -> Vec<PeerId> {
         self.brain.state().readers().into_iter().collect()
     }
 
-    /// What this peer has to seal for others.
+    /// The keys that this peer must encrypt for other peers.
     pub fn secret_duty(&self) -> KeyMaintenance {
         self.brain.duty()
     }

@@ -1,23 +1,23 @@
-//! Files that belong together: several, `.env`, `env_file`, `extends`, `include`, profiles.
+//! Apps made of several files: overrides, `.env`, `env_file`, `extends`, `include` and profiles.
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::compose::{self, AppFile, Options, Problem, Source, Surroundings, Unread};
+use rialto_protocol::compose::{self, AppFile, Inputs, Options, Problem, ReadError, Source};
 use rialto_protocol::model::volume::{Content, Named};
 
-/// A folder, and variables around it.
+/// An in-memory directory and environment.
 #[derive(Default)]
-struct Folder {
+struct Directory {
     files: BTreeMap<&'static str, &'static str>,
     variables: BTreeMap<&'static str, &'static str>,
 }
 
-impl Surroundings for Folder {
-    fn read(&self, from: &str, path: &str) -> Result<Source, Unread> {
-        let beside = from.rsplit_once('/').map_or("", |(folder, _)| folder);
+impl Inputs for Directory {
+    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+        let beside = from.rsplit_once('/').map_or("", |(directory, _)| directory);
         let name = if beside.is_empty() { path.to_string() } else { format!("{beside}/{path}") };
         let name = name.replace("/./", "/");
-        let text = self.files.get(name.as_str()).ok_or(Unread::Missing)?;
+        let text = self.files.get(name.as_str()).ok_or(ReadError::Missing)?;
         Ok(Source { name, text: text.to_string() })
     }
 
@@ -26,55 +26,55 @@ impl Surroundings for Folder {
     }
 }
 
-fn load(files: &[&'static str], folder: &Folder, options: &Options) -> Result<AppFile, Vec<Problem>> {
-    let sources = files.iter().map(|name| Source { name: name.to_string(), text: folder.files[name].to_string() });
-    compose::load_files(sources.collect(), options, folder)
+fn load(files: &[&'static str], directory: &Directory, options: &Options) -> Result<AppFile, Vec<Problem>> {
+    let sources = files.iter().map(|name| Source { name: name.to_string(), text: directory.files[name].to_string() });
+    compose::load_files(sources.collect(), options, directory)
 }
 
-fn read(folder: &Folder) -> AppFile {
-    load(&["c.yaml"], folder, &Options::default()).unwrap_or_else(|problems| panic!("{}", told(&problems)))
+fn read(directory: &Directory) -> AppFile {
+    load(&["c.yaml"], directory, &Options::default()).unwrap_or_else(|problems| panic!("{}", messages(&problems)))
 }
 
-fn told(problems: &[Problem]) -> String {
+fn messages(problems: &[Problem]) -> String {
     problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn folder(files: &[(&'static str, &'static str)], variables: &[(&'static str, &'static str)]) -> Folder {
-    Folder { files: files.iter().copied().collect(), variables: variables.iter().copied().collect() }
+fn directory(files: &[(&'static str, &'static str)], variables: &[(&'static str, &'static str)]) -> Directory {
+    Directory { files: files.iter().copied().collect(), variables: variables.iter().copied().collect() }
 }
 
 #[test]
 fn variables_come_from_the_shell_then_from_dot_env() {
     let file = "services: {web: {image: 'web:${TAG:-1}', environment: {A: $A, B: '${B}', C: , D: }, deploy: {replicas: '${N:-2}'}}}";
-    let folder = folder(&[("c.yaml", file), (".env", "TAG=2\nA=env\nD=env\n")], &[("A", "shell")]);
-    let app = read(&folder);
+    let directory = directory(&[("c.yaml", file), (".env", "TAG=2\nA=env\nD=env\n")], &[("A", "shell")]);
+    let app = read(&directory);
     let web = &app.spec.services["web"];
     assert_eq!((web.image.as_str(), web.replicas), ("web:2", 2));
     let set: Vec<(&str, &str)> = web.environment.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
     assert_eq!(set, [("A", "shell"), ("B", ""), ("D", "env")]);
-    let warned: Vec<&str> = app.warnings.iter().map(|warning| warning.message.as_str()).collect();
-    assert!(warned[0].contains("variable B is not set") && warned[1].contains("does not have it"), "{warned:?}");
+    let ignored: Vec<&str> = app.warnings.iter().map(|warning| warning.message.as_str()).collect();
+    assert!(ignored[0].contains("variable B is not set") && ignored[1].contains("not set in the task"), "{ignored:?}");
     let strict = Options { strict: true, ..Options::default() };
-    assert_eq!(load(&["c.yaml"], &folder, &strict).unwrap_err().len(), 2, "strict refuses what is warned about");
+    assert_eq!(load(&["c.yaml"], &directory, &strict).unwrap_err().len(), 2, "strict mode rejects warnings");
     let other = Options { env_files: vec!["none.env".into()], ..Options::default() };
-    assert!(told(&load(&["c.yaml"], &folder, &other).unwrap_err()).contains("none.env:1:1: there is no such file"));
+    assert!(messages(&load(&["c.yaml"], &directory, &other).unwrap_err()).contains("none.env:1:1: file not found"));
 }
 
 #[test]
-fn a_variable_that_is_needed_and_missing_is_told_by_its_place() {
-    let folder = folder(&[("c.yaml", "services:\n  web:\n    image: ${TAG:?name a tag}\n    user: ${}\n")], &[]);
-    let problems = load(&["c.yaml"], &folder, &Options::default()).unwrap_err();
+fn a_missing_required_variable_is_reported_with_its_position() {
+    let directory = directory(&[("c.yaml", "services:\n  web:\n    image: ${TAG:?name a tag}\n    user: ${}\n")], &[]);
+    let problems = load(&["c.yaml"], &directory, &Options::default()).unwrap_err();
     assert!(
-        told(&problems).starts_with("c.yaml:3:12: services.web.image: the variable TAG is needed: name a tag\n"),
+        messages(&problems).starts_with("c.yaml:3:12: services.web.image: the variable TAG is required: name a tag\n"),
         "{}",
-        told(&problems)
+        messages(&problems)
     );
     assert_eq!((problems[1].line, problems[1].column), (4, 11));
 }
 
 #[test]
-fn the_later_file_goes_over_the_earlier() {
-    let folder = folder(
+fn a_later_file_overrides_an_earlier_one() {
+    let directory = directory(
         &[
             (
                 "c.yaml",
@@ -87,7 +87,7 @@ fn the_later_file_goes_over_the_earlier() {
         ],
         &[],
     );
-    let app = load(&["c.yaml", "over.yaml"], &folder, &Options::default()).unwrap();
+    let app = load(&["c.yaml", "over.yaml"], &directory, &Options::default()).unwrap();
     let web = &app.spec.services["web"];
     assert_eq!((web.image.as_str(), web.command.len(), web.ports.len()), ("b", 0, 1));
     assert_eq!((web.environment["A"].as_str(), web.environment["B"].as_str()), ("1", "2"));
@@ -95,40 +95,38 @@ fn the_later_file_goes_over_the_earlier() {
 }
 
 #[test]
-fn a_mistake_names_the_file_that_has_it() {
-    let folder = folder(
+fn an_error_names_its_file() {
+    let directory = directory(
         &[("c.yaml", "services:\n  web: {image: a}\n"), ("over.yaml", "services:\n  web:\n    restart: allways\n")],
         &[],
     );
-    let problems = load(&["c.yaml", "over.yaml"], &folder, &Options::default()).unwrap_err();
+    let problems = load(&["c.yaml", "over.yaml"], &directory, &Options::default()).unwrap_err();
     assert_eq!(problems[0].place(), "over.yaml:3:14");
 }
 
 #[test]
-fn env_files_are_read_in_order_and_the_file_goes_over_them() {
+fn env_files_are_read_in_order_and_environment_overrides_them() {
     let file = "services: {web: {image: a, env_file: [a.env, {path: sub/b.env, format: raw}, {path: none, required: false}], environment: {C: own}}}";
-    let folder = folder(
+    let directory = directory(
         &[("c.yaml", file), ("a.env", "A=1\nB=1\nC=1\nH=$HOME$C$A$X"), ("sub/b.env", "B='2'")],
         &[("HOME", "/")],
     );
-    let app = read(&folder);
+    let app = read(&directory);
     let set = &app.spec.services["web"].environment;
     let set: Vec<(&str, &str)> = set.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
     assert_eq!(set, [("A", "1"), ("B", "'2'"), ("C", "own"), ("H", "/own1")]);
-    assert_eq!(told(&app.warnings), "a.env:4:1: the variable X is not set, and taken for empty");
-    let missing = folder_of("services: {web: {image: a, env_file: none}}");
-    assert!(
-        told(&load(&["c.yaml"], &missing, &Options::default()).unwrap_err()).contains("none: there is no such file")
-    );
+    assert_eq!(messages(&app.warnings), "a.env:4:1: the variable X is not set; using an empty string");
+    let missing = directory_of("services: {web: {image: a, env_file: none}}");
+    assert!(messages(&load(&["c.yaml"], &missing, &Options::default()).unwrap_err()).contains("none: file not found"));
 }
 
-fn folder_of(file: &'static str) -> Folder {
-    folder(&[("c.yaml", file)], &[])
+fn directory_of(file: &'static str) -> Directory {
+    directory(&[("c.yaml", file)], &[])
 }
 
 #[test]
 fn services_extend_others_of_the_same_file_and_of_other_files() {
-    let folder = folder(
+    let directory = directory(
         &[
             (
                 "c.yaml",
@@ -142,7 +140,7 @@ fn services_extend_others_of_the_same_file_and_of_other_files() {
         ],
         &[],
     );
-    let app = read(&folder);
+    let app = read(&directory);
     let web = &app.spec.services["web"];
     assert_eq!((web.image.as_str(), web.container.user.as_deref()), ("web", Some("5")));
     assert_eq!((web.environment["A"].as_str(), web.environment["B"].as_str()), ("1", "own"));
@@ -151,21 +149,21 @@ fn services_extend_others_of_the_same_file_and_of_other_files() {
 }
 
 #[test]
-fn what_cannot_be_extended_says_why() {
+fn invalid_extends_is_reported() {
     for (file, why) in [
-        ("services: {a: {extends: b, image: x}, b: {extends: a, image: x}}", "in a circle: a -> b -> a"),
+        ("services: {a: {extends: b, image: x}, b: {extends: a, image: x}}", "forms a cycle: a -> b -> a"),
         ("services: {a: {extends: wbe, image: x}, web: {image: x}}", "did you mean 'web'?"),
-        ("services: {a: {extends: {file: none.yaml, service: b}, image: x}}", "none.yaml: there is no such file"),
-        ("services: {a: {extends: {file: c.yaml}, image: x}}", "the service that is extended is missing"),
+        ("services: {a: {extends: {file: none.yaml, service: b}, image: x}}", "none.yaml: file not found"),
+        ("services: {a: {extends: {file: c.yaml}, image: x}}", "the name of the service to extend is required"),
     ] {
-        let told = told(&load(&["c.yaml"], &folder_of(file), &Options::default()).unwrap_err());
-        assert!(told.contains(why), "{told}");
+        let messages = messages(&load(&["c.yaml"], &directory_of(file), &Options::default()).unwrap_err());
+        assert!(messages.contains(why), "{messages}");
     }
 }
 
 #[test]
 fn included_files_are_apps_of_their_own() {
-    let folder = folder(
+    let directory = directory(
         &[
             (
                 "c.yaml",
@@ -178,10 +176,10 @@ fn included_files_are_apps_of_their_own() {
         ],
         &[],
     );
-    let app = read(&folder);
+    let app = read(&directory);
     assert_eq!((app.spec.services["db"].image.as_str(), app.spec.services["more"].image.as_str()), ("db:7", "more:8"));
     assert_eq!((app.name, app.spec.services.len()), (None, 3));
-    let both = self::folder(
+    let both = self::directory(
         &[
             ("c.yaml", "include: [d.yaml, e.yaml]\nservices: {web: {image: a}}\n"),
             ("d.yaml", "services: {db: {image: b}}\n"),
@@ -190,16 +188,16 @@ fn included_files_are_apps_of_their_own() {
         &[],
     );
     assert!(
-        told(&load(&["c.yaml"], &both, &Options::default()).unwrap_err())
-            .contains("another included file has it already")
+        messages(&load(&["c.yaml"], &both, &Options::default()).unwrap_err())
+            .contains("another included file defines the same name")
     );
-    let circle = self::folder(&[("c.yaml", "include: [c.yaml]\nservices: {web: {image: a}}\n")], &[]);
-    assert!(told(&load(&["c.yaml"], &circle, &Options::default()).unwrap_err()).contains("too deeply"));
+    let circle = self::directory(&[("c.yaml", "include: [c.yaml]\nservices: {web: {image: a}}\n")], &[]);
+    assert!(messages(&load(&["c.yaml"], &circle, &Options::default()).unwrap_err()).contains("too deeply"));
 }
 
 #[test]
-fn an_included_file_sees_its_own_variables_and_gives_way() {
-    let folder = folder(
+fn an_included_file_has_its_own_variables_and_can_be_overridden() {
+    let directory = directory(
         &[
             (
                 "c.yaml",
@@ -214,7 +212,7 @@ fn an_included_file_sees_its_own_variables_and_gives_way() {
         ],
         &[],
     );
-    let app = read(&folder);
+    let app = read(&directory);
     let db = &app.spec.services["db"];
     assert_eq!((db.image.as_str(), db.container.user.as_deref()), ("db", Some("5")));
     assert_eq!((db.environment["TAG"].as_str(), db.environment["FILE"].as_str()), ("7", "7"));
@@ -225,13 +223,13 @@ fn an_included_file_sees_its_own_variables_and_gives_way() {
 fn variables_name_the_app_and_its_files() {
     let file = ("c.yaml", "name: own\nservices: {web: {image: a}}\n");
     let set = (".env", "COMPOSE_PROJECT_NAME=my_shop\nCOMPOSE_FILE=c.yaml:sub/d.yaml\n");
-    for (folder, name, files) in [
-        (folder(&[file], &[]), "own", ""),
-        (folder(&[file, set], &[]), "my-shop", "c.yaml sub/d.yaml"),
-        (folder(&[file, set], &[("COMPOSE_FILE", "e.yaml")]), "my-shop", "e.yaml"),
+    for (directory, name, files) in [
+        (directory(&[file], &[]), "own", ""),
+        (directory(&[file, set], &[]), "my-shop", "c.yaml sub/d.yaml"),
+        (directory(&[file, set], &[("COMPOSE_FILE", "e.yaml")]), "my-shop", "e.yaml"),
     ] {
-        assert_eq!(read(&folder).name.as_deref(), Some(name));
-        assert_eq!(compose::named_files(&Options::default(), &folder).join(" "), files);
+        assert_eq!(read(&directory).name.as_deref(), Some(name));
+        assert_eq!(compose::named_files(&Options::default(), &directory).join(" "), files);
     }
 }
 
@@ -241,22 +239,23 @@ fn services_of_profiles_run_when_these_are_active() {
         "services: {web: {image: a}, debug: {image: a, profiles: [debug, dev]}, test: {image: a, profiles: [test]}}";
     let names = |profiles: &[&str], variables: &[(&'static str, &'static str)]| {
         let options = Options { profiles: profiles.iter().map(ToString::to_string).collect(), ..Options::default() };
-        let app = load(&["c.yaml"], &folder(&[("c.yaml", file)], variables), &options).unwrap();
+        let app = load(&["c.yaml"], &directory(&[("c.yaml", file)], variables), &options).unwrap();
         app.spec.services.keys().cloned().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names(&[], &[]), "web");
     assert_eq!(names(&["dev"], &[]), "debug web");
     assert_eq!(names(&["*"], &[]), "debug test web");
     assert_eq!(names(&[], &[("COMPOSE_PROFILES", "debug,test")]), "debug test web");
-    let none = folder_of("services: {a: {image: a, profiles: [x]}}");
+    let none = directory_of("services: {a: {image: a, profiles: [x]}}");
     assert!(
-        told(&load(&["c.yaml"], &none, &Options::default()).unwrap_err()).contains("hint: name one by --profile: x")
+        messages(&load(&["c.yaml"], &none, &Options::default()).unwrap_err())
+            .contains("hint: activate one with --profile: x")
     );
 }
 
 #[test]
-fn configs_and_secrets_are_found_from_beside_the_file_that_names_them() {
-    let folder = Folder {
+fn config_and_secret_paths_are_relative_to_their_file() {
+    let directory = Directory {
         files: BTreeMap::from([
             (
                 "c.yaml",
@@ -272,13 +271,13 @@ fn configs_and_secrets_are_found_from_beside_the_file_that_names_them() {
         ]),
         variables: BTreeMap::from([("SHELL_WORD", "secret")]),
     };
-    let app = read(&folder);
-    let said = |service: &str| -> Vec<Content> {
+    let app = read(&directory);
+    let text = |service: &str| -> Vec<Content> {
         let files = &app.spec.services[service].container.mounts.files;
         files.iter().map(|file| file.content.clone()).filter(|content| matches!(content, Content::Text(_))).collect()
     };
-    assert_eq!(said("web"), [Content::Text("$A stays".into()), Content::Text("yes".into())]);
-    assert_eq!(said("db"), [Content::Text("b".into())]);
+    assert_eq!(text("web"), [Content::Text("$A stays".into()), Content::Text("yes".into())]);
+    assert_eq!(text("db"), [Content::Text("b".into())]);
     let own = |name: &str, content: Content| (Named::Own(name.into()), content);
     let wanted = BTreeMap::from([
         own("word", Content::File("./word".into())),
@@ -287,11 +286,11 @@ fn configs_and_secrets_are_found_from_beside_the_file_that_names_them() {
         own("root", Content::File("/etc/word".into())),
     ]);
     assert_eq!(app.secrets, wanted);
-    let missing = Folder {
-        files: BTreeMap::from([("c.yaml", folder.files["c.yaml"]), ("sub/i.yaml", folder.files["sub/i.yaml"])]),
-        ..folder
+    let missing = Directory {
+        files: BTreeMap::from([("c.yaml", directory.files["c.yaml"]), ("sub/i.yaml", directory.files["sub/i.yaml"])]),
+        ..directory
     };
-    let told = told(&load(&["c.yaml"], &missing, &Options::default()).unwrap_err());
-    assert!(told.contains("configs.here.file: a.conf: there is no such file"), "{told}");
-    assert!(told.contains("configs.said.environment: the variable SAID is not set"), "{told}");
+    let messages = messages(&load(&["c.yaml"], &missing, &Options::default()).unwrap_err());
+    assert!(messages.contains("configs.here.file: a.conf: file not found"), "{messages}");
+    assert!(messages.contains("configs.said.environment: the variable SAID is not set"), "{messages}");
 }

@@ -1,31 +1,34 @@
-//! What to say of keys and words that nobody knows.
+//! Error messages and spelling suggestions for unknown keys and values.
 
-use super::keys::Level;
+use super::keys::{Level, SERVICE};
 use super::quantity::shown;
 
-/// What to say of a key that the specification does not have here: a message, and a way out.
+/// The message and hint for a key that the specification does not allow in this mapping.
 pub fn unknown(level: &Level, key: &str) -> (String, Option<String>) {
-    if key.starts_with("x-rialto") && level.name != "a service" {
-        return ("x-rialto is a service's".into(), Some("write it beside image".into()));
+    if key.starts_with("x-rialto") && level.path != SERVICE.path {
+        return (
+            "x-rialto is allowed only in a service".into(),
+            Some("move it next to the service's image key".into()),
+        );
     }
     let hint = match (level.name, key) {
-        ("reservations", "pids") => "write it under limits: processes are limited, not reserved".into(),
-        ("limits", "devices") => "write it under reservations: devices are set aside, not limited".into(),
+        ("reservations", "pids") => "move it under limits; processes cannot be reserved".into(),
+        ("limits", "devices") => "move it under reservations; devices cannot be limited".into(),
         _ => {
-            let honoured = level.honoured();
+            let supported = level.supported();
             let all: Vec<&str> = level.keys.iter().map(|key| key.name).collect();
-            match nearest(key, &honoured).or_else(|| nearest(key, &all)) {
+            match nearest(key, &supported).or_else(|| nearest(key, &all)) {
                 Some(near) => format!("did you mean '{near}'?"),
-                None => format!("{} takes {}", level.name, honoured.join(", ")),
+                None => format!("supported keys of {}: {}", level.name, supported.join(", ")),
             }
         }
     };
     ("unknown key".into(), Some(hint))
 }
 
-/// The candidate that is nearest to what was written, where one is near enough to be meant.
+/// The closest candidate, if it is close enough to suggest a typo.
 pub fn nearest<'a>(written: &str, candidates: &[&'a str]) -> Option<&'a str> {
-    // Long keys come from no slip of a finger, and the distance costs their product.
+    // A long string is no typo, and the distance takes quadratic time.
     if written.chars().count() > 40 {
         return None;
     }
@@ -37,14 +40,13 @@ pub fn nearest<'a>(written: &str, candidates: &[&'a str]) -> Option<&'a str> {
     candidates.iter().filter_map(|c| near(c).map(|steps| (steps, *c))).min().map(|(_, candidate)| candidate)
 }
 
-/// What to say of a word that is none of those that may stand there.
+/// The message for a value that is not one of `words`.
 pub fn none_of(written: &str, words: &[&str]) -> String {
     let near = nearest(written, words).map(|near| format!("; did you mean {near}?")).unwrap_or_default();
-    format!("'{}' is none of {}{near}", shown(written), words.join(", "))
+    format!("invalid value '{}'; expected one of {}{near}", shown(written), words.join(", "))
 }
 
-/// Edit distance where two neighbours that changed places count as one step (optimal string
-/// alignment).
+/// The optimal string alignment distance: an edit distance in which a transposition is one step.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_of_the_finger_is_guessed() {
+    fn typos_get_a_suggestion() {
         for (written, meant) in [
             ("imgae", Some("image")),
             ("Image", Some("image")),
@@ -80,7 +82,7 @@ mod tests {
             ("xyz", None),
             ("", None),
         ] {
-            assert_eq!(nearest(written, &super::super::keys::SERVICE.honoured()), meant, "{written}");
+            assert_eq!(nearest(written, &super::super::keys::SERVICE.supported()), meant, "{written}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Amounts, dimensions and times in words.
+//! Formats resource names, amounts and durations for messages.
 
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPU_WHOLE, GPUS, MEMORY_BYTES, PORT_PREFIX};
 
-/// A dimension as people call it.
+/// The display name of a resource.
 pub(crate) fn dimension(name: &str) -> String {
     match name {
         CPU_MILLIS => "cpu".into(),
@@ -17,7 +17,7 @@ pub(crate) fn dimension(name: &str) -> String {
     }
 }
 
-/// An amount of a dimension: `1.5 GiB`, `0.5 cores`, `2 GPUs`.
+/// Formats an amount of a resource: `1.5 GiB`, `0.5 cores`, `2 GPUs`.
 pub(crate) fn amount(name: &str, amount: u64) -> String {
     match name {
         CPU_MILLIS => format!("{} core{}", thousandths(amount), if amount == 1000 { "" } else { "s" }),
@@ -28,7 +28,7 @@ pub(crate) fn amount(name: &str, amount: u64) -> String {
     }
 }
 
-/// An amount with what it is of: `1.5 GiB of memory`, `2 GPUs`, `3 of licence`.
+/// Formats an amount with its resource: `1.5 GiB of memory`, `2 GPUs`, `3 of licence`.
 pub(crate) fn of(name: &str, n: u64) -> String {
     match name {
         CPU_MILLIS | GPUS | GPU_SHARE => amount(name, n),
@@ -36,7 +36,7 @@ pub(crate) fn of(name: &str, n: u64) -> String {
     }
 }
 
-/// A time, ms: `850 ms`, `4 s`, `3 min`.
+/// Formats a duration given in ms: `850 ms`, `4 s`, `3 min`.
 pub(crate) fn time(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
@@ -46,7 +46,7 @@ pub(crate) fn time(ms: u64) -> String {
     }
 }
 
-/// `1 task`, `2 tasks`.
+/// Formats a count with its noun: `1 task`, `2 tasks`.
 pub(crate) fn count(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
@@ -56,7 +56,7 @@ fn thousandths(amount: u64) -> String {
     shown.trim_end_matches('0').trim_end_matches('.').to_string()
 }
 
-/// In the largest unit that leaves a whole part.
+/// Formats a size in the largest unit that gives a value of at least 1.
 fn bytes(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let unit = (bytes.max(1).ilog2() / 10) as usize;

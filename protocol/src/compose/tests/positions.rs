@@ -1,10 +1,10 @@
-//! Where a mistake is shown, and what is guessed to be meant.
+//! Tests of error positions, spelling suggestions and restart defaults.
 
 use super::*;
 
 #[test]
-fn what_is_awaited_in_vain_is_shown_where_it_is_named() {
-    for (text, said) in [
+fn an_invalid_dependency_is_reported_at_its_position() {
+    for (text, expected) in [
         (
             "services:\n  web:\n    image: a\n  b:\n    image: a\n    depends_on: [webb]\n",
             "compose.yaml:6:18: services.b.depends_on: b depends on webb, but there is no such service\n  hint: did you mean 'web'?",
@@ -18,36 +18,36 @@ fn what_is_awaited_in_vain_is_shown_where_it_is_named() {
             "compose.yaml:4:18: services.a.depends_on: dependency cycle: a → b → a",
         ),
     ] {
-        assert_eq!(refused(text), said);
+        assert_eq!(refused(text), expected);
     }
 }
 
 #[test]
-fn words_that_are_nearly_right_are_guessed() {
+fn misspelt_values_get_a_suggestion() {
     let ends = "x-rialto: {schedule: {cron: '0 3 * * *', ";
-    for (body, said) in [
+    for (body, expected) in [
         ("deploy: {mode: replicatd}".to_string(), "did you mean replicated?"),
         ("deploy: {restart_policy: {condition: onfailure}}".to_string(), "did you mean on-failure?"),
         (format!("{ends}time_zone: Europe/berln}}}}"), "did you mean Europe/Berlin?"),
         (format!("{ends}overlap: forbidd}}}}"), "did you mean forbid?"),
         (format!("{ends}catch_up: lst}}}}"), "did you mean last?"),
     ] {
-        let said_in_fact = refused(&format!("services:\n  web:\n    image: host\n    {body}\n"));
-        assert!(said_in_fact.contains(said), "{body}: {said_in_fact}");
+        let actual = refused(&format!("services:\n  web:\n    image: host\n    {body}\n"));
+        assert!(actual.contains(expected), "{body}: {actual}");
     }
 }
 
 #[test]
-fn one_mistake_is_told_once() {
-    for (body, said) in [
+fn one_error_is_reported_once() {
+    for (body, expected) in [
         ("imgae: host", "compose.yaml:3:5: services.web.imgae: unknown key\n  hint: did you mean 'image'?"),
         (
             "image: ${X:?say which}",
-            "compose.yaml:3:12: services.web.image: the variable X is needed: say which\n  hint: set it in the shell, or in a \
-             file .env beside this one",
+            "compose.yaml:3:12: services.web.image: the variable X is required: say which\n  hint: set it in \
+                 the shell or in a .env file next to this file",
         ),
     ] {
-        assert_eq!(refused(&format!("services:\n  web:\n    {body}\n")), said);
+        assert_eq!(refused(&format!("services:\n  web:\n    {body}\n")), expected);
     }
     for (cron, why) in [
         ("61 * * * *", "'61' is not a valid minute (0 to 59)"),
@@ -57,7 +57,7 @@ fn one_mistake_is_told_once() {
     ] {
         let text = format!("services:\n  web:\n    image: host\n    x-rialto:\n      schedule: \"{cron}\"\n");
         let problems = parse(&text, "compose.yaml").expect_err(cron);
-        assert_eq!(problems.len(), 1, "{cron}: {}", told(&problems));
+        assert_eq!(problems.len(), 1, "{cron}: {}", messages(&problems));
         assert_eq!(problems[0].message, format!("invalid cron expression '{cron}': {why}"));
         assert_eq!(problems[0].key, "services.web.x-rialto.schedule");
     }
@@ -78,7 +78,7 @@ fn the_bound_of_attempts_is_kept() {
 }
 
 #[test]
-fn what_a_file_says_of_restart_stands() {
+fn an_explicit_restart_policy_is_kept() {
     for (body, restart) in [
         ("x-rialto: {count: 8}", Restart::No),
         ("x-rialto: {schedule: '@daily'}", Restart::No),
@@ -87,17 +87,17 @@ fn what_a_file_says_of_restart_stands() {
     ] {
         assert_eq!(service(body).restart, restart, "{body}");
     }
-    for said in ["restart: always", "restart: unless-stopped", "deploy: {restart_policy: {condition: any}}"] {
+    for policy in ["restart: always", "restart: unless-stopped", "deploy: {restart_policy: {condition: any}}"] {
         for ends in ["retries: 2", "deadline: 10m", "parallelism: 4", "schedule: '@daily'"] {
-            let text = format!("services:\n  web:\n    image: host\n    {said}\n    x-rialto: {{{ends}}}\n");
-            let told = refused(&text);
-            assert!(told.contains("restart: no or on-failure"), "{text}{told}");
+            let text = format!("services:\n  web:\n    image: host\n    {policy}\n    x-rialto: {{{ends}}}\n");
+            let messages = refused(&text);
+            assert!(messages.contains("restart: no or on-failure"), "{text}{messages}");
         }
     }
 }
 
 #[test]
-fn who_is_to_succeed_runs_to_its_end() {
+fn a_service_that_must_complete_runs_to_completion() {
     let app = |job: &str| {
         format!(
             "services:\n  web:\n    image: host\n    depends_on: {{job: {{condition: service_completed_successfully}}}}\n  job:\n    image: host\n    {job}\n"
@@ -111,19 +111,22 @@ fn who_is_to_succeed_runs_to_its_end() {
         assert_eq!(read(&app(job)).spec.services["job"].restart, restart, "{job}");
     }
     for job in ["restart: always", "restart: unless-stopped", "deploy: {restart_policy: {condition: any}}"] {
-        let told = refused(&app(job));
-        assert!(told.starts_with("compose.yaml:5:3: services.job.restart: web waits for it to succeed"), "{told}");
-        assert!(told.contains("hint: write restart: no"), "{told}");
+        let messages = refused(&app(job));
+        assert!(
+            messages.starts_with("compose.yaml:5:3: services.job.restart: web waits for this service to complete"),
+            "{messages}"
+        );
+        assert!(messages.contains("hint: set restart: no"), "{messages}");
     }
 }
 
 #[test]
-fn a_host_that_is_called_by_its_container_name_is_told_of() {
+fn a_reference_to_a_container_name_warns() {
     let app = read(
         "services:\n  db: {image: a, container_name: shop-db}\n  old: {image: a, container_name: web}\n  web:\n    image: a\n    command: wait-for web\n    environment: {URL: 'postgres://me@shop-db:5432/x', LOG: /log/shop-db}\n",
     );
-    let said: Vec<&Problem> = app.warnings.iter().filter(|one| one.message.contains("names no host")).collect();
-    assert_eq!(said.len(), 1, "{}", told(&app.warnings));
-    assert_eq!(said[0].key, "services.web.environment.URL");
-    assert_eq!(said[0].message, "'shop-db' names no host: it is found as 'db'");
+    let warnings: Vec<&Problem> = app.warnings.iter().filter(|one| one.message.contains("does not resolve")).collect();
+    assert_eq!(warnings.len(), 1, "{}", messages(&app.warnings));
+    assert_eq!(warnings[0].key, "services.web.environment.URL");
+    assert_eq!(warnings[0].message, "the container name 'shop-db' does not resolve; use the service name 'db'");
 }

@@ -1,11 +1,11 @@
-//! Splitting a command line into words, as a shell does, without running one.
+//! Splits a command line into arguments by shell rules, without running a shell.
 
-/// Why a command line cannot be split.
+/// An unterminated quote or a trailing backslash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unclosed(pub char);
 
-/// Splits by blanks; single quotes keep everything, double quotes keep all but `\"`, `\\`, `` \` ``
-/// and `\$`, and a backslash keeps the next character (POSIX, 2.2 Quoting). Nothing is expanded.
+/// Splits at whitespace, following POSIX section 2.2. Single quotes are literal. Double quotes allow the escapes `\"`,
+/// `\\`, `` \` `` and `\$`. Elsewhere a backslash escapes the next character. Nothing is expanded.
 pub fn split(line: &str) -> Result<Vec<String>, Unclosed> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_a_shells() {
+    fn splitting_follows_shell_rules() {
         for (line, words) in [
             ("", vec![]),
             ("  \t ", vec![]),
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_opened_must_be_closed() {
+    fn unterminated_quotes_are_errors() {
         assert_eq!(split("echo 'a"), Err(Unclosed('\'')));
         assert_eq!(split("echo \"a"), Err(Unclosed('"')));
         assert_eq!(split("echo \"a\\"), Err(Unclosed('"')));

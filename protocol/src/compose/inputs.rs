@@ -1,0 +1,81 @@
+//! The inputs that an app file refers to: other files and the user's environment variables.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The content of a file and its name in messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    pub name: String,
+    pub text: String,
+}
+
+/// The reason why a file could not be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadError {
+    Missing,
+    /// Any other error, as a message.
+    Failed(String),
+}
+
+/// The caller's access to files and environment variables. This crate performs no I/O itself.
+pub trait Inputs {
+    /// Reads `path` relative to the file `from`. `from` is empty for a path that the user gave directly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is missing or unreadable.
+    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError>;
+
+    /// Returns an environment variable of the user.
+    fn variable(&self, name: &str) -> Option<String>;
+}
+
+/// [`Inputs`] without any file or variable.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NoInputs;
+
+impl Inputs for NoInputs {
+    fn read(&self, _: &str, _: &str) -> Result<Source, ReadError> {
+        Err(ReadError::Missing)
+    }
+
+    fn variable(&self, _: &str) -> Option<String> {
+        None
+    }
+}
+
+/// The variables visible to a file: the user's environment, then the file's `.env`.
+#[derive(Clone)]
+pub struct Scope<'a> {
+    inputs: &'a dyn Inputs,
+    set: Rc<BTreeMap<String, String>>,
+}
+
+impl<'a> Scope<'a> {
+    /// A scope with only the user's environment.
+    pub fn new(inputs: &'a dyn Inputs) -> Self {
+        Self { inputs, set: Rc::default() }
+    }
+
+    /// A nested scope. The variables of this scope override those in `set`.
+    pub fn within(&self, mut set: BTreeMap<String, String>) -> Self {
+        set.extend(self.set.iter().map(|(name, value)| (name.clone(), value.clone())));
+        Self { inputs: self.inputs, set: Rc::new(set) }
+    }
+
+    pub fn variable(&self, name: &str) -> Option<String> {
+        self.inputs.variable(name).or_else(|| self.set.get(name).cloned())
+    }
+}
+
+/// Options for loading app files.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The active profiles. If empty, `COMPOSE_PROFILES` is used.
+    pub profiles: Vec<String>,
+    /// Environment files that replace the `.env` next to the first file. Later files take precedence.
+    pub env_files: Vec<String>,
+    /// Treat warnings as errors.
+    pub strict: bool,
+}
