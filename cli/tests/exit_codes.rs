@@ -368,7 +368,7 @@ fn explain_foresee_and_rebalance_map_errors_to_exit_codes() {
     assert_eq!(invoke(&peer, "explain nosuch").0, 3);
     let (code, out, err) = invoke(&peer, "foresee --lose m1");
     assert_eq!((code, out.as_str()), (1, ""));
-    assert!(err.contains("no snapshot of a ledger"), "{err}");
+    assert!(err.contains("not a ledger snapshot"), "{err}");
     assert_eq!(invoke(&peer, "foresee --deploy /no/such/file").0, 3);
     assert_eq!(invoke(&peer, "foresee --add 1 --add 2 --like m1").0, 2);
     let (code, out, err) = invoke(&peer, "rebalance --dry-run");

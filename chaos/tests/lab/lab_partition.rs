@@ -40,7 +40,7 @@ fn both_sides_of_a_partition_work_and_converge_afterwards() {
     lab.machine(0).done(&["scale", "shop.web=4"]).unwrap();
     lab.machine(2).done(&["scale", "shop.web=5"]).unwrap();
     lab.heal().unwrap();
-    let remark = "shop: 1 field was set in two places at once";
+    let remark = "shop: 1 field was changed concurrently";
     let reported = |at: usize| lab.machine(at).done(&["ps", "shop"]).unwrap().stderr.contains(remark);
     until("the conflict", TIMEOUT, || reported(1).then_some(()).ok_or_else(|| "not told".into())).unwrap();
     let web = example("web/compose.yaml").to_string_lossy().into_owned();

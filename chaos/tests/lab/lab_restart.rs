@@ -112,7 +112,7 @@ fn tasks_wait_for_machines_that_were_shut_down() {
     lab.machine(2).ps_until("its own task", TIMEOUT, one_runs).unwrap();
     let status = lab.machine(2).status().unwrap();
     assert_eq!(status.holding_back, 2);
-    assert!(status.warnings.iter().any(|printed| printed.contains("switched off")), "{:?}", status.warnings);
+    assert!(status.warnings.iter().any(|printed| printed.contains("shut down with this one")), "{:?}", status.warnings);
     for at in 0..2 {
         lab.machine_mut(at).start(&[]).unwrap();
     }

@@ -65,7 +65,7 @@ volumes: {data: {}}
     let text = "services:\n  web:\n    image: host\n    command: [sleep, '60']\n    volumes: ['/srv/in:/in:ro']\n";
     let file = app_file(&lab, "shown", text);
     let refused = lab.machine(0).cli(&["deploy", "-f", file.to_str().unwrap(), "--app", "shown"]).unwrap();
-    let says = format!("{} shows no folder", volume.machine);
+    let says = format!("{} allows no bind mounts", volume.machine);
     assert!(refused.code == 7 && refused.stderr.contains(&says), "{refused:?}");
 
     // The volume's machine fails. No task starts elsewhere with an empty volume, and commands report the reason.

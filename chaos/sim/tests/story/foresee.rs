@@ -174,9 +174,9 @@ fn a_pending_gang_reports_how_many_tasks_fit_on_each_machine() {
     let forecast = foresee(&snapshot(&world, 0), &what_if).unwrap();
     let reported = &forecast.why[0].services[0];
     let why: Vec<_> = reported.machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
-    let room = ["has room for 2 of 10, and all start together", "has room for 4 of 10, and all start together"];
+    let room = ["fits 2 of 10 tasks, which must start together", "fits 4 of 10 tasks, which must start together"];
     assert_eq!(why, [(room[0], 2), (room[1], 1)]);
-    let waits = "all of its gang start together, and not all have a place";
+    let waits = "its gang must start together, and not all of its tasks fit";
     assert!(reported.waiting == 10 && reported.tasks.iter().all(|task| task.why == waits), "{reported:#?}");
 }
 

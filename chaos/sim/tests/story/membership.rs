@@ -120,12 +120,12 @@ fn replacements_held_after_a_mass_failure_are_reported() {
     let count: usize = lost.iter().map(|(_, count)| count).sum();
     let reported =
         |cluster: &TestCluster| (cluster.view(0).status().holding_back as usize, cluster.view(0).remarks().join("; "));
-    let way_out = "`rialto machine unfreeze` goes now";
+    let way_out = "`rialto machine unfreeze` ends the hold";
     let sentence = format!("holding back {count} replacements until no more machines are lost for 10 s; {way_out}");
     assert_eq!(reported(&cluster), (count, sentence));
     cluster.ask(Request::Unfreeze);
     cluster.run(100);
-    assert!(reported(&cluster).1.contains("for up to 10 s, so that not all go at once"), "{:?}", reported(&cluster));
+    assert!(reported(&cluster).1.contains("for up to 10 s, to stagger them"), "{:?}", reported(&cluster));
     cluster.ask(Request::Unfreeze);
     cluster.run(100);
     assert_eq!(reported(&cluster), (0, String::new()));

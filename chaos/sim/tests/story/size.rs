@@ -165,7 +165,7 @@ fn a_flooding_owner_is_rate_limited_and_other_records_still_spread() {
             assert!(taken <= BURST_BYTES + seconds * RATE_BYTES, "m{peer} took {taken} bytes");
         }
         let reported = cluster.brain(1).view(cluster.now()).status().warnings;
-        assert!(reported.iter().any(|warning| warning.starts_with("m0 writes more than its budget")), "{reported:?}");
+        assert!(reported.iter().any(|warning| warning.starts_with("m0 exceeds its write budget")), "{reported:?}");
         assert!(cluster.tally.reports["over_budget"] > 1_000);
         assert_eq!(
             cluster.retired.contains(&0),

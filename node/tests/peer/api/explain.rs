@@ -63,7 +63,7 @@ async fn any_peer_returns_the_stewards_explanation() {
         };
         let answer = explained(server, "shop.web", full).await;
         assert_eq!(answer["told_by"], answer["steward"]);
-        assert_eq!(answer["services"][0]["tasks"][0]["why"], "no machine takes it");
+        assert_eq!(answer["services"][0]["tasks"][0]["why"], "no machine accepts it");
         received.push(reasons(&answer));
     }
     let wanted = [
