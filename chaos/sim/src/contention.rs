@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::resources::CPU_MILLIS;
 use rialto_protocol::model::{AppSpec, Resources, ServiceSpec};
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rialto_protocol::Restored;
-use rialto_protocol::effect::StoreOp;
-use rialto_protocol::ids::PeerId;
-use rialto_protocol::ledger::forgotten::Forgotten;
-use rialto_protocol::ledger::readings::Reading;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::ledger::index::DecodedValue;
+use rialto_protocol::ledger::purge::PurgeMarker;
 use rialto_protocol::ledger::record::{Record, RecordKey, Signature, Stored};
+use rialto_protocol::ledger::store_op::StoreOp;
 
 /// The event that the brain receives when a transaction is durable.
 #[derive(Clone, Debug)]
@@ -98,10 +98,11 @@ impl Disk {
     /// Whether the disk holds this change, or its owner's record that it was garbage-collected.
     pub fn knows(&self, change: &Stored) -> bool {
         let Record { owner, seq, .. } = &*change.record;
-        let word = || self.records.get(&(*owner, Forgotten::key(*seq)));
+        let marker = || self.records.get(&(*owner, PurgeMarker::key(*seq)));
         self.holds(change)
-            || word()
-                .is_some_and(|word| matches!(word.reading(), Reading::Forgotten(word) if word.covers(&change.record)))
+            || marker().is_some_and(
+                |stored| matches!(stored.reading(), DecodedValue::Forgotten(purge) if purge.covers(&change.record)),
+            )
     }
 
     fn apply(&mut self, transaction: &Transaction) {
@@ -136,7 +137,7 @@ pub use Completion as Then;
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::effect::Local;
+    use rialto_protocol::ledger::store_op::Local;
 
     use super::*;
 

@@ -89,7 +89,7 @@ impl World {
     }
 
     fn renew(&mut self, machine: usize) {
-        let id = rialto_protocol::ids::PeerId(self.rng.bytes());
+        let id = rialto_protocol::base::ids::PeerId(self.rng.bytes());
         let target = &mut self.machines[machine];
         self.trace.line(self.now_us, || format!("m{machine} lost the identity {} and is now {id}", target.id));
         self.promises.renewed(machine);

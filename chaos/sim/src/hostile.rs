@@ -6,18 +6,21 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::ids::{AppId, BidId, ClaimId, ClusterId, PeerId, TaskId};
+use rialto_protocol::base::codec::encode;
+use rialto_protocol::base::ids::{AppId, BidId, ClaimId, ClusterId, PeerId, TaskId};
+use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::ledger::ChangeValue;
 use rialto_protocol::ledger::budget::BURST_BYTES;
-use rialto_protocol::ledger::readings::{Admission, Departure, Verdict as Accusation};
+use rialto_protocol::ledger::clock_report::{SignedClockReport, clock_report_to_sign};
+use rialto_protocol::ledger::index::{Admission, Departure, SuspicionRecord as Accusation};
 use rialto_protocol::ledger::record::{
     Draft, Frame, Kind, Record, RecordKey, SCHEMA, Signature, Stored, VALUE_BYTES_MAX,
 };
-use rialto_protocol::market::wire::{Award, Bid, Solicit, Verdict};
+use rialto_protocol::ledger::sync::{OwnerDigest, Records};
 use rialto_protocol::model::machine::{Executor, Machine as Description};
-use rialto_protocol::model::{Claim, ClaimState, Resources, Vitals};
-use rialto_protocol::plant::Plant as BrainBug;
-use rialto_protocol::wire::{Message, Records, SignedVitals, Stand, StopReason, encode, vitals_to_sign};
+use rialto_protocol::model::{Claim, ClaimState, ClockReport, Resources};
+use rialto_protocol::wire::market::{Award, AwardResult, Bid, Solicit};
+use rialto_protocol::wire::{Message, StopReason};
 
 use crate::injected_bug::InjectedBug;
 use crate::machine::Machine;
@@ -112,7 +115,7 @@ impl World {
             6 => self.bad_changes(hostile, me, machine),
             7 => {
                 let mut number = || hostile.rng.number() >> 8;
-                let mut stand = || Stand { complete: number(), loose: number(), held: number() };
+                let mut stand = || OwnerDigest { complete: number(), loose: number(), held: number() };
                 let owners = self.machines.iter().map(|one| (one.id, stand())).collect();
                 vec![Message::Digest { of: 1, ranges: vec![0], owners }]
             }
@@ -149,7 +152,7 @@ impl World {
         }
         let _ = machine;
         let claims = award.slots.iter().map(|slot| (slot.slot.clone(), ClaimId(hostile.rng.bytes()))).collect();
-        let answer = Verdict { auction: award.auction, bid: award.bid, answer: Ok(claims) };
+        let answer = AwardResult { auction: award.auction, bid: award.bid, answer: Ok(claims) };
         hostile.rng.chance(0.5).then_some(Message::Verdict(answer))
     }
 
@@ -326,7 +329,7 @@ impl World {
     fn lying_vitals(&self, hostile: &mut Hostile, me: PeerId) -> Message {
         hostile.counter += 1;
         let full = hostile.rng.chance(0.5);
-        let vitals = Vitals {
+        let vitals = ClockReport {
             started: u64::MAX,
             counter: hostile.counter,
             at: u64::MAX,
@@ -335,8 +338,8 @@ impl World {
             load_millis: u64::MAX,
             images: Vec::new(),
         };
-        let signature = self.signer.sign(&me, &vitals_to_sign(&me, &vitals));
-        Message::Vitals(vec![Arc::new(SignedVitals::new(me, vitals, signature))])
+        let signature = self.signer.sign(&me, &clock_report_to_sign(&me, &vitals));
+        Message::Vitals(vec![Arc::new(SignedClockReport::new(me, vitals, signature))])
     }
 
     /// Sends invalid document changes: for existing apps, for the highest generation, and for unknown apps.
@@ -350,7 +353,7 @@ impl World {
         let app = AppId { namespace: "default".into(), name, generation };
         let bytes = (0..hostile.rng.below(200)).map(|_| hostile.rng.number() as u8).collect();
         let change = ChangeValue { app, bytes, author: "x".repeat(1_000), summary: String::new() };
-        let id = rialto_protocol::ids::hex(&hostile.rng.bytes::<16>());
+        let id = rialto_protocol::base::ids::hex(&hostile.rng.bytes::<16>());
         vec![self.own(hostile, me, Kind::CHANGE, &id, Some(encode(&change)))]
     }
 

@@ -1,7 +1,7 @@
 //! Injected bugs, which prove that the invariants can detect violations. Bugs in the simulated environment are defined
 //! here, and bugs in the brain in `rialto-protocol`. Only the simulator enables them.
 
-use rialto_protocol::plant::Plant as BrainBug;
+use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

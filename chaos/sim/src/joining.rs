@@ -1,8 +1,8 @@
 //! The join protocol: an invitation on some peer, the `hello` request, and the chain of admissions.
 
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::InvitationId;
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::InvitationId;
 
 use crate::machine::Requester;
 use crate::world::{SimEvent, World};
@@ -29,7 +29,12 @@ impl World {
         self.request(introducer, Requester::Invitation { newcomer, secret_hash, invitation }, request);
     }
 
-    pub(super) fn joining_answered(&mut self, machine: usize, requester: Requester, reply: Result<Reply, Refusal>) {
+    pub(super) fn joining_answered(
+        &mut self,
+        machine: usize,
+        requester: Requester,
+        reply: Result<Reply, RequestError>,
+    ) {
         match (requester, reply) {
             (Requester::Invitation { newcomer, secret_hash, invitation }, Ok(_)) => {
                 let at_us = self.now_us + 4 * self.network.delay();

@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 
 use rialto_protocol::Event;
-use rialto_protocol::ids::ClaimId;
-use rialto_protocol::lease::{Act, Answer, Ask, Keeper, Need, Word, kill_at, term_at};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::lease::{
+    LeaseAction, LeaseRenewer, LeaseReport, LockRequest, LockResponse, Need, kill_at, term_at,
+};
 use rialto_protocol::model::{Guard, TaskSpec};
 
 use crate::executor::ContainerStep;
@@ -54,7 +56,7 @@ pub struct LeaseRenewers {
 
 #[derive(Debug)]
 struct Kept {
-    keeper: Keeper,
+    renewer: LeaseRenewer,
     /// The number of the request in flight.
     number: u64,
     /// The task's deadline, in ms on the machine's clock.
@@ -79,57 +81,57 @@ impl LockGroup {
         self.queues.values_mut().for_each(|queue| queue.retain(|place| place.lease != lease));
     }
 
-    fn answer(&mut self, now_us: u64, rate: f64, ask: &Ask) -> Answer {
+    fn answer(&mut self, now_us: u64, rate: f64, ask: &LockRequest) -> LockResponse {
         self.expire(now_us);
         self.revision += 1;
         let revision = self.revision;
         match ask {
-            Ask::Grant { lease, .. } if self.leases.contains_key(lease) => Answer::Exists,
-            Ask::Grant { lease, ttl_seconds } => {
+            LockRequest::Grant { lease, .. } if self.leases.contains_key(lease) => LockResponse::Exists,
+            LockRequest::Grant { lease, ttl_seconds } => {
                 let ttl_us = (*ttl_seconds as f64 * 1e6 / rate) as u64;
                 self.leases.insert(*lease, Lease { ends_us: now_us + ttl_us, ttl_us });
-                Answer::Lives
+                LockResponse::Lives
             }
-            Ask::Renew { lease } => match self.leases.get_mut(lease) {
+            LockRequest::Renew { lease } => match self.leases.get_mut(lease) {
                 Some(held) => {
                     held.ends_us = now_us + held.ttl_us;
-                    Answer::Lives
+                    LockResponse::Lives
                 }
-                None => Answer::Gone,
+                None => LockResponse::Gone,
             },
-            Ask::Enqueue { lease, .. } if !self.leases.contains_key(lease) => Answer::Gone,
-            Ask::Enqueue { name, lease, holder } => {
+            LockRequest::Enqueue { lease, .. } if !self.leases.contains_key(lease) => LockResponse::Gone,
+            LockRequest::Enqueue { name, lease, holder } => {
                 let queue = self.queues.entry(name.clone()).or_default();
                 if let Some(place) = queue.iter().find(|place| place.lease == *lease) {
-                    return Answer::Placed { token: place.token };
+                    return LockResponse::Placed { token: place.token };
                 }
                 queue.push(Place { lease: *lease, token: revision, holder: holder.clone() });
-                Answer::Placed { token: revision }
+                LockResponse::Placed { token: revision }
             }
-            Ask::Await { name, lease, token, .. } => {
+            LockRequest::Await { name, lease, token, .. } => {
                 let queue = self.queues.get(name).map_or(&[][..], Vec::as_slice);
                 match queue.iter().position(|place| (place.lease, place.token) == (*lease, *token)) {
-                    None => Answer::Gone,
-                    Some(0) => Answer::First,
-                    Some(_) => Answer::Behind { holder: queue[0].holder.clone() },
+                    None => LockResponse::Gone,
+                    Some(0) => LockResponse::First,
+                    Some(_) => LockResponse::Behind { holder: queue[0].holder.clone() },
                 }
             }
-            Ask::Revoke { lease } => {
+            LockRequest::Revoke { lease } => {
                 self.revoke(*lease);
-                Answer::Gone
+                LockResponse::Gone
             }
-            Ask::Claim { name, run, floor, holder } => {
+            LockRequest::Claim { name, run, floor, holder } => {
                 let key = (name.clone(), run.clone());
                 if let Some((token, by)) = self.runs.get(&key) {
                     return if by == holder {
-                        Answer::Mine { token: *token }
+                        LockResponse::Mine { token: *token }
                     } else {
-                        Answer::Taken { by: by.clone() }
+                        LockResponse::Taken { by: by.clone() }
                     };
                 }
                 let held = self.floors.entry(name.clone()).or_default();
                 if floor.is_some() && *run <= *held {
-                    return Answer::Taken { by: "nobody knows any more".into() };
+                    return LockResponse::Taken { by: "nobody knows any more".into() };
                 }
                 if let Some(floor) = floor.as_ref().filter(|floor| **floor > *held) {
                     *held = floor.clone();
@@ -137,7 +139,7 @@ impl LockGroup {
                     self.runs.retain(|(other, run), _| other != name || *run > floor);
                 }
                 self.runs.insert(key, (revision, holder.clone()));
-                Answer::Mine { token: revision }
+                LockResponse::Mine { token: revision }
             }
         }
     }
@@ -146,25 +148,25 @@ impl LockGroup {
 impl World {
     pub(super) fn acquire(&mut self, machine: usize, claim: ClaimId, need: Need) {
         let now_ms = self.machines[machine].now(self.now_us).ms;
-        let mut keeper = Keeper::new(&claim, need);
-        let acts = keeper.turn(now_ms);
-        self.machines[machine].keepers.of.insert(claim, Kept { keeper, number: 0, until_ms: None });
-        self.keeper_acts(machine, claim, acts);
+        let mut renewer = LeaseRenewer::new(&claim, need);
+        let acts = renewer.turn(now_ms);
+        self.machines[machine].keepers.of.insert(claim, Kept { renewer, number: 0, until_ms: None });
+        self.perform_lease_actions(machine, claim, acts);
     }
 
     pub(super) fn release(&mut self, machine: usize, claim: ClaimId) {
         let now_ms = self.machines[machine].now(self.now_us).ms;
         let Some(kept) = self.machines[machine].keepers.of.get_mut(&claim) else { return };
         kept.number = 0;
-        let acts = kept.keeper.release(now_ms);
-        self.keeper_acts(machine, claim, acts);
+        let acts = kept.renewer.release(now_ms);
+        self.perform_lease_actions(machine, claim, acts);
     }
 
-    fn keeper_acts(&mut self, machine: usize, claim: ClaimId, acts: Vec<Act>) {
+    fn perform_lease_actions(&mut self, machine: usize, claim: ClaimId, acts: Vec<LeaseAction>) {
         let process = self.machines[machine].process;
         for act in acts {
             match act {
-                Act::Ask(ask) => {
+                LeaseAction::Ask(ask) => {
                     let keepers = &mut self.machines[machine].keepers;
                     keepers.last += 1;
                     let number = keepers.last;
@@ -173,23 +175,23 @@ impl World {
                     let at_us = self.now_us + self.network.delay();
                     self.schedule(at_us, SimEvent::Asked { machine, process, claim, number, ask });
                 }
-                Act::Until(until_ms) => {
+                LeaseAction::Until(until_ms) => {
                     if let Some(kept) = self.machines[machine].keepers.of.get_mut(&claim) {
                         kept.until_ms = Some(until_ms);
                     }
                     self.lease_until(machine, claim, until_ms);
                 }
-                Act::Say(Word::Lost(_)) if self.plant == Some(InjectedBug::EndlessLeases) => {}
-                Act::Say(word) => {
+                LeaseAction::Say(LeaseReport::Lost(_)) if self.plant == Some(InjectedBug::EndlessLeases) => {}
+                LeaseAction::Say(word) => {
                     let at_us = self.now_us + 1 + self.rng.exponential(100);
                     self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::Lease { claim, word } });
                 }
             }
         }
         let Some(kept) = self.machines[machine].keepers.of.get(&claim) else { return };
-        if kept.keeper.is_over() {
+        if kept.renewer.is_over() {
             self.machines[machine].keepers.of.remove(&claim);
-        } else if let Some(due_ms) = kept.keeper.next_deadline() {
+        } else if let Some(due_ms) = kept.renewer.next_deadline() {
             let at_us = self.machines[machine].world_us(due_ms).max(self.now_us + 1);
             self.schedule(at_us, SimEvent::Keep { machine, process, claim, due_ms });
         }
@@ -199,7 +201,7 @@ impl World {
     pub(super) fn keep(&mut self, machine: usize, process: u64, claim: ClaimId, due_ms: u64) {
         let target = &mut self.machines[machine];
         let Some(kept) = target.keepers.of.get(&claim).filter(|_| target.process == process) else { return };
-        if kept.keeper.next_deadline() != Some(due_ms) {
+        if kept.renewer.next_deadline() != Some(due_ms) {
             return;
         }
         if target.paused {
@@ -207,12 +209,12 @@ impl World {
         }
         let now_ms = target.now(self.now_us).ms;
         let Some(kept) = target.keepers.of.get_mut(&claim) else { return };
-        let acts = kept.keeper.turn(now_ms);
-        self.keeper_acts(machine, claim, acts);
+        let acts = kept.renewer.turn(now_ms);
+        self.perform_lease_actions(machine, claim, acts);
     }
 
     /// Delivers a request to the group, unless it is lost or there is no quorum.
-    pub(super) fn asked(&mut self, machine: usize, process: u64, claim: ClaimId, number: u64, ask: Ask) {
+    pub(super) fn asked(&mut self, machine: usize, process: u64, claim: ClaimId, number: u64, ask: LockRequest) {
         let sent = self.machines[machine].process == process;
         let lost = self.network.dice.chance(self.network.weather.loss);
         let leader = self.leader_for(machine).filter(|_| sent && !lost);
@@ -224,7 +226,7 @@ impl World {
         let rate = (1_000_000 + self.machines[leader].drift_ppm) as f64 / 1e6;
         let answer = self.locks.answer(self.now_us, rate, &ask);
         let waits_us = match (&ask, &answer) {
-            (Ask::Await { wait_ms, .. }, Answer::Behind { .. }) => wait_ms * 1000,
+            (LockRequest::Await { wait_ms, .. }, LockResponse::Behind { .. }) => wait_ms * 1000,
             _ => 0,
         };
         // The request has taken effect even if the response is lost.
@@ -242,7 +244,7 @@ impl World {
         process: u64,
         claim: ClaimId,
         number: u64,
-        answer: Result<Answer, String>,
+        answer: Result<LockResponse, String>,
     ) {
         let target = &mut self.machines[machine];
         if target.process != process {
@@ -254,8 +256,8 @@ impl World {
         }
         let now_ms = target.now(self.now_us).ms;
         let Some(kept) = target.keepers.of.get_mut(&claim).filter(|kept| kept.number == number) else { return };
-        let acts = kept.keeper.answered(now_ms, answer);
-        self.keeper_acts(machine, claim, acts);
+        let acts = kept.renewer.answered(now_ms, answer);
+        self.perform_lease_actions(machine, claim, acts);
     }
 
     fn lock_voters(&self) -> Vec<usize> {

@@ -5,7 +5,7 @@
 //! silent, and takes seconds to detect.
 
 use rialto_protocol::Event;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use crate::network::{Link, Network};
 use crate::world::{SimEvent, World};

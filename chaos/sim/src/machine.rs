@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use rialto_protocol::base::ids::{ChangeId, ClusterId, PeerId};
 use rialto_protocol::event::Description;
-use rialto_protocol::ids::{ChangeId, ClusterId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::machine::Executor;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
 
 use crate::World;

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::effect::{Local, StoreOp};
-use rialto_protocol::ids::{ChangeId, ClaimId, PeerId};
+use rialto_protocol::base::ids::{ChangeId, ClaimId, PeerId};
+use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::ledger::record::{Draft, Kind, Stored};
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::model::Health;
-use rialto_protocol::wire::{self, Message};
+use rialto_protocol::wire::Message;
 use rialto_protocol::{Effect, Event};
 
 use crate::disk::{Completion, Transaction};
@@ -31,7 +32,7 @@ impl World {
                 Effect::Store { ops, token } => self.store(machine, ops, token),
                 Effect::SignVitals { vitals } => {
                     let owner = self.machines[machine].id;
-                    let signature = self.signer.sign(&owner, &wire::vitals_to_sign(&owner, &vitals));
+                    let signature = self.signer.sign(&owner, &clock_report_to_sign(&owner, &vitals));
                     self.feed_soon(machine, 50, Event::VitalsSigned { counter: vitals.counter, signature });
                 }
                 Effect::Links { peers } => self.wants(machine, peers.iter().map(|(peer, _)| *peer)),

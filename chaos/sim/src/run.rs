@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{PeerId, TaskId};
 
 use crate::faults::{Plan, Step};
 use crate::injected_bug::InjectedBug;

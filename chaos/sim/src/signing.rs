@@ -1,7 +1,7 @@
 //! Cheap signatures: a keyed hash replaces ed25519. Only the simulator has the key, so a signature still proves the
 //! signer and the content.
 
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::wire::Message;
 

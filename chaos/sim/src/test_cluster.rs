@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, Resources, ServiceSpec};
 use rialto_protocol::view::View;
 use rialto_protocol::wire::Message;

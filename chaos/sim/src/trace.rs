@@ -3,8 +3,9 @@
 use std::fmt::{self, Write};
 
 use rialto_protocol::Effect;
-use rialto_protocol::effect::{Local, Reply, StoreOp};
-use rialto_protocol::wire::encode;
+use rialto_protocol::base::codec::encode;
+use rialto_protocol::effect::Reply;
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 
 /// A running hash of all events in a world. Two runs of one seed give the same hash.
 #[derive(Debug, Default)]

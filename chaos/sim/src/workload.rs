@@ -11,9 +11,9 @@ mod placement;
 use std::collections::BTreeMap;
 
 use rialto_protocol::FORGET_AFTER_MS;
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::resources::CPU_MILLIS;
 use rialto_protocol::model::volume::{Named, VolumeMount};
@@ -168,7 +168,7 @@ impl Workload {
                 }
                 Ok(other) => OperationOutcome::Refused(format!("{other:?}")),
                 // This error leaves open whether an earlier attempt was applied.
-                Err(Refusal::Busy) => OperationOutcome::Unknown,
+                Err(RequestError::Busy) => OperationOutcome::Unknown,
                 Err(refusal) => OperationOutcome::Refused(refusal.to_string()),
             };
             world.trace.mix(answer.ticket);

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::{ClaimId, ClusterId, PeerId};
+use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{ClaimId, ClusterId, PeerId};
-use rialto_protocol::lease::{Answer as LeaseAnswer, Ask};
+use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::plant::Plant as BrainBug;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
@@ -32,7 +32,7 @@ pub(super) enum SimEvent {
     /// A lease renewer's timer fires.
     Keep { machine: usize, process: u64, claim: ClaimId, due_ms: u64 },
     /// A lease renewer's request reaches the lock group.
-    Asked { machine: usize, process: u64, claim: ClaimId, number: u64, ask: Ask },
+    Asked { machine: usize, process: u64, claim: ClaimId, number: u64, ask: LockRequest },
     /// A lease renewer's request gets a response or times out.
     Answered { machine: usize, process: u64, claim: ClaimId, number: u64, answer: Result<LeaseAnswer, String> },
     /// A brain's deadline is reached.
@@ -76,7 +76,7 @@ pub(super) enum SimEvent {
 pub struct Response {
     pub ticket: u64,
     pub machine: usize,
-    pub reply: Result<Reply, Refusal>,
+    pub reply: Result<Reply, RequestError>,
     /// The machines whose disks held the change at the time of the response.
     pub holders: Vec<usize>,
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::snapshot::Snapshot;
+use rialto_protocol::view::snapshot::Snapshot;
 
 pub use report::{Forecast, Move};
 

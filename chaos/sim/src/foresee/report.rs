@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rialto_protocol::api::Explanation;
-use rialto_protocol::explain::Subject;
+use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{TaskFilter, View};
 use serde::Serialize;
 

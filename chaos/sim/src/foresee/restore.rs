@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::event::Description;
-use rialto_protocol::ids::{AppId, PeerId};
 use rialto_protocol::ledger::record::{Kind, Proof, RecordKey, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document};
 use rialto_protocol::model::{Claim, ClaimState, Guard, Machine as Described, ServiceSpec, TaskSpec};
-use rialto_protocol::snapshot::Snapshot;
-use rialto_protocol::wire;
+use rialto_protocol::view::snapshot::Snapshot;
 
 use super::{ForeseeError, MACHINES_MAX, NewMachines, schedules};
 use crate::executor::Container;
@@ -96,7 +96,7 @@ fn entry(stored: &Arc<Stored>) -> ((PeerId, RecordKey), Arc<Stored>) {
 fn documents(snapshot: &Snapshot) -> BTreeMap<AppId, Document> {
     let read = |stored: &Arc<Stored>| {
         let value = stored.record.value.as_deref().filter(|_| stored.record.key.kind == Kind::CHANGE)?;
-        Some((wire::decode::<ChangeValue>(value).ok()?, stored.record.stamp))
+        Some((codec::decode::<ChangeValue>(value).ok()?, stored.record.stamp))
     };
     let mut changes: Vec<(ChangeValue, u64)> = snapshot.records.iter().filter_map(read).collect();
     // Apply the oldest first, because a change waits for the ones that it depends on.
@@ -145,7 +145,7 @@ fn fill(
                 guard: waits.then_some(Guard::Once),
                 ..TaskSpec::default()
             };
-            machine.disk.local.insert(format!("{TASK}/{}", claim.id), wire::encode(&spec));
+            machine.disk.local.insert(format!("{TASK}/{}", claim.id), codec::encode(&spec));
             if !waits {
                 let started_at = claim.started_at.unwrap_or(wall);
                 machine.executor.live.insert(claim.id, Container::running(Arc::new(spec), started_at));
@@ -188,7 +188,7 @@ fn describe(machine: &mut Machine, own: Described) {
 
 fn claim_of(stored: &Stored) -> Option<Claim> {
     let is_claim = stored.record.key.kind == Kind::CLAIM;
-    stored.record.value.as_deref().filter(|_| is_claim).and_then(|value| wire::decode(value).ok())
+    stored.record.value.as_deref().filter(|_| is_claim).and_then(|value| codec::decode(value).ok())
 }
 
 /// Returns the description of each machine that has not been removed.
@@ -196,7 +196,7 @@ fn descriptions(snapshot: &Snapshot) -> BTreeMap<PeerId, Described> {
     let of_kind = |kind: Kind| snapshot.records.iter().filter(move |stored| stored.record.key.kind == kind);
     let departed: BTreeSet<&str> = of_kind(Kind::DEPARTURE).map(|stored| &*stored.record.key.id).collect();
     let read = |stored: &Arc<Stored>| {
-        let described = wire::decode(stored.record.value.as_deref()?).ok()?;
+        let described = codec::decode(stored.record.value.as_deref()?).ok()?;
         Some((stored.record.owner, described))
     };
     let machines = of_kind(Kind::MACHINE).filter_map(read);

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rialto_protocol::ids::{AppId, ChangeId};
-use rialto_protocol::ledger::document::Hand;
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::{AppId, ChangeId};
+use rialto_protocol::ledger::document::EditorId;
 use rialto_protocol::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document, Edit};
 use rialto_protocol::model::schedule::slot_of;
 use rialto_protocol::model::{AppSpec, Schedule};
-use rialto_protocol::snapshot::Snapshot;
-use rialto_protocol::wire;
+use rialto_protocol::view::snapshot::Snapshot;
 
 use crate::rng::SimRng;
 
@@ -26,7 +26,7 @@ pub fn end(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Sn
             let key = RecordKey { kind: Kind::CHANGE, id: ChangeId(rng.bytes()).hex().into() };
             let proof = Proof { prev: *complete, path: Vec::new(), signature: Signature([0; 64]) };
             *complete += 1;
-            let value = Some(wire::encode(&change));
+            let value = Some(codec::encode(&change));
             let record = Record { owner, key, seq: *complete, stamp, schema: SCHEMA, value };
             snapshot.records.push(Arc::new(Stored::new(Arc::new(record), proof)));
         }
@@ -42,7 +42,7 @@ fn endings(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Ve
             return None;
         }
         let edit = Edit::Spec(ended(&document.spec, snapshot.as_of));
-        let bytes = document.edit(Hand::new(&snapshot.peer, snapshot.as_of), &edit)?;
+        let bytes = document.edit(EditorId::new(&snapshot.peer, snapshot.as_of), &edit)?;
         let app = document.app.clone();
         Some(ChangeValue { app, bytes, author: "foresee".into(), summary: "end schedules".into() })
     };

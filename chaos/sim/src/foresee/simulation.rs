@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rialto_protocol::Event;
+use rialto_protocol::base::ids::{ChangeId, ClaimId, TaskId};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{ChangeId, ClaimId, TaskId};
-use rialto_protocol::lease::Word;
+use rialto_protocol::lease::LeaseReport;
 use rialto_protocol::model::{AppSpec, Guard, ServiceSpec};
-use rialto_protocol::snapshot::Snapshot;
 use rialto_protocol::view::View;
+use rialto_protocol::view::snapshot::Snapshot;
 
 use super::report::{Forecast, Placement, differences, forecast};
 use super::restore::{places, restore_world};
@@ -143,7 +143,7 @@ impl Simulation {
         }
         Ok(Forecast {
             seed: what_if.seed,
-            as_of: rialto_protocol::rfc3339::rfc3339(self.as_of),
+            as_of: rialto_protocol::base::time::rfc3339(self.as_of),
             lost: names(&self.lose),
             added: names(&self.new_machines),
             deployed: what_if.deploy.iter().map(|(app, _)| app.clone()).collect(),
@@ -186,7 +186,7 @@ impl Simulation {
             let live = self.world.machines[at].executor.live.iter();
             let leased = live.filter(|(_, container)| has_lease(&container.spec.task)).map(|(claim, _)| *claim);
             for claim in leased.collect::<Vec<_>>() {
-                self.world.feed(at, Event::Lease { claim, word: Word::Lost("too few voters are left".into()) });
+                self.world.feed(at, Event::Lease { claim, word: LeaseReport::Lost("too few voters are left".into()) });
             }
         }
     }

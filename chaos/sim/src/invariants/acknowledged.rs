@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::AppId;
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::AppId;
 use rialto_protocol::ledger::ChangeValue;
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::wire;
 
 use super::{convergence, settles};
 use crate::World;
@@ -39,7 +39,7 @@ pub fn lost(world: &World, oracle: &Oracle) -> Vec<String> {
 /// Whether a disk holds a change, or knows that it was garbage-collected. The latter is valid only for a removed app.
 fn is_kept(change: &Stored, disk: &Disk, wanted: &BTreeSet<AppId>) -> bool {
     let lives = || {
-        let value = change.record.value.as_deref().and_then(|value| wire::decode::<ChangeValue>(value).ok());
+        let value = change.record.value.as_deref().and_then(|value| codec::decode::<ChangeValue>(value).ok());
         value.is_some_and(|value| wanted.contains(&value.app))
     };
     disk.holds(change) || disk.knows(change) && !lives()
@@ -84,11 +84,11 @@ pub fn read(world: &World, reader: usize) -> Option<BTreeMap<String, AppSpec>> {
 mod tests {
     use std::sync::Arc;
 
+    use rialto_protocol::base::ids::{ChangeId, PeerId};
+    use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
     use rialto_protocol::effect::Reply;
-    use rialto_protocol::ids::{ChangeId, PeerId};
-    use rialto_protocol::ledger::forgotten::Forgotten;
+    use rialto_protocol::ledger::purge::PurgeMarker;
     use rialto_protocol::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature};
-    use rialto_protocol::plant::Plant as BrainBug;
 
     use super::*;
     use crate::InjectedBug;
@@ -138,12 +138,12 @@ mod tests {
             Arc::new(Stored::new(Arc::new(record), Proof { prev: 0, path: Vec::new(), signature: Signature([0; 64]) }))
         };
         let value = ChangeValue { app: app.clone(), bytes: Vec::new(), author: String::new(), summary: String::new() };
-        let change = stored(RecordKey { kind: Kind::CHANGE, id: "a".into() }, 1, wire::encode(&value));
-        let word = Forgotten { through: 1, until: 0, kept: BTreeSet::new() };
+        let change = stored(RecordKey { kind: Kind::CHANGE, id: "a".into() }, 1, codec::encode(&value));
+        let word = PurgeMarker { through: 1, until: 0, kept: BTreeSet::new() };
         let (living, gone) = (BTreeSet::from([app]), BTreeSet::new());
         let mut disk = Disk::default();
         assert!(!is_kept(&change, &disk, &gone));
-        disk.records.insert((owner, Forgotten::key(1)), stored(Forgotten::key(1), 2, wire::encode(&word)));
+        disk.records.insert((owner, PurgeMarker::key(1)), stored(PurgeMarker::key(1), 2, codec::encode(&word)));
         assert!(is_kept(&change, &disk, &gone) && !is_kept(&change, &disk, &living));
         disk.records.insert((owner, change.record.key.clone()), change.clone());
         assert!(is_kept(&change, &disk, &living));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::effect::StoreOp;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::budget::{BURST_BYTES, RATE_BYTES};
+use rialto_protocol::ledger::store_op::StoreOp;
 
 /// Tracks the data that peers accept from owners that flood.
 #[derive(Debug, Default)]

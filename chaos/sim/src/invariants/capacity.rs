@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rialto_protocol::ids::{ClaimId, PeerId, TaskId};
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId};
 use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::resources::{GPU_SHARE, GPUS};
 use rialto_protocol::model::{Claim, Resources};
-use rialto_protocol::wire;
 
 use crate::disk::Disk;
 use crate::executor::VirtualExecutor;
@@ -72,7 +72,7 @@ impl Capacity {
         self.accounts[machine].clear();
         let own = disk.records.iter().filter(|((by, key), _)| by == owner && key.kind == Kind::CLAIM);
         for ((_, key), stored) in own {
-            let claim = stored.record.value.as_ref().and_then(|value| wire::decode(value).ok());
+            let claim = stored.record.value.as_ref().and_then(|value| codec::decode(value).ok());
             self.durable(machine, &key.id, claim);
         }
     }

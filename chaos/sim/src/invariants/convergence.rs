@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::api::TaskRow;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::RecordKey;
 use rialto_protocol::view::TaskFilter;
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::TaskId;
-use rialto_protocol::model::schedule::{Instants, slot_of};
+use rialto_protocol::base::ids::TaskId;
+use rialto_protocol::model::schedule::{ParsedSchedule, slot_of};
 use rialto_protocol::model::{CatchUp, Overlap, Schedule};
 use rialto_protocol::steward::array;
 use rialto_protocol::view::View;
@@ -28,7 +28,7 @@ pub struct Times<'a> {
 
 impl Times<'_> {
     fn instants(&self) -> Vec<u64> {
-        let Ok(instants) = Instants::of(self.schedule) else { return Vec::new() };
+        let Ok(instants) = ParsedSchedule::of(self.schedule) else { return Vec::new() };
         let (mut at, until) = self.span;
         let mut found = Vec::new();
         while let Some(next) = instants.after(at).filter(|next| *next <= until) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::ids::TaskId;
+use rialto_protocol::base::ids::TaskId;
 
 use super::settles;
 use crate::World;

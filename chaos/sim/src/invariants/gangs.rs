@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::{AppId, ClaimId};
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::{AppId, ClaimId};
 use rialto_protocol::ledger::record::{Kind, Stored};
 use rialto_protocol::model::{Claim, ClaimState};
-use rialto_protocol::wire;
 
 /// One revision of one service.
 type Name = (AppId, String, u64);
@@ -37,7 +37,7 @@ impl Gangs {
     pub fn durable(&mut self, stored: &Stored) {
         let record = &stored.record;
         let Some(value) = record.value.as_ref().filter(|_| record.key.kind == Kind::CLAIM) else { return };
-        let Ok(claim) = wire::decode::<Claim>(value) else { return };
+        let Ok(claim) = codec::decode::<Claim>(value) else { return };
         if !claim.gang {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::TaskId;
+use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::model::{AppSpec, Condition};
 
 use super::history::History;

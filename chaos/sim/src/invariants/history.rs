@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::{ClaimId, TaskId};
+use rialto_protocol::base::ids::{ClaimId, TaskId};
 
 /// One run of a container.
 #[derive(Clone, Debug)]

@@ -37,11 +37,12 @@ pub mod volumes;
 
 use std::collections::BTreeSet;
 
-use rialto_protocol::effect::Bad;
-use rialto_protocol::ids::{ClaimId, PeerId, TaskId};
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId};
+use rialto_protocol::effect::BadInput;
 use rialto_protocol::ledger::record::{Draft, Kind, Signature, Stored};
 use rialto_protocol::model::{Claim, Resources};
-use rialto_protocol::wire::{self, Message};
+use rialto_protocol::wire::Message;
 
 use crate::disk::Disk;
 use crate::executor::VirtualExecutor;
@@ -177,7 +178,7 @@ impl Invariants {
             return;
         }
         self.gangs.durable(stored);
-        let claim = record.value.as_ref().map(|value| wire::decode::<Claim>(value));
+        let claim = record.value.as_ref().map(|value| codec::decode::<Claim>(value));
         let claim = match claim.transpose() {
             Ok(claim) => claim,
             Err(error) => {
@@ -232,8 +233,8 @@ impl Invariants {
     }
 
     /// Checks a brain's report of bad input. Honest peers never cause most kinds.
-    pub fn reported(&mut self, at_ms: u64, machine: usize, from: Option<usize>, what: Bad) {
-        if matches!(what, Bad::Signature | Bad::Malformed | Bad::Unreadable | Bad::Inapplicable) {
+    pub fn reported(&mut self, at_ms: u64, machine: usize, from: Option<usize>, what: BadInput) {
+        if matches!(what, BadInput::Signature | BadInput::Malformed | BadInput::Unreadable | BadInput::Inapplicable) {
             let from = from.map_or("somebody".to_string(), |from| format!("m{from}"));
             let text = format!("m{machine} rejected input from honest {from}: {}", what.name());
             self.broken(BRAIN, at_ms, text);

@@ -1,6 +1,6 @@
 //! P1: resources are released last. A claim is ended or purged only after its container is gone.
 
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Claim;
 
 use crate::executor::VirtualExecutor;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::{PeerId, TaskId};
+use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::model::Claim;
 
 use super::history::Run;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::api::{App, TaskRow};
-use rialto_protocol::ids::{AppId, TaskId};
+use rialto_protocol::base::ids::{AppId, TaskId};
 use rialto_protocol::model::schedule::instant_of;
 use rialto_protocol::model::{Guard, Mode, Restart, ServiceSpec};
 use rialto_protocol::view::{TaskFilter, View};
@@ -283,7 +283,7 @@ fn unfinished(world: &World, task: &TaskId, service: &ServiceSpec, rows: &[TaskR
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::ids::ClaimId;
+    use rialto_protocol::base::ids::ClaimId;
     use rialto_protocol::model::Batch;
     use serde_json::json;
 

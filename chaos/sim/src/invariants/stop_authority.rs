@@ -1,6 +1,6 @@
 //! P4: a machine ends a claim only for a peer that, in its current view, may be the app's steward.
 
-use rialto_protocol::ids::{ClaimId, PeerId};
+use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::view::View;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Now};

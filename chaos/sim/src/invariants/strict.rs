@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::ids::{ClaimId, TaskId};
+use rialto_protocol::base::ids::{ClaimId, TaskId};
 use rialto_protocol::model::{Guard, TaskSpec};
 
 /// The current and past runs of guarded tasks.

@@ -1,7 +1,7 @@
 //! P7: any surviving subset of machines keeps working. A probe submits one task to a survivor, and the task must run
 //! before a deadline.
 
-use rialto_protocol::ids::TaskId;
+use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::app::{DEFAULT_CPU_MILLIS, DEFAULT_MEMORY_BYTES};
 use rialto_protocol::view::TaskFilter;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::effect::StoreOp;
-use rialto_protocol::ids::{PeerId, VolumeId};
+use rialto_protocol::base::codec;
+use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::ledger::record::{Kind, Record};
+use rialto_protocol::ledger::store_op::StoreOp;
 use rialto_protocol::model::volume::Released;
 use rialto_protocol::model::{TaskSpec, Volume};
-use rialto_protocol::wire;
 
 use crate::disk::Disk;
 
@@ -72,5 +72,5 @@ impl Volumes {
 
 fn read<T: serde::de::DeserializeOwned>(record: &Record, kind: Kind) -> Option<T> {
     let value = record.value.as_ref().filter(|_| record.key.kind == kind)?;
-    wire::decode(value).ok()
+    codec::decode(value).ok()
 }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
+use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId, rendezvous};
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::{ClaimId, PeerId, TaskId, rendezvous};
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::Message;

@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use rialto_protocol::base::codec;
+use rialto_protocol::ledger::clock_report::SignedClockReport;
 use rialto_protocol::ledger::record::Frame;
-use rialto_protocol::wire::{self, Have, Message, SignedVitals};
+use rialto_protocol::wire::{Have, Message};
 
 /// The size of the header that the mesh puts before each message.
 const HEADER: usize = 4;
@@ -16,7 +18,7 @@ const KNOWN_MAX: usize = 20_000;
 #[derive(Debug, Default)]
 pub struct MessageSizer {
     frames: HashMap<usize, (Arc<Frame>, usize)>,
-    vitals: HashMap<usize, (Arc<SignedVitals>, usize)>,
+    vitals: HashMap<usize, (Arc<SignedClockReport>, usize)>,
     /// The last announcement, which is sent over several links.
     have: Option<(Arc<Have>, usize)>,
     scratch: Counter,
@@ -68,7 +70,7 @@ impl MessageSizer {
             }
     }
 
-    fn weigh_vitals(&mut self, one: &Arc<SignedVitals>) -> usize {
+    fn weigh_vitals(&mut self, one: &Arc<SignedClockReport>) -> usize {
         let at = Arc::as_ptr(one) as usize;
         if let Some((_, length)) = self.vitals.get(&at) {
             return *length;
@@ -80,7 +82,7 @@ impl MessageSizer {
 
     fn encoded<T: serde::Serialize>(&mut self, value: &T) -> usize {
         self.scratch.0 = 0;
-        wire::encode_to(&mut self.scratch, value);
+        codec::encode_to(&mut self.scratch, value);
         self.scratch.0
     }
 }
@@ -91,26 +93,26 @@ pub use MessageSizer as Scales;
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::ids::PeerId;
+    use rialto_protocol::base::ids::PeerId;
     use rialto_protocol::ledger::record::Signature;
-    use rialto_protocol::model::Vitals;
+    use rialto_protocol::model::ClockReport;
 
     use super::*;
 
     #[test]
     fn the_size_equals_the_encoded_length() {
         let mut sizer = MessageSizer::default();
-        let vitals = Vitals { started: 1, counter: 2, at: 3, load_millis: 4, ..Vitals::default() };
-        let one = Arc::new(SignedVitals::new(PeerId([1; 32]), vitals, Signature([2; 64])));
+        let vitals = ClockReport { started: 1, counter: 2, at: 3, load_millis: 4, ..ClockReport::default() };
+        let one = Arc::new(SignedClockReport::new(PeerId([1; 32]), vitals, Signature([2; 64])));
         for message in [
             Message::Heartbeat {
                 life: 7,
-                clock: rialto_protocol::brain::Stamp(1_750_000_000_000, 1_000_000, Some((900_000, 400))),
+                clock: rialto_protocol::wire::Stamp(1_750_000_000_000, 1_000_000, Some((900_000, 400))),
             },
             Message::Pull { after: vec![(PeerId([1; 32]), 1)], on: false },
             Message::Vitals(vec![one.clone(), one]),
         ] {
-            let length = wire::encode(&message).len() + HEADER;
+            let length = codec::encode(&message).len() + HEADER;
             assert!(sizer.weigh(&message).abs_diff(length) <= 4, "{message:?}");
             assert_eq!(sizer.weigh(&message), sizer.weigh(&message));
         }

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rialto_protocol::Restored;
+use rialto_protocol::base::codec::encode;
+use rialto_protocol::base::ids::{AppId, BidId, ChangeId, ClaimId, ClusterId, PeerId, TaskId, rendezvous};
 use rialto_protocol::event::Description;
-use rialto_protocol::ids::{AppId, BidId, ChangeId, ClaimId, ClusterId, PeerId, TaskId, rendezvous};
-use rialto_protocol::ledger::document::Hand;
-use rialto_protocol::ledger::readings::{Admission, Stewardship};
+use rialto_protocol::ledger::document::EditorId;
+use rialto_protocol::ledger::index::{Admission, Stewardship};
 use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document, Edit};
 use rialto_protocol::model::{
     AppSpec, Claim, ClaimState, Executor, Machine, PortSpec, Resources, ServiceSpec, TaskSpec,
 };
-use rialto_protocol::wire::encode;
 
 use crate::SimRng;
 
@@ -86,7 +86,7 @@ impl InitialState {
             let app = AppId { namespace: "default".into(), name, generation: 1 };
             let service = service(replicas as u32);
             let spec = AppSpec { services: BTreeMap::from([("web".into(), service.clone())]), single_run: false };
-            let edit = Document::new(app.clone()).edit(Hand::new(&ids[author], 0), &Edit::Spec(spec));
+            let edit = Document::new(app.clone()).edit(EditorId::new(&ids[author], 0), &Edit::Spec(spec));
             let bytes = edit.expect("the edit changes an empty document");
             let change = ChangeValue { app: app.clone(), bytes, author: "ops".into(), summary: "deploy".into() };
             writes[author].push((Kind::CHANGE, ChangeId(rng.bytes()).hex(), encode(&change)));

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::{Request, TaskReport};
-use rialto_protocol::ids::PeerId;
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Config, Effect, Event, FORGET_AFTER_MS, Now};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rialto_protocol::event::Request;
 use rialto_protocol::model::{
-    AppSpec, CatchUp, Condition, FailureAction, Mode, OrderWord, Overlap, Pace, Resources, Restart, RolloutPolicy,
+    AppSpec, CatchUp, Condition, FailureAction, Mode, Overlap, Pace, Resources, Restart, RolloutCommand, RolloutPolicy,
     Schedule, Sequence, ServiceSpec, Singleton,
 };
 
@@ -193,12 +193,18 @@ impl Workload {
         let Some(app) = self.apps.get(name).filter(|app| !app.removed).cloned() else { return };
         let Some(home) = app.home.filter(|home| world.machines[*home].answers()) else { return };
         if self.app_kinds.rng.chance(0.4) {
-            let words = [OrderWord::Promote, OrderWord::Promote, OrderWord::Pause, OrderWord::Resume, OrderWord::Back];
+            let words = [
+                RolloutCommand::Promote,
+                RolloutCommand::Promote,
+                RolloutCommand::Pause,
+                RolloutCommand::Resume,
+                RolloutCommand::Back,
+            ];
             let word = words[self.app_kinds.rng.below(words.len() as u64) as usize];
             // A failed rollout is never resumed, because it would not end.
             let is_bad = version_of(&app.spec).is_some_and(|version| version.ends_with(BAD));
-            let word = if is_bad && word == OrderWord::Resume { OrderWord::Back } else { word };
-            if word == OrderWord::Back {
+            let word = if is_bad && word == RolloutCommand::Resume { RolloutCommand::Back } else { word };
+            if word == RolloutCommand::Back {
                 self.oracle.may_come_back(name, true);
             }
             let (author, app) = ("somebody".to_string(), name.to_string());

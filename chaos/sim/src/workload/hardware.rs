@@ -1,9 +1,9 @@
 //! Special resources that some machines have in some runs, and tasks that need them: whole or shared GPUs, disk space
 //! and licences.
 
-use rialto_protocol::market::victims::PREEMPTS_BY;
 use rialto_protocol::model::resources::{DISK_BYTES, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS};
 use rialto_protocol::model::{Resources, Restart, ServiceSpec};
+use rialto_protocol::placement::preemption::PREEMPTS_BY;
 
 use super::app_kinds::SMALL_MILLIS;
 use super::{Workload, service};

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::explain::Subject;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, Overlap, Resources, Restart, Schedule, ServiceSpec, Singleton};
-use rialto_protocol::snapshot::Snapshot;
+use rialto_protocol::view::explain::Subject;
+use rialto_protocol::view::snapshot::Snapshot;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;
 use rialto_sim::foresee::{Forecast, ForeseeError, NewMachines, WhatIf, foresee};

@@ -1,10 +1,10 @@
 //! Tests garbage collection: all peers eventually purge removed apps, and a returning machine does not restore them.
 
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::{AppSpec, Resources, Restart, ServiceSpec};
-use rialto_protocol::plant::Plant as BrainBug;
 use rialto_sim::invariants::{convergence, settles};
 use rialto_sim::network::NetworkConditions;
 use rialto_sim::{InjectedBug, World};

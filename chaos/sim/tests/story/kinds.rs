@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::cursor::Cursor;
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::event::{Description, Request};
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{
-    AppSpec, Batch, CatchUp, Condition, Dependencies, FailureAction, Mode, OrderWord, Overlap, Pace, Resources,
-    Restart, RolloutPolicy, Schedule, Sequence, ServiceSpec,
+    AppSpec, Batch, CatchUp, Condition, Dependencies, FailureAction, Mode, Overlap, Pace, Resources, Restart,
+    RolloutCommand, RolloutPolicy, Schedule, Sequence, ServiceSpec,
 };
-use rialto_protocol::plant::Plant as BrainBug;
+use rialto_protocol::view::cursor::Cursor;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::executor::{PULLED, Phase};
 use rialto_sim::invariants::{cron, rollout};
@@ -69,7 +69,7 @@ impl TestCluster {
         self.ask(|change, author| Request::Deploy { change, author, app, spec });
     }
 
-    fn order(&mut self, word: OrderWord) {
+    fn order(&mut self, word: RolloutCommand) {
         self.ask(|change, author| Request::Rollout { change, author, app: "shop".into(), service: None, word });
     }
 
@@ -228,7 +228,7 @@ fn a_graph_waits_for_a_failed_dependency_and_explains_it() {
     assert!(cluster.runs("pipeline", "load").is_empty());
     let reported = (0..3).filter_map(|at| {
         let view = cluster.view(at)?;
-        let explained = view.explain(&rialto_protocol::explain::Subject::of("pipeline.load")).ok()?;
+        let explained = view.explain(&rialto_protocol::view::explain::Subject::of("pipeline.load")).ok()?;
         explained.services[0].tasks.first().map(|task| task.why.clone())
     });
     let reported: Vec<String> = reported.collect();
@@ -601,13 +601,13 @@ fn canaries_wait_for_promotion_and_a_pause_holds() {
     // This exceeds the progress deadline, which does not apply while a rollout waits for an operator.
     cluster.run(700_000);
     assert_eq!((cluster.of_version("2"), cluster.of_version("1")), (2, 4));
-    cluster.order(OrderWord::Pause);
+    cluster.order(RolloutCommand::Pause);
     cluster.wait("a pause", 10_000, |cluster| cluster.phase() == "paused");
-    cluster.order(OrderWord::Resume);
+    cluster.order(RolloutCommand::Resume);
     cluster.wait("its canaries again", 10_000, |cluster| cluster.phase() == "canary");
-    cluster.order(OrderWord::Promote);
+    cluster.order(RolloutCommand::Promote);
     cluster.wait("all", 40_000, |cluster| cluster.of_version("2") == 6 && cluster.phase() == "done");
-    cluster.order(OrderWord::Back);
+    cluster.order(RolloutCommand::Back);
     cluster.wait("the previous version", 60_000, |cluster| cluster.of_version("1") == 6 && cluster.phase() == "done");
 }
 
@@ -622,7 +622,7 @@ fn a_rollout_can_be_rolled_back_before_its_steward_has_recorded_it() {
     for _ in 0..2 {
         cluster.deploy("shop", vec![("web", web("2", policy.clone()))]);
         let (app, service) = ("shop".to_string(), Some("web".to_string()));
-        cluster.ask(|change, author| Request::Rollout { change, author, app, service, word: OrderWord::Back });
+        cluster.ask(|change, author| Request::Rollout { change, author, app, service, word: RolloutCommand::Back });
         let reads = |cluster: &TestCluster| {
             cluster.reader().app("shop").unwrap().spec.services["web"].environment["VERSION"].clone()
         };
@@ -746,7 +746,7 @@ fn a_redeployed_revision_gets_a_fresh_rollout() {
     };
     broken(&mut cluster, &["fail", "3"]);
     cluster.wait("a failure", 40_000, |cluster| cluster.phase() == "failed");
-    cluster.order(OrderWord::Pause);
+    cluster.order(RolloutCommand::Pause);
     cluster.wait("a pause", 10_000, |cluster| cluster.phase() == "paused");
     cluster.deploy("shop", vec![("web", web("1", policy.clone()))]);
     cluster.wait("the previous version", 60_000, |cluster| cluster.of_version("1") == 6 && cluster.phase() == "done");

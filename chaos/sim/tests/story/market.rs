@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::event::{Description, Request};
-use rialto_protocol::explain::Subject;
 use rialto_protocol::model::{Mode, OnHeal, OnLost, Placement, PortSpec, Restart, ServiceSpec};
 use rialto_protocol::view::TaskFilter;
+use rialto_protocol::view::explain::Subject;
 use rialto_sim::executor::Phase;
 use rialto_sim::test_cluster::{TestCluster, service};
 

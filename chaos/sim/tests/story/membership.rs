@@ -1,7 +1,7 @@
 //! Tests membership inside the whole brain: the status of other machines, and the mass-failure guard.
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, Placement, Resources, ServiceSpec};
 use rialto_sim::World;
 use rialto_sim::test_cluster::{TestCluster, service};

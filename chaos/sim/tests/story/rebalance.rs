@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, Resources, Restart, ServiceSpec, Singleton};
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{Description, Request};
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{
-    Batch, CatchUp, FailureAction, Mode, OrderWord, Pace, Restart, RolloutPolicy, Schedule, Sequence, ServiceSpec,
+    Batch, CatchUp, FailureAction, Mode, Pace, Restart, RolloutCommand, RolloutPolicy, Schedule, Sequence, ServiceSpec,
 };
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -188,7 +188,7 @@ fn a_rollback_keeps_the_current_replica_count() {
     cluster.scale(APP, 9);
     cluster.wait("more", 20_000, |cluster| of_version(cluster, "2") == 9);
     let (change, author, app, service) = (ChangeId([99; 16]), "test".into(), APP.into(), None);
-    cluster.ask(Request::Rollout { change, author, app, service, word: OrderWord::Back });
+    cluster.ask(Request::Rollout { change, author, app, service, word: RolloutCommand::Back });
     cluster.wait("as many of the first", 60_000, |cluster| of_version(cluster, "1") == 9 && phase(cluster) == "done");
 }
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use rialto_protocol::base::ids::{ChangeId, TaskId};
 use rialto_protocol::compose;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{ChangeId, TaskId};
-use rialto_protocol::model::schedule::Instants;
+use rialto_protocol::model::schedule::ParsedSchedule;
 use rialto_protocol::model::{AppSpec, CatchUp, Overlap, Restart, Schedule, ServiceSpec};
 use rialto_protocol::view::View;
 use rialto_sim::invariants::cron::{self, Times};
@@ -115,7 +115,7 @@ impl Calendar {
     fn tally(&self, service: &str) -> (usize, usize, usize) {
         let app = self.view().app(APP).expect("it is there");
         let schedule = app.spec.services[service].schedule.as_ref().expect("it has one");
-        let instants = Instants::of(schedule).expect("the schedule is valid");
+        let instants = ParsedSchedule::of(schedule).expect("the schedule is valid");
         let due = std::iter::successors(instants.after(schedule.since), |at| instants.after(*at));
         let due = due.take_while(|at| *at <= self.judged).count();
         let is_due = |task: &TaskId| {

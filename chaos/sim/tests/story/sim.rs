@@ -1,9 +1,10 @@
 //! Tests the simulator itself: it is deterministic, scenarios and regression seeds pass, and injected bugs are
 //! detected.
 
+use rialto_protocol::base::codec::decode;
 use rialto_protocol::ledger::record::{Kind, RecordKey};
 use rialto_protocol::model::Machine;
-use rialto_protocol::wire::{PROTOCOL, PROTOCOL_MIN, decode};
+use rialto_protocol::wire::{PROTOCOL, PROTOCOL_MIN};
 use rialto_sim::faults::Plan;
 use rialto_sim::injected_bug::INJECTED_BUGS;
 use rialto_sim::{Outcome, Scenario, Settings, World, run};

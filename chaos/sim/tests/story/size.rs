@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{ChangeId, PeerId};
 use rialto_protocol::ledger::budget::{BURST_BYTES, RATE_BYTES};
 use rialto_protocol::ledger::record::{
     Draft, Entry, FRAME_RECORDS_MAX, Frame, Hash, Kind, Record, RecordKey, SCHEMA, Signature,

@@ -1,11 +1,11 @@
 //! Tests strict singletons and exactly-once runs under faults. The strict invariant checks every new container, and
 //! these tests create the situations in which an overlap could occur.
 
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::{AppSpec, CatchUp, Resources, Restart, Schedule, ServiceSpec, Singleton};
-use rialto_protocol::plant::Plant as BrainBug;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::executor::Phase;
 use rialto_sim::injected_bug::InjectedBug;
@@ -207,8 +207,8 @@ fn a_singleton_is_changed_moved_and_never_scaled() {
     let from = cluster.place().unwrap();
     let view = cluster.view(0);
     let row = view.tasks(&TaskFilter::default()).into_iter().find(|row| row.state == "running").unwrap();
-    let claim = rialto_protocol::ids::ClaimId::from_hex(&row.claim.unwrap()).unwrap();
-    let app = rialto_protocol::ids::AppId { namespace: "default".into(), name: "shop".into(), generation: 1 };
+    let claim = rialto_protocol::base::ids::ClaimId::from_hex(&row.claim.unwrap()).unwrap();
+    let app = rialto_protocol::base::ids::AppId { namespace: "default".into(), name: "shop".into(), generation: 1 };
     let to = cluster.world.machines[(from + 1) % 4].id;
     let relocation = rialto_protocol::event::Relocation { app, claim, to };
     cluster.ask(0, |_, _| Request::Relocate(vec![relocation]));

@@ -1,13 +1,13 @@
 //! Tests volumes: only one task creates a shared volume, no task writes to a released one, and operators select among
 //! several by machine or ID.
 
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::{ChangeId, PeerId};
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::explain::NoVolume;
-use rialto_protocol::ids::{ChangeId, PeerId};
-use rialto_protocol::market::constraint::Constraint;
+use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{AppSpec, Resources, ServiceSpec};
+use rialto_protocol::view::explain::NoVolume;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_sim::World;
 use rialto_sim::network::NetworkConditions;
@@ -54,7 +54,7 @@ impl TestCluster {
     }
 
     /// Sends a request and waits for its response.
-    fn answer(&mut self, at: usize, request: Request) -> Result<Reply, Refusal> {
+    fn answer(&mut self, at: usize, request: Request) -> Result<Reply, RequestError> {
         let ticket = self.ask(at, request);
         loop {
             if let Some(answer) = self.world.answers.iter().find(|answer| answer.ticket == ticket) {
@@ -235,7 +235,7 @@ fn a_task_does_not_keep_using_a_released_volume() {
     // One released volume is left. Selecting by machine finds it, and never the one in use.
     let given_up = cluster.view(0).volume(NAME, Some(&peer)).unwrap();
     assert!(!given_up.counts && given_up.volume.id != meant.volume.id);
-    assert!(matches!(cluster.answer(2, removal(meant.volume.id)), Err(Refusal::Denied(_))), "it is in use");
+    assert!(matches!(cluster.answer(2, removal(meant.volume.id)), Err(RequestError::Denied(_))), "it is in use");
     cluster.answer(2, removal(given_up.volume.id)).unwrap();
     cluster.run(2_000);
     let last = cluster.view(0).volume(NAME, Some(&peer)).unwrap();
