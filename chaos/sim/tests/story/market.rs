@@ -413,7 +413,7 @@ fn without_task_addresses_a_published_port_allows_one_task_per_machine() {
     cluster.run(5_000);
     let reported = cluster.view(cluster.steward("shop")).explain(&Subject::of("shop")).unwrap();
     let why: Vec<_> = reported.services[0].machines.iter().map(|row| (row.text.as_str(), row.count)).collect();
-    assert_eq!(why, [("port 8080 is taken by this app's shop/web", 2)]);
+    assert_eq!(why, [("port 8080 is in use by this app's shop/web", 2)]);
 }
 
 #[test]

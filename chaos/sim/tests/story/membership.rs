@@ -121,7 +121,7 @@ fn replacements_held_after_a_mass_failure_are_reported() {
     let reported =
         |cluster: &TestCluster| (cluster.view(0).status().holding_back as usize, cluster.view(0).remarks().join("; "));
     let way_out = "`rialto machine unfreeze` ends the hold";
-    let sentence = format!("holding back {count} replacements until no more machines are lost for 10 s; {way_out}");
+    let sentence = format!("holding back {count} replacements until no machine has failed for 10 s; {way_out}");
     assert_eq!(reported(&cluster), (count, sentence));
     cluster.ask(Request::Unfreeze);
     cluster.run(100);

@@ -69,7 +69,7 @@ async fn any_peer_returns_the_stewards_explanation() {
     let wanted = [
         ("not enough cpu: needs 3 cores, at most 1 core free", r#"["m1"]"#),
         ("too small: needs 3 cores, has at most 2 cores", r#"["m2"]"#),
-        ("node.hostname != m3 does not hold", r#"["m3"]"#),
+        ("the constraint node.hostname != m3 is not met", r#"["m3"]"#),
     ];
     for received in received {
         assert_eq!(received, wanted.map(|(text, names)| (text.to_string(), names.to_string())));
