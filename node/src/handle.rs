@@ -1,8 +1,8 @@
 //! The handle through which the API, DNS and mesh admission reach the brain's thread.
 
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::PeerId;
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -14,7 +14,7 @@ pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
 /// A request or read that a [`Handle`] sends to the driver.
 pub enum Call {
     /// A request. The brain may reply much later.
-    Request(Request, oneshot::Sender<Result<Reply, Refusal>>),
+    Request(Request, oneshot::Sender<Result<Reply, RequestError>>),
     /// A read of the current state.
     Read(ReadFn),
     /// A watcher's read. Its cost delays the next change notification.
@@ -35,10 +35,10 @@ impl Handle {
     }
 
     /// Sends a request and waits for the reply.
-    pub async fn request(&self, request: Request) -> Result<Reply, Refusal> {
+    pub async fn request(&self, request: Request) -> Result<Reply, RequestError> {
         let (answer, answered) = oneshot::channel();
-        self.calls.send(Call::Request(request, answer)).await.map_err(|_| Refusal::Busy)?;
-        answered.await.unwrap_or(Err(Refusal::Busy))
+        self.calls.send(Call::Request(request, answer)).await.map_err(|_| RequestError::Busy)?;
+        answered.await.unwrap_or(Err(RequestError::Busy))
     }
 
     /// Sends a request and returns once the brain has received it, without waiting for durability.

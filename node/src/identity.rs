@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
-use rialto_protocol::ids::{ClusterId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};

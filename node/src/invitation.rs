@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rialto_protocol::ids::{ClusterId, InvitationId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};
 

@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use redb::{Builder, Database};
 use rialto_protocol::Restored;
-use rialto_protocol::effect::{Local, StoreOp};
 use rialto_protocol::ledger::record::{Draft, Signature};
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use tokio::sync::mpsc;
 
 pub use writer::Writer;

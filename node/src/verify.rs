@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::wire::Message;
 
@@ -53,9 +53,10 @@ pub fn proved(records: &[Arc<Stored>]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rialto_protocol::ledger::clock_report::{SignedClockReport, clock_report_to_sign};
     use rialto_protocol::ledger::record::{Draft, Entry, Frame, Kind, Record, RecordKey, SCHEMA};
-    use rialto_protocol::model::Vitals;
-    use rialto_protocol::wire::{Records, SignedVitals, vitals_to_sign};
+    use rialto_protocol::ledger::sync::Records;
+    use rialto_protocol::model::ClockReport;
 
     fn sealed(owner: &Identity, count: u64) -> (Frame, Vec<Arc<Stored>>) {
         let record = |seq: u64| {
@@ -107,10 +108,10 @@ mod tests {
     #[test]
     fn clock_reports_must_be_signed_by_their_owner() {
         let owner = Identity::from_secret([1; 32]);
-        let vitals = Vitals { started: 1, counter: 2, at: 3, load_millis: 4, ..Vitals::default() };
-        let signature = owner.sign(&vitals_to_sign(&owner.peer(), &vitals));
-        let signed = SignedVitals::new(owner.peer(), vitals.clone(), signature);
-        let forged = SignedVitals::new(owner.peer(), Vitals { load_millis: 0, ..vitals }, signature);
+        let vitals = ClockReport { started: 1, counter: 2, at: 3, load_millis: 4, ..ClockReport::default() };
+        let signature = owner.sign(&clock_report_to_sign(&owner.peer(), &vitals));
+        let signed = SignedClockReport::new(owner.peer(), vitals.clone(), signature);
+        let forged = SignedClockReport::new(owner.peer(), ClockReport { load_millis: 0, ..vitals }, signature);
         assert!(verify(&Message::Vitals(vec![Arc::new(signed.clone())])));
         assert!(!verify(&Message::Vitals(vec![Arc::new(signed), Arc::new(forged)])));
         assert!(verify(&Message::Heartbeat { life: 1, clock: Default::default() }));

@@ -39,13 +39,13 @@ use axum::http::request::Parts;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use rialto_protocol::api::{Answer, ErrorCode};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::View;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::executor::images::Turns;
+use crate::executor::images::PullElection;
 use crate::executor::network::Network;
 use crate::handle::Handle;
 
@@ -63,7 +63,7 @@ pub use http::token::{TOKEN_FILE, Token};
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
-pub use rialto_protocol::rfc3339::rfc3339;
+pub use rialto_protocol::base::time::rfc3339;
 pub use secrets::SecretStore;
 pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;
@@ -84,7 +84,7 @@ pub struct State {
     pub containers: Arc<dyn Containers>,
     pub images: Arc<dyn Images>,
     /// Elects the peer that pulls a blob, for the blobs that this machine coordinates.
-    pub turns: Arc<Turns>,
+    pub turns: Arc<PullElection>,
     pub events: Arc<dyn Events>,
     pub secrets: Arc<dyn SecretStore>,
     pub inviter: Arc<dyn Inviter>,

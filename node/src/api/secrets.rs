@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use rialto_protocol::api::{Answer, SecretBody, SecretSet, Secrets};
-use rialto_protocol::effect::Refusal;
+use rialto_protocol::effect::RequestError;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
 use super::Shared;
@@ -16,7 +16,7 @@ use super::http::principal::{Identity, Permission};
 /// Encrypts and stores secrets.
 pub trait SecretStore: Send + Sync + 'static {
     /// Sets a secret, or removes it if `value` is `None`. Returns `false` if nothing changed.
-    fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, Refusal>>;
+    fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>>;
 }
 
 pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Secrets>>, Problem> {

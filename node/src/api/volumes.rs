@@ -8,10 +8,10 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{Answer, ErrorCode, VolumeBody, VolumeRow, Volumes};
+use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event;
-use rialto_protocol::explain::{NoVolume, VolumeAt};
-use rialto_protocol::ids::{PeerId, VolumeId};
+use rialto_protocol::view::explain::{NoVolume, VolumeAt};
 use serde::Deserialize;
 use tokio::time::timeout;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use crate::executor::devices::DeviceClass;
-use rialto_protocol::market::constraint::GPU_MODEL;
 use rialto_protocol::model::Resources;
+use rialto_protocol::model::constraint::GPU_MODEL;
 use rialto_protocol::model::resources::{
     CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX, MEMORY_BYTES,
 };

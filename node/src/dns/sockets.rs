@@ -71,11 +71,11 @@ mod tests {
         // One of the sockets receives the query.
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         client.send_to(b"?", address).await.unwrap();
-        let mut heard = tokio::task::JoinSet::new();
+        let mut receivers = tokio::task::JoinSet::new();
         for socket in sockets {
-            heard.spawn(async move { socket.recv_from(&mut [0; 8]).await.unwrap().1 });
+            receivers.spawn(async move { socket.recv_from(&mut [0; 8]).await.unwrap().1 });
         }
-        assert_eq!(heard.join_next().await.unwrap().unwrap(), client.local_addr().unwrap());
+        assert_eq!(receivers.join_next().await.unwrap().unwrap(), client.local_addr().unwrap());
     }
 
     #[tokio::test]
@@ -87,11 +87,11 @@ mod tests {
             let (here, particular) = share(one, 2).unwrap();
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             client.send_to(b"?", one).await.unwrap();
-            let mut heard = tokio::task::JoinSet::new();
+            let mut receivers = tokio::task::JoinSet::new();
             for (socket, is_meant) in everywhere.into_iter().zip([false; 2]).chain(here.into_iter().zip([true; 2])) {
-                heard.spawn(async move { socket.recv_from(&mut [0; 8]).await.map(|_| is_meant).unwrap() });
+                receivers.spawn(async move { socket.recv_from(&mut [0; 8]).await.map(|_| is_meant).unwrap() });
             }
-            assert!(heard.join_next().await.unwrap().unwrap(), "{all}");
+            assert!(receivers.join_next().await.unwrap().unwrap(), "{all}");
             let _connection = tokio::net::TcpStream::connect(one).await.unwrap();
             tokio::select! {
                 accepted = particular.accept() => drop(accepted.unwrap()),

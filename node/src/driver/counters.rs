@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 /// Minimum interval between log lines of one kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::effect::{Reply, RequestError};
 use tokio::sync::oneshot;
 
 /// Maximum number of pending requests. Further requests are rejected as busy.
 const PENDING_MAX: usize = 10_000;
 
-type Answer = oneshot::Sender<Result<Reply, Refusal>>;
+type Answer = oneshot::Sender<Result<Reply, RequestError>>;
 
 #[derive(Default)]
 pub struct Pending {
@@ -24,7 +24,7 @@ impl Pending {
             self.answers.retain(|_, answer| !answer.is_closed());
         }
         if self.answers.len() >= PENDING_MAX {
-            let _ = answer.send(Err(Refusal::Busy));
+            let _ = answer.send(Err(RequestError::Busy));
             return None;
         }
         self.last += 1;
@@ -33,7 +33,7 @@ impl Pending {
     }
 
     /// Delivers a reply, if the caller is still waiting.
-    pub fn answer(&mut self, request: u64, reply: Result<Reply, Refusal>) {
+    pub fn answer(&mut self, request: u64, reply: Result<Reply, RequestError>) {
         if let Some(answer) = self.answers.remove(&request) {
             let _ = answer.send(reply);
         }
@@ -56,7 +56,7 @@ mod tests {
             .collect();
         let (answer, mut refused) = oneshot::channel();
         assert_eq!(pending.add(answer), None);
-        assert_eq!(refused.try_recv(), Ok(Err(Refusal::Busy)));
+        assert_eq!(refused.try_recv(), Ok(Err(RequestError::Busy)));
 
         drop(waiting.pop());
         let (answer, mut granted) = oneshot::channel();

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use rialto_protocol::ids::AppId;
-use rialto_protocol::wire::vitals_to_sign;
+use rialto_protocol::base::ids::AppId;
+use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::{Effect, Event};
 
 use super::{Driver, Ended, clock};
@@ -29,7 +29,7 @@ impl Driver {
                 Effect::Commit { commit, drafts, local } => self.writer.write(Job::Commit { commit, drafts, local }),
                 Effect::Store { ops, token } => self.writer.write(Job::Store { ops, token }),
                 Effect::SignVitals { vitals } => {
-                    let signature = (self.ports.sign)(&vitals_to_sign(&self.ports.me, &vitals));
+                    let signature = (self.ports.sign)(&clock_report_to_sign(&self.ports.me, &vitals));
                     let signed = Event::VitalsSigned { counter: vitals.counter, signature };
                     effects.extend(self.brain.handle(clock::now(), signed));
                 }

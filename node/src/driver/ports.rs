@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::ids::{ClaimId, PeerId};
+use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::wire::Message;

@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use crate::identity::write_durably;
 

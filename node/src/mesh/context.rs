@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock};
 
 use libp2p::Stream;
-use rialto_protocol::ids::{ClusterId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, PeerId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;

@@ -2,7 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use libp2p::Stream;
-use rialto_protocol::wire::{self, MESSAGE_BYTES_MAX, Message};
+use rialto_protocol::base::codec::MESSAGE_BYTES_MAX;
+use rialto_protocol::wire::{self, Message};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use libp2p::Stream;
-use rialto_protocol::ids::{ClusterId, InvitationId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};

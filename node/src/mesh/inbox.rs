@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use libp2p::Stream;
-use rialto_protocol::ids::PeerId;
-use rialto_protocol::wire::{self, Came};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::wire::{self, Incoming};
 use tokio_util::codec::LengthDelimitedCodecError;
 
 use super::MeshEvent;
@@ -47,11 +47,11 @@ async fn messages(shared: &Shared, from: PeerId, stream: Stream, outbox: &Outbox
         outbox.touch();
         shared.counters.received.add(1);
         match came {
-            Came::Message(message) => {
+            Incoming::Message(message) => {
                 shared.incoming.add(message.kind(), bytes.len() + HEADER_BYTES);
                 shared.emit(MeshEvent::Message { from, message }).await;
             }
-            Came::Unknown(name) => {
+            Incoming::Unknown(name) => {
                 shared.counters.unknown.add(1);
                 if shared.log_limits.unknown.allows() {
                     tracing::info!(peer = %from, name, "ignoring a message from a newer protocol version");

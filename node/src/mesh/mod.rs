@@ -41,7 +41,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use rialto_protocol::ids::{ClusterId, InvitationId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::wire::Message;
 use tokio::sync::{Notify, mpsc, oneshot};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use libp2p::Stream;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::wire::STREAM_IDLE_MS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};

@@ -17,7 +17,7 @@ use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{Swarm, SwarmBuilder, Transport, TransportError, identity, noise, tcp, yamux};
 use nix::sys::socket::{setsockopt, sockopt};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::wire::CONNECTION_IDLE_MS;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};

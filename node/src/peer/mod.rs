@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use rialto_locks::node_id;
 use rialto_locks_service::LogError;
+use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{ClusterId, PeerId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ use crate::driver::ports::Ports;
 use crate::driver::{self, Ended};
 use crate::events::EventLog;
 use crate::executor::deadlines::Deadlines;
-use crate::executor::images::{Fetch, Turns};
+use crate::executor::images::{Fetch, PullElection};
 use crate::executor::network::Network;
 use crate::handle::Handle;
 use crate::identity::{ClusterMembership, Identity, IdentityError};
@@ -141,7 +141,7 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     if is_new {
         // Every step that can fail has succeeded, so create the cluster. The lock group comes first, because it cannot
         // be created later.
-        rialto_locks_service::found(data_dir.path(), node_id(&identity.peer().0))?;
+        rialto_locks_service::bootstrap(data_dir.path(), node_id(&identity.peer().0))?;
         membership.save(data_dir.path())?;
     }
     let peer =
@@ -210,7 +210,7 @@ impl Peer {
         let (driver, closing, stop) = (driver::Channels::new(), CancellationToken::new(), CancellationToken::new());
         let (handle, brain_events) = (driver.handle.clone(), driver.events.clone());
         let (events, counters) = (EventLog::default(), Counters::default());
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(PullElection::default());
         let fetch: Arc<dyn Fetch> = Arc::new(FetchByMesh::new(me, Opener(mesh.clone()), handle.clone(), turns.clone()));
         let secrets = Arc::new(SecretManager::new(identity.clone(), handle.clone()));
         let (deadlines, etcd) = (Deadlines::default(), listeners.etcd());

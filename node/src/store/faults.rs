@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::{Builder, StorageBackend};
 use rialto_protocol::Restored;
-use rialto_protocol::effect::{Local, StoreOp};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature, Stored};
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use tokio::sync::mpsc;
 
 use super::{CACHE_BYTES, Done, Job, Store, StoreError};

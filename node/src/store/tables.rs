@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
-use rialto_protocol::effect::{Local, StoreOp};
-use rialto_protocol::ids::{PeerId, hex};
+use rialto_protocol::base::ids::{PeerId, hex};
 use rialto_protocol::ledger::record::{Kind, RecordKey, Stored};
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::{Restored, wire};
 
 use super::StoreError;

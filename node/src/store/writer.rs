@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use redb::backends::InMemoryBackend;
 use redb::{Builder, Database};
-use rialto_protocol::effect::{Local, StoreOp};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Signature, Stored};
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use tokio::sync::mpsc;
 
 use super::tables::Tables;

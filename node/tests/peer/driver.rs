@@ -14,9 +14,9 @@ use rialto_node::handle::Handle;
 use rialto_node::identity::{ClusterMembership, Identity};
 use rialto_node::store::Store;
 use rialto_node::verify::verify;
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::{ChangeId, ClaimId, InvitationId, PeerId};
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{Description, Request, TaskReport};
-use rialto_protocol::ids::{ChangeId, ClaimId, InvitationId, PeerId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::model::{AppSpec, Executor, Health, Resources, ServiceSpec, TaskSpec};
 use rialto_protocol::view::TaskFilter;
@@ -196,7 +196,7 @@ async fn requests_are_executed_and_survive_a_restart() {
         service: None,
         replicas: 1,
     });
-    assert!(matches!(refused.await, Err(Refusal::NotFound(_))));
+    assert!(matches!(refused.await, Err(RequestError::NotFound(_))));
     while let Ok((kind, _)) = peer.commands.try_recv() {
         assert_ne!(kind, "start", "nothing is started twice");
     }
@@ -250,6 +250,6 @@ async fn calls_fail_after_the_driver_stops() {
     let peer = TestPeer::begin(data.path()).await;
     let handle = peer.handle.clone();
     peer.end().await;
-    assert_eq!(handle.request(deploy(1)).await, Err(Refusal::Busy));
+    assert_eq!(handle.request(deploy(1)).await, Err(RequestError::Busy));
     assert_eq!(handle.read(|_, _| ()).await, None);
 }

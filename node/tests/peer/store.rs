@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use rialto_node::store::{Done, Job, Store, StoreError};
-use rialto_protocol::effect::{Local, StoreOp};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Signature, Stored};
+use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use tokio::sync::mpsc;
 
 const ME: PeerId = PeerId([7; 32]);

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use rialto_protocol::api::{AppEvent, AppEvents};
-use rialto_protocol::cursor::Cursor;
+use rialto_protocol::view::cursor::Cursor;
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Request, header};
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{Answer, ErrorCode, Explanation};
-use rialto_protocol::explain::{ExplainError, Subject};
+use rialto_protocol::view::explain::{ExplainError, Subject};
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;

@@ -3,7 +3,7 @@
 use axum::Json;
 use rialto_protocol::api::{Answer, Changed, DispatchBody, RolloutBody, Rollouts};
 use rialto_protocol::event::Request;
-use rialto_protocol::model::OrderWord;
+use rialto_protocol::model::RolloutCommand;
 use rialto_protocol::view::View;
 
 use super::no_such_app;
@@ -35,10 +35,10 @@ pub async fn order(
         check_service_name(service)?;
     }
     let word = match action.as_str() {
-        "pause" => OrderWord::Pause,
-        "resume" => OrderWord::Resume,
-        "promote" => OrderWord::Promote,
-        "rollback" => OrderWord::Back,
+        "pause" => RolloutCommand::Pause,
+        "resume" => RolloutCommand::Resume,
+        "promote" => RolloutCommand::Promote,
+        "rollback" => RolloutCommand::Back,
         _ => return Err(Problem::invalid("the action must be pause, resume, promote or rollback").at("action")),
     };
     let change = change_id(&change)?;

@@ -1,8 +1,8 @@
 //! Validates app specs and names at the API boundary. Code behind the API trusts validated input.
 
-use rialto_protocol::compose::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, is_image_name};
-use rialto_protocol::market::constraint::{Constraint, VALUES_MAX};
 use rialto_protocol::model::app::{DependencyFault, is_dns_label};
+use rialto_protocol::model::constraint::{Constraint, VALUES_MAX};
+use rialto_protocol::model::limits::{CONSTRAINTS_MAX, PORTS_MAX, REPLICAS_MAX, is_image_name};
 use rialto_protocol::model::resources::{
     CPU_MILLIS, GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX, MEMORY_BYTES, PORT_PREFIX,
 };

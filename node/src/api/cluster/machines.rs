@@ -7,9 +7,9 @@ use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{Answer, ErrorCode, InviteBody, Invited, MachineRow, Machines, Status};
+use rialto_protocol::base::ids::{InvitationId, PeerId};
+use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event;
-use rialto_protocol::ids::{InvitationId, PeerId};
-use rialto_protocol::rfc3339::rfc3339;
 use serde::{Deserialize, Serialize};
 
 use crate::api::http::error::Problem;
@@ -24,7 +24,7 @@ const USES_MAX: u32 = 10_000;
 /// Minimum length of a machine id prefix.
 const ID_DIGITS_MIN: usize = 6;
 /// The health check fails if the brain does not respond within this time.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A new invitation that is not yet registered with the brain.
 pub struct Invitation {
@@ -65,7 +65,7 @@ pub struct Drained {
 pub async fn healthz(api: Shared) -> Result<Json<Answer<Health>>, Problem> {
     let answer = api.answer_with(Health { status: "ok".into() });
     let late = |_| Problem::new(ErrorCode::Busy, "the peer did not respond in time");
-    let answer = tokio::time::timeout(HEALTHY_WITHIN, answer).await.map_err(late).flatten();
+    let answer = tokio::time::timeout(HEALTH_TIMEOUT, answer).await.map_err(late).flatten();
     answer.map_err(|problem| problem.with_status(axum::http::StatusCode::SERVICE_UNAVAILABLE))
 }
 
@@ -296,7 +296,7 @@ mod tests {
             assert_eq!(found.map_err(|problem| problem.body().code), matches, "{name}");
         }
         assert!(removal_target(&rows, "m3", false).is_err(), "an irreversible removal does not guess");
-        let said = removal_target(&rows, "m5", true).unwrap_err().body().message.clone();
-        assert!(said.contains("888888888888 (down), 999999999999 (down)"), "{said}");
+        let text = removal_target(&rows, "m5", true).unwrap_err().body().message.clone();
+        assert!(text.contains("888888888888 (down), 999999999999 (down)"), "{text}");
     }
 }

@@ -12,7 +12,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use rialto_protocol::Brain;
-use rialto_protocol::event::Now;
+use rialto_protocol::base::time::Now;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use super::error::Problem;
 use super::principal::Identity;

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
-use rialto_protocol::effect::Refusal;
+use rialto_protocol::effect::RequestError;
 
 /// An API error: an [`ErrorBody`] with an HTTP status.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,13 +69,13 @@ impl Problem {
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(error: Refusal) -> Self {
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
         let code = match error {
-            Refusal::NotFound(_) => ErrorCode::NotFound,
-            Refusal::Invalid(_) => ErrorCode::Invalid,
-            Refusal::Denied(_) => ErrorCode::Denied,
-            Refusal::Busy => ErrorCode::Busy,
+            RequestError::NotFound(_) => ErrorCode::NotFound,
+            RequestError::Invalid(_) => ErrorCode::Invalid,
+            RequestError::Denied(_) => ErrorCode::Denied,
+            RequestError::Busy => ErrorCode::Busy,
         };
         Problem::new(code, error.to_string())
     }

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use http_body_util::{BodyExt, Limited};
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::ids::ChangeId;
+use rialto_protocol::base::ids::ChangeId;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rialto_protocol::api::ErrorBody;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use rialto_protocol::api::{Answer, LoginBody, LoginRow, Logins, SecretSet};
-use rialto_protocol::model::secret::{login_fault, login_name, registry_asked, registry_fault};
+use rialto_protocol::model::secret::{canonical_registry, login_fault, login_name, registry_fault};
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -39,7 +39,7 @@ pub async fn set(
         let next_step = "use an address that every machine can reach, or set 'registries.credentials' on each machine";
         return Err(Problem::invalid(fault).at("registry").hint(next_step));
     }
-    let registry = registry_asked(&registry).to_string();
+    let registry = canonical_registry(&registry).to_string();
     for (field, value) in [("user", &body.user), ("password", &body.password)] {
         if value.is_empty() || value.len() > BYTES_MAX {
             return Err(Problem::invalid(format!("the {field} must be 1 to {BYTES_MAX} bytes long")).at(field));
@@ -62,7 +62,7 @@ pub async fn remove(
 ) -> Result<Json<Answer<LoginRow>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check(&registry)?;
-    let registry = registry_asked(&registry).to_string();
+    let registry = canonical_registry(&registry).to_string();
     let asked = registry.clone();
     let found =
         api.handle.read(move |brain, now| brain.view(now).logins().into_iter().find(|row| row.registry == asked));

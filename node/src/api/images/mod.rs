@@ -24,8 +24,8 @@ use futures::stream::BoxStream;
 use rialto_protocol::api::{
     Answer, BlobTurn, ErrorCode, ImageRow, ImageSays, Images as ImageRows, LayerRow, LoginBody,
 };
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::PeerId;
 use serde::Deserialize;
 use tokio::sync::watch;
 

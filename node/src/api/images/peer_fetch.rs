@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Request, header};
 use futures::StreamExt;
 use rialto_protocol::api::{Answer, BlobTurn};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use super::{Blob, Manifest};
 use crate::api::http::forward::{CallError, Peers, SMALL_BYTES_MAX, encode, get, succeeded};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::Json;
 use futures::stream::{self, StreamExt};
 use rialto_protocol::api::{Answer, PullRow, Pulls};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use serde::Deserialize;
 
 use crate::api::http::error::Problem;

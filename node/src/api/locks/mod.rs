@@ -10,7 +10,7 @@ pub mod sessions;
 use axum::Json;
 use rialto_locks::node_id;
 use rialto_protocol::api::{Answer, ErrorCode, Locks};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use serde::Deserialize;
 
 use crate::api::Shared;
@@ -30,7 +30,7 @@ pub struct Force {
 pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks>>, Problem> {
     identity.may(Permission::Look)?;
     let locks = api.locks.clone().ok_or_else(no_group)?;
-    let told = locks.told();
+    let status = locks.told();
     let look = locks.look(|replica| {
         let (keys, bytes) = replica.store().size();
         (keys as u64, bytes as u64, replica.store().leases().count() as u64)
@@ -45,14 +45,14 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks
             row.map_or_else(|| format!("{node:016x}"), |row| row.name.clone())
         };
         Ok(Locks {
-            leader: Some(told.leader).filter(|leader| *leader != 0).as_ref().map(name),
-            voters: told.voters.iter().map(name).collect(),
-            learners: told.learners.iter().map(name).collect(),
-            quorum: told.leader != 0,
-            votes: told.votes(),
-            epoch: told.epoch,
-            term: told.term,
-            revision: told.revision,
+            leader: Some(status.leader).filter(|leader| *leader != 0).as_ref().map(name),
+            voters: status.voters.iter().map(name).collect(),
+            learners: status.learners.iter().map(name).collect(),
+            quorum: status.leader != 0,
+            votes: status.votes(),
+            epoch: status.epoch,
+            term: status.term,
+            revision: status.revision,
             keys,
             bytes,
             leases,

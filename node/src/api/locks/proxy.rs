@@ -7,7 +7,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;

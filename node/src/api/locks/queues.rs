@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use rialto_locks::kv::KEY_BYTES_MAX;
 use rialto_locks_service::Group;
-use rialto_locks_service::queue::{self, Place, Taken};
+use rialto_locks_service::queue::{self, QueueEntry, QueuePosition};
 use rialto_protocol::api::{Answer, ErrorCode, LockLine, LockPlace, LockPlaceBody, LockQueue, LockQueues};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -125,7 +125,7 @@ pub async fn end(
     let name = named(name)?;
     let (_, oldest) = group.oldest(&name).await.map_err(lock_problem)?;
     let holder = oldest.ok_or_else(|| Problem::not_found(format!("holder of {}", String::from_utf8_lossy(&name))))?;
-    let taken = Taken { lease: holder.lease, token: holder.create_revision, value: holder.value, ttl_seconds: 0 };
+    let taken = QueueEntry { lease: holder.lease, token: holder.create_revision, value: holder.value, ttl_seconds: 0 };
     let is_ended = match holder.lease {
         _ if options.token.is_some_and(|meant| meant != taken.token) => false,
         0 => group.take_away(&holder.key, taken.token).await.map_err(lock_problem)?,
@@ -148,7 +148,7 @@ fn named(name: String) -> Result<Vec<u8>, Problem> {
 /// Waits in the queue until the lock is held or the wait fails. Returns the last line of the response.
 async fn held(
     group: &Group,
-    place: &Place,
+    place: &QueuePosition,
     body: &LockPlaceBody,
     lines: &mpsc::Sender<Bytes>,
     closing: CancellationToken,
@@ -188,7 +188,7 @@ async fn held(
 }
 
 /// Builds the error for a non-blocking attempt on a held lock.
-async fn taken_by(group: &Group, place: &Place) -> Problem {
+async fn taken_by(group: &Group, place: &QueuePosition) -> Problem {
     let name = place.name.clone();
     let holder = match group.look(move |replica| queue::queue(replica.store(), &name)).await {
         Ok(taken) => taken.into_iter().next().map(|taken| place_of(taken, None)),
@@ -208,7 +208,7 @@ fn lossy_text(name: &[u8]) -> String {
 
 /// Sends the queue after every change, for as long as this peer is a voter.
 async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
-    let (mut revisions, mut told) = (group.revisions(), group.changes());
+    let (mut revisions, mut status) = (group.revisions(), group.changes());
     let mut last = None;
     loop {
         revisions.borrow_and_update();
@@ -223,7 +223,7 @@ async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
         }
         tokio::select! {
             changed = revisions.changed() => if changed.is_err() { return },
-            votes_no_more = told.wait_for(|told| !told.votes()) => {
+            votes_no_more = status.wait_for(|status| !status.votes()) => {
                 drop(votes_no_more);
                 return;
             }
@@ -238,7 +238,7 @@ async fn send(lines: &mpsc::Sender<Bytes>, line: &impl Serialize) -> bool {
 }
 
 /// Returns a queue with the remaining time of each lease.
-async fn timed(group: Group, name: Vec<u8>, taken: Vec<Taken>) -> LockQueue {
+async fn timed(group: Group, name: Vec<u8>, taken: Vec<QueueEntry>) -> LockQueue {
     let places = stream::iter(taken).map(|taken| {
         let group = group.clone();
         async move {
@@ -255,7 +255,7 @@ fn queue_of(name: &[u8], places: Vec<LockPlace>) -> LockQueue {
     LockQueue { name: lossy_text(name), holder: places.next(), waiting: places.collect() }
 }
 
-fn place_of(taken: Taken, left_ms: Option<u64>) -> LockPlace {
-    let Taken { lease, token, value, ttl_seconds } = taken;
+fn place_of(taken: QueueEntry, left_ms: Option<u64>) -> LockPlace {
+    let QueueEntry { lease, token, value, ttl_seconds } = taken;
     LockPlace { session: format!("{lease:x}"), token, value: lossy_text(&value), ttl_seconds, left_ms }
 }

@@ -2,7 +2,7 @@
 //! releases its locks.
 
 use axum::Json;
-use rialto_locks::Refusal;
+use rialto_locks::RequestError;
 use rialto_locks_service::Group;
 use rialto_protocol::api::{Answer, ErrorCode, LockSession, LockSessionBody};
 
@@ -48,7 +48,7 @@ pub async fn end(
     identity.may(Permission::Lock)?;
     match group(&api)?.revoke(lease_id(&name)?).await {
         // Ending a session is idempotent.
-        Ok(()) | Err(Refusal::LeaseNotFound) => api.answer_with(()).await,
+        Ok(()) | Err(RequestError::LeaseNotFound) => api.answer_with(()).await,
         Err(error) => Err(lock_problem(error)),
     }
 }
@@ -69,18 +69,18 @@ fn session(lease: i64, ttl_seconds: i64) -> LockSession {
 }
 
 /// Converts an error of the lock group into an API error.
-pub fn lock_problem(error: Refusal) -> Problem {
+pub fn lock_problem(error: RequestError) -> Problem {
     match error {
-        Refusal::LeaseNotFound => Problem::not_found("lock session").hint("it has expired or was revoked"),
-        Refusal::NoLeader | Refusal::NotLeader => {
+        RequestError::LeaseNotFound => Problem::not_found("lock session").hint("it has expired or was revoked"),
+        RequestError::NoLeader | RequestError::NotLeader => {
             Problem::new(ErrorCode::Unreachable, "locks are unavailable: too few voters are reachable")
                 .hint("list the voters with `rialto locks status`")
         }
-        Refusal::Unknown => Problem::new(
+        RequestError::Unknown => Problem::new(
             ErrorCode::Unreachable,
             "the lock group lost its leader; the operation may or may not have been applied",
         ),
-        Refusal::Busy | Refusal::NoSpace => Problem::new(ErrorCode::Busy, format!("lock group: {error}")),
+        RequestError::Busy | RequestError::NoSpace => Problem::new(ErrorCode::Busy, format!("lock group: {error}")),
         other => Problem::invalid(other.to_string()),
     }
 }

@@ -7,8 +7,8 @@ use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::TaskRow;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event;
-use rialto_protocol::ids::ClaimId;
 
 use super::sessions::running;
 use crate::api::Shared;

@@ -1,6 +1,6 @@
 //! Container sessions: exec, copy and attach.
 //!
-//! The request upgrades the connection. It then carries [`rialto_protocol::session`] frames between the client and a
+//! The request upgrades the connection. It then carries [`rialto_protocol::api::session`] frames between the client and a
 //! process on the task's machine, over the mesh if that machine is remote.
 
 use std::io;
@@ -13,9 +13,9 @@ use axum::response::Response;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::ids::{ClaimId, PeerId, VolumeId};
+use rialto_protocol::api::session::UPGRADE;
+use rialto_protocol::base::ids::{ClaimId, PeerId, VolumeId};
 use rialto_protocol::model::Volume;
-use rialto_protocol::session::UPGRADE;
 use rialto_protocol::view::ClaimAt;
 use tokio::io::copy_bidirectional;
 use tokio::sync::OwnedSemaphorePermit;
@@ -54,7 +54,7 @@ enum Kind {
 }
 
 impl Kind {
-    fn word(self) -> &'static str {
+    fn path_segment(self) -> &'static str {
         match self {
             Kind::Exec => "exec",
             Kind::Copy => "copy",
@@ -208,6 +208,6 @@ async fn open_remote(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn D
     if !claim.reachable {
         return Err(unreachable(String::new()));
     }
-    let path = format!("/v1/tasks/{}/{}", claim.claim.hex(), kind.word());
+    let path = format!("/v1/tasks/{}/{}", claim.claim.hex(), kind.path_segment());
     session_at(api, claim.owner, path, |why| unreachable(format!(": {why}"))).await
 }

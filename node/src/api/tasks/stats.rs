@@ -3,7 +3,7 @@
 use axum::Json;
 use futures::stream::{self, StreamExt};
 use rialto_protocol::api::{Answer, Stats, StatsRow};
-use rialto_protocol::ids::{PeerId, TaskId};
+use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::view::TaskFilter;
 use serde::Deserialize;
 

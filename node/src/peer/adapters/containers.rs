@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rialto_protocol::ids::{ClaimId, VolumeId};
+use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::Volume;
 
 use crate::api::{self, Duplex};

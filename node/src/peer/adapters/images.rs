@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use rialto_protocol::api::{ImageSays, LayerRow, LoginBody};
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::PeerId;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -20,7 +20,8 @@ use super::network::Opener;
 use crate::api::{self, Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
 use crate::api::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 use crate::executor::images::{
-    self as store, Bytes, Config, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, Naming, Pulling, Turns,
+    self as store, Bytes, Config, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, Naming, PullElection,
+    Pulling,
 };
 use crate::handle::Handle;
 
@@ -225,11 +226,11 @@ pub struct FetchByMesh {
     me: PeerId,
     forward: Forward<Opener>,
     handle: Handle,
-    turns: Arc<Turns>,
+    turns: Arc<PullElection>,
 }
 
 impl FetchByMesh {
-    pub fn new(me: PeerId, opener: Opener, handle: Handle, turns: Arc<Turns>) -> Self {
+    pub fn new(me: PeerId, opener: Opener, handle: Handle, turns: Arc<PullElection>) -> Self {
         Self { me, forward: Forward::new(opener), handle, turns }
     }
 }

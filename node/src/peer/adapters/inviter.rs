@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::ids::{ClusterId, InvitationId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 
 use crate::api;
 use crate::identity::random;

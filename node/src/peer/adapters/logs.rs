@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Executor;
 
 use crate::api::{self, Chunk, LogRange, LogStream};

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::Router;
 use futures::future::BoxFuture;
 use rialto_protocol::Event;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::PeerId;
 use rialto_protocol::ledger::record::Frame;
 use rialto_protocol::wire::Message;
 use tokio::sync::mpsc;
@@ -121,7 +121,7 @@ pub async fn carry(
                     let answer = match handle.request(request).await {
                         Ok(Reply::Admitted { chain }) => Ok(chain),
                         Ok(_) => Err("unexpected internal reply to the admission request".to_owned()),
-                        Err(refusal) => Err(refusal.to_string()),
+                        Err(error) => Err(error.to_string()),
                     };
                     // A joining machine that has disconnected will retry.
                     let _ = reply.send(answer);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use rialto_protocol::api::{App, has_ended};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{TaskFilter, View};
 use rialto_protocol::{Brain, Config as BrainConfig, FORGET_AFTER_MS};
 
@@ -123,13 +123,13 @@ mod tests {
     use std::sync::Arc;
 
     use rialto_protocol::Restored;
-    use rialto_protocol::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, TaskId};
-    use rialto_protocol::ledger::document::Hand;
-    use rialto_protocol::ledger::readings::{Admission, Departure};
+    use rialto_protocol::base::codec::encode;
+    use rialto_protocol::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, TaskId};
+    use rialto_protocol::ledger::document::EditorId;
+    use rialto_protocol::ledger::index::{Admission, Departure};
     use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Stored};
     use rialto_protocol::ledger::{ChangeValue, Document, Edit};
     use rialto_protocol::model::{AppSpec, Claim, ClaimState, Restart, ServiceSpec};
-    use rialto_protocol::wire::encode;
     use tokio::sync::{mpsc, watch};
 
     use crate::config::Environment;
@@ -200,7 +200,7 @@ mod tests {
         let service = ServiceSpec { image: "host".into(), replicas: 1, restart: Restart::No, ..Default::default() };
         let spec = AppSpec { services: BTreeMap::from([("run".into(), service)]), single_run };
         let mut document = Document::new(app.clone());
-        let bytes = document.edit(Hand::new(&peer, 1), &Edit::Spec(spec)).unwrap();
+        let bytes = document.edit(EditorId::new(&peer, 1), &Edit::Spec(spec)).unwrap();
         let change = ChangeValue { app: app.clone(), bytes, author: "ada".into(), summary: String::new() };
         let task = TaskId { app, service: "run".into(), slot: "1".into() };
         let revision = document.spec.services["run"].revision();
@@ -247,7 +247,7 @@ mod tests {
         let (brain, _) = Brain::new(brain, restored, clock::now());
 
         let (calls, mut asked) = mpsc::channel(1);
-        let (_news, changes) = watch::channel(Updates::default());
+        let (_updates, changes) = watch::channel(Updates::default());
         tokio::spawn(async move {
             while let Some(Call::Watch(look)) = asked.recv().await {
                 look(&brain, clock::now());
@@ -255,7 +255,7 @@ mod tests {
         });
         let warnings = Warnings::default();
         warn_on_removal(me.peer(), "/srv/rialto".into(), Handle::new(calls, changes), warnings.clone()).await;
-        let said = warnings.lock().unwrap().concat();
-        assert!(said.contains("was removed") && said.contains("move /srv/rialto away"), "{said}");
+        let text = warnings.lock().unwrap().concat();
+        assert!(text.contains("was removed") && text.contains("move /srv/rialto away"), "{text}");
     }
 }

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rialto_protocol::Event;
+use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::{ClaimId, PeerId};
 use rialto_protocol::model::{Executor as Described, TaskSpec};
 use tokio::sync::mpsc;
 
@@ -16,7 +16,7 @@ use crate::executor::deadlines::Deadlines;
 use crate::executor::images::{Fetch, Images, Logins, Settings};
 use crate::executor::logs::LogStore;
 use crate::executor::network::{self, Network};
-use crate::executor::{self, Executor, Order, Provisions, Sessions, Told};
+use crate::executor::{self, Command, Executor, ExecutorEvent, HostResources, Sessions};
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::warnings::{Warnings, warn};
 
@@ -38,7 +38,7 @@ pub struct ExecutorSetup {
     /// Present if the machine runs containers.
     pub sessions: Option<Sessions>,
     /// The executor's reports.
-    pub reports: mpsc::Receiver<Told>,
+    pub reports: mpsc::Receiver<ExecutorEvent>,
 }
 
 /// The executor's dependencies on the rest of the peer.
@@ -68,7 +68,7 @@ pub fn start(
                 Err(reason) => {
                     tracing::warn!("this machine cannot run tasks and offers no capacity: {reason}");
                     let tasks = Arc::new(NoTasks { reason: reason.clone(), reports_tx: reports_tx.clone() });
-                    let _ = reports_tx.try_send(Told::Found);
+                    let _ = reports_tx.try_send(ExecutorEvent::Found);
                     return ExecutorSetup {
                         tasks,
                         described: Described::None(reason),
@@ -97,7 +97,7 @@ fn containers(
     me: PeerId,
     fetch: Arc<dyn Fetch>,
     secrets: Arc<SecretManager>,
-    reports_tx: mpsc::Sender<Told>,
+    reports_tx: mpsc::Sender<ExecutorEvent>,
     warnings: &Warnings,
     deps: ExecutorDeps,
 ) -> Result<(Executor, Option<Network>), String> {
@@ -108,7 +108,7 @@ fn containers(
         Images::with(data_dir.path(), settings).map_err(|error| format!("cannot open the image store: {error}"))?;
     let network = network(config, me, warnings);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
-    let provisions = Provisions { allows, devices, secrets: Some(secrets) };
+    let provisions = HostResources { allows, devices, secrets: Some(secrets) };
     let config = executor::Config {
         data: data_dir.path().into(),
         prefix: format!("rialto/{}", &me.hex()[..12]),
@@ -141,11 +141,11 @@ fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> 
 }
 
 /// Forwards the executor's reports to the brain.
-pub async fn carry(mut reports: mpsc::Receiver<Told>, events: mpsc::Sender<Event>) {
+pub async fn carry(mut reports: mpsc::Receiver<ExecutorEvent>, events: mpsc::Sender<Event>) {
     while let Some(report) = reports.recv().await {
         let event = match report {
-            Told::Task { claim, report } => Event::Task { claim, report },
-            Told::Found => Event::TasksFound,
+            ExecutorEvent::Task { claim, report } => Event::Task { claim, report },
+            ExecutorEvent::Found => Event::TasksFound,
         };
         if events.send(event).await.is_err() {
             return;
@@ -155,15 +155,15 @@ pub async fn carry(mut reports: mpsc::Receiver<Told>, events: mpsc::Sender<Event
 
 impl Tasks for Executor {
     fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>) {
-        self.order(Order::Start { claim, spec });
+        self.order(Command::Start { claim, spec });
     }
 
     fn stop(&self, claim: ClaimId, grace_ms: u64) {
-        self.order(Order::Stop { claim, grace_ms });
+        self.order(Command::Stop { claim, grace_ms });
     }
 
     fn forget(&self, claim: ClaimId) {
-        self.order(Order::Forget { claim });
+        self.order(Command::Forget { claim });
     }
 }
 
@@ -171,13 +171,13 @@ impl Tasks for Executor {
 /// run that had a working executor.
 struct NoTasks {
     reason: String,
-    reports_tx: mpsc::Sender<Told>,
+    reports_tx: mpsc::Sender<ExecutorEvent>,
 }
 
 impl NoTasks {
     fn fail(&self, claim: ClaimId) {
         let report = TaskReport::Failed { reason: format!("this machine cannot run tasks: {}", self.reason) };
-        let _ = self.reports_tx.try_send(Told::Task { claim, report });
+        let _ = self.reports_tx.try_send(ExecutorEvent::Task { claim, report });
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rialto_protocol::ids::ClusterId;
+use rialto_protocol::base::ids::ClusterId;
 
 use super::data_dir::DataDir;
 use crate::config::Config;
@@ -91,7 +91,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use rialto_protocol::ids::{InvitationId, PeerId};
+    use rialto_protocol::base::ids::{InvitationId, PeerId};
     use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Stored};
     use tokio::sync::mpsc;
 

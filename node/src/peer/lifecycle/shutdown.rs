@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{ClaimId, PeerId};
 use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::driver::clock;
 use crate::executor::deadlines::Deadlines;
 use crate::executor::images::Images;
-use crate::executor::{self, Executor, Order, Provisions};
+use crate::executor::{self, Command, Executor, HostResources};
 use crate::handle::Handle;
 
 /// How long an announced restart may take before the tasks are replaced.
@@ -77,7 +77,7 @@ pub async fn end_orphans(data: &Path) -> io::Result<()> {
         prefix: "rialto".into(),
         hide: Vec::new(),
         network: None,
-        provisions: Provisions::default(),
+        provisions: HostResources::default(),
         remap: None,
         deadlines: Deadlines::default(),
         etcd: None,
@@ -88,7 +88,7 @@ pub async fn end_orphans(data: &Path) -> io::Result<()> {
     let executor = Executor::container(config, Images::open(data)?, Arc::new(()), reports)?;
     for claim in orphans {
         // Stop all at once, so that each gets its full grace period.
-        executor.order(Order::Stop { claim, grace_ms: ORPHAN_GRACE_MS });
+        executor.order(Command::Stop { claim, grace_ms: ORPHAN_GRACE_MS });
     }
     let ended = timeout(ORPHANS_MAX, executor.stop_all(ORPHAN_GRACE_MS)).await;
     ended.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "some tasks did not stop in time"))

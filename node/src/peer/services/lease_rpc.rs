@@ -3,12 +3,12 @@
 use std::io;
 use std::time::Duration;
 
-use rialto_locks::kv::Refusal;
+use rialto_locks::kv::RequestError;
 use rialto_locks_service::Group;
 use rialto_locks_service::once::Claimed;
-use rialto_locks_service::queue::{Place, queue};
-use rialto_protocol::ids::PeerId;
-use rialto_protocol::lease::{Answer, Ask};
+use rialto_locks_service::queue::{QueuePosition, queue};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::lease::{LockRequest, LockResponse};
 use rialto_protocol::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -24,18 +24,21 @@ const WAIT_MS_MAX: u64 = 10_000;
 const SINGLETONS: &str = "_rialto/singleton/";
 const ONCE: &str = "_rialto/once/";
 
-type LeaseResult = Result<Answer, String>;
+type LeaseResult = Result<LockResponse, String>;
 
 impl Locks {
     /// Sends a request to the lock group, with a timeout.
-    pub async fn lease_request(&self, ask: Ask) -> LeaseResult {
-        let waits =
-            if let Ask::Await { wait_ms, .. } = &ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
+    pub async fn lease_request(&self, ask: LockRequest) -> LeaseResult {
+        let waits = if let LockRequest::Await { wait_ms, .. } = &ask {
+            Duration::from_millis(*wait_ms)
+        } else {
+            Duration::ZERO
+        };
         let late = |_| Err("the request timed out".to_string());
         timeout(REQUEST_TIMEOUT + waits, self.lease_request_any(&ask)).await.unwrap_or_else(late)
     }
 
-    async fn lease_request_any(&self, ask: &Ask) -> LeaseResult {
+    async fn lease_request_any(&self, ask: &LockRequest) -> LeaseResult {
         if self.group.told().votes() {
             return answer(&self.group, ask).await;
         }
@@ -59,8 +62,9 @@ impl Locks {
         Err(why)
     }
 
-    async fn lease_request_at(&self, voter: PeerId, ask: &Ask) -> io::Result<LeaseResult> {
-        let waits = if let Ask::Await { wait_ms, .. } = ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
+    async fn lease_request_at(&self, voter: PeerId, ask: &LockRequest) -> io::Result<LeaseResult> {
+        let waits =
+            if let LockRequest::Await { wait_ms, .. } = ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
         let exchange = async {
             let mut stream = self.open(voter).await?;
             let request = wire::encode(ask);
@@ -83,65 +87,67 @@ impl Locks {
         }
         let mut request = vec![0; length as usize];
         stream.read_exact(&mut request).await?;
-        let ask: Ask = wire::decode(&request).map_err(io::Error::other)?;
-        let told: LeaseResult = match self.group.told().votes() {
+        let ask: LockRequest = wire::decode(&request).map_err(io::Error::other)?;
+        let result: LeaseResult = match self.group.told().votes() {
             true => answer(&self.group, &ask).await,
             false => Err("this peer is not a voter".into()),
         };
-        stream.write_all(&wire::encode(&told)).await?;
+        stream.write_all(&wire::encode(&result)).await?;
         stream.shutdown().await
     }
 }
 
 /// Executes a request on this peer's replica.
-async fn answer(group: &Group, ask: &Ask) -> LeaseResult {
+async fn answer(group: &Group, ask: &LockRequest) -> LeaseResult {
     match execute(group, ask).await {
         Ok(answer) => Ok(answer),
-        Err(Refusal::LeaseNotFound) => Ok(Answer::Gone),
-        Err(Refusal::LeaseExists) => Ok(Answer::Exists),
-        Err(Refusal::NoLeader | Refusal::NotLeader) => Err("too few voters are reachable".into()),
-        Err(Refusal::Unknown) => Err("the leader was lost".into()),
+        Err(RequestError::LeaseNotFound) => Ok(LockResponse::Gone),
+        Err(RequestError::LeaseExists) => Ok(LockResponse::Exists),
+        Err(RequestError::NoLeader | RequestError::NotLeader) => Err("too few voters are reachable".into()),
+        Err(RequestError::Unknown) => Err("the leader was lost".into()),
         Err(other) => Err(other.to_string()),
     }
 }
 
-async fn execute(group: &Group, ask: &Ask) -> Result<Answer, Refusal> {
+async fn execute(group: &Group, ask: &LockRequest) -> Result<LockResponse, RequestError> {
     match ask {
-        Ask::Grant { lease, ttl_seconds } => group.grant_as(*lease, *ttl_seconds).await.map(|_| Answer::Lives),
-        Ask::Renew { lease } => group.renew(*lease).await.map(|_| Answer::Lives),
-        Ask::Enqueue { name, lease, holder } => {
-            let place = group.enqueue(&named(name), *lease, holder.clone().into_bytes()).await?;
-            Ok(Answer::Placed { token: place.token })
+        LockRequest::Grant { lease, ttl_seconds } => {
+            group.grant_as(*lease, *ttl_seconds).await.map(|_| LockResponse::Lives)
         }
-        Ask::Await { name, lease, token, wait_ms } => {
-            let place = Place::of(&named(name), *lease, *token);
+        LockRequest::Renew { lease } => group.renew(*lease).await.map(|_| LockResponse::Lives),
+        LockRequest::Enqueue { name, lease, holder } => {
+            let place = group.enqueue(&named(name), *lease, holder.clone().into_bytes()).await?;
+            Ok(LockResponse::Placed { token: place.token })
+        }
+        LockRequest::Await { name, lease, token, wait_ms } => {
+            let place = QueuePosition::of(&named(name), *lease, *token);
             let wait = Duration::from_millis((*wait_ms).min(WAIT_MS_MAX));
             match timeout(wait, group.until_first(&place, |_| {})).await {
-                Ok(first) => first.map(|_| Answer::First),
+                Ok(first) => first.map(|_| LockResponse::First),
                 Err(_) => current_holder(group, place).await,
             }
         }
-        Ask::Revoke { lease } => group.revoke(*lease).await.map(|()| Answer::Gone),
-        Ask::Claim { name, run, floor, holder } => {
+        LockRequest::Revoke { lease } => group.revoke(*lease).await.map(|()| LockResponse::Gone),
+        LockRequest::Claim { name, run, floor, holder } => {
             let claimed = group.claim_once(&[ONCE, name].concat(), run, floor.as_deref(), holder).await?;
             Ok(match claimed {
-                Claimed::Mine(token) => Answer::Mine { token },
-                Claimed::Taken(by) => Answer::Taken { by },
+                Claimed::Mine(token) => LockResponse::Mine { token },
+                Claimed::Taken(by) => LockResponse::Taken { by },
             })
         }
     }
 }
 
 /// Returns the current holder after a wait has timed out.
-async fn current_holder(group: &Group, place: Place) -> Result<Answer, Refusal> {
+async fn current_holder(group: &Group, place: QueuePosition) -> Result<LockResponse, RequestError> {
     let token = place.token;
     let taken = group.look(move |replica| queue(replica.store(), &place.name)).await?;
     match taken.into_iter().next() {
         Some(first) if first.token != token => {
-            Ok(Answer::Behind { holder: String::from_utf8_lossy(&first.value).into_owned() })
+            Ok(LockResponse::Behind { holder: String::from_utf8_lossy(&first.value).into_owned() })
         }
         // The client is first in the queue, but no leader can confirm it.
-        _ => Err(Refusal::NoLeader),
+        _ => Err(RequestError::NoLeader),
     }
 }
 

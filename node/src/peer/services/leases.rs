@@ -1,6 +1,6 @@
 //! Acquires and renews the leases that tasks need from the lock group.
 //!
-//! Each task has a [`Keeper`], the state machine that decides on requests and deadlines. This module performs its
+//! Each task has a [`LeaseRenewer`], the state machine that decides on requests and deadlines. This module performs its
 //! actions.
 
 use std::collections::HashMap;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_protocol::Event;
-use rialto_protocol::ids::ClaimId;
-use rialto_protocol::lease::{Act, Answer, Keeper, Need};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockResponse, Need};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -90,7 +90,7 @@ impl LeaseManager {
                     };
                     let closing = closing.clone();
                     self.keepers.spawn(async move {
-                        let keeper = Keeper::new(&claim, need);
+                        let keeper = LeaseRenewer::new(&claim, need);
                         closing.run_until_cancelled(kept.keep(keeper, released)).await;
                     });
                 }
@@ -111,14 +111,14 @@ struct LeaseRunner {
 }
 
 impl LeaseRunner {
-    async fn keep(self, mut keeper: Keeper, released: CancellationToken) {
-        let mut asking: Option<BoxFuture<'_, Result<Answer, String>>> = None;
+    async fn keep(self, mut keeper: LeaseRenewer, released: CancellationToken) {
+        let mut asking: Option<BoxFuture<'_, Result<LockResponse, String>>> = None;
         let mut is_released = false;
         let mut acts = keeper.turn(clock::now().ms);
         loop {
             for act in acts {
                 match act {
-                    Act::Ask(ask) => {
+                    LeaseAction::Ask(ask) => {
                         asking = Some(match &self.locks {
                             Some(locks) => locks.lease_request(ask).boxed(),
                             None => {
@@ -127,9 +127,9 @@ impl LeaseRunner {
                             }
                         });
                     }
-                    Act::Until(until_ms) => self.deadlines.set(self.claim, until_ms),
+                    LeaseAction::Until(until_ms) => self.deadlines.set(self.claim, until_ms),
                     // Sending fails only during shutdown.
-                    Act::Say(word) => drop(self.events.send(Event::Lease { claim: self.claim, word }).await),
+                    LeaseAction::Say(word) => drop(self.events.send(Event::Lease { claim: self.claim, word }).await),
                 }
             }
             if keeper.is_over() {
@@ -150,7 +150,7 @@ impl LeaseRunner {
     }
 }
 
-async fn answered(asking: &mut Option<BoxFuture<'_, Result<Answer, String>>>) -> Result<Answer, String> {
+async fn answered(asking: &mut Option<BoxFuture<'_, Result<LockResponse, String>>>) -> Result<LockResponse, String> {
     match asking {
         Some(asking) => asking.await,
         None => pending().await,

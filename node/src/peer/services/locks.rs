@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use rialto_locks::node_id;
-use rialto_locks::voters::{Candidate, Standing};
-use rialto_locks_service::{Carry, Group, LogError, Settings, etcd, start};
-use rialto_protocol::ids::{ClusterId, PeerId};
+use rialto_locks::voters::{Candidate, PeerStatus};
+use rialto_locks_service::{Group, LogError, Settings, Transport, etcd, start};
+use rialto_protocol::base::ids::{ClusterId, PeerId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -30,7 +30,7 @@ use crate::mesh::{Mesh, PeerStream};
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;
 /// Maximum size of a message: a snapshot of a full store.
-const MESSAGE_BYTES_MAX: usize = rialto_locks::wire::PARCEL_BYTES_MAX;
+const MESSAGE_BYTES_MAX: usize = rialto_locks::wire::ENVELOPE_BYTES_MAX;
 /// Interval between membership updates to the replica.
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying an unreachable peer.
@@ -96,7 +96,7 @@ struct Wire {
 /// The group's handle on the transport.
 struct Carrier(Arc<Wire>);
 
-impl Carry for Carrier {
+impl Transport for Carrier {
     fn carry(&self, to: u64, bytes: Vec<u8>) -> bool {
         let wire = &self.0;
         let Some(peer) = wire.directory.peer(to) else { return false };
@@ -242,10 +242,10 @@ impl Locks {
 
     /// Serves a client while this peer is a voter. A non-voter's state goes stale, so the client must then reconnect.
     async fn serve_here(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-        let mut told = self.group.changes();
+        let mut status = self.group.changes();
         tokio::select! {
             () = etcd::serve(self.group.clone(), stream, self.closing.clone()) => {}
-            _ = told.wait_for(|told| !told.votes()) => {}
+            _ = status.wait_for(|status| !status.votes()) => {}
         }
     }
 
@@ -294,8 +294,8 @@ impl Locks {
     }
 
     async fn send_voters(&self, mut stream: PeerStream) -> io::Result<()> {
-        let told = self.group.told().voters;
-        let voters = if told.is_empty() { self.cached_voters() } else { told };
+        let status = self.group.told().voters;
+        let voters = if status.is_empty() { self.cached_voters() } else { status };
         let bytes: Vec<u8> = voters.iter().take(16).flat_map(|node| node.to_be_bytes()).collect();
         stream.write_all(&bytes).await?;
         stream.shutdown().await
@@ -308,9 +308,9 @@ impl Locks {
     /// Discovers the current voters. Only a voter's own list is trusted; lists from other peers may be stale and only
     /// suggest whom to query next. After those, the oldest peers are queried first.
     pub async fn voters(&self) -> Vec<u64> {
-        let told = self.group.told();
-        if told.votes() {
-            return told.voters;
+        let status = self.group.told();
+        if status.votes() {
+            return status.voters;
         }
         let Some(mut rows) = self.handle.read(|brain, now| brain.view(now).machines()).await else { return Vec::new() };
         rows.retain(|row| !row.this && row.state != "left" && row.state != "down");
@@ -321,7 +321,7 @@ impl Locks {
         let live: Vec<u64> =
             rows.iter().filter_map(|row| PeerId::from_hex(&row.id)).map(|peer| node_id(&peer.0)).collect();
         let mut next: VecDeque<u64> =
-            told.voters.into_iter().chain(self.cached_voters()).chain(live.iter().copied()).collect();
+            status.voters.into_iter().chain(self.cached_voters()).chain(live.iter().copied()).collect();
         let mut asked = BTreeSet::new();
         while asked.len() < QUERIES_MAX
             && let Some(node) = next.pop_front()
@@ -392,10 +392,10 @@ impl Locks {
                 }
                 let for_ms = (now - seen.1).as_millis() as u64;
                 let standing = match row.state.as_str() {
-                    "left" => Standing::Departed,
-                    "draining" => Standing::Draining(for_ms),
-                    _ if is_up => Standing::Alive(for_ms),
-                    _ => Standing::Down(for_ms),
+                    "left" => PeerStatus::Departed,
+                    "draining" => PeerStatus::Draining(for_ms),
+                    _ if is_up => PeerStatus::Alive(for_ms),
+                    _ => PeerStatus::Down(for_ms),
                 };
                 let since_ms = wall.saturating_sub(row.age_seconds * 1000);
                 candidates.push(Candidate { node, standing, since_ms, rack: row.labels.get("rack").cloned() });

@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_protocol::api::LoginBody;
-use rialto_protocol::effect::Refusal;
+use rialto_protocol::base::ids::KeyId;
+use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::KeyId;
-use rialto_protocol::model::secret::{Duty, Seal, Sealed, Secret, login_name};
+use rialto_protocol::model::secret::{KeyMaintenance, Seal, Sealed, Secret, login_name};
 use tokio_util::sync::CancellationToken;
 
 use crate::api;
@@ -39,7 +39,7 @@ enum SecretError {
     #[error(transparent)]
     Seal(#[from] SealError),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] RequestError),
     #[error("the peer is shutting down")]
     GoingDown,
     #[error("this machine has not received the secret's encryption key yet; try again in a moment")]
@@ -75,7 +75,7 @@ impl SecretManager {
         }
     }
 
-    async fn new_key(&self, readers: &[rialto_protocol::ids::PeerId]) -> Result<(KeyId, SecretKey), SecretError> {
+    async fn new_key(&self, readers: &[rialto_protocol::base::ids::PeerId]) -> Result<(KeyId, SecretKey), SecretError> {
         let (id, key) = (KeyId(random().map_err(SealError::Random)?), SecretKey::draw()?);
         self.seal_for(id, &key, readers).await?;
         Ok((id, key))
@@ -86,7 +86,7 @@ impl SecretManager {
         &self,
         id: KeyId,
         key: &SecretKey,
-        readers: &[rialto_protocol::ids::PeerId],
+        readers: &[rialto_protocol::base::ids::PeerId],
     ) -> Result<(), SecretError> {
         let sealed = readers.iter().filter_map(|peer| Some((*peer, key.seal_to(peer).ok()?))).collect();
         let at = self.handle.read(move |brain, now| brain.view(now).secret_key_made(&id));
@@ -157,7 +157,7 @@ impl SecretManager {
         }
     }
 
-    async fn serve(&self, duty: Duty) -> Result<(), SecretError> {
+    async fn serve(&self, duty: KeyMaintenance) -> Result<(), SecretError> {
         if let Some(readers) = duty.new_key {
             self.new_key(&readers).await?;
             return Ok(());
@@ -209,11 +209,11 @@ impl Logins for SecretManager {
 }
 
 impl api::SecretStore for SecretManager {
-    fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, Refusal>> {
+    fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>> {
         async move {
             self.put(name, value).await.map_err(|error| match error {
-                SecretError::Refused(refusal) => refusal,
-                other => Refusal::Denied(other.to_string()),
+                SecretError::Refused(error) => error,
+                other => RequestError::Denied(other.to_string()),
             })
         }
         .boxed()

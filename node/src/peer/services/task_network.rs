@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_protocol::model::network::Subnet;
-use rialto_protocol::network::{AppNet, Machines};
+use rialto_protocol::view::network::{AppNet, Machines};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::dns::Dns;
-use crate::executor::network::{Keeper, Network};
+use crate::executor::network::{Network, Reconciler};
 use crate::handle::Handle;
 use crate::updates::Scope;
 
@@ -30,7 +30,7 @@ pub fn keep(network: Network, handle: Handle, closing: CancellationToken, machin
 }
 
 async fn follow(network: Network, handle: Handle) {
-    let mut reconciler = Keeper::new(network);
+    let mut reconciler = Reconciler::new(network);
     let mut changes = handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let mut scope = Scope::Everything;

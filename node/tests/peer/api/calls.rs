@@ -8,9 +8,9 @@ use http_body_util::BodyExt;
 use nix::unistd::{User, geteuid};
 use rialto_node::api::{self, CallError, Forward, Peers, fetch_blob, fetch_manifest};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
-use rialto_protocol::effect::{Refusal, Reply};
+use rialto_protocol::base::ids::{AppId, PeerId};
+use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::{AppId, PeerId};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,7 @@ fn deploy_body() -> Value {
     json!({"change": CHANGE, "spec": {"services": {"web": {"image": "host", "command": ["true"], "replicas": 2}}}})
 }
 
-fn changed(request: &Request) -> Result<Reply, Refusal> {
+fn changed(request: &Request) -> Result<Reply, RequestError> {
     let app = match request {
         Request::Deploy { app, .. }
         | Request::Scale { app, .. }
@@ -36,7 +36,7 @@ fn changed(request: &Request) -> Result<Reply, Refusal> {
         _ => return Ok(Reply::Done),
     };
     if app == "nosuch" {
-        return Err(Refusal::NotFound(format!("app {app}")));
+        return Err(RequestError::NotFound(format!("app {app}")));
     }
     let app = AppId { namespace: "default".into(), name: app.clone(), generation: 1 };
     Ok(Reply::Changed { app, copies: 1, changed: true })

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt;
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
-use rialto_protocol::snapshot::Snapshot;
+use rialto_protocol::view::snapshot::Snapshot;
 use serde_json::{Value, json};
 
 use super::fixture::TestApi;

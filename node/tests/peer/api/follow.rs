@@ -9,8 +9,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::{Stream, StreamExt};
 use rialto_node::api::{Identity, Transport};
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
-use rialto_protocol::ids::ChangeId;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 

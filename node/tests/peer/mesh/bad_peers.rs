@@ -7,8 +7,9 @@ use libp2p::{Stream, StreamProtocol, SwarmBuilder, identity, noise, tcp, yamux};
 use libp2p_stream::{Control, OpenStreamError};
 use rialto_node::identity::Identity;
 use rialto_node::mesh::MeshEvent;
-use rialto_protocol::ids::PeerId;
-use rialto_protocol::wire::{self, MESSAGE_BYTES_MAX, Message};
+use rialto_protocol::base::codec::MESSAGE_BYTES_MAX;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::wire::{self, Message};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

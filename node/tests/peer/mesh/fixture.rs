@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rialto_node::identity::Identity;
 use rialto_node::mesh::{Config, Mesh, MeshEvent};
-use rialto_protocol::ids::{ClusterId, PeerId};
+use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::wire::Message;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, RuntimeFlavor};

@@ -2,7 +2,7 @@
 
 use rialto_node::invitation::{Invitation, Secret};
 use rialto_node::mesh::{HelloError, MeshEvent};
-use rialto_protocol::ids::{ClusterId, InvitationId};
+use rialto_protocol::base::ids::{ClusterId, InvitationId};
 
 use super::fixture::{CLUSTER, Node, all_linked, beat, counted};
 

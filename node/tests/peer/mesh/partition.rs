@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::gettid;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use super::fixture::{Node, beat};
 

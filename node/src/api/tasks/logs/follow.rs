@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::ClaimAt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -226,7 +226,7 @@ impl SentStates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::ids::PeerId;
+    use rialto_protocol::base::ids::PeerId;
 
     fn claim(number: u8, attempt: u32, state: &str, begun: bool) -> ClaimAt {
         let claim = ClaimId([number; 16]);

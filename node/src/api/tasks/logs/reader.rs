@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::stream::{BoxStream, StreamExt};
 use rialto_protocol::api::{ErrorCode, LogLine};
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::ClaimAt;
 use tokio::time::sleep;
 use tokio_util::codec::{FramedRead, LinesCodec};

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use axum::body::Bytes;
 use futures::stream::BoxStream;
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 
 /// The API's interface to the logs on this machine.
 pub trait Logs: Send + Sync + 'static {
