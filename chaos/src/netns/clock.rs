@@ -43,3 +43,10 @@ pub(super) fn show(folder: &Path, command: &mut Command) -> Result<()> {
     }
     Ok(())
 }
+
+/// Removes the shared memory and the semaphore that libfaketime leaves behind for a process that has exited.
+pub(super) fn clean_up(pid: u32) {
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        std::fs::remove_file(format!("/dev/shm/{name}_{pid}")).ok();
+    }
+}

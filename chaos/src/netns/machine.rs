@@ -235,7 +235,10 @@ impl Machine {
             _ => Err("still running".into()),
         });
         match ended {
-            Ok((code, _)) => Ok(code),
+            Ok((code, _)) => {
+                clock::clean_up(peer.id());
+                Ok(code)
+            }
             Err(late) => {
                 end(peer);
                 Err(late)
@@ -349,6 +352,21 @@ impl Machine {
         self.flags.extend(flags.iter().map(|flag| flag.to_string()));
     }
 
+    /// Sets the programs for later starts of this peer and for later CLI commands.
+    pub fn set_binaries(&mut self, binaries: Binaries) {
+        self.binaries = binaries;
+    }
+
+    /// Moves the machine to another address in a /24 network, until it boots again. Call it before the peer starts.
+    pub fn set_address(&mut self, address: Ipv4Addr) -> Result<()> {
+        if let Some(netns) = &self.netns {
+            let commands = format!("addr del {}/24 dev eth0\naddr add {address}/24 dev eth0\n", self.address);
+            super::command::feed("ip", &["-n", netns, "-batch", "-"], &commands)?;
+        }
+        self.address = address;
+        Ok(())
+    }
+
     /// The peer's memory in bytes: (RSS, PSS).
     pub fn memory(&self) -> Option<(u64, u64)> {
         processes::memory(self.pid()?)
@@ -370,4 +388,5 @@ impl Drop for Machine {
 fn end(mut child: Child) {
     child.kill().ok();
     child.wait().ok();
+    clock::clean_up(child.id());
 }
