@@ -1,0 +1,53 @@
+//! Records the fixtures of a release with its binaries. Needs root.
+//!
+//! Usage: `record-release BINARIES OUTPUT [data] [cli] [http]`. Without a part, it records all three.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use rialto_chaos::netns::Binaries;
+use rialto_compat::facts::Facts;
+use rialto_compat::{cluster, commands, data, routes, settings};
+
+/// The HTTP scenario runs several times, and a fact is kept only if every run shows it.
+const HTTP_RUNS: usize = 3;
+
+fn main() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [binaries, output, parts @ ..] = &arguments[..] else {
+        bail!("usage: record-release BINARIES OUTPUT [data] [cli] [http]");
+    };
+    let (binaries, output) = (cluster::binaries_in(Path::new(binaries))?, Path::new(output));
+    fs::create_dir_all(output)?;
+    let all = ["data", "cli", "http"].map(String::from);
+    for part in if parts.is_empty() { &all } else { parts } {
+        match part.as_str() {
+            "data" => data::record(&binaries, output)?,
+            "cli" => {
+                fs::write(output.join("commands.txt"), commands::discover(&binaries)?.to_string())?;
+                fs::write(output.join("settings.txt"), settings::observe(&binaries)?.to_string())?;
+            }
+            "http" => fs::write(output.join("http.txt"), record_http(&binaries)?.to_string())?,
+            _ => bail!("unknown part `{part}`; use data, cli or http"),
+        }
+        eprintln!("recorded {part}");
+    }
+    Ok(())
+}
+
+fn record_http(binaries: &Binaries) -> Result<Facts> {
+    let observe = || routes::observe(&mut cluster::machines(3, binaries)?, &Facts::default());
+    let mut facts = observe()?;
+    for _ in 1..HTTP_RUNS {
+        facts.intersect(&observe()?);
+    }
+    // A field with a type is present, so the second fact adds nothing.
+    for section in facts.sections.values_mut() {
+        let typed: Vec<String> = section.iter().filter(|fact| !fact.ends_with(" present")).cloned().collect();
+        for (path, _) in typed.iter().filter_map(|fact| fact.split_once(' ')) {
+            section.remove(&format!("{path} present"));
+        }
+    }
+    Ok(facts)
+}

@@ -1,0 +1,323 @@
+//! Fills the data directories of three peers, archives them, and restores them on other machines.
+//!
+//! | App | Content |
+//! |---|---|
+//! | `shop` | A history of three deploys, a scale, a rollback and a restart |
+//! | `store` | A volume with a file, a secret, a config, and a schedule that appends to the volume |
+//! | `greeter` | A task of the imported image `tiny` |
+//! | `batch` | A finished task with output and an exit code, and a dispatched run |
+//! | `paused` | A rollout that a user paused |
+//! | `reverted` | A failed deploy that the steward rolled back |
+//! | `removed` | An app that was removed |
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rialto_chaos::netns::{Binaries, Lab, Machine, run};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::cluster::{self, ETCD, TIMEOUT, retry, wait_for};
+use crate::http::{Request, elements, get, text};
+use crate::image::{GREETING, Image};
+
+/// The value of the secret `password`.
+pub const SECRET: &str = "correct horse battery staple";
+/// The content of the config `motd`.
+pub const CONFIG: &str = "welcome to the store";
+/// The content of the file `kept` in the volume `store/files`.
+pub const VOLUME_FILE: &str = "written by the release";
+/// The apps whose rollback target is recorded.
+pub const ROLLED_BACK: [&str; 5] = ["shop", "batch", "paused", "reverted", "removed"];
+
+const ARCHIVE: &str = "data.tar.gz";
+const STATE: &str = "state.json";
+/// Fields that depend on the time of the request, on the placement of new tasks or on the wording of messages.
+const VOLATILE: [&str; 6] = ["as_of", "members_seen", "steward", "left_ms", "machines", "reason"];
+
+/// The content of the recorded cluster, as the release reported it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct State {
+    /// The time at which the peers stopped, in seconds since 1970.
+    pub recorded_at: i64,
+    pub cluster_id: String,
+    /// The identity of each machine, by name.
+    pub machines: BTreeMap<String, String>,
+    /// A token that admits one more machine for a day.
+    pub invitation: String,
+    /// The token of the TCP API of the first machine.
+    pub api_token: String,
+    /// Responses that never expire, by path.
+    pub permanent: BTreeMap<String, Value>,
+    /// Responses that garbage collection removes after an hour or more, by path.
+    pub expiring: BTreeMap<String, Value>,
+    /// The claims of the tasks that were running.
+    pub running: Vec<String>,
+    /// The etcd keys with their values and revisions.
+    pub etcd_keys: Value,
+    /// The revision of the lock group's store.
+    pub etcd_revision: i64,
+    /// The first version of the key `fixture/changed`.
+    pub etcd_first_version: Value,
+    /// The spec of each app after the released `rialto rollback APP`.
+    pub rollbacks: BTreeMap<String, Value>,
+}
+
+impl State {
+    /// Reads the state of the release whose files are in `release`.
+    pub fn read(release: &Path) -> Result<Self> {
+        Ok(serde_json::from_slice(&fs::read(release.join(STATE))?)?)
+    }
+}
+
+/// Records the data directories and their content into the directory `release`.
+pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
+    let mut lab = cluster::machines(3, binaries)?;
+    cluster::bootstrap(&mut lab)?;
+    deploy_apps(&lab)?;
+    let mut state = describe(&lab)?;
+    // The peers stop as for an upgrade and leave their tasks running. Then the machines lose power.
+    for index in 0..3 {
+        ensure!(lab.machine_mut(index).stop(TIMEOUT)? == 0, "a peer did not stop cleanly");
+    }
+    for index in 0..3 {
+        lab.die(index)?;
+    }
+    state.recorded_at = now();
+    archive(&lab, &release.join(ARCHIVE))?;
+    drop(lab);
+
+    let mut lab = cluster::machines(3, binaries)?;
+    restore(&mut lab, release, state.recorded_at + 60)?;
+    for app in ROLLED_BACK {
+        state.rollbacks.insert(app.into(), roll_back(lab.machine(0), app)?);
+    }
+    Ok(fs::write(release.join(STATE), serde_json::to_string_pretty(&state)? + "\n")?)
+}
+
+/// Unpacks the recorded data directories on the first three machines, starts their peers and waits for the cluster.
+///
+/// The clocks of all peers in the lab start at `time`, in seconds since 1970, so the result does not depend on today's date.
+pub fn restore(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
+    let (archive, directory) = (release.join(ARCHIVE), lab.folder());
+    run("tar", &["--numeric-owner", "-xzf", &archive.to_string_lossy(), "-C", &directory.to_string_lossy()])?;
+    let offset = time - now();
+    for machine in lab.machines() {
+        machine.set_clock(offset)?;
+    }
+    for index in 0..3 {
+        lab.machine_mut(index).spawn(&[])?;
+    }
+    for index in 0..3 {
+        lab.machine_mut(index).ready()?;
+    }
+    cluster::wait_until_formed(lab)
+}
+
+/// Runs `rialto rollback` without a revision and returns the resulting spec without its service addresses.
+pub fn roll_back(machine: &Machine, app: &str) -> Result<Value> {
+    machine.done(&["rollback", app])?;
+    let mut spec = get(machine, &format!("/v1/apps/{app}"))?["spec"].take();
+    // An app that was removed may come back with other service addresses.
+    for service in spec["services"].as_object_mut().context("no services")?.values_mut() {
+        service.as_object_mut().context("no service")?.remove("address");
+    }
+    Ok(spec)
+}
+
+/// Calls etcd's JSON gateway, for example with the method `kv/range`.
+pub fn etcd(machine: &Machine, method: &str, body: Value) -> Result<Value> {
+    Request::new(&format!("POST /v3/{method}")).json(body).over_tcp(ETCD).fetch(machine)
+}
+
+/// Writes an etcd key and returns the revision of the write.
+pub fn etcd_put(machine: &Machine, key: &str, value: &str) -> Result<i64> {
+    let response = etcd(machine, "kv/put", json!({"key": STANDARD.encode(key), "value": STANDARD.encode(value)}))?;
+    Ok(text(&response["header"]["revision"]).parse()?)
+}
+
+/// Returns all etcd keys with their values, versions, revisions and leases.
+pub fn etcd_keys(machine: &Machine) -> Result<Value> {
+    let all = json!({"key": STANDARD.encode([0]), "range_end": STANDARD.encode([0])});
+    Ok(etcd(machine, "kv/range", all)?["kvs"].take())
+}
+
+/// Takes a lock for a day and returns its fencing token.
+pub fn hold_lock(machine: &Machine, name: &str) -> Result<i64> {
+    let session = Request::new("POST /v1/locks/sessions").json(json!({"ttl_seconds": 86_400})).fetch(machine)?;
+    let body = json!({"session": session["session"], "value": "holder"});
+    let line = Request::new(&format!("POST /v1/locks/queues/{name}")).json(body).fetch(machine)?;
+    line["held"]["token"].as_i64().with_context(|| format!("the lock {name} was not granted: {line}"))
+}
+
+fn now() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs() as i64)
+}
+
+fn deploy_apps(lab: &Lab) -> Result<()> {
+    let machine = lab.machine(0);
+    let write = |name: &str, content: &[u8]| -> Result<String> {
+        let path = lab.folder().join(name);
+        fs::write(&path, content)?;
+        Ok(path.to_string_lossy().into_owned())
+    };
+    let deploy = |app: &str, yaml: &str, flags: &[&str]| -> Result<()> {
+        let file = write("compose.yaml", yaml.as_bytes())?;
+        machine.done(&[&["deploy", "--app", app, "-f", &file], flags].concat())?;
+        Ok(())
+    };
+    let service = |version: u32, more: &str| {
+        let keys = "image: host, init: true, command: sleep infinity";
+        format!("services:\n  web: {{{keys}, environment: {{VERSION: {version}}}, {more}}}\n")
+    };
+
+    deploy("shop", &service(1, "deploy: {replicas: 2}"), &[])?;
+    deploy("shop", &service(2, "deploy: {replicas: 2}"), &[])?;
+    machine.done(&["scale", "shop.web=4"])?;
+    machine.done(&["rollback", "shop"])?;
+    deploy("shop", &service(3, "deploy: {replicas: 3}"), &[])?;
+    machine.done(&["restart", "shop"])?;
+
+    lab.machine(1).done(&["secret", "set", "password", &write("password", SECRET.as_bytes())?])?;
+    wait_for(machine, "/v1/secrets", |body| !elements(&body["secrets"]).is_empty())?;
+    let login = json!({"user": "ada", "password": "sample"});
+    Request::new("PUT /v1/logins/registry.example?unchecked").json(login).fetch(machine)?;
+    let store = format!(
+        r#"services:
+  db:
+    image: host
+    init: true
+    command: sleep infinity
+    volumes: ["files:/data"]
+    secrets: [password]
+    configs: [motd]
+  tick:
+    image: host
+    command: [sh, -c, 'echo $$RIALTO_SCHEDULED_AT >>/data/ticks']
+    volumes: ["files:/data"]
+    x-rialto: {{schedule: {{cron: "*/10 * * * * *", time_zone: Europe/Berlin, catch_up: skip}}}}
+volumes: {{files: }}
+secrets: {{password: {{external: true}}}}
+configs: {{motd: {{content: {CONFIG}}}}}
+"#
+    );
+    deploy("store", &store, &[])?;
+    machine.done(&["exec", "store.db.1", "--", "sh", "-c", &format!("printf '{VOLUME_FILE}' >/data/kept")])?;
+
+    machine.done(&["image", "import", "--name", "tiny", &write("tiny.tar", &Image::new(GREETING).to_archive())?])?;
+    deploy("greeter", "services:\n  main: {image: tiny}\n", &[])?;
+
+    for version in [1, 2] {
+        let job = format!("  job: {{image: host, restart: 'no', command: [sh, -c, 'echo run {version}']}}\n");
+        deploy("batch", &format!("services:\n{job}"), &[])?;
+        machine.done(&["wait", "batch", "--until", "finished"])?;
+    }
+    machine.done(&["job", "dispatch", "batch.job"])?;
+    let output = machine.cli(&["run", "--name", "once", "host", "--", "sh", "-c", "echo out; echo err >&2; exit 7"])?;
+    ensure!(output.code == 7, "the single run did not exit with 7: {output:?}");
+
+    for version in [1, 2] {
+        deploy("paused", &service(version, "deploy: {replicas: 2}, x-rialto: {canary: 1}"), &[])?;
+    }
+    machine.done(&["rollout", "pause", "paused"])?;
+
+    let policy = "deploy: {update_config: {monitor: 2s, failure_action: rollback}}";
+    for version in [1, 2] {
+        deploy("reverted", &service(version, policy), &[])?;
+        wait_for(machine, "/v1/apps/reverted/rollout", |body| {
+            elements(&body["rollouts"]).iter().all(|rollout| rollout["phase"] == "done")
+        })?;
+    }
+    deploy("reverted", &service(3, policy).replace("sleep infinity", "'false'"), &["--detach"])?;
+    wait_for(machine, "/v1/apps/reverted/history", |body| elements(&body["revisions"]).len() == 4)?;
+    machine.done(&["wait", "reverted", "--until", "running"])?;
+
+    deploy("removed", &service(1, "restart: always"), &[])?;
+    machine.done(&["rm", "--yes", "removed"])?;
+    retry("a scheduled run", || Ok(machine.done(&["exec", "store.db.1", "--", "test", "-s", "/data/ticks"])?))?;
+    Ok(())
+}
+
+/// Writes the lock keys, and returns the content of the cluster.
+fn describe(lab: &Lab) -> Result<State> {
+    let machine = lab.machine(0);
+    let mut state = State::default();
+    etcd_put(machine, "fixture/constant", "one")?;
+    etcd_put(machine, "fixture/changed", "first")?;
+    state.etcd_first_version = etcd_keys(machine)?[0].take();
+    etcd_put(lab.machine(1), "fixture/changed", "second")?;
+    etcd_put(machine, "fixture/deleted", "gone")?;
+    etcd(machine, "kv/deleterange", json!({"key": STANDARD.encode("fixture/deleted")}))?;
+    state.etcd_revision = hold_lock(machine, "nightly")?;
+    state.etcd_keys = etcd_keys(machine)?;
+
+    state.invitation = machine.invite(&["--uses", "1"])?;
+    state.api_token = fs::read_to_string(machine.data().join("api-token"))?.trim().into();
+    state.cluster_id = machine.status()?.cluster_id;
+    state.machines = machine.machines()?.into_iter().map(|row| (row.name, row.id)).collect();
+    let running = machine.ps()?.into_iter().filter(|row| row.state == "running" && row.app == "shop");
+    state.running = running.filter_map(|row| row.claim).collect();
+
+    let apps = ["shop", "store", "greeter", "batch", "paused", "reverted"];
+    let of_apps = apps.iter().flat_map(|app| [format!("/v1/apps/{app}"), format!("/v1/apps/{app}/history")]);
+    let resources = ["volumes", "secrets", "logins", "images/tiny", "locks/queues/nightly"];
+    for path in of_apps.chain(resources.map(|resource| format!("/v1/{resource}"))) {
+        let response = stable_part(get(machine, &path)?);
+        state.permanent.insert(path, response);
+    }
+    for path in ["/v1/apps/removed/history?all", "/v1/tasks?app=once&all", "/v1/tasks?app=batch&all"] {
+        state.expiring.insert(path.into(), stable_part(get(machine, path)?));
+    }
+    Ok(state)
+}
+
+/// Removes the [`VOLATILE`] fields.
+fn stable_part(mut value: Value) -> Value {
+    match &mut value {
+        Value::Object(fields) => {
+            fields.retain(|name, _| !VOLATILE.contains(&name.as_str()));
+            fields.values_mut().for_each(|field| *field = stable_part(field.take()));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| *item = stable_part(item.take())),
+        _ => {}
+    }
+    value
+}
+
+/// Archives the data directories without any trace of the recording host.
+fn archive(lab: &Lab, file: &Path) -> Result<()> {
+    let directory = lab.folder().to_string_lossy().into_owned();
+    let mut arguments = vec!["--numeric-owner", "--sort=name", "--use-compress-program=gzip -9n", "-C", &directory];
+    for machine in lab.machines() {
+        // This directory is a copy of parts of the host's `/etc`. The peer makes it again at every start.
+        fs::remove_dir_all(machine.data().join("executor/etc"))?;
+        replace_paths(&machine.data(), &machine.data().to_string_lossy(), &directory)?;
+    }
+    let file = std::path::absolute(file)?.to_string_lossy().into_owned();
+    arguments.extend(["-cf", &file, "m1/data", "m2/data", "m3/data"]);
+    run("tar", &arguments)?;
+    Ok(())
+}
+
+/// Replaces the lab's data directory with the default one in the JSON files below `path`. Fails if any file still names
+/// the lab's directory.
+fn replace_paths(path: &Path, data: &str, lab: &str) -> Result<()> {
+    let kind = fs::symlink_metadata(path)?.file_type();
+    if kind.is_dir() {
+        for entry in fs::read_dir(path)? {
+            replace_paths(&entry?.path(), data, lab)?;
+        }
+    } else if kind.is_file() {
+        if path.extension().is_some_and(|extension| extension == "json") {
+            fs::write(path, fs::read_to_string(path)?.replace(data, "/var/lib/rialto"))?;
+        }
+        ensure!(!String::from_utf8_lossy(&fs::read(path)?).contains(lab), "{} names {lab}", path.display());
+    }
+    Ok(())
+}

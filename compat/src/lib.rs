@@ -1,0 +1,34 @@
+//! Records the behavior of a Rialto release and checks the current code against the recording.
+//!
+//! The program `record-release` and the tests share this library. `compat/README.md` lists the pinned interfaces.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`data`] | Fills, archives and restores the data directories of three peers |
+//! | [`commands`], [`settings`] | Commands, flags, environment variables and configuration keys |
+//! | [`routes`] | Calls every HTTP route and describes the responses |
+//! | [`facts`] | The text format of the recordings |
+//! | [`cluster`], [`http`], [`image`] | A lab cluster, an HTTP client and a tiny container image |
+
+pub mod cluster;
+pub mod commands;
+pub mod data;
+pub mod facts;
+pub mod http;
+pub mod image;
+pub mod routes;
+pub mod settings;
+
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest, Sha256};
+
+/// Returns the directory that holds one directory of frozen files for each release.
+pub fn releases() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("releases")
+}
+
+/// Returns the SHA-256 digest of `bytes` in hexadecimal.
+pub fn sha256(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,151 @@
+//! The settings of `rialtod` with a sample value each, and probes of the environment variables of both programs.
+
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Result, ensure};
+use rialto_chaos::netns::{Binaries, Output, run_within};
+use serde_json::Value;
+
+use crate::cluster::{TIMEOUT, retry};
+use crate::facts::Facts;
+
+/// Each setting of `rialtod` as a flag name, a sample value other than the default, and the same value in the
+/// configuration file. The environment variable is [`variable_of`] the flag.
+pub const SETTINGS: &[(&str, &str, &str)] = &[
+    ("data", "/nonexistent/data", r#"data = "/nonexistent/data""#),
+    ("name", "m9", r#"name = "m9""#),
+    ("listen", "192.0.2.1:7500", r#"listen = "192.0.2.1:7500""#),
+    ("advertise", "192.0.2.9", r#"advertise = ["192.0.2.9"]"#),
+    ("join", "rialto1.sample", r#"join = "rialto1.sample""#),
+    ("api", "192.0.2.1:7401", r#"api = "192.0.2.1:7401""#),
+    ("socket", "/nonexistent/api.sock", r#"socket = "/nonexistent/api.sock""#),
+    ("dns", "none", r#"dns = "none""#),
+    ("etcd", "192.0.2.1:2379", r#"etcd = "192.0.2.1:2379""#),
+    ("task-range", "10.96.0.0/12", r#"task-range = "10.96.0.0/12""#),
+    ("overlay", "always", r#"overlay = "always""#),
+    ("label", "zone=a", r#"labels.zone = "a""#),
+    ("gpu", "4:a100", r#"gpu = "4:a100""#),
+    ("resource", "licence=3", "resources.licence = 3"),
+    ("cpus", "1.5", "cpus = 1.5"),
+    ("memory", "16GiB", r#"memory = "16GiB""#),
+    ("disk", "200g", r#"disk = "200g""#),
+    ("executor", "null", r#"executor = "null""#),
+    ("allow", "cap=NET_ADMIN", r#"allow = ["cap=NET_ADMIN"]"#),
+    ("userns-remap", "100000:65536", r#"userns-remap = "100000:65536""#),
+    ("keep-images", "7d", r#"keep-images = "7d""#),
+    ("minority-hold", "forever", r#"minority-hold = "forever""#),
+];
+
+/// Keys of the configuration file that have no flag.
+const FILE_ONLY: &[&str] = &[
+    "stop-tasks = true",
+    r#"devices.fpga.units = [["/dev/null"]]"#,
+    r#"devices.fpga = {units = [["/dev/null"]], shared = ["/dev/zero"]}"#,
+    r#"registries.default = "registry.example""#,
+    r#"registries.credentials = "/nonexistent/config.json""#,
+    r#"registries.host."registry.example".mirrors = ["mirror.example:5000"]"#,
+    r#"registries.host."registry.example".plain-http = true"#,
+    r#"registries.host."registry.example".ca = "/nonexistent/ca.pem""#,
+    r#"registries.host."registry.example".credentials = "/nonexistent/config.json""#,
+];
+
+/// Returns the environment variable that sets the same value as a flag of `rialtod`.
+pub fn variable_of(flag: &str) -> String {
+    format!("RIALTO_{}", flag.to_uppercase().replace('-', "_"))
+}
+
+/// Returns the environment variables and configuration keys that the programs read.
+pub fn observe(binaries: &Binaries) -> Result<Facts> {
+    let directory = tempfile::tempdir()?;
+    let mut facts = Facts::default();
+    observe_daemon(&binaries.rialtod, directory.path(), &mut facts)?;
+    observe_cli(&binaries.rialto, directory.path(), &mut facts)?;
+    Ok(facts)
+}
+
+fn observe_daemon(rialtod: &Path, directory: &Path, facts: &mut Facts) -> Result<()> {
+    let file = directory.join("rialtod.toml");
+    // With `--stop-tasks` and no data directory, the daemon validates its settings and exits. The flag `--join` would be
+    // validated as a token, so it is not among the samples here.
+    let exit_code = |variable: Option<(&str, &str)>, toml: &str| -> Result<i32> {
+        std::fs::write(&file, toml)?;
+        let mut command = Command::new(rialtod);
+        command.env_clear().env("RIALTO_CONFIG", &file).envs(variable);
+        command.arg("--stop-tasks").arg("--data").arg(directory.join("absent"));
+        Ok(run_within(&mut command, TIMEOUT)?.code)
+    };
+    let samples = SETTINGS.iter().filter(|(flag, ..)| *flag != "join");
+    let variables = samples.clone().map(|(flag, value, _)| (*flag, *value)).chain([("stop-tasks", "true")]);
+    for (flag, sample) in variables {
+        // A rejected value shows that the daemon reads the variable.
+        for value in [sample, "Not Valid"] {
+            let variable = variable_of(flag);
+            let code = exit_code(Some((&variable, value)), "")?;
+            facts.add("rialtod variables", [format!("{variable}={value} exits {code}")]);
+        }
+    }
+    for (variable, value) in [("RIALTO_JOIN", "Not Valid"), ("RIALTO_CONFIG", "/nonexistent/rialtod.toml")] {
+        let code = exit_code(Some((variable, value)), "")?;
+        facts.add("rialtod variables", [format!("{variable}={value} exits {code}")]);
+    }
+    let invalid = ["unknown-key = 1", r#"join = "Not Valid""#];
+    for line in samples.map(|(_, _, line)| line).chain(FILE_ONLY).chain(&invalid) {
+        facts.add("rialtod configuration file", [format!("{line} exits {}", exit_code(None, line)?)]);
+    }
+    Ok(())
+}
+
+fn observe_cli(rialto: &Path, directory: &Path, facts: &mut Facts) -> Result<()> {
+    let absent = directory.join("absent.sock");
+    let command = |variables: &[(&str, &str)], line: &str| {
+        let mut command = Command::new(rialto);
+        command.env_clear().env("RIALTO_SOCKET", &absent).envs(variables.iter().copied());
+        command.current_dir(directory).args(line.split(' '));
+        command
+    };
+    let run = |variables: &[(&str, &str)], line: &str| -> Result<Output> {
+        Ok(run_within(&mut command(variables, line), TIMEOUT)?)
+    };
+    let mut note = |fact: &str, holds: bool| facts.add("rialto variables", holds.then(|| fact.to_owned()));
+
+    let output = run(&[], "status")?;
+    note("RIALTO_SOCKET names the socket", output.code == 5 && output.stderr.contains("absent.sock"));
+    let output = run(&[("RIALTO_API", "unix:first.sock,unix:second.sock")], "status")?;
+    let tried_both = output.stderr.contains("first.sock") && output.stderr.contains("second.sock");
+    note("RIALTO_API lists the peers to try", output.code == 5 && tried_both);
+
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let api = format!("http://{}", listener.local_addr()?);
+    let mut status = command(&[("RIALTO_API", &api), ("RIALTO_API_TOKEN", "sample")], "status");
+    let mut child = status.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let head = read_request_head(&listener);
+    child.kill()?;
+    child.wait()?;
+    let has_token = head?.iter().any(|line| line.eq_ignore_ascii_case("authorization: Bearer sample"));
+    note("RIALTO_API_TOKEN is the bearer token", has_token);
+
+    let app = "name: sample\nservices:\n  main: {image: host, command: 'true'}\n  \
+               optional: {image: host, command: 'true', profiles: [extra]}\n";
+    std::fs::write(directory.join("other.yaml"), app)?;
+    let plan = |variable: (&str, &str)| run(&[("COMPOSE_FILE", "other.yaml"), variable], "plan --offline -o json");
+    let (renamed, extended) = (plan(("COMPOSE_PROJECT_NAME", "renamed"))?, plan(("COMPOSE_PROFILES", "extra"))?);
+    note("COMPOSE_FILE names the app file", renamed.json::<Value>().is_ok() && renamed.code == 0);
+    note("COMPOSE_PROJECT_NAME names the app", renamed.stdout.contains(r#""renamed""#));
+    let has_optional = |output: &Output| output.stdout.contains(r#""optional""#);
+    note("COMPOSE_PROFILES activates profiles", has_optional(&extended) && !has_optional(&renamed));
+    Ok(())
+}
+
+/// Accepts one connection and returns the lines of its request head.
+fn read_request_head(listener: &TcpListener) -> Result<Vec<String>> {
+    listener.set_nonblocking(true)?;
+    let (stream, _) = retry("a connection from rialto", || Ok(listener.accept()?))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    let head: Vec<String> =
+        BufReader::new(stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    ensure!(!head.is_empty(), "rialto sent no request");
+    Ok(head)
+}

@@ -1,0 +1,180 @@
+//! Starts the current daemon on the recorded data directories and checks their content.
+//!
+//! The peers' clocks are set relative to the time of the recording, so these tests pass at any date.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use rialto_chaos::netns::{Lab, Machine};
+use rialto_compat::cluster::{API, TIMEOUT, retry};
+use rialto_compat::data::{self, CONFIG, SECRET, State, VOLUME_FILE};
+use rialto_compat::http::{Request, get};
+use rialto_compat::image::{self, GREETING, Image};
+use serde_json::{Value, json};
+
+use crate::{machines, release};
+
+/// The recorded cluster, running on the current binaries.
+struct Restored {
+    lab: Lab,
+    state: State,
+    /// The time at which the peers started, in seconds since 1970.
+    started_at: i64,
+}
+
+impl Restored {
+    fn after(seconds: i64) -> Option<Self> {
+        let (mut lab, state) = (machines(4)?, State::read(&release()).unwrap());
+        let started_at = state.recorded_at + seconds;
+        data::restore(&mut lab, &release(), started_at).unwrap();
+        Some(Self { lab, state, started_at })
+    }
+
+    fn peers(&self) -> &[Machine] {
+        &self.lab.machines()[..3]
+    }
+
+    /// Repeats a command until it succeeds and its output contains `expected`.
+    fn expect_output(&self, arguments: &[&str], expected: &str) {
+        retry(&arguments.join(" "), || {
+            let output = self.lab.machine(0).done(arguments)?;
+            ensure!(output.stdout.contains(expected), "{output:?} lacks {expected:?}");
+            Ok(())
+        })
+        .unwrap();
+    }
+
+    fn check_responses(&self, recorded: &BTreeMap<String, Value>) {
+        for machine in self.peers() {
+            for (path, expected) in recorded {
+                retry(&format!("GET {path} at {}", machine.name()), || {
+                    let actual = get(machine, path)?;
+                    ensure!(contains(&actual, expected), "expected {expected}, found {actual}");
+                    Ok(())
+                })
+                .unwrap();
+            }
+        }
+    }
+
+    fn check_identities(&self) {
+        for machine in self.peers() {
+            assert_eq!(machine.status().unwrap().cluster_id, self.state.cluster_id);
+            let ids: BTreeMap<_, _> = machine.machines().unwrap().into_iter().map(|row| (row.name, row.id)).collect();
+            assert_eq!(ids, self.state.machines);
+        }
+        let bearer = format!("Bearer {}", self.state.api_token);
+        Request::new("GET /v1/status")
+            .header("Authorization", &bearer)
+            .over_tcp(API)
+            .fetch(self.lab.machine(0))
+            .unwrap();
+    }
+
+    /// New tasks start and receive the recorded volume, secret, config and image.
+    fn check_tasks(&self) {
+        let machine = self.lab.machine(0);
+        let is_new = |claim: &String| !self.state.running.contains(claim);
+        machine
+            .ps_until("three new tasks of shop", TIMEOUT, |rows| {
+                let running = rows.iter().filter(|row| row.app == "shop" && row.state == "running");
+                running.filter(|row| row.claim.as_ref().is_some_and(is_new)).count() == 3
+            })
+            .unwrap();
+        self.expect_output(&["exec", "shop.web.1", "--", "printenv", "VERSION"], "3\n");
+        for (path, content) in [("/data/kept", VOLUME_FILE), ("/run/secrets/password", SECRET), ("/motd", CONFIG)] {
+            self.expect_output(&["exec", "store.db.1", "--", "cat", path], content);
+        }
+
+        let layer = Image::new(GREETING).layer;
+        let mut blob = Request::new(&format!("GET /v1/blobs/{}", image::digest(&layer))).send(machine).unwrap();
+        assert!(blob.bytes().unwrap() == layer, "the layer of the imported image differs");
+        if image::runs_here() {
+            // A new app, so that the output cannot come from a recorded log.
+            machine.done(&["run", "--detach", "--name", "fresh", "tiny"]).unwrap();
+            self.expect_output(&["logs", "fresh"], GREETING);
+        } else {
+            rialto_test_support::skip("the recorded image holds an x86-64 program");
+        }
+    }
+
+    /// The schedule starts runs again. Each run appends its scheduled time to a file in the volume.
+    fn check_schedule(&self) {
+        let last_tick = r#"date -d "$(tail -n 1 /data/ticks)" +%s"#;
+        retry("a scheduled run", || {
+            let output = self.lab.machine(0).done(&["exec", "store.db.1", "--", "sh", "-c", last_tick])?;
+            let time: i64 = output.stdout.trim().parse()?;
+            ensure!(time >= self.started_at && time % 10 == 0, "the last run was scheduled at {time}");
+            Ok(())
+        })
+        .unwrap();
+    }
+
+    fn check_lock_keys(&self) {
+        for machine in self.peers() {
+            assert_eq!(retry("the etcd keys", || data::etcd_keys(machine)).unwrap(), self.state.etcd_keys);
+        }
+        let (machine, first) = (self.lab.machine(0), &self.state.etcd_first_version);
+        let range = json!({"key": first["key"], "revision": first["mod_revision"]});
+        assert_eq!(
+            retry("an old version", || data::etcd(machine, "kv/range", range.clone())).unwrap()["kvs"][0],
+            *first
+        );
+        assert!(retry("a write", || data::etcd_put(machine, "new", "value")).unwrap() > self.state.etcd_revision);
+    }
+
+    fn check_permanent_content(&self) {
+        self.check_identities();
+        self.check_responses(&self.state.permanent);
+        self.check_lock_keys();
+        self.check_tasks();
+        self.check_schedule();
+    }
+
+    fn check_rollback(&self, app: &str) {
+        let (actual, expected) = (data::roll_back(self.lab.machine(0), app).unwrap(), &self.state.rollbacks[app]);
+        assert!(contains(&actual, expected), "the release rolled {app} back to {expected}, not to {actual}");
+    }
+
+    fn stop(mut self) {
+        for index in 0..self.lab.len() {
+            assert_eq!(self.lab.machine_mut(index).stop(TIMEOUT).unwrap(), 0);
+        }
+    }
+}
+
+/// Returns whether `actual` equals `expected` apart from additional fields.
+fn contains(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => {
+            expected.iter().all(|(name, field)| actual.get(name).is_some_and(|found| contains(found, field)))
+        }
+        (Value::Array(actual), Value::Array(expected)) => {
+            actual.len() == expected.len() && actual.iter().zip(expected).all(|(found, item)| contains(found, item))
+        }
+        _ => actual == expected,
+    }
+}
+
+#[test]
+fn the_data_directories_open_a_minute_after_the_recording() {
+    let Some(mut cluster) = Restored::after(60) else { return };
+    cluster.check_responses(&cluster.state.expiring);
+    // The output of a finished task comes from its recorded task directory.
+    let logs = cluster.lab.machine(0).done(&["logs", "once"]).unwrap();
+    assert!(logs.stdout.contains("out\n") && (logs.stdout + &logs.stderr).contains("err\n"));
+    cluster.check_permanent_content();
+    data::ROLLED_BACK.iter().for_each(|app| cluster.check_rollback(app));
+
+    cluster.lab.machine_mut(3).start(&["--join", &cluster.state.invitation]).unwrap();
+    cluster.lab.machine(1).sees(4, TIMEOUT).unwrap();
+    cluster.stop();
+}
+
+#[test]
+fn the_data_directories_open_a_year_after_the_recording() {
+    let Some(cluster) = Restored::after(400 * 86_400) else { return };
+    cluster.check_permanent_content();
+    cluster.check_rollback("shop");
+    cluster.stop();
+}

@@ -1,0 +1,136 @@
+//! Upgrades a cluster from the released binaries to the current ones, one peer at a time, under load.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use anyhow::ensure;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rialto_chaos::netns::{Binaries, Lab, Machine, REPLICAS, WEB, can_build};
+use rialto_compat::cluster::{self, TIMEOUT, retry};
+use rialto_compat::data;
+
+/// The index of the machine that runs `wrk` and no peer.
+const OUTSIDE: usize = 3;
+/// How long the load continues after each step.
+const SOAK: Duration = Duration::from_secs(5);
+
+/// One `wrk` process that sends requests to the published port of one machine.
+struct Load(Child);
+
+impl Load {
+    fn start(lab: &Lab, target: &Machine) -> Self {
+        let (client, address) = (lab.machine(OUTSIDE), (target.address(), 8080).into());
+        retry("a response from the app", || Ok(client.fetch(address, "/")?)).unwrap();
+        let mut wrk = client.inside("wrk");
+        // Each request has its own connection, so the load balancer routes each one.
+        wrk.args(["-t1", "-c2", "-d1h", "--timeout", "30s", "-H", "Connection: close", &format!("http://{address}/")]);
+        Self(wrk.stdout(Stdio::piped()).spawn().unwrap())
+    }
+
+    /// Stops the load and returns the number of requests. Panics if any failed.
+    fn finish(self) -> u64 {
+        kill(Pid::from_raw(self.0.id() as i32), Signal::SIGINT).unwrap();
+        let report = String::from_utf8(self.0.wait_with_output().unwrap().stdout).unwrap();
+        // `wrk` prints these lines only if a request failed.
+        assert!(!report.contains("Socket errors") && !report.contains("Non-2xx"), "{report}");
+        let count = report.lines().find_map(|line| line.trim().split_once(" requests in")?.0.parse().ok());
+        count.filter(|count| *count > 100).unwrap_or_else(|| panic!("too few requests: {report}"))
+    }
+}
+
+/// Returns every attempt of the app's tasks that a peer knows, with its state and start time.
+fn attempts(machine: &Machine) -> BTreeSet<String> {
+    let rows = machine.ps().unwrap().into_iter().filter(|row| row.app == "shop");
+    rows.map(|row| format!("{} {} {:?} {:?} {}", row.task, row.state, row.claim, row.started_at, row.attempt)).collect()
+}
+
+/// Returns the process IDs of the app's servers. Processes that a server forks for one request do not last for two samples.
+fn servers(lab: &Lab) -> BTreeSet<i32> {
+    let sample = || lab.machines().iter().flat_map(|machine| machine.processes_named("httpd")).collect::<BTreeSet<_>>();
+    retry("one server for each replica", || {
+        let first = sample();
+        std::thread::sleep(Duration::from_millis(500));
+        let lasting = &first & &sample();
+        ensure!(lasting.len() == REPLICAS, "{lasting:?}");
+        Ok(lasting)
+    })
+    .unwrap()
+}
+
+/// Deploys a new app with one task on each machine, and checks its output through every peer.
+fn deploy_everywhere(lab: &Lab, at: usize, app: &str) {
+    let file = lab.folder().join("everywhere.yaml");
+    std::fs::write(&file, "services:\n  web: {image: web, environment: {PORT: 80}, deploy: {mode: global}}\n").unwrap();
+    lab.machine(at).done(&["deploy", "--app", app, "-f", &file.to_string_lossy()]).unwrap();
+    for machine in &lab.machines()[..3] {
+        retry("the logs of three tasks", || {
+            let logs = machine.done(&["logs", app])?.stdout;
+            ensure!(logs.matches("listening at").count() == 3, "{logs}");
+            Ok(())
+        })
+        .unwrap();
+    }
+    lab.machine(at).done(&["rm", "--yes", app]).unwrap();
+}
+
+#[test]
+#[ignore = "needs the released binaries in RIALTO_RELEASE_BIN; `make soak` runs it"]
+fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
+    let directory = std::env::var_os("RIALTO_RELEASE_BIN").expect("set RIALTO_RELEASE_BIN to $(scripts/build-release)");
+    if can_build().map_err(rialto_test_support::skip).is_err() || !rialto_test_support::require_program("wrk") {
+        return;
+    }
+    let (released, current) = (cluster::binaries_in(Path::new(&directory)).unwrap(), Binaries::find().unwrap());
+    let mut lab = cluster::machines(4, &released).unwrap();
+    cluster::bootstrap(&mut lab).unwrap();
+    lab.import_web(0).unwrap();
+    lab.deploy_web(1).unwrap();
+    for machine in &lab.machines()[..3] {
+        machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
+    }
+    data::etcd_put(lab.machine(0), "upgrade/key", "value").unwrap();
+    data::hold_lock(lab.machine(0), "nightly").unwrap();
+    let (tasks, processes) = (attempts(lab.machine(0)), servers(&lab));
+
+    let loads: Vec<Load> = lab.machines()[..3].iter().map(|target| Load::start(&lab, target)).collect();
+    std::thread::sleep(SOAK);
+    for index in 0..3 {
+        retry("a write", || data::etcd_put(lab.machine(index), &format!("upgrade/step-{index}"), "value")).unwrap();
+        let keys = retry("the etcd keys", || data::etcd_keys(lab.machine(index))).unwrap();
+
+        let machine = lab.machine_mut(index);
+        assert_eq!(machine.stop(TIMEOUT).unwrap(), 0);
+        machine.set_binaries(current.clone());
+        machine.start(&[]).unwrap();
+        let running = std::fs::read_link(format!("/proc/{}/exe", machine.pid().unwrap())).unwrap();
+        assert_eq!(running, current.rialtod.canonicalize().unwrap());
+        cluster::wait_until_formed(&lab).unwrap();
+
+        // While the versions are mixed, deploy through an upgraded peer and through a released one.
+        deploy_everywhere(&lab, index, &format!("via-upgraded-{index}"));
+        if index < 2 {
+            deploy_everywhere(&lab, 2, &format!("via-released-{index}"));
+        }
+        std::thread::sleep(SOAK);
+        for machine in &lab.machines()[..3] {
+            assert_eq!(attempts(machine), tasks, "the tasks that {} lists", machine.name());
+            assert_eq!(retry("the etcd keys", || data::etcd_keys(machine)).unwrap(), keys);
+        }
+        assert_eq!(servers(&lab), processes);
+    }
+    let requests: Vec<u64> = loads.into_iter().map(Load::finish).collect();
+    println!(
+        "upgraded 3 peers: {} requests {requests:?}, none failed, no task restarted",
+        requests.iter().sum::<u64>()
+    );
+
+    // The current daemon controls the shims of the release, and the released CLI works with the current daemon.
+    lab.machine_mut(0).set_binaries(released);
+    lab.machine(0).done(&["exec", "shop.web.1", "--", "true"]).unwrap();
+    lab.machine(0).done(&["restart", "shop"]).unwrap();
+    lab.machine(0).serves(WEB, REPLICAS, TIMEOUT).unwrap();
+    assert!(servers(&lab).is_disjoint(&processes));
+}
