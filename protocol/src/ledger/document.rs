@@ -55,8 +55,7 @@ const DEFLATED_FROM: usize = 1 << 10;
 const END: &str = "end";
 
 /// The conflict that is reported when the merged services are invalid.
-const UNSOUND: &str =
-    "what was changed last, perhaps in two places at once, does not go together: an earlier state counts";
+const UNSOUND: &str = "the latest changes, which may be concurrent, are incompatible: an earlier state is in effect";
 
 /// The outcomes of finished tasks, by service and slot.
 pub type Outcomes = BTreeMap<String, BTreeMap<String, Outcome>>;
