@@ -13,7 +13,7 @@ use rialto_protocol::api::{
     Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited, LockLine, LockPlace, LockPlaceBody,
     LockQueue, LockQueues, LockSession, LockSessionBody, Locks, LogLine, LoginBody, LoginRow, Logins, Machines,
     PullLine, Pulls, Rebalance, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretBody,
-    SecretSet, Secrets, Stats, Status, TaskRow, Tasks, VolumeBody, VolumeRow, Volumes,
+    SecretSet, Secrets, Stats, Status, TaskRow, Tasks, TypedHistory, TypedStatus, VolumeBody, VolumeRow, Volumes,
 };
 use rialto_protocol::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -63,6 +63,11 @@ pub enum Naming<'a> {
 impl Client {
     /// Returns a summary of the cluster (`GET /v1/status`).
     pub async fn status(&self) -> Result<Answer<Status>, Error> {
+        self.call_json(Call::get("/v1/status")).await
+    }
+
+    /// Like [`Client::status`], and also identifies the warning about held replacements.
+    pub async fn typed_status(&self) -> Result<Answer<TypedStatus>, Error> {
         self.call_json(Call::get("/v1/status")).await
     }
 
@@ -172,9 +177,12 @@ impl Client {
     ///
     /// `all` includes earlier generations and the steward's records of finished work.
     pub async fn history(&self, app: &str, all: bool) -> Result<Answer<History>, Error> {
-        let mut query = Query::new(format!("/v1/apps/{}/history", escaped(app)));
-        query.add("all", all.then_some("true"));
-        self.call_json(Call::get(query.0)).await
+        self.call_json(history_call(app, all)).await
+    }
+
+    /// Like [`Client::history`], and also classifies each revision.
+    pub async fn typed_history(&self, app: &str, all: bool) -> Result<Answer<TypedHistory>, Error> {
+        self.call_json(history_call(app, all)).await
     }
 
     /// Restores an app to the revision `to` (`POST /v1/apps/{app}/rollback`).
@@ -537,6 +545,12 @@ impl Client {
         query.add("after", after.map(|id| id.to_string()).as_deref());
         self.follow(Call::get(query.0)).await
     }
+}
+
+fn history_call(app: &str, all: bool) -> Call {
+    let mut query = Query::new(format!("/v1/apps/{}/history", escaped(app)));
+    query.add("all", all.then_some("true"));
+    Call::get(query.0)
 }
 
 /// Builds a path with a query string.

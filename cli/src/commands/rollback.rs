@@ -1,8 +1,7 @@
 //! `rialto rollback`: selects an earlier revision of an app and restores it.
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::api::{History, RevisionRow};
-use rialto_protocol::history::STEWARD;
+use rialto_protocol::api::TypedHistory;
 
 use super::history::short;
 use crate::args::Rollback;
@@ -12,7 +11,7 @@ use crate::output::{Output, report};
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
     let Rollback { app, to } = rollback;
     // `--to` may name a revision of an earlier generation.
-    let history = client.history(&app, to.is_some()).await?.data;
+    let history = client.typed_history(&app, to.is_some()).await?.data;
     let revision = match &to {
         Some(to) => named(&history, to)?,
         None => before_the_last(&history)?,
@@ -26,9 +25,9 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
 }
 
 /// Finds the revision whose ID is, or ends with, `to`.
-fn named<'a>(history: &'a History, to: &str) -> Result<&'a str, Failure> {
+fn named<'a>(history: &'a TypedHistory, to: &str) -> Result<&'a str, Failure> {
     let app = &history.app;
-    let revisions = history.revisions.iter().map(|row| row.revision.as_str());
+    let revisions = history.revisions.iter().map(|revision| revision.row.revision.as_str());
     let mut meant = revisions.filter(|name| !to.is_empty() && name.ends_with(to));
     let first = meant.next();
     // A retried change may be listed twice.
@@ -46,7 +45,7 @@ fn named<'a>(history: &'a History, to: &str) -> Result<&'a str, Failure> {
 }
 
 /// Finds the revision before the app's last change. Fails if concurrent changes make that ambiguous.
-fn before_the_last(history: &History) -> Result<&str, Failure> {
+fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
     let app = &history.app;
     if !history.conflicts.is_empty() {
         let message = format!("{app} has conflicting concurrent changes, so its previous revision is ambiguous");
@@ -54,13 +53,10 @@ fn before_the_last(history: &History) -> Result<&str, Failure> {
             .hint(format!("list the revisions with `rialto history {app}` and choose one with --to")));
     }
     // Restarts, rollout commands and dispatched runs do not count as changes.
-    let changes_it = |row: &&RevisionRow| {
-        let said = &row.summary;
-        !said.starts_with("run ") && !said.starts_with("restart") && !said.contains(" the rollout of ")
-    };
+    let changes = history.revisions.iter().rev().filter(|revision| revision.kind.alters_spec());
     // An automatic rollback belongs to the change before it. Undoing it alone would restore the failed spec.
-    let changes = history.revisions.iter().rev().filter(changes_it).skip_while(|row| row.author == STEWARD);
-    let mut revisions = changes.map(|row| row.revision.as_str());
+    let changes = changes.skip_while(|revision| revision.by_steward);
+    let mut revisions = changes.map(|revision| revision.row.revision.as_str());
     let last = revisions.next();
     // A retried change may be listed twice.
     revisions.find(|revision| Some(*revision) != last).ok_or_else(|| {
@@ -73,30 +69,36 @@ fn before_the_last(history: &History) -> Result<&str, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn history(revisions: &str, conflicts: usize) -> History {
-        let row = |revision: &str| RevisionRow {
-            revision: revision.into(),
-            at: "2026-01-01T00:00:00.000Z".into(),
-            author: if revision == "undone" { STEWARD } else { "admin" }.into(),
-            machine: "m1".into(),
-            summary: match revision {
-                "restarted" => "restart web".into(),
-                "ran" => "run job".into(),
-                "paused" => "pause the rollout of web".into(),
-                "undone" => "roll web back".into(),
-                "removed" => "remove".into(),
-                _ => "deploy".into(),
-            },
-            generation: 1,
+    /// Parses a history response. Unless `is_released`, it has typed fields and text that would mislead.
+    fn history(revisions: &str, conflicts: usize, is_released: bool) -> TypedHistory {
+        let row = |revision: &str| {
+            let (kind, summary) = match revision {
+                "restarted" => ("restart", "restart web"),
+                "ran" => ("dispatch", "run job"),
+                "paused" => ("rollout_control", "pause the rollout of web"),
+                "undone" => ("service_rollback", "roll web back"),
+                "removed" => ("remove", "remove"),
+                _ => ("deploy", "deploy"),
+            };
+            let by_steward = revision == "undone";
+            let mut row = json!({
+                "revision": revision, "at": "2026-01-01T00:00:00.000Z", "machine": "m1", "generation": 1,
+                "author": if by_steward { "steward" } else { "admin" }, "summary": summary,
+            });
+            if !is_released {
+                (row["kind"], row["by_steward"]) = (kind.into(), by_steward.into());
+                (row["author"], row["summary"]) = ("steward".into(), "restart web".into());
+            }
+            row
         };
-        History {
-            app: "shop".into(),
-            generation: 1,
-            revisions: revisions.split_whitespace().map(row).collect(),
-            conflicts: vec!["web.replicas".into(); conflicts],
-        }
+        let revisions: Vec<_> = revisions.split_whitespace().map(row).collect();
+        let conflicts = vec!["web.replicas"; conflicts];
+        let history = json!({ "app": "shop", "generation": 1, "revisions": revisions, "conflicts": conflicts });
+        serde_json::from_value(history).unwrap()
     }
 
     #[test]
@@ -108,7 +110,7 @@ mod tests {
             ("1a 1b", "c", Err(Exit::NotFound)),
             ("1a", "", Err(Exit::NotFound)),
         ] {
-            let history = history(revisions, 0);
+            let history = history(revisions, 0, false);
             assert_eq!(named(&history, to).map_err(|failure| failure.exit), meant, "{to} of {revisions}");
         }
     }
@@ -127,8 +129,11 @@ mod tests {
             ("", 0, Err(Exit::NotFound)),
             ("a b c", 1, Err(Exit::Refused)),
         ] {
-            let history = history(revisions, conflicts);
-            assert_eq!(before_the_last(&history).map_err(|failure| failure.exit), before, "{revisions}");
+            for is_released in [false, true] {
+                let history = history(revisions, conflicts, is_released);
+                let found = before_the_last(&history).map_err(|failure| failure.exit);
+                assert_eq!(found, before, "{revisions}, released: {is_released}");
+            }
         }
     }
 }

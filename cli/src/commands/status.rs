@@ -1,7 +1,7 @@
 //! `rialto status`: shows a summary of the cluster.
 
 use rialto_client::Client;
-use rialto_protocol::api::{Answer, LinkRow, Status};
+use rialto_protocol::api::{Answer, LinkRow, TypedStatus};
 
 use super::watch;
 use crate::args;
@@ -11,15 +11,15 @@ use crate::table;
 
 pub async fn status(client: &Client, out: Output, status: &args::Status) -> Result<(), Failure> {
     let show = async || {
-        let answer = client.status().await?;
+        let answer = client.typed_status().await?;
         watch::clear(out, status.watch)?;
         out.data(&answer, || shown(&answer))
     };
     watch::repeat(client, status.watch, show).await
 }
 
-fn shown(answer: &Answer<Status>) -> String {
-    let status = &answer.data;
+fn shown(answer: &Answer<TypedStatus>) -> String {
+    let TypedStatus { status, hold, .. } = &answer.data;
     let mut pairs = vec![
         ("cluster", status.cluster_id.clone()),
         ("asked", format!("{} (rialtod {})", status.machine, status.version)),
@@ -29,10 +29,10 @@ fn shown(answer: &Answer<Status>) -> String {
     if let Some(subnet) = &status.subnet {
         pairs.push(("task network", format!("{subnet}{}", links(&status.links))));
     }
-    // What is held back has a line of its own; the sentence says for how long, why, and the way out.
-    pairs.extend(status.warnings.iter().map(|warning| match warning.strip_prefix("holding back ") {
-        Some(held) => ("holding back", held.to_string()),
-        None => ("warning", warning.clone()),
+    // The warning about held replacements has its own label.
+    pairs.extend(status.warnings.iter().enumerate().map(|(index, warning)| match hold {
+        Some(hold) if hold.index == index => ("holding back", hold.detail.clone()),
+        _ => ("warning", warning.clone()),
     }));
     if !status.refused.is_empty() {
         let refused: Vec<String> = status.refused.iter().map(|(what, count)| format!("{what} {count}")).collect();
@@ -53,6 +53,7 @@ fn links(links: &[LinkRow]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rialto_protocol::api::Status;
     use std::collections::BTreeMap;
 
     #[test]
@@ -81,6 +82,15 @@ mod tests {
                 encrypted: false,
             }],
         };
-        insta::assert_snapshot!(shown(&Answer { as_of: 0, members_seen: 1, data: status }));
+        let parsed = |data| Answer { as_of: 0, members_seen: 1, data: serde_json::from_value(data).unwrap() };
+        let mut response = serde_json::to_value(status).unwrap();
+        let released = shown(&parsed(response.clone()));
+        insta::assert_snapshot!(released);
+
+        // With the typed field, the text of the warning does not matter.
+        let detail = "4 replacements for 44 s: sees 1 of 3; `rialto machine unfreeze` goes now";
+        response["hold"] = serde_json::json!({ "index": 0, "detail": detail });
+        response["warnings"][0] = "reworded".into();
+        assert_eq!(shown(&parsed(response)), released);
     }
 }

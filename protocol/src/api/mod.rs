@@ -9,6 +9,7 @@ mod machines;
 pub mod plan;
 pub mod session;
 mod tasks;
+mod typed;
 mod volumes;
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub use images::*;
 pub use locks::*;
 pub use machines::*;
 pub use tasks::*;
+pub(crate) use typed::HOLD_PREFIX;
+pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
 pub use volumes::*;
 
 /// The envelope of every response, which shows how current the data is.

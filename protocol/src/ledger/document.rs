@@ -96,6 +96,8 @@ pub struct Document {
     /// Unresolved conflicts between concurrent edits, one sentence each. All peers choose the same winner, and these
     /// messages expose the values that lost.
     pub conflicts: Vec<String>,
+    /// The locations of the conflicts in the services, for code that acts on them.
+    conflict_paths: Vec<conflicts::Conflict>,
     /// Changes that were concurrent with the removal of the app, and were lost with it.
     pub lost: BTreeSet<Arc<[u8]>>,
     /// Whether the services are invalid, for example because concurrent changes are incompatible.
@@ -140,6 +142,7 @@ impl Document {
             orders: BTreeMap::new(),
             revisions: Arc::default(),
             conflicts: Vec::new(),
+            conflict_paths: Vec::new(),
             lost: BTreeSet::new(),
             is_unsound: false,
             changes: Vec::new(),
@@ -168,6 +171,21 @@ impl Document {
     /// Whether any change is waiting for a dependency.
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Returns whether concurrent changes set different values for a service's image or its digest.
+    pub(crate) fn has_image_conflict(&self, service: &str) -> bool {
+        self.conflict_paths.iter().any(|conflict| {
+            !conflict.is_removal && matches!(conflict.path.strip_prefix(service), Some(".image" | ".image_digest"))
+        })
+    }
+
+    /// Returns the paths of the conflicts that rolling back `service` resolves: its own, or all of them if the merged
+    /// spec is invalid. The values are left out because they may be secret.
+    pub(crate) fn conflicts_resolved_by_rollback(&self, service: &str) -> Vec<&str> {
+        let paths = self.conflict_paths.iter().map(|conflict| conflict.path.as_str());
+        let resolved = paths.filter(|path| self.is_unsound || path.split('.').next() == Some(service));
+        resolved.chain(self.is_unsound.then_some("all services")).collect()
     }
 
     /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
@@ -415,7 +433,9 @@ impl Document {
     fn read_conflicts(&mut self, doc: &Automerge) {
         self.conflicts.clear();
         self.conflicts.extend(self.is_unsound.then(|| UNSOUND.to_string()));
-        self.conflicts.extend(conflicts::find(doc));
+        let (paths, messages): (_, Vec<String>) = conflicts::find(doc).into_iter().unzip();
+        self.conflict_paths = paths;
+        self.conflicts.extend(messages);
         self.lost = conflicts::lost_with_app(doc, &self.changes);
     }
 

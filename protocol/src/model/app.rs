@@ -21,12 +21,6 @@ pub const NAMESPACE: &str = "default";
 /// old runs.
 pub const STEWARD: &str = "steward";
 
-/// The history summary for the rollback of a service. It is stored in change records and parsed by released clients, so
-/// the text must not change.
-pub(crate) fn rolled_back(service: &str) -> String {
-    format!("roll {service} back")
-}
-
 /// The default delay between a machine being marked down and the replacement of a service's tasks, in ms.
 pub const SERVICE_LOST_AFTER_MS: u64 = 2_000;
 /// The same delay for batch tasks, which are more expensive to repeat.

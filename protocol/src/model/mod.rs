@@ -7,6 +7,7 @@
 //! - Queue order: [`rank`].
 
 pub mod app;
+pub mod change;
 pub mod constraint;
 pub mod container;
 pub mod event_log;

@@ -175,7 +175,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
     /// Whether a task failed or went down with its machine. A graceful shutdown also counts as an attempt if retries
     /// are limited.
     fn was_interrupted(&self, claim: &Claim) -> bool {
-        let is_drained = claim.reason.as_deref() == Some(StopReason::Draining.words());
+        let is_drained = StopReason::of_claim(claim) == Some(StopReason::Draining);
         match claim.state {
             ClaimState::Failed => true,
             ClaimState::Stopped => self.is_counted() && is_drained && claim.started_at.is_some(),
@@ -271,7 +271,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
 /// The machine that last had the task, unless the task ended there for a reason other than a drain.
 pub fn last_machine(entries: &[ClaimEntry]) -> Option<PeerId> {
     let last = entries.iter().max_by_key(|entry| (entry.claim.attempt, entry.owner))?;
-    let went_with_it = last.claim.reason.as_deref() == Some(StopReason::Draining.words());
+    let went_with_it = StopReason::of_claim(&last.claim) == Some(StopReason::Draining);
     (went_with_it || !last.claim.state.has_ended()).then_some(last.owner)
 }
 
@@ -327,7 +327,7 @@ pub fn was_up_as(spec: &ServiceSpec, entries: &[ClaimEntry], is_lost: impl Fn(&C
         (ended_at, claim.attempt)
     };
     let last = &entries.iter().max_by_key(until)?.claim;
-    (last.reason.as_deref() != Some(StopReason::Unwanted.words())).then_some(last.revision)
+    (StopReason::of_claim(last) != Some(StopReason::Unwanted)).then_some(last.revision)
 }
 
 /// Whether a task appears to have worked: it did not exit quickly or fail before starting. A task that went down with

@@ -1,23 +1,23 @@
 //! The change history of an app. Its change records are kept until the app has been removed for 30 days.
 
-use crate::api::{History, RevisionRow};
-use crate::base::codec::decode;
+use crate::api::{History, RevisionRow, TypedHistory, TypedRevision};
 use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
 use crate::ledger::Document;
-use crate::ledger::document::ChangeValue;
-use crate::model::app::{NAMESPACE, rolled_back};
+use crate::ledger::change::ClassifiedChange;
+use crate::model::app::NAMESPACE;
+use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
-
-/// Of all that stewards write this alone changes what an app is.
-fn is_rollback(change: &ChangeValue) -> bool {
-    change.summary.split(' ').nth(1).is_some_and(|service| change.summary == rolled_back(service))
-}
 
 impl View<'_> {
     /// The changes to an app, oldest first. `all` adds the steward's bookkeeping and earlier generations. `None` if the
     /// app never existed.
     pub fn history(&self, name: &str, all: bool) -> Option<History> {
+        self.typed_history(name, all).map(History::from)
+    }
+
+    /// Like [`View::history`], and also classifies each revision.
+    pub fn typed_history(&self, name: &str, all: bool) -> Option<TypedHistory> {
         let id = |generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
         let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
         // Among removed apps, a deployed app is preferred to single runs, whose generations are random.
@@ -28,11 +28,11 @@ impl View<'_> {
         for (app, _) in generations.filter(|(app, _)| all || *app == last) {
             for (owner, key) in self.brain.index().changes_of(app) {
                 let Some(record) = self.brain.ledger().get(owner, key).map(|stored| &stored.record) else { continue };
-                let value = record.value.as_ref();
-                let Some(change) = value.and_then(|value| decode::<ChangeValue>(value).ok()) else { continue };
+                let Some(stored) = record.value.as_deref().and_then(ClassifiedChange::decode) else { continue };
+                let ClassifiedChange { value: change, class: ChangeClass { kind, by_steward } } = stored;
                 // Losing a steward's own change is not a conflict.
-                is_lost |= change.author != STEWARD && document.lost.contains(&change.bytes[..]);
-                if change.author == STEWARD && !all && !is_rollback(&change) {
+                is_lost |= !by_steward && document.lost.contains(&change.bytes[..]);
+                if by_steward && !all && kind != ChangeKind::ServiceRollback {
                     continue;
                 }
                 let row = RevisionRow {
@@ -43,16 +43,21 @@ impl View<'_> {
                     summary: change.summary,
                     generation: app.generation,
                 };
-                rows.push((app.generation, Document::place(&change.bytes), record.stamp, row));
+                rows.push((
+                    app.generation,
+                    Document::place(&change.bytes),
+                    record.stamp,
+                    TypedRevision { row, kind, by_steward },
+                ));
             }
         }
         rows.sort_by(|one, other| {
-            (one.0, one.1, one.2, &one.3.revision).cmp(&(other.0, other.1, other.2, &other.3.revision))
+            (one.0, one.1, one.2, &one.3.row.revision).cmp(&(other.0, other.1, other.2, &other.3.row.revision))
         });
         let mut conflicts = document.conflicts.clone();
         let said = || "the app was removed and changed concurrently".to_string();
         conflicts.extend(is_lost.then(said));
-        Some(History {
+        Some(TypedHistory {
             app: name.into(),
             generation: last.generation,
             revisions: rows.into_iter().map(|(_, _, _, row)| row).collect(),

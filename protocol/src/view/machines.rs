@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::View;
-use crate::api::{MachineRow, ResourceRow, Status};
+use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, TypedStatus};
 use crate::base::ids::PeerId;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
@@ -11,20 +11,24 @@ use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_B
 use crate::model::{ClaimState, Executor, Resources};
 use crate::steward::slot::last_machine;
 
+fn hold_warning(detail: &str) -> String {
+    format!("{HOLD_PREFIX}{detail}")
+}
+
 impl View<'_> {
     /// Warnings about missing volumes, held replacements and ports that several apps publish.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks = self.volume_remarks();
         let held = self.held_back();
         if held > 0 {
-            remarks.extend(self.gate_remark(held));
+            remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
         }
         remarks.extend(self.brain.shared_ports());
         remarks
     }
 
     /// Describes for how long and why replacements are held.
-    fn gate_remark(&self, held: u32) -> Option<String> {
+    fn hold_detail(&self, held: u32) -> Option<String> {
         let seconds = |until: u64| until.saturating_sub(self.now.ms).div_ceil(1000);
         let members = self.brain.members();
         let time = match (members.held(self.now), members.pace(self.now)) {
@@ -46,7 +50,7 @@ impl View<'_> {
             ),
         };
         let plural = if held == 1 { "" } else { "s" };
-        Some(format!("holding back {held} replacement{plural} {time}; `rialto machine unfreeze` ends the hold"))
+        Some(format!("{held} replacement{plural} {time}; `rialto machine unfreeze` ends the hold"))
     }
 
     /// The monotonic time in ms at which the hold ends. `Some(None)` is a hold without an end, and `None` means no
@@ -163,6 +167,17 @@ impl View<'_> {
             subnet: self.network_machines().own.map(|(_, subnet)| subnet.to_string()),
             links: Vec::new(),
         }
+    }
+
+    /// Like [`View::status`], and also identifies the warning about held replacements.
+    pub fn typed_status(&self) -> TypedStatus {
+        let status = self.status();
+        let detail = (status.holding_back > 0).then(|| self.hold_detail(status.holding_back)).flatten();
+        let hold = detail.and_then(|detail| {
+            let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
+            Some(HoldWarning { index, detail })
+        });
+        TypedStatus { status, hold }
     }
 
     /// Warnings about peers that exceed their write budget.

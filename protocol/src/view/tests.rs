@@ -173,3 +173,15 @@ fn a_stewards_change_does_not_conflict_with_a_removal() {
         assert_eq!(history.conflicts.len(), conflicts, "{author}: {history:?}");
     }
 }
+
+#[test]
+fn the_history_classifies_a_change_by_its_edit_and_not_by_its_author() {
+    use crate::model::change::ChangeKind;
+    let mut brain = peer(&work(1), None, vec![]);
+    let (app, change) = ("job".to_string(), ChangeId([7; 16]));
+    let request = Request::Renew { app, service: None, author: STEWARD.into(), change };
+    brain.handle(NOW, Event::Request { id: 1, request });
+    let history = brain.view(NOW).typed_history("job", false).unwrap();
+    let classes: Vec<_> = history.revisions.iter().map(|revision| (revision.kind, revision.by_steward)).collect();
+    assert_eq!(classes, [(ChangeKind::Restart, false)]);
+}

@@ -236,6 +236,25 @@ impl StopReason {
             StopReason::Readdressed => "its machine's subnet conflicts with that of another machine",
         }
     }
+
+    /// Returns the reason for which a claim was stopped, if it is one that scheduling depends on.
+    ///
+    /// A claim stores its reason only as text, and peers of release 0.1.0 read and write that text. These five texts
+    /// are therefore part of the wire format. This is the only code that may match them.
+    pub(crate) fn of_claim(claim: &crate::model::Claim) -> Option<Self> {
+        Self::from_legacy_text(claim.reason.as_deref()?)
+    }
+
+    fn from_legacy_text(text: &str) -> Option<Self> {
+        match text {
+            "no longer wanted" => Some(Self::Unwanted),
+            "another copy of the task goes on" => Some(Self::Duplicate),
+            "the machine is being drained" => Some(Self::Draining),
+            "its room went to work of a higher priority" => Some(Self::Preempted),
+            "it ran for longer than its deadline" => Some(Self::Overdue),
+            _ => None,
+        }
+    }
 }
 
 /// A decoded message from a peer.
@@ -316,6 +335,15 @@ mod tests {
         Sing { verses: Vec<u64> },
         Hush,
         Stop { claim: ClaimId, app: AppId, why: &'static str },
+    }
+
+    #[test]
+    fn the_stop_reasons_that_scheduling_reads_keep_their_released_texts() {
+        use StopReason::{Draining, Duplicate, Overdue, Preempted, Unwanted};
+        for reason in [Unwanted, Duplicate, Draining, Preempted, Overdue] {
+            assert_eq!(StopReason::from_legacy_text(reason.words()), Some(reason));
+            assert_eq!(StopReason::from_legacy_text(&format!("cannot run '{}'", reason.words())), None);
+        }
     }
 
     #[test]

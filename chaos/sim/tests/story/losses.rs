@@ -47,6 +47,9 @@ fn a_failed_rollout_restores_the_revision_that_ran_last() {
         let history = cluster.view(cluster.at).history(APP, false).expect("it is there");
         let reported = history.revisions.last().map(|row| (row.author.as_str(), row.summary.as_str()));
         assert_eq!(reported, Some(("steward", "roll db back")));
+        let typed = cluster.view(cluster.at).typed_history(APP, false).expect("it is there").revisions;
+        let class = typed.last().map(|revision| (revision.kind, revision.by_steward));
+        assert_eq!(class, Some((rialto_protocol::model::change::ChangeKind::ServiceRollback, true)));
     }
 }
 

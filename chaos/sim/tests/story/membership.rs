@@ -122,6 +122,9 @@ fn replacements_held_after_a_mass_failure_are_reported() {
         |cluster: &TestCluster| (cluster.view(0).status().holding_back as usize, cluster.view(0).remarks().join("; "));
     let way_out = "`rialto machine unfreeze` ends the hold";
     let sentence = format!("holding back {count} replacements until no machine has failed for 10 s; {way_out}");
+    let typed = cluster.view(0).typed_status();
+    let hold = typed.hold.expect("replacements are held back");
+    assert_eq!([&typed.status.warnings[hold.index], &format!("holding back {}", hold.detail)], [&sentence; 2]);
     assert_eq!(reported(&cluster), (count, sentence));
     cluster.ask(Request::Unfreeze);
     cluster.run(100);

@@ -14,7 +14,7 @@ pub mod validate;
 
 use axum::Json;
 use rialto_protocol::api::{
-    Answer, App, Apps, Changed, DeployBody, ErrorCode, History, RollbackBody, ScaleBody, Tasks,
+    Answer, App, Apps, Changed, DeployBody, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
 };
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -147,9 +147,9 @@ pub async fn history(
     identity: Identity,
     Segment(app): Segment,
     Options(HistoryOptions { all }): Options<HistoryOptions>,
-) -> Result<Json<Answer<History>>, Problem> {
+) -> Result<Json<Answer<TypedHistory>>, Problem> {
     identity.may(Permission::Look)?;
-    api.answer(move |view| view.history(&app, all).ok_or_else(|| no_such_app(&app))).await
+    api.answer(move |view| view.typed_history(&app, all).ok_or_else(|| no_such_app(&app))).await
 }
 
 pub async fn rollback(

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{Answer, ErrorCode, InviteBody, Invited, MachineRow, Machines, Status};
+use rialto_protocol::api::{Answer, ErrorCode, InviteBody, Invited, MachineRow, Machines, TypedStatus};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event;
@@ -76,13 +76,14 @@ pub async fn version(api: Shared, identity: Identity) -> Result<Json<Answer<Vers
     api.answer_with(Version { version, protocol, machine: api.machine.clone() }).await
 }
 
-pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Status>>, Problem> {
+pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<TypedStatus>>, Problem> {
     identity.may(Permission::Look)?;
     let warnings = api.warnings.lock().expect("the lock is not poisoned").clone();
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();
     api.answer(move |view| {
-        let mut status = view.status();
+        let mut typed = view.typed_status();
+        let status = &mut typed.status;
         status.warnings.extend(warnings);
         if let Some(network) = network {
             status.warnings.extend(network.troubles());
@@ -91,7 +92,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Statu
         for (kind, count) in refused {
             *status.refused.entry(kind).or_default() += count;
         }
-        Ok(status)
+        Ok(typed)
     })
     .await
 }

@@ -7,7 +7,7 @@ use crate::base::ids::{ChangeId, PeerId};
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::{Reply, RequestError};
-use crate::ledger::ChangeValue;
+use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
 use crate::membership::State;
@@ -80,16 +80,16 @@ impl Brain {
                 going.extend((!is_ours).then_some((admission.peer, Some(0))));
             }
             if key.kind == Kind::CHANGE
-                && let Ok(mut change) = decode::<ChangeValue>(value)
+                && let Some(mut change) = ClassifiedChange::decode(value)
             {
-                change.summary = format!("{} (written by {name}, whose key was stolen)", change.summary);
+                change.value.summary = format!("{} (written by {name}, whose key was stolen)", change.value.summary);
                 let mut key = key.clone();
                 if self.state.ledger().get(&self.cx.me(), &key).is_some() {
                     // Both peers received the same request and each wrote a change with this id.
                     key.id = ChangeId(self.cx.draw16()).hex().into();
                 }
-                self.state.record_change(&change.app, self.cx.me(), key.clone());
-                self.cx.write(Kind::CHANGE, &key.id, Some(encode(&change)), Urgency::Now);
+                self.state.record_change(&change.value.app, self.cx.me(), key.clone());
+                self.cx.write(Kind::CHANGE, &key.id, Some(change.encode()), Urgency::Now);
             }
         }
         going

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use super::Gossip;
-use crate::base::codec::decode;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
@@ -14,12 +13,12 @@ use crate::brain::cluster::Cluster;
 use crate::brain::context::Context;
 use crate::brain::state::{State, Value, app_of_change};
 use crate::effect::{BadInput, Effect};
+use crate::ledger::Responder;
+use crate::ledger::change::ClassifiedChange;
 use crate::ledger::record::{Entry, Frame, Hash, Kind, Record, RecordKey, Stored, VALUE_BYTES_MAX};
 use crate::ledger::replica::MergeResult;
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::{Mark, Records};
-use crate::ledger::{ChangeValue, Responder};
-use crate::model::app::STEWARD;
 use crate::wire::Message;
 
 /// Minimum interval between removal notices to one peer, in ms.
@@ -335,8 +334,8 @@ impl Brain {
     }
 
     fn report_change(&mut self, one: &Stored) {
-        let change = one.record.value.as_deref().and_then(|value| decode::<ChangeValue>(value).ok());
-        if let Some(change) = change.filter(|change| change.author != STEWARD) {
+        let change = one.record.value.as_deref().and_then(ClassifiedChange::decode);
+        if let Some(change) = change.filter(|change| !change.class.by_steward).map(|change| change.value) {
             let at = self.state.machine_name(&one.record.owner);
             self.cx.note_here("changed", change.app.name, format!("{} at {at}: {}", change.author, change.summary));
         }

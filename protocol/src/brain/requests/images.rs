@@ -43,12 +43,8 @@ impl Brain {
     /// concurrently, because the merge may pair one writer's name with the other's digest.
     fn same_image(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Option<&ServiceSpec> {
         let document = self.state.documents().get(app)?;
-        let is_of_image = |conflict: &String| {
-            let field = conflict.strip_prefix("services.").and_then(|rest| rest.strip_prefix(name));
-            field.is_some_and(|field| field.starts_with(".image is ") || field.starts_with(".image_digest is "))
-        };
         let held = document.spec.services.get(name).filter(|held| held.image == service.image)?;
-        (!document.conflicts.iter().any(is_of_image)).then_some(held)
+        (!document.has_image_conflict(name)).then_some(held)
     }
 
     /// The image names to look up in a registry before a deploy: new names that are unknown or ambiguous in the

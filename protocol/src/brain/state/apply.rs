@@ -15,12 +15,14 @@ use crate::brain::context::{Context, Urgency};
 use crate::brain::steward::SETTLE_MS;
 use crate::brain::{Brain, Restored};
 use crate::effect::BadInput;
+use crate::ledger::change::ClassifiedChange;
 use crate::ledger::document::{DocumentError, EditorId};
 use crate::ledger::index::{Admission, DecodedValue, Departure, Image, Stewardship, SuspicionRecord};
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::{ChangeValue, Document, Edit};
-use crate::model::app::rolled_back;
+use crate::model::app::STEWARD;
+use crate::model::change::ChangeClass;
 use crate::model::event_log::{EVENTS_MAX, EventRecord};
 use crate::model::secret::{Seal, Secret};
 use crate::model::volume::{Released, whole_name_fault};
@@ -382,10 +384,20 @@ impl Brain {
         change: ChangeId,
         urgency: Urgency,
     ) -> bool {
+        self.write_edit(app, edit, Some(author), change, urgency)
+    }
+
+    /// Like [`Brain::edit`], for a change that the steward makes without a request from a user.
+    pub(in crate::brain) fn edit_as_steward(&mut self, app: &AppId, edit: &Edit, change: ChangeId, urgency: Urgency) {
+        self.write_edit(app, edit, None, change, urgency);
+    }
+
+    fn write_edit(&mut self, app: &AppId, edit: &Edit, user: Option<&str>, change: ChangeId, urgency: Urgency) -> bool {
         let hand = EditorId::new(&self.cx.me(), self.cx.config().seed);
         let document = self.state.document(app);
         let before = document.spec.clone();
         let Some(bytes) = document.edit(hand, edit) else { return false };
+        // Release 0.1.0 classifies changes by these summaries, so their fixed words must not change.
         let summary = match edit {
             Edit::Spec(spec) => plan::summary("deploy", &before, spec),
             Edit::Again(spec) => plan::summary("roll back", &before, spec),
@@ -407,12 +419,13 @@ impl Brain {
             }
             Edit::Run { service, .. } => format!("run {service}"),
             Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
-            Edit::Back { service, .. } => rolled_back(service),
+            Edit::Back { service, .. } => format!("roll {service} back"),
         };
-        let value = ChangeValue { app: app.clone(), bytes, author: author.into(), summary };
+        let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
+        let class = ChangeClass { kind: edit.kind(), by_steward: user.is_none() };
         let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
         self.state.record_change(app, self.cx.me(), key.clone());
-        self.cx.write(Kind::CHANGE, &key.id, Some(encode(&value)), urgency);
+        self.cx.write(Kind::CHANGE, &key.id, Some(ClassifiedChange { value, class }.encode()), urgency);
         self.dirty.mark_specs();
         self.dirty.mark_app(app.clone());
         true

@@ -14,7 +14,6 @@ use crate::ledger::index::Slots;
 use crate::ledger::{Document, Edit};
 use crate::market::reasons::FilterReason;
 use crate::membership::Loss;
-use crate::model::app::STEWARD;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{AppSpec, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
 use crate::steward::reconcile::{Plan, Work, reconcile};
@@ -356,8 +355,8 @@ impl Brain {
                 "cannot roll back: the previous revision is no longer known; deploy it again",
             );
         };
-        let conflicts = self.state.documents().get(app).map_or(&[][..], |document| &document.conflicts[..]);
-        let settled = settled_by_back(name, conflicts);
+        let document = self.state.documents().get(app);
+        let settled = document.map(|document| document.conflicts_resolved_by_rollback(name)).unwrap_or_default();
         if !settled.is_empty() {
             let text = format!("the rollback resolves conflicting concurrent changes to: {}", settled.join(", "));
             self.note("conflict", format!("{}.{name}", app.name), text);
@@ -365,7 +364,7 @@ impl Brain {
         let order = RolloutRequest { revision, word: RolloutCommand::Back };
         let edit = Edit::Back { service: name.to_string(), spec: Box::new(spec), order };
         let change = ChangeId(self.cx.draw16());
-        self.edit(app, &edit, STEWARD, change, Urgency::Urgent);
+        self.edit_as_steward(app, &edit, change, Urgency::Urgent);
     }
 
     /// A service's spec at an earlier revision, prepared for a rollback. It keeps the current replica count, which is
@@ -389,16 +388,6 @@ impl Brain {
 /// Returns [`ServiceSpec::revision`] from the document's cache, and computes the hash only if it is missing there.
 pub(crate) fn revision_of(document: &Document, name: &str, service: &ServiceSpec) -> u64 {
     document.revisions.get(name).copied().unwrap_or_else(|| service.revision())
-}
-
-/// The fields whose conflicts a rollback of this service resolves: its own, or all of them if the services are
-/// inconsistent with each other. Only the names are returned, because the values may be secret.
-fn settled_by_back<'a>(service: &str, conflicts: &'a [String]) -> Vec<&'a str> {
-    let fields = || conflicts.iter().filter_map(|text| text.strip_prefix("services.")?.split(' ').next());
-    let is_torn = fields().count() < conflicts.len();
-    let is_of_it = |field: &&str| field.split('.').next() == Some(service);
-    let all = is_torn.then_some("all services");
-    fields().filter(|field| is_torn || is_of_it(field)).chain(all).collect()
 }
 
 /// The event kind and text for a rollout's phase.

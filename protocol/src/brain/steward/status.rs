@@ -10,7 +10,6 @@ use crate::brain::context::Urgency;
 use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
-use crate::model::app::STEWARD;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
 use crate::wire::market::Award;
 
@@ -65,7 +64,7 @@ impl Brain {
             let batch = crate::base::ids::hex(&self.cx.draw16()[..8]);
             let change = ChangeId(self.cx.draw16());
             let edit = Edit::Outcomes { batch, by: by.clone(), outcomes, cursors: std::mem::take(&mut cursors) };
-            self.edit(app, &edit, STEWARD, change, Urgency::Ordinary);
+            self.edit_as_steward(app, &edit, change, Urgency::Ordinary);
         }
     }
 
@@ -166,7 +165,7 @@ impl Brain {
             let seen = *stewarded.finished_ms.get_or_insert(now);
             if at < surplus || now.saturating_sub(seen) > SINGLE_RUN_MS.min(self.cx.config().forget_after_ms) {
                 let change = ChangeId(self.cx.draw16());
-                self.edit(&app, &Edit::Delete, STEWARD, change, Urgency::Ordinary);
+                self.edit_as_steward(&app, &Edit::Delete, change, Urgency::Ordinary);
             }
         }
     }

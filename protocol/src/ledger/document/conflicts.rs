@@ -27,8 +27,17 @@ const MARK: &str = "changed/";
 /// The maps that only stewards write. No user requested these changes, so losing them with the app is not a conflict.
 const STEWARDS_NOTES: [&str; 2] = ["outcomes", "cursors"];
 
+/// The location and cause of a conflict between concurrent changes.
+#[derive(Clone, Debug)]
+pub(super) struct Conflict {
+    /// The path below `services`, such as `web.image`.
+    pub path: String,
+    /// Whether one change removed the path. Otherwise the changes gave it different values.
+    pub is_removal: bool,
+}
+
 /// Describes every conflict in the services, one sentence each. The order is the same on all peers.
-pub(super) fn find(doc: &Automerge) -> Vec<String> {
+pub(super) fn find(doc: &Automerge) -> Vec<(Conflict, String)> {
     let mut found = Vec::new();
     if let Ok(Some((Value::Object(ObjType::Map), services))) = doc.get(ROOT, "services") {
         find_values(doc, &services, &["services"], &mut found);
@@ -36,8 +45,10 @@ pub(super) fn find(doc: &Automerge) -> Vec<String> {
     let lost: BTreeSet<String> = lost(doc).into_iter().map(|(path, _)| path).collect();
     // If a whole service was removed, do not also report its parts.
     let whole = lost.iter().filter(|path| !lost.contains(service_of(path)) || service_of(path) == **path);
-    let said = |path: &String| format!("services.{path} was removed, and somebody else changed it at the same time");
-    found.extend(whole.take(CONFLICTS_MAX).map(said));
+    found.extend(whole.take(CONFLICTS_MAX).map(|path| {
+        let message = format!("services.{path} was removed, and somebody else changed it at the same time");
+        (Conflict { path: path.clone(), is_removal: true }, message)
+    }));
     found
 }
 
@@ -64,7 +75,7 @@ pub(super) fn lost_with_app(doc: &Automerge, changes: &[Arc<[u8]>]) -> BTreeSet<
 }
 
 /// Finds fields with several concurrent values. The last value is the effective one.
-fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<String>) {
+fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<(Conflict, String)>) {
     for field in doc.map_range(map, ..) {
         if found.len() >= CONFLICTS_MAX {
             return;
@@ -93,7 +104,8 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<Stri
                 let set = (!set.is_empty()).then(|| format!("set {}", set.join(", ")));
                 let removed = others.contains(&None).then(|| "removed it".to_string());
                 let did: Vec<String> = set.into_iter().chain(removed).collect();
-                found.push(format!("{} is {read}, and somebody else {}", path.join("."), did.join(" or ")));
+                let message = format!("{} is {read}, and somebody else {}", path.join("."), did.join(" or "));
+                found.push((Conflict { path: path[1..].join("."), is_removal: false }, message));
             }
         }
         if field.value == ValueRef::Object(ObjType::Map) {

@@ -307,6 +307,7 @@ fn an_invalid_merge_falls_back_to_one_state_until_the_next_edit() {
     assert!([&timed, &kept_up].contains(&&*one.spec), "{:?}", one.spec);
     assert_eq!((&one.spec, &one.conflicts), (&two.spec, &two.conflicts));
     assert_eq!(one.conflicts, [UNSOUND]);
+    assert_eq!(one.conflicts_resolved_by_rollback("db"), ["all services"]);
     // A steward's notes do not resolve the conflict, and a late peer gets the same result.
     let cursors = [("web".to_string(), 7)].into();
     let noted = Edit::Outcomes { batch: "a".into(), by: "me".into(), outcomes: BTreeMap::new(), cursors };
@@ -450,4 +451,20 @@ fn some_edit(at: usize, what: u32, number: u32, document: &Document) -> Edit {
             Edit::Spec(wanted)
         }
     }
+}
+
+#[test]
+fn conflicts_are_found_by_their_path() {
+    let image = |name: &str| Edit::Spec(with(|web| web.image = name.into()));
+    let (_, [mut one, _], _) = at_once(spec(3), [image("web:2"), image("web:3")]);
+    assert!(one.has_image_conflict("web") && !one.has_image_conflict("we"));
+    assert_eq!(one.conflicts_resolved_by_rollback("web"), ["web.image"]);
+    assert_eq!(one.conflicts_resolved_by_rollback("db"), [""; 0]);
+    one.edit(editor(1), &image("web:4")).unwrap();
+    assert!(!one.has_image_conflict("web"));
+
+    let scale = |replicas| Edit::Replicas { service: None, replicas, at: 0 };
+    let (_, [one, _], _) = at_once(spec(3), [scale(5), scale(7)]);
+    assert!(!one.has_image_conflict("web"));
+    assert_eq!(one.conflicts_resolved_by_rollback("web"), ["web.replicas"]);
 }

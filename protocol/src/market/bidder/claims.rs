@@ -87,9 +87,9 @@ impl Bidder {
         }
         self.by_bid.entry(claim.bid).or_default().push((claim.task.slot.clone(), claim.id));
         // The final state depends on the stop reason, so recover it from the stored text.
-        let whys = [StopReason::Duplicate, StopReason::Preempted, StopReason::Overdue];
-        let is_why = |why: &StopReason| claim.reason.as_deref() == Some(why.words());
-        let stopping = whys.into_iter().find(is_why).filter(|_| claim.state == ClaimState::Stopping);
+        let stopping = StopReason::of_claim(&claim)
+            .filter(|reason| matches!(reason, StopReason::Duplicate | StopReason::Preempted | StopReason::Overdue))
+            .filter(|_| claim.state == ClaimState::Stopping);
         self.claims.insert(claim.id, LocalClaim { stopping, ..LocalClaim::new(claim, spec.map(Arc::new)) });
     }
 
