@@ -141,7 +141,7 @@ fn concurrent_changes_merge_and_the_conflict_is_shown() {
     let printed = lab.machine(1).done(&["history", "sign"]).unwrap().stderr;
     let size = if printed.contains("SIZE is \"huge\"") { "huge" } else { "large" };
     let other = if size == "huge" { "large" } else { "huge" };
-    let conflict = format!("services.sign.environment.SIZE is \"{size}\", and somebody else set \"{other}\"");
+    let conflict = format!("services.sign.environment.SIZE is \"{size}\", and a concurrent change set \"{other}\"");
     assert!(printed.contains(&conflict), "{printed}");
     // The running tasks reflect the merged document.
     let wears = |wanted: &str| {

@@ -46,7 +46,7 @@ pub(super) fn find(doc: &Automerge) -> Vec<(Conflict, String)> {
     // If a whole service was removed, do not also report its parts.
     let whole = lost.iter().filter(|path| !lost.contains(service_of(path)) || service_of(path) == **path);
     found.extend(whole.take(CONFLICTS_MAX).map(|path| {
-        let message = format!("services.{path} was removed, and somebody else changed it at the same time");
+        let message = format!("services.{path} was removed, and a concurrent change modified it");
         (Conflict { path: path.clone(), is_removal: true }, message)
     }));
     found
@@ -104,7 +104,7 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<(Con
                 let set = (!set.is_empty()).then(|| format!("set {}", set.join(", ")));
                 let removed = others.contains(&None).then(|| "removed it".to_string());
                 let did: Vec<String> = set.into_iter().chain(removed).collect();
-                let message = format!("{} is {read}, and somebody else {}", path.join("."), did.join(" or "));
+                let message = format!("{} is {read}, and a concurrent change {}", path.join("."), did.join(" or "));
                 found.push((Conflict { path: path[1..].join("."), is_removal: false }, message));
             }
         }

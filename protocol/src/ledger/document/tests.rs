@@ -93,7 +93,7 @@ fn a_field_set_concurrently_conflicts_until_it_is_set_again() {
     one.apply(&seven).unwrap();
     two.apply(&five).unwrap();
     assert_eq!((&one.spec, &one.conflicts), (&two.spec, &two.conflicts));
-    assert_eq!(one.conflicts, ["services.web.replicas is 7, and somebody else set 5"]);
+    assert_eq!(one.conflicts, ["services.web.replicas is 7, and a concurrent change set 5"]);
     // Earlier states remain available, each as its author saw it.
     let replicas = |document: &mut Document, change: &[u8]| document.spec_at(change).unwrap().services["web"].replicas;
     assert_eq!([&first, &five, &seven].map(|change| replicas(&mut one, change)), [3, 5, 7]);
@@ -122,7 +122,7 @@ fn conflicts_do_not_depend_on_the_order_of_changes() {
         let mut document = Document::new(app());
         document.apply(&begun).unwrap();
         assert!(order.into_iter().all(|at| document.apply(&changes[at]).is_ok()));
-        assert_eq!(document.conflicts, ["services.web.replicas is 7, and somebody else set 5, 6"], "{order:?}");
+        assert_eq!(document.conflicts, ["services.web.replicas is 7, and a concurrent change set 5, 6"], "{order:?}");
     }
 }
 

@@ -8,7 +8,7 @@ use crate::model::health::{HealthCheck, HealthTest};
 use crate::model::volume::{Bind, VolumeMount};
 use crate::model::{Condition, FailureAction, Pace, Restart, Schedule, Sequence};
 
-const REMOVED: &str = "services.web was removed, and somebody else changed it at the same time";
+const REMOVED: &str = "services.web was removed, and a concurrent change modified it";
 
 /// An app with several identical services.
 fn services(names: &[&str]) -> AppSpec {
@@ -185,42 +185,42 @@ fn concurrent_removal_and_change_of_a_field_conflict_until_the_next_deploy() {
         (
             |web| web.lost_after_ms = Some(5),
             |web| web.lost_after_ms = Some(9),
-            "lost_after_ms is 9, and somebody else removed it",
+            "lost_after_ms is 9, and a concurrent change removed it",
         ),
         (
             |web| web.environment.extend([("B".to_string(), "1".to_string())]),
             |web| web.environment.extend([("B".to_string(), "2".to_string())]),
-            "environment.B is \"2\", and somebody else removed it",
+            "environment.B is \"2\", and a concurrent change removed it",
         ),
         (
             |web| web.container.ulimits.extend([("core".to_string(), Ulimit { soft: 1, hard: 9 })]),
             |web| web.container.ulimits.extend([("core".to_string(), Ulimit { soft: 2, hard: 9 })]),
-            "container.ulimits.core is {\"hard\":9,\"soft\":2}, and somebody else removed it",
+            "container.ulimits.core is {\"hard\":9,\"soft\":2}, and a concurrent change removed it",
         ),
         (
             |web| web.container.health = Some(HealthCheck::default()),
             |web| web.container.health.get_or_insert_default().retries = Some(9),
-            "container.health was removed, and somebody else changed it at the same time",
+            "container.health was removed, and a concurrent change modified it",
         ),
         (
             |web| web.container.health.get_or_insert_default().test = Some(HealthTest::Tcp { port: 80 }),
             |web| web.container.health.get_or_insert_default().test = Some(HealthTest::Tcp { port: 81 }),
-            "container.health was removed, and somebody else changed it at the same time",
+            "container.health was removed, and a concurrent change modified it",
         ),
         (
             |web| web.schedule = Some(Schedule { cron: "0 3 * * *".into(), ..Schedule::default() }),
             |web| web.schedule = Some(Schedule { cron: "0 4 * * *".into(), ..Schedule::default() }),
-            "schedule was removed, and somebody else changed it at the same time",
+            "schedule was removed, and a concurrent change modified it",
         ),
         (
             |web| web.rollout.update = Some(PACE),
             |web| web.rollout.update = Some(Pace { delay_ms: 9, ..PACE }),
-            "rollout.update was removed, and somebody else changed it at the same time",
+            "rollout.update was removed, and a concurrent change modified it",
         ),
         (
             |web| web.rollout.rollback = Some(PACE),
             |web| web.rollout.rollback = Some(Pace { delay_ms: 9, ..PACE }),
-            "rollout.rollback was removed, and somebody else changed it at the same time",
+            "rollout.rollback was removed, and a concurrent change modified it",
         ),
     ];
     for (before, there, told) in rows {
