@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 
 use nix::libc;
 use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
-use rialto_protocol::session::{FRAME_BYTES_MAX, Size};
+use rialto_protocol::api::session::{FRAME_BYTES_MAX, Size};
 use tokio::sync::mpsc;
 
 /// Returns whether stdin and stdout are both terminals.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use program::{invoke, peer, rialto};
-use rialto_protocol::session::Frame;
+use rialto_protocol::api::session::Frame;
 use serde_json::json;
 
 #[test]

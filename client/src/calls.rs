@@ -15,9 +15,9 @@ use rialto_protocol::api::{
     PullLine, Pulls, Rebalance, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretBody,
     SecretSet, Secrets, Stats, Status, TaskRow, Tasks, TypedHistory, TypedStatus, VolumeBody, VolumeRow, Volumes,
 };
-use rialto_protocol::ids::ChangeId;
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::snapshot::Snapshot;
+use rialto_protocol::view::snapshot::Snapshot;
 
 use crate::transport::Call;
 use crate::{Client, Error, Lines};

@@ -21,7 +21,7 @@ mod lines;
 mod session;
 mod transport;
 
-use rialto_protocol::ids::ChangeId;
+use rialto_protocol::base::ids::ChangeId;
 
 pub use calls::{Naming, Part, Wait};
 pub use endpoint::{BadEndpoint, Endpoint};

@@ -2,7 +2,7 @@
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use rialto_protocol::session::{Decoder, FRAME_BYTES_MAX, Frame, Open, UPGRADE};
+use rialto_protocol::api::session::{Decoder, FRAME_BYTES_MAX, Frame, Open, UPGRADE};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use crate::calls::{Query, escaped};

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use rialto_client::{Client, SessionReader, SessionWriter};
-use rialto_protocol::session::{FRAME_BYTES_MAX, Frame, Open};
+use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame, Open};
 use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc;
 

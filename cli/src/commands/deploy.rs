@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rialto_client::{Client, Wait, new_change};
+use rialto_protocol::api::plan::Plan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::plan::Plan;
 use tokio::time::{Instant, sleep};
 
 use super::plan;

@@ -3,7 +3,7 @@
 use std::io;
 
 use rialto_client::{Client, SessionReader, SessionWriter};
-use rialto_protocol::session::{Exec, Frame, Open};
+use rialto_protocol::api::session::{Exec, Frame, Open};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;

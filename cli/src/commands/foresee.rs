@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rialto_client::Client;
-use rialto_protocol::snapshot::Snapshot;
-use rialto_sim::foresee::{ForeseeError, Move, Newcomers, Outlook, Questions, foresee_watched};
+use rialto_protocol::view::snapshot::Snapshot;
+use rialto_sim::foresee::{Forecast, ForeseeError, Move, NewMachines, WhatIf, foresee_watched};
 
 use super::deploy::file;
 use super::{explain, plan};
@@ -35,7 +35,7 @@ pub async fn foresee(client: &Client, out: Output, foresee: Foresee) -> Result<(
 }
 
 /// Runs the simulation and reports its progress periodically.
-async fn watched(snapshot: Snapshot, questions: Questions) -> Result<Result<Outlook, ForeseeError>, Failure> {
+async fn watched(snapshot: Snapshot, questions: WhatIf) -> Result<Result<Forecast, ForeseeError>, Failure> {
     let (machines, lived_ms) = (human::count(snapshot.live.len() as u64, "machine"), Arc::new(AtomicU64::new(0)));
     let lived = lived_ms.clone();
     let mut run = tokio::task::spawn_blocking(move || foresee_watched(&snapshot, &questions, lived));
@@ -50,16 +50,16 @@ async fn watched(snapshot: Snapshot, questions: Questions) -> Result<Result<Outl
     }
 }
 
-fn questions(foresee: Foresee) -> Result<Questions, Failure> {
+fn questions(foresee: Foresee) -> Result<WhatIf, Failure> {
     let Foresee { lose, deploy, add, like, seed } = foresee;
     if add.len() != like.len() {
         let message =
             format!("each --add N needs one --like MACHINE, but got {} --add and {} --like", add.len(), like.len());
         return Err(Failure::usage(message));
     }
-    let add = add.into_iter().zip(like).map(|(count, like)| Newcomers { count: usize::from(count), like }).collect();
+    let add = add.into_iter().zip(like).map(|(count, like)| NewMachines { count: usize::from(count), like }).collect();
     let deploy = deploy.iter().map(|path| file::read_one(path)).collect::<Result<_, _>>()?;
-    Ok(Questions { add, deploy, lose, seed })
+    Ok(WhatIf { add, deploy, lose, seed })
 }
 
 fn failure(error: ForeseeError) -> Failure {
@@ -71,7 +71,7 @@ fn failure(error: ForeseeError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-fn shown(outlook: &Outlook) -> String {
+fn shown(outlook: &Forecast) -> String {
     let mut text = format!("{}\n", headline(outlook));
     if !outlook.under_way.is_empty() {
         let count = human::count(outlook.under_way.len() as u64, "task");
@@ -87,7 +87,7 @@ fn shown(outlook: &Outlook) -> String {
 }
 
 /// Summarizes the scenario and its outcome in one sentence.
-fn headline(outlook: &Outlook) -> String {
+fn headline(outlook: &Forecast) -> String {
     let happens = [
         (&outlook.added, "joins", "join"),
         (&outlook.deployed, "is deployed", "are deployed"),
@@ -126,7 +126,7 @@ fn headline(outlook: &Outlook) -> String {
     format!("if {}: {parts}{}{waited}", happens.join(" and "), settled.unwrap_or_default())
 }
 
-fn moves(outlook: &Outlook, moves: &[Move]) -> String {
+fn moves(outlook: &Forecast, moves: &[Move]) -> String {
     let cells = |one: &Move| {
         let to = match &one.to {
             Some(machine) => machine.clone(),
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn an_outlook_is_a_sentence_and_a_table() {
-        let outlook = Outlook {
+        let outlook = Forecast {
             seed: 1,
             as_of: "2026-01-01T00:00:00Z".into(),
             machines: 3,
@@ -173,7 +173,7 @@ mod tests {
             ..Default::default()
         };
         insta::assert_snapshot!(shown(&outlook));
-        let deploy = Outlook {
+        let deploy = Forecast {
             lost: vec![],
             added: vec!["m1-like-1".into(), "m1-like-2".into()],
             deployed: vec!["shop".into()],
@@ -185,7 +185,7 @@ mod tests {
             ..outlook.clone()
         };
         insta::assert_snapshot!(shown(&deploy));
-        let nothing = Outlook { moves: vec![], waiting: vec![], waited_before: vec![], settled_ms: None, ..outlook };
+        let nothing = Forecast { moves: vec![], waiting: vec![], waited_before: vec![], settled_ms: None, ..outlook };
         assert_eq!(shown(&nothing), "if m3 is lost: no task moves\n");
     }
 }

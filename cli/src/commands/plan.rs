@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use rialto_client::Client;
-use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark};
+use rialto_protocol::api::plan::{Change, Fate, FieldChange, Plan, ServicePlan};
+use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark, plan};
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::plan::{self, Change, Fate, FieldChange, Plan, ServicePlan};
 use serde_json::json;
 
 use super::deploy::file::{self, LoadedApp};

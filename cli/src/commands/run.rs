@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rialto_client::{Client, Error, Lines, Part, RunBody, Wait, new_change};
 use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
-use rialto_protocol::ids::ChangeId;
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{AppSpec, OnLost, Resources, Restart, ServiceSpec};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! `rialto scale`: sets replica counts.
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::compose::REPLICAS_MAX;
+use rialto_protocol::model::limits::REPLICAS_MAX;
 
 use crate::args::Scale;
 use crate::exit::Failure;

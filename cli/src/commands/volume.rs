@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use rialto_client::Client;
+use rialto_protocol::api::session::Open;
 use rialto_protocol::api::{ErrorCode, VolumeRow};
-use rialto_protocol::session::Open;
 
 use super::cp::{push, receive};
 use crate::args::{OneVolume, Volume};

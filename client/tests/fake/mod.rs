@@ -56,7 +56,7 @@ impl Responder {
         let _ = self.0.write_all(text.as_bytes());
     }
 
-    /// Upgrades the connection to a session (`rialto_protocol::session`).
+    /// Upgrades the connection to a session (`rialto_protocol::api::session`).
     pub fn session(mut self) -> UnixStream {
         self.raw("HTTP/1.1 101 X\r\nconnection: upgrade\r\nupgrade: rialto-session\r\n\r\n");
         self.0
