@@ -9,8 +9,8 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Method;
 use hyper::body::Frame;
 use rialto_protocol::api::{
-    Answer, App, AppEvent, AppEvents, Apps, Changed, DeployBody, DispatchBody, Doctor, EventRow, Events, Explanation,
-    Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited, LockLine, LockPlace, LockPlaceBody,
+    App, AppEvent, AppEvents, Apps, Changed, DeployBody, DispatchBody, Doctor, Envelope, EventRow, Events, Explanation,
+    Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited, LockEntry, LockEntryBody, LockLine,
     LockQueue, LockQueues, LockSession, LockSessionBody, Locks, LogLine, LoginBody, LoginRow, Logins, Machines,
     PullLine, Pulls, Rebalance, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretBody,
     SecretSet, Secrets, Stats, Status, TaskRow, Tasks, TypedHistory, TypedStatus, VolumeBody, VolumeRow, Volumes,
@@ -62,12 +62,12 @@ pub enum Naming<'a> {
 
 impl Client {
     /// Returns a summary of the cluster (`GET /v1/status`).
-    pub async fn status(&self) -> Result<Answer<Status>, Error> {
+    pub async fn status(&self) -> Result<Envelope<Status>, Error> {
         self.call_json(Call::get("/v1/status")).await
     }
 
     /// Like [`Client::status`], and also identifies the warning about held replacements.
-    pub async fn typed_status(&self) -> Result<Answer<TypedStatus>, Error> {
+    pub async fn typed_status(&self) -> Result<Envelope<TypedStatus>, Error> {
         self.call_json(Call::get("/v1/status")).await
     }
 
@@ -77,12 +77,12 @@ impl Client {
     }
 
     /// Runs the peer's checks of its own machine (`GET /v1/doctor`).
-    pub async fn doctor(&self) -> Result<Answer<Doctor>, Error> {
+    pub async fn doctor(&self) -> Result<Envelope<Doctor>, Error> {
         self.call_json(Call::get("/v1/doctor")).await
     }
 
     /// Returns the peer's view of the lock group (`GET /v1/locks`).
-    pub async fn locks(&self) -> Result<Answer<Locks>, Error> {
+    pub async fn locks(&self) -> Result<Envelope<Locks>, Error> {
         self.call_json(Call::get("/v1/locks")).await
     }
 
@@ -94,12 +94,12 @@ impl Client {
     }
 
     /// Creates a lease for acquiring locks (`POST /v1/locks/sessions`).
-    pub async fn lock_session(&self, ttl_seconds: u32) -> Result<Answer<LockSession>, Error> {
+    pub async fn lock_session(&self, ttl_seconds: u32) -> Result<Envelope<LockSession>, Error> {
         self.call_json(Call::with(Method::POST, "/v1/locks/sessions", &LockSessionBody { ttl_seconds })).await
     }
 
     /// Resets a lease to its full TTL (`POST /v1/locks/sessions/{session}/renew`).
-    pub async fn renew_lock_session(&self, session: &str) -> Result<Answer<LockSession>, Error> {
+    pub async fn renew_lock_session(&self, session: &str) -> Result<Envelope<LockSession>, Error> {
         let path = format!("/v1/locks/sessions/{}/renew", escaped(session));
         self.call_json(Call::bare(Method::POST, path)).await
     }
@@ -114,17 +114,17 @@ impl Client {
     /// Queues for a lock or a leadership (`POST /v1/locks/queues/{name}`).
     ///
     /// Dropping the stream before its last line leaves the queue.
-    pub async fn wait_for_lock(&self, name: &str, body: &LockPlaceBody) -> Result<Lines<LockLine>, Error> {
+    pub async fn wait_for_lock(&self, name: &str, body: &LockEntryBody) -> Result<Lines<LockLine>, Error> {
         self.follow(Call::with(Method::POST, format!("/v1/locks/queues/{}", escaped(name)), body)).await
     }
 
     /// Lists the locks and elections that have a holder or a queue (`GET /v1/locks/queues`).
-    pub async fn lock_queues(&self) -> Result<Answer<LockQueues>, Error> {
+    pub async fn lock_queues(&self) -> Result<Envelope<LockQueues>, Error> {
         self.call_json(Call::get("/v1/locks/queues")).await
     }
 
     /// Returns the holder and the queue of a lock (`GET /v1/locks/queues/{name}`).
-    pub async fn lock_queue(&self, name: &str) -> Result<Answer<LockQueue>, Error> {
+    pub async fn lock_queue(&self, name: &str) -> Result<Envelope<LockQueue>, Error> {
         self.call_json(Call::get(format!("/v1/locks/queues/{}", escaped(name)))).await
     }
 
@@ -134,13 +134,13 @@ impl Client {
     }
 
     /// Revokes the lease of the holder that has this fencing token (`DELETE /v1/locks/queues/{name}`).
-    pub async fn break_lock(&self, name: &str, token: i64) -> Result<Answer<LockPlace>, Error> {
+    pub async fn break_lock(&self, name: &str, token: i64) -> Result<Envelope<LockEntry>, Error> {
         let path = format!("/v1/locks/queues/{}?token={token}", escaped(name));
         self.call_json(Call::bare(Method::DELETE, path)).await
     }
 
     /// Lists the machines (`GET /v1/machines`).
-    pub async fn machines(&self) -> Result<Answer<Machines>, Error> {
+    pub async fn machines(&self) -> Result<Envelope<Machines>, Error> {
         self.call_json(Call::get("/v1/machines")).await
     }
 
@@ -176,23 +176,23 @@ impl Client {
     /// Lists an app's revisions (`GET /v1/apps/{app}/history`).
     ///
     /// `all` includes earlier generations and the steward's records of finished work.
-    pub async fn history(&self, app: &str, all: bool) -> Result<Answer<History>, Error> {
+    pub async fn history(&self, app: &str, all: bool) -> Result<Envelope<History>, Error> {
         self.call_json(history_call(app, all)).await
     }
 
     /// Like [`Client::history`], and also classifies each revision.
-    pub async fn typed_history(&self, app: &str, all: bool) -> Result<Answer<TypedHistory>, Error> {
+    pub async fn typed_history(&self, app: &str, all: bool) -> Result<Envelope<TypedHistory>, Error> {
         self.call_json(history_call(app, all)).await
     }
 
     /// Restores an app to the revision `to` (`POST /v1/apps/{app}/rollback`).
-    pub async fn rollback(&self, app: &str, to: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
+    pub async fn rollback(&self, app: &str, to: &str, change: ChangeId) -> Result<Envelope<Changed>, Error> {
         let body = RollbackBody { change: change.hex(), to: to.into() };
         self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/rollback", escaped(app)), &body)).await
     }
 
     /// Returns the latest rollout of each service (`GET /v1/apps/{app}/rollout`).
-    pub async fn rollouts(&self, app: &str) -> Result<Answer<Rollouts>, Error> {
+    pub async fn rollouts(&self, app: &str) -> Result<Envelope<Rollouts>, Error> {
         self.call_json(Call::get(format!("/v1/apps/{}/rollout", escaped(app)))).await
     }
 
@@ -203,24 +203,24 @@ impl Client {
         service: Option<&str>,
         action: &str,
         change: ChangeId,
-    ) -> Result<Answer<Changed>, Error> {
+    ) -> Result<Envelope<Changed>, Error> {
         let body = RolloutBody { change: change.hex(), service: service.map(Into::into), action: action.into() };
         self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/rollout", escaped(app)), &body)).await
     }
 
     /// Runs a batch or scheduled service once (`POST /v1/apps/{app}/run`).
-    pub async fn dispatch(&self, app: &str, service: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
+    pub async fn dispatch(&self, app: &str, service: &str, change: ChangeId) -> Result<Envelope<Changed>, Error> {
         let body = DispatchBody { change: change.hex(), service: service.into() };
         self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/run", escaped(app)), &body)).await
     }
 
     /// Explains why the tasks of an app or a service, or one task, are pending (`GET /v1/explain/{name}`).
-    pub async fn explain(&self, name: &str) -> Result<Answer<Explanation>, Error> {
+    pub async fn explain(&self, name: &str) -> Result<Envelope<Explanation>, Error> {
         self.call_json(Call::get(format!("/v1/explain/{}", escaped(name)))).await
     }
 
     /// Returns the moves that would even out load (`GET /v1/rebalance`). With `begin`, also starts them (`POST`).
-    pub async fn rebalance(&self, begin: bool) -> Result<Answer<Rebalance>, Error> {
+    pub async fn rebalance(&self, begin: bool) -> Result<Envelope<Rebalance>, Error> {
         let method = if begin { Method::POST } else { Method::GET };
         self.call_json(Call::bare(method, "/v1/rebalance")).await
     }
@@ -232,7 +232,7 @@ impl Client {
     }
 
     /// Creates a join token (`POST /v1/invitations`).
-    pub async fn invite(&self, ttl: Duration, uses: u32) -> Result<Answer<Invited>, Error> {
+    pub async fn invite(&self, ttl: Duration, uses: u32) -> Result<Envelope<Invited>, Error> {
         let body = InviteBody { ttl_seconds: ttl.as_secs(), uses };
         self.call_json(Call::with(Method::POST, "/v1/invitations", &body)).await
     }
@@ -241,7 +241,7 @@ impl Client {
     ///
     /// `name` selects `app`, `app.service` or `app.service.slot`. `all` includes every retained finished task instead
     /// of the last 100.
-    pub async fn tasks(&self, name: Option<&str>, all: bool) -> Result<Answer<Tasks>, Error> {
+    pub async fn tasks(&self, name: Option<&str>, all: bool) -> Result<Envelope<Tasks>, Error> {
         let mut query = Query::new("/v1/tasks");
         for (key, part) in
             ["app", "service", "slot"].into_iter().zip(name.into_iter().flat_map(|name| name.splitn(3, '.')))
@@ -256,7 +256,7 @@ impl Client {
     ///
     /// With `wait`, the call returns once the task reaches that state. If the duration passes first, it fails with
     /// [`Error::Refused`] and the code `timed_out`.
-    pub async fn task(&self, task: &str, wait: Option<(Wait, Duration)>) -> Result<Answer<TaskRow>, Error> {
+    pub async fn task(&self, task: &str, wait: Option<(Wait, Duration)>) -> Result<Envelope<TaskRow>, Error> {
         let mut query = Query::new(format!("/v1/tasks/{}", escaped(task)));
         let mut extra = Duration::ZERO;
         if let Some((wait, at_most)) = wait {
@@ -268,12 +268,12 @@ impl Client {
     }
 
     /// Lists the apps (`GET /v1/apps`).
-    pub async fn apps(&self) -> Result<Answer<Apps>, Error> {
+    pub async fn apps(&self) -> Result<Envelope<Apps>, Error> {
         self.call_json(Call::get("/v1/apps")).await
     }
 
     /// Returns an app and its spec (`GET /v1/apps/{app}`).
-    pub async fn app(&self, app: &str) -> Result<Answer<App>, Error> {
+    pub async fn app(&self, app: &str) -> Result<Envelope<App>, Error> {
         self.call_json(Call::get(format!("/v1/apps/{}", escaped(app)))).await
     }
 
@@ -286,7 +286,7 @@ impl Client {
         spec: AppSpec,
         resolve: bool,
         change: ChangeId,
-    ) -> Result<Answer<Changed>, Error> {
+    ) -> Result<Envelope<Changed>, Error> {
         let body = DeployBody { change: change.hex(), spec, resolve, asked: false };
         self.call_json(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
     }
@@ -297,7 +297,7 @@ impl Client {
         app: &str,
         spec: AppSpec,
         change: ChangeId,
-    ) -> Result<Answer<Changed>, Error> {
+    ) -> Result<Envelope<Changed>, Error> {
         let body = DeployBody { change: change.hex(), spec, resolve: false, asked: true };
         self.call_json(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
     }
@@ -305,13 +305,13 @@ impl Client {
     /// Resolves the images in `spec` as a deploy would (`POST /v1/apps/{app}/images`).
     ///
     /// `resolve` resolves image tags again, even those that the app already uses.
-    pub async fn image_digests(&self, app: &str, spec: AppSpec, resolve: bool) -> Result<Answer<Resolved>, Error> {
+    pub async fn image_digests(&self, app: &str, spec: AppSpec, resolve: bool) -> Result<Envelope<Resolved>, Error> {
         let path = format!("/v1/apps/{}/images", escaped(app));
         self.call_json(Call::with(Method::POST, path, &ImagesBody { spec, resolve })).await
     }
 
     /// Removes an app, which ends its generation and stops its tasks (`DELETE /v1/apps/{app}`).
-    pub async fn remove(&self, app: &str, change: ChangeId) -> Result<Answer<Changed>, Error> {
+    pub async fn remove(&self, app: &str, change: ChangeId) -> Result<Envelope<Changed>, Error> {
         let path = format!("/v1/apps/{}?change={}", escaped(app), change.hex());
         self.call_json(Call::bare(Method::DELETE, path)).await
     }
@@ -323,7 +323,7 @@ impl Client {
         service: Option<&str>,
         replicas: u32,
         change: ChangeId,
-    ) -> Result<Answer<Changed>, Error> {
+    ) -> Result<Envelope<Changed>, Error> {
         let body = ScaleBody { change: change.hex(), service: service.map(Into::into), replicas };
         self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/scale", escaped(app)), &body)).await
     }
@@ -334,7 +334,7 @@ impl Client {
         app: &str,
         service: Option<&str>,
         change: ChangeId,
-    ) -> Result<Answer<Changed>, Error> {
+    ) -> Result<Envelope<Changed>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/restart", escaped(app)));
         query.add("change", Some(&change.hex()));
         query.add("service", service);
@@ -344,7 +344,7 @@ impl Client {
     /// Waits until `app` or `app.service` reaches a state (`GET /v1/apps/{app}/wait`).
     ///
     /// Fails with the code `timed_out` after `at_most`, or with `unplaceable` if no machine could ever run it.
-    pub async fn wait(&self, name: &str, until: Wait, at_most: Duration) -> Result<Answer<Tasks>, Error> {
+    pub async fn wait(&self, name: &str, until: Wait, at_most: Duration) -> Result<Envelope<Tasks>, Error> {
         let (app, service) = name.split_once('.').map_or((name, None), |(app, service)| (app, Some(service)));
         let mut query = Query::new(format!("/v1/apps/{}/wait", escaped(app)));
         query.add("service", service);
@@ -360,7 +360,7 @@ impl Client {
     }
 
     /// Starts a one-off run and returns once it is accepted (`POST /v1/runs`).
-    pub async fn start(&self, body: &RunBody) -> Result<Answer<Changed>, Error> {
+    pub async fn start(&self, body: &RunBody) -> Result<Envelope<Changed>, Error> {
         self.call_json(Call::with(Method::POST, "/v1/runs", body)).await
     }
 
@@ -378,7 +378,7 @@ impl Client {
     }
 
     /// Returns the resource usage of running tasks, optionally of one app or service (`GET /v1/stats`).
-    pub async fn stats(&self, app: Option<&str>, service: Option<&str>) -> Result<Answer<Stats>, Error> {
+    pub async fn stats(&self, app: Option<&str>, service: Option<&str>) -> Result<Envelope<Stats>, Error> {
         let mut query = Query::new("/v1/stats");
         query.add("app", app);
         query.add("service", service);
@@ -386,19 +386,19 @@ impl Client {
     }
 
     /// Lists the images (`GET /v1/images`).
-    pub async fn images(&self) -> Result<Answer<Images>, Error> {
+    pub async fn images(&self) -> Result<Envelope<Images>, Error> {
         self.call_json(Call::get("/v1/images")).await
     }
 
     /// Returns an image and its configuration (`GET /v1/images/{name}`).
-    pub async fn image(&self, name: &str) -> Result<Answer<ImageDetail>, Error> {
+    pub async fn image(&self, name: &str) -> Result<Envelope<ImageDetail>, Error> {
         self.call_json(Call::get(format!("/v1/images/{}", escaped(name)))).await
     }
 
     /// Uploads a tar archive of an OCI image layout or from `docker save` (`POST /v1/images`).
     ///
     /// The archive is streamed, so the request goes to one peer and is not retried.
-    pub async fn import<S>(&self, name: Naming<'_>, archive: S) -> Result<Answer<ImageRow>, Error>
+    pub async fn import<S>(&self, name: Naming<'_>, archive: S) -> Result<Envelope<ImageRow>, Error>
     where
         S: Stream<Item = io::Result<Bytes>> + Send + 'static,
     {
@@ -420,14 +420,14 @@ impl Client {
     }
 
     /// Returns the progress of the pulls that an app's tasks are waiting for (`GET /v1/pulls`).
-    pub async fn pulls(&self, app: &str) -> Result<Answer<Pulls>, Error> {
+    pub async fn pulls(&self, app: &str) -> Result<Envelope<Pulls>, Error> {
         let mut query = Query::new("/v1/pulls");
         query.add("app", Some(app));
         self.call_json(Call::get(query.0)).await
     }
 
     /// Removes an image from all machines (`DELETE /v1/images/{name}`). `force` removes it even if an app uses it.
-    pub async fn remove_image(&self, name: &str, force: bool) -> Result<Answer<Freed>, Error> {
+    pub async fn remove_image(&self, name: &str, force: bool) -> Result<Envelope<Freed>, Error> {
         let mut query = Query::new(format!("/v1/images/{}", escaped(name)));
         query.add("force", force.then_some("true"));
         self.call_json(Call::bare(Method::DELETE, query.0).waiting(DELETING_MAX)).await
@@ -436,26 +436,26 @@ impl Client {
     /// Deletes unreferenced layers on all machines (`POST /v1/blobs/gc`).
     ///
     /// `unused_for` also deletes images that can be pulled again and that no task has used for that long.
-    pub async fn collect_images(&self, unused_for: Option<Duration>) -> Result<Answer<Freed>, Error> {
+    pub async fn collect_images(&self, unused_for: Option<Duration>) -> Result<Envelope<Freed>, Error> {
         let mut query = Query::new("/v1/blobs/gc");
         query.add("unused_ms", unused_for.map(|time| time.as_millis().to_string()).as_deref());
         self.call_json(Call::bare(Method::POST, query.0).waiting(DELETING_MAX)).await
     }
 
     /// Lists the volumes (`GET /v1/volumes`).
-    pub async fn volumes(&self) -> Result<Answer<Volumes>, Error> {
+    pub async fn volumes(&self) -> Result<Envelope<Volumes>, Error> {
         self.call_json(Call::get("/v1/volumes")).await
     }
 
     /// Returns the active volume of this name, or the copy on `machine` (`GET /v1/volumes/{name}`).
-    pub async fn volume(&self, name: &str, machine: Option<&str>) -> Result<Answer<VolumeRow>, Error> {
+    pub async fn volume(&self, name: &str, machine: Option<&str>) -> Result<Envelope<VolumeRow>, Error> {
         let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
         query.add("machine", machine);
         self.call_json(Call::get(query.0)).await
     }
 
     /// Creates a volume on `machine`, by default on the connected peer's (`POST /v1/volumes`).
-    pub async fn make_volume(&self, name: &str, machine: Option<&str>) -> Result<Answer<VolumeRow>, Error> {
+    pub async fn make_volume(&self, name: &str, machine: Option<&str>) -> Result<Envelope<VolumeRow>, Error> {
         let body = VolumeBody { name: name.into(), machine: machine.map(Into::into) };
         self.call_json(Call::with(Method::POST, "/v1/volumes", &body)).await
     }
@@ -466,7 +466,7 @@ impl Client {
         name: &str,
         machine: Option<&str>,
         force: bool,
-    ) -> Result<Answer<VolumeRow>, Error> {
+    ) -> Result<Envelope<VolumeRow>, Error> {
         let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
         query.add("machine", machine);
         query.add("force", force.then_some("true"));
@@ -474,57 +474,62 @@ impl Client {
     }
 
     /// Abandons a volume whose machine is down (`POST /v1/volumes/{name}/release`).
-    pub async fn release_volume(&self, name: &str) -> Result<Answer<VolumeRow>, Error> {
+    pub async fn release_volume(&self, name: &str) -> Result<Envelope<VolumeRow>, Error> {
         self.call_json(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
     }
 
     /// Restarts one task and returns the attempt that is being stopped (`POST /v1/tasks/{task}/restart`).
-    pub async fn restart(&self, task: &str) -> Result<Answer<TaskRow>, Error> {
+    pub async fn restart(&self, task: &str) -> Result<Envelope<TaskRow>, Error> {
         self.call_json(Call::bare(Method::POST, format!("/v1/tasks/{}/restart", escaped(task)))).await
     }
 
     /// Lists the registries that have stored credentials (`GET /v1/logins`).
-    pub async fn logins(&self) -> Result<Answer<Logins>, Error> {
+    pub async fn logins(&self) -> Result<Envelope<Logins>, Error> {
         self.call_json(Call::get("/v1/logins")).await
     }
 
     /// Stores registry credentials (`PUT /v1/logins/{registry}`). `unchecked` skips verifying them with the registry.
-    pub async fn log_in(&self, registry: &str, login: &LoginBody, unchecked: bool) -> Result<Answer<SecretSet>, Error> {
+    pub async fn log_in(
+        &self,
+        registry: &str,
+        login: &LoginBody,
+        unchecked: bool,
+    ) -> Result<Envelope<SecretSet>, Error> {
         let mut query = Query::new(format!("/v1/logins/{}", escaped(registry)));
         query.add("unchecked", unchecked.then_some("true"));
         self.call_json(Call::with(Method::PUT, query.0, login)).await
     }
 
     /// Removes registry credentials (`DELETE /v1/logins/{registry}`).
-    pub async fn log_out(&self, registry: &str) -> Result<Answer<LoginRow>, Error> {
+    pub async fn log_out(&self, registry: &str) -> Result<Envelope<LoginRow>, Error> {
         self.call_json(Call::bare(Method::DELETE, format!("/v1/logins/{}", escaped(registry)))).await
     }
 
     /// Lists the secrets without their values (`GET /v1/secrets`).
-    pub async fn secrets(&self) -> Result<Answer<Secrets>, Error> {
+    pub async fn secrets(&self) -> Result<Envelope<Secrets>, Error> {
         self.call_json(Call::get("/v1/secrets")).await
     }
 
     /// Sets a secret (`PUT /v1/secrets/{name}`).
-    pub async fn set_secret(&self, name: &str, value: &[u8]) -> Result<Answer<SecretSet>, Error> {
+    pub async fn set_secret(&self, name: &str, value: &[u8]) -> Result<Envelope<SecretSet>, Error> {
         let body = SecretBody::of(value);
         self.call_json(Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body)).await
     }
 
     /// Removes a secret (`DELETE /v1/secrets/{name}`).
-    pub async fn remove_secret(&self, name: &str) -> Result<Answer<SecretSet>, Error> {
+    pub async fn remove_secret(&self, name: &str) -> Result<Envelope<SecretSet>, Error> {
         self.call_json(Call::bare(Method::DELETE, format!("/v1/secrets/{}", escaped(name)))).await
     }
 
     /// Returns the connected peer's events, starting after the ID `after` (`GET /v1/events`).
-    pub async fn events(&self, after: Option<u64>) -> Result<Answer<Events>, Error> {
+    pub async fn events(&self, after: Option<u64>) -> Result<Envelope<Events>, Error> {
         let mut query = Query::new("/v1/events");
         query.add("after", after.map(|id| id.to_string()).as_deref());
         self.call_json(Call::get(query.0)).await
     }
 
     /// Returns an app's events from all peers, starting after the cursor `after` (`GET /v1/apps/{app}/events`).
-    pub async fn app_events(&self, app: &str, after: Option<&str>) -> Result<Answer<AppEvents>, Error> {
+    pub async fn app_events(&self, app: &str, after: Option<&str>) -> Result<Envelope<AppEvents>, Error> {
         let mut query = Query::new(format!("/v1/apps/{}/events", escaped(app)));
         query.add("after", after);
         self.call_json(Call::get(query.0)).await

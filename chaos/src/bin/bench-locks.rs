@@ -327,7 +327,7 @@ impl Rialto {
     }
 
     fn voting(&self) -> Result<Locks> {
-        let votes = || match self.lab.machine(0).api::<rialto_protocol::api::Answer<Locks>>("/v1/locks") {
+        let votes = || match self.lab.machine(0).api::<rialto_protocol::api::Envelope<Locks>>("/v1/locks") {
             Ok(locks) if locks.data.voters.len() == 3 && locks.data.quorum => Ok(locks.data),
             other => Err(format!("{other:?}")),
         };

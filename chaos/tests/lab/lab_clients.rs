@@ -13,7 +13,7 @@ use etcd_client::{
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User};
 use rialto_chaos::netns::{Lab, until};
-use rialto_protocol::api::{Answer, Locks};
+use rialto_protocol::api::{Envelope, Locks};
 use serde_json::Value;
 
 use crate::{Permit, TIMEOUT, permit};
@@ -28,7 +28,7 @@ fn three_voters() -> Option<(Permit, Lab)> {
     let mut lab = Lab::new(3).unwrap();
     lab.set_flags(&["--etcd", &format!("0.0.0.0:{PORT}")]);
     lab.found().unwrap();
-    let votes = || match lab.machine(0).api::<Answer<Locks>>("/v1/locks") {
+    let votes = || match lab.machine(0).api::<Envelope<Locks>>("/v1/locks") {
         Ok(reported) if reported.data.voters.len() == 3 && reported.data.quorum => Ok(()),
         other => Err(format!("{other:?}")),
     };

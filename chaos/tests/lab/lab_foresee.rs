@@ -68,7 +68,10 @@ fn every_peer_explains_pending_tasks() {
             other => Err(format!("{other:?}")),
         };
         let (reported, _) = rialto_chaos::netns::until("the steward's reasons", TIMEOUT, reported).unwrap();
-        assert_eq!(reported["services"][0]["machines"][0]["text"], "the constraint node.labels.zone == moon is not met");
+        assert_eq!(
+            reported["services"][0]["machines"][0]["text"],
+            "the constraint node.labels.zone == moon is not met"
+        );
         // In a new cluster the steward may still change, and a new steward first waits for updates.
         let text = || match machine.done(&["explain", "job"]) {
             Ok(output) if output.stdout.contains("no machine accepts it") => Ok(output.stdout),

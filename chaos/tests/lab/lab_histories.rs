@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Compare, CompareOp, Error, LockOptions, Txn, TxnOp};
 use rialto_chaos::netns::{Lab, NetworkHandle, until};
-use rialto_locks_sim::history::{Act, Op};
-use rialto_locks_sim::linear::{Verdict, check};
-use rialto_protocol::api::{Answer, Locks, Machines};
+use rialto_locks_sim::history::{Action, Op};
+use rialto_locks_sim::linearizability::{Verdict, check};
+use rialto_protocol::api::{Envelope, Locks, Machines};
 
 use crate::{TIMEOUT, permit};
 
@@ -72,7 +72,7 @@ async fn connected(stage: &Stage) -> Option<Client> {
 /// Reads, writes and swaps registers. An operation with an unknown outcome has no end time.
 async fn run_register_client(stage: &Stage, seed: u64) -> Vec<(usize, Op)> {
     let mut reported = Vec::new();
-    let mut rng = rialto_sim::Dice::new(seed, "reckoner");
+    let mut rng = rialto_sim::SimRng::new(seed, "reckoner");
     while let Some(mut client) = connected(stage).await {
         loop {
             if stage.is_over() {
@@ -81,9 +81,9 @@ async fn run_register_client(stage: &Stage, seed: u64) -> Vec<(usize, Op)> {
             let number = 1 + stage.numbers.fetch_add(1, SeqCst);
             let key = stage.now() as usize / AGE_US * KEYS + rng.below(KEYS as u64) as usize;
             let wanted = match rng.below(3) {
-                0 => Act::Read(0),
-                1 => Act::Write(number),
-                _ => Act::Swap(number.saturating_sub(1 + rng.below(6)), number, false),
+                0 => Action::Read(0),
+                1 => Action::Write(number),
+                _ => Action::Swap(number.saturating_sub(1 + rng.below(6)), number, false),
             };
             let begun = stage.now();
             let answer = tokio::time::timeout(REQUEST_TIMEOUT, act(&mut client, key, wanted)).await;
@@ -91,7 +91,7 @@ async fn run_register_client(stage: &Stage, seed: u64) -> Vec<(usize, Op)> {
             match answer {
                 Ok(Ok(act)) => reported.push((key, Op { begun, ended: Some(ended), act })),
                 _ => {
-                    let is_read = matches!(wanted, Act::Read(_));
+                    let is_read = matches!(wanted, Action::Read(_));
                     reported.extend((!is_read).then_some((key, Op { begun, ended: None, act: wanted })));
                     // The peer may be down.
                     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -104,22 +104,22 @@ async fn run_register_client(stage: &Stage, seed: u64) -> Vec<(usize, Op)> {
     reported
 }
 
-async fn act(client: &mut Client, key: usize, wanted: Act) -> Result<Act, Error> {
+async fn act(client: &mut Client, key: usize, wanted: Action) -> Result<Action, Error> {
     let key = format!("number/{key}");
     Ok(match wanted {
-        Act::Read(_) => {
+        Action::Read(_) => {
             let found = client.get(key, None).await?;
             let number = found.kvs().first().and_then(|kv| kv.value_str().ok()?.parse().ok());
-            Act::Read(number.unwrap_or(0))
+            Action::Read(number.unwrap_or(0))
         }
-        Act::Write(number) => client.put(key, number.to_string(), None).await.map(|_| wanted)?,
-        Act::Swap(old, new, _) => {
+        Action::Write(number) => client.put(key, number.to_string(), None).await.map(|_| wanted)?,
+        Action::Swap(old, new, _) => {
             let is_old = match old {
                 0 => Compare::create_revision(key.clone(), CompareOp::Equal, 0),
                 old => Compare::value(key.clone(), CompareOp::Equal, old.to_string()),
             };
             let swap = Txn::new().when([is_old]).and_then([TxnOp::put(key, new.to_string(), None)]);
-            Act::Swap(old, new, client.txn(swap).await?.succeeded())
+            Action::Swap(old, new, client.txn(swap).await?.succeeded())
         }
     })
 }
@@ -127,7 +127,7 @@ async fn act(client: &mut Client, key: usize, wanted: Act) -> Result<Act, Error>
 /// Repeatedly takes the lock, holds it briefly and releases it.
 async fn hold(stage: &Stage, seed: u64) -> Vec<Held> {
     let mut all = Vec::new();
-    let mut rng = rialto_sim::Dice::new(seed, "holder");
+    let mut rng = rialto_sim::SimRng::new(seed, "holder");
     while let Some(mut client) = connected(stage).await {
         while !stage.is_over() {
             let for_ms = 10 + rng.below(150);
@@ -171,7 +171,7 @@ fn overlap(all: &mut [Held]) -> Option<String> {
 }
 
 fn reported(lab: &Lab, at: usize) -> Result<Locks, String> {
-    let answer = lab.machine(at).api::<Answer<Locks>>("/v1/locks").map_err(|error| error.to_string())?;
+    let answer = lab.machine(at).api::<Envelope<Locks>>("/v1/locks").map_err(|error| error.to_string())?;
     Ok(answer.data)
 }
 
@@ -234,9 +234,9 @@ fn histories(lasting: Duration) {
     }
     assert_eq!(overlap(&mut held), None);
     // The checkers must detect a corrupted history.
-    let stale = |op: &Op| Op { act: Act::Read(u64::MAX), ..*op };
+    let stale = |op: &Op| Op { act: Action::Read(u64::MAX), ..*op };
     let ops = keys.get_mut(&0).expect("the first key was used");
-    let read = ops.iter().position(|op| matches!(op.act, Act::Read(_))).expect("a read was recorded");
+    let read = ops.iter().position(|op| matches!(op.act, Action::Read(_))).expect("a read was recorded");
     ops[read] = stale(&ops[read]);
     assert_eq!(check(ops), Verdict::Violated);
     held[1].from = held[0].to - 1;

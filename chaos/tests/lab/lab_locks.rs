@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, LabError, Output, until};
-use rialto_protocol::api::{Answer, LockQueue, LockQueues, Locks};
+use rialto_protocol::api::{Envelope, LockQueue, LockQueues, Locks};
 
 use crate::{TIMEOUT, permit};
 
@@ -36,7 +36,7 @@ fn timed_three_voters_serve_etcdctl_at_every_peer_and_survive_a_leader_failure()
     };
     let (group, _) = until("three voters", TIMEOUT, votes).unwrap();
     assert!(began.elapsed() < Duration::from_secs(5), "three voters after {:?}", began.elapsed());
-    let answer: Answer<Locks> = lab.machine(0).api("/v1/locks").unwrap();
+    let answer: Envelope<Locks> = lab.machine(0).api("/v1/locks").unwrap();
     assert_eq!(answer.data.voters, group.voters);
 
     // Every peer serves the API, including the non-voter.

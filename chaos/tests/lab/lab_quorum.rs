@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, until};
-use rialto_protocol::api::{Answer, Locks};
+use rialto_protocol::api::{Envelope, Locks};
 
 use crate::{TIMEOUT, exactly, permit};
 
@@ -19,7 +19,7 @@ fn etcdctl(lab: &Lab, at: usize, arguments: &[&str]) -> std::process::Output {
 
 /// Waits until a machine reports a quorum with at least this many voters, or no quorum for `None`.
 fn quorum(lab: &Lab, at: usize, voters: Option<usize>) {
-    let is_so = || match lab.machine(at).api::<Answer<Locks>>("/v1/locks") {
+    let is_so = || match lab.machine(at).api::<Envelope<Locks>>("/v1/locks") {
         Ok(reported)
             if reported.data.quorum == voters.is_some() && reported.data.voters.len() >= voters.unwrap_or(0) =>
         {

@@ -76,7 +76,7 @@ impl Replica {
         self.beyond.insert((owner, seq));
         while self.beyond.remove(&(owner, self.complete[owner] + 1)) {
             self.complete[owner] += 1;
-            self.sum ^= rialto_protocol::ids::rendezvous(owner as u64 + 1, u64::from(self.complete[owner]));
+            self.sum ^= rialto_protocol::base::ids::rendezvous(owner as u64 + 1, u64::from(self.complete[owner]));
         }
         true
     }

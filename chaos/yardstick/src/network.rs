@@ -1,6 +1,6 @@
 //! The packet network that both detectors use: delay and loss.
 
-use rialto_sim::Dice;
+use rialto_sim::SimRng;
 
 /// The minimum packet delay in µs. An exponential delay with the same mean is added.
 const DELAY_US: u64 = 100;
@@ -11,12 +11,12 @@ pub struct Network {
     pub loss: f64,
     /// For each machine, the additional fraction of inbound packets that is lost.
     deaf: Vec<f64>,
-    pub rng: Dice,
+    pub rng: SimRng,
 }
 
 impl Network {
     pub fn new(machines: usize, seed: u64, purpose: &str) -> Self {
-        Self { loss: 0.0, deaf: vec![0.0; machines], rng: Dice::new(seed, purpose) }
+        Self { loss: 0.0, deaf: vec![0.0; machines], rng: SimRng::new(seed, purpose) }
     }
 
     /// Makes a machine lose this fraction of its inbound packets. Its outbound packets are not affected.

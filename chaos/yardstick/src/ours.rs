@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rialto_protocol::Now;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::membership::{Member, Membership, Order, State, Tuning};
 
 use crate::detector::{Detector, Down};

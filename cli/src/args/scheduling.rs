@@ -65,7 +65,7 @@ Examples:
   rialto rebalance --dry-run    # show the moves and the resulting load
   rialto rebalance              # move tasks, one per app at a time
 
-A task moves only if the gain exceeds the cost of a restart. The PAYS column shows the net gain, in
+A task moves only if the gain exceeds the cost of a restart. The GAIN column shows the net gain, in
 thousandths of a machine or of a GPU. The replacement starts before the old task stops; if it does
 not fit, the task stays. Batch tasks are never moved.")]
 pub struct Rebalance {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rialto_client::Client;
-use rialto_protocol::api::{LockPlace, LockQueue};
+use rialto_protocol::api::{LockEntry, LockQueue};
 use serde::Serialize;
 
 use super::lock::{acquire, run};
@@ -18,7 +18,7 @@ use crate::output::{Output, one_line, report};
 struct Leads<'a> {
     name: &'a str,
     /// `None` if there is no leader.
-    leader: Option<&'a LockPlace>,
+    leader: Option<&'a LockEntry>,
 }
 
 pub async fn elect(client: &Client, out: Output, elect: Elect) -> Result<Exit, Failure> {
@@ -32,7 +32,7 @@ pub async fn elect(client: &Client, out: Output, elect: Elect) -> Result<Exit, F
         return run(&elect.command, &request, token, session).await;
     }
     let ttl_seconds = i64::from(elect.lease.ttl);
-    let place = LockPlace { session: session.id.clone(), token, value: value.clone(), ttl_seconds, left_ms: None };
+    let place = LockEntry { session: session.id.clone(), token, value: value.clone(), ttl_seconds, left_ms: None };
     print_leader(out, &elect.name, Some(&place))?;
     let mut signals = Signals::new()?;
     tokio::select! {
@@ -49,7 +49,7 @@ pub async fn elect(client: &Client, out: Output, elect: Elect) -> Result<Exit, F
 
 async fn observe(client: &Client, out: Output, name: &str) -> Result<Exit, Failure> {
     let mut lines = client.follow_lock_queue(name).await?;
-    let mut last: Option<Option<LockPlace>> = None;
+    let mut last: Option<Option<LockEntry>> = None;
     while let Some(LockQueue { holder, .. }) = lines.next().await? {
         if last.as_ref() != Some(&holder) {
             print_leader(out, name, holder.as_ref())?;
@@ -62,14 +62,14 @@ async fn observe(client: &Client, out: Output, name: &str) -> Result<Exit, Failu
     ))
 }
 
-fn print_leader(out: Output, name: &str, leader: Option<&LockPlace>) -> Result<(), Failure> {
+fn print_leader(out: Output, name: &str, leader: Option<&LockEntry>) -> Result<(), Failure> {
     match out.format {
         Format::Json => out.json_line(&Leads { name, leader }),
         Format::Table => out.text(&line(name, leader)),
     }
 }
 
-fn line(name: &str, leader: Option<&LockPlace>) -> String {
+fn line(name: &str, leader: Option<&LockEntry>) -> String {
     match leader {
         Some(place) => format!("{} leads {} (token {})\n", one_line(&place.value), one_line(name), place.token),
         None => format!("nobody leads {}\n", one_line(name)),
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn the_leader_is_printed_on_one_line() {
         let place =
-            LockPlace { session: "1f".into(), token: 9, value: "m1\u{1b}".into(), ttl_seconds: 15, left_ms: None };
+            LockEntry { session: "1f".into(), token: 9, value: "m1\u{1b}".into(), ttl_seconds: 15, left_ms: None };
         assert_eq!(line("db", Some(&place)), "m1  leads db (token 9)\n");
         assert_eq!(line("db", None), "nobody leads db\n");
     }

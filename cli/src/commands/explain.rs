@@ -48,7 +48,7 @@ pub fn service(app: &str, explained: &ServiceExplained) -> String {
     let rows: Vec<Vec<String>> =
         groups.iter().map(|(why, tasks)| vec![why.to_string(), names(tasks, tasks.len())]).collect();
     if !rows.is_empty() {
-        text += &indented(&table::table(&["TASKS WAIT BECAUSE", "TASKS"], &[], &rows));
+        text += &indented(&table::table(&["PENDING BECAUSE", "TASKS"], &[], &rows));
     }
     if explained.waiting as usize > explained.tasks.len() && !explained.tasks.is_empty() {
         text += &format!("  and {} more pending tasks\n", explained.waiting as usize - explained.tasks.len());
@@ -59,7 +59,7 @@ pub fn service(app: &str, explained: &ServiceExplained) -> String {
     };
     let rows: Vec<Vec<String>> = explained.machines.iter().map(row).collect();
     if !rows.is_empty() {
-        text += &indented(&table::table(&["MACHINES", "DO NOT TAKE THEM BECAUSE", "NAMES"], &[], &rows));
+        text += &indented(&table::table(&["MACHINES", "REASON", "NAMES"], &[], &rows));
     }
     text
 }
@@ -97,14 +97,14 @@ mod tests {
             waiting: 13,
             need: Default::default(),
             volumes: vec![],
-            steward: vec!["12 tasks without a place for 3 min; machines were asked 5 times, next in 4 s".into()],
-            tasks: std::iter::once(task(2, "m4 is down; replaced in 2 s, unless it comes back"))
-                .chain((3..=14).map(|slot| task(slot, "no machine takes it")))
+            steward: vec!["12 tasks unplaced for 3 min; placement was tried 5 times, next try in 4 s".into()],
+            tasks: std::iter::once(task(2, "m4 is down; the task is replaced in 2 s unless the machine returns"))
+                .chain((3..=14).map(|slot| task(slot, "no machine accepts it")))
                 .collect(),
             machines: vec![
                 reason("full", "not enough memory: needs 2 GiB, at most 1.2 GiB free", 6),
-                reason("constraint", "node.labels.zone == a does not hold", 2),
-                reason("port", "port 8080 is taken by shop/web", 1),
+                reason("constraint", "the constraint node.labels.zone == a is not met", 2),
+                reason("port", "port 8080 is in use by shop/web", 1),
                 reason("draining", "draining", 1),
                 reason("down", "down for 40 s", 1),
             ],
@@ -114,7 +114,7 @@ mod tests {
             wanted: 1,
             running: 1,
             waiting: 0,
-            volumes: vec!["volume shop/data is on m3: its tasks run there and nowhere else".into()],
+            volumes: vec!["volume shop/data is on m3, so the tasks run only there".into()],
             steward: vec![],
             tasks: vec![],
             machines: vec![],

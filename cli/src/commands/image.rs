@@ -90,7 +90,7 @@ fn inspected(detail: &ImageDetail) -> String {
         ("entrypoint", says.entrypoint.join(" ")),
         ("command", says.command.join(" ")),
         ("environment", says.environment.join(" ")),
-        ("folder", says.working_dir.clone()),
+        ("working dir", says.working_dir.clone()),
         ("user", says.user.clone()),
         ("ports", says.exposed_ports.join(", ")),
         ("volumes", says.volumes.join(", ")),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{ErrorCode, LockLine, LockPlace, LockPlaceBody};
+use rialto_protocol::api::{ErrorCode, LockEntry, LockEntryBody, LockLine};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -134,7 +134,7 @@ pub struct LockRequest<'a> {
 
 /// Waits until the lock is acquired. If the peer fails, the old place in the queue is in an unknown state, so this
 /// joins the end of the queue with a new lease.
-pub async fn hold(client: &Client, request: &LockRequest<'_>) -> Result<(Session, LockPlace), Failure> {
+pub async fn hold(client: &Client, request: &LockRequest<'_>) -> Result<(Session, LockEntry), Failure> {
     let began = now();
     loop {
         let left = request.wait.map(|wait| wait.saturating_sub(now().saturating_sub(began)));
@@ -152,7 +152,7 @@ pub async fn hold(client: &Client, request: &LockRequest<'_>) -> Result<(Session
 }
 
 enum Waited {
-    Held(Session, LockPlace),
+    Held(Session, LockEntry),
     /// The attempt failed and may be retried.
     Lost(Error),
 }
@@ -166,7 +166,7 @@ async fn once(client: &Client, request: &LockRequest<'_>, left: Option<Duration>
         }
         Err(error) => return Err(error.into()),
     };
-    let body = LockPlaceBody {
+    let body = LockEntryBody {
         session: session.id.clone(),
         value: request.value.to_owned(),
         wait_ms: left.map(|left| left.as_millis() as u64),
@@ -201,7 +201,7 @@ fn is_transient(error: &Error) -> bool {
     }
 }
 
-async fn wait(client: &Client, name: &str, body: &LockPlaceBody, session: &Session) -> Result<LockPlace, Error> {
+async fn wait(client: &Client, name: &str, body: &LockEntryBody, session: &Session) -> Result<LockEntry, Error> {
     let broke_off = || Error::BrokeOff { peer: "the peer".into(), why: "it is shutting down".into() };
     let waiting = async {
         let mut lines = client.wait_for_lock(name, body).await?;

@@ -1,7 +1,7 @@
 //! `rialto locks`: inspects and repairs locks and the lock group.
 
 use rialto_client::Client;
-use rialto_protocol::api::{self, LockPlace, LockQueue};
+use rialto_protocol::api::{self, LockEntry, LockQueue};
 use serde::Serialize;
 
 use crate::args::Locks;
@@ -59,14 +59,14 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
     }
 }
 
-fn who(place: &LockPlace) -> String {
+fn who(place: &LockEntry) -> String {
     match place.value.as_str() {
         "" => format!("session {}", place.session),
         value => format!("{value} (session {})", place.session),
     }
 }
 
-fn left(place: &LockPlace) -> String {
+fn left(place: &LockEntry) -> String {
     place.left_ms.map(|ms| human::seconds(ms.div_ceil(1000))).unwrap_or_default()
 }
 
@@ -82,7 +82,7 @@ fn listed(queues: &[LockQueue]) -> String {
 }
 
 fn queue_shown(queue: &LockQueue) -> String {
-    let row = |place: &LockPlace, part: &str| {
+    let row = |place: &LockEntry, part: &str| {
         vec![part.to_owned(), place.session.clone(), place.token.to_string(), place.value.clone(), left(place)]
     };
     let holder = queue.holder.iter().map(|place| row(place, "holds"));
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_queue_is_listed_in_order() {
-        let place = |session: &str, token, left_ms| LockPlace {
+        let place = |session: &str, token, left_ms| LockEntry {
             session: session.into(),
             token,
             value: String::new(),

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use rialto_client::Client;
-use rialto_protocol::api::plan::{Change, Fate, FieldChange, Plan, ServicePlan};
+use rialto_protocol::api::plan::{Change, FieldChange, Plan, ServicePlan, TaskAction};
 use rialto_protocol::api::{ErrorCode, Resolved, conflict_remark, plan};
 use rialto_protocol::model::AppSpec;
 use serde_json::json;
@@ -124,9 +124,9 @@ fn headline(service: &ServicePlan) -> String {
         format!("{} {}", human::count(u64::from(*count), "task"), if *count == 1 { one } else { many })
     });
     let each = service.each_machine.map(|fate| match fate {
-        Fate::Starts => "a task starts on each machine",
-        Fate::Restarts => "the task on each machine restarts",
-        Fate::Ends => "the task on each machine stops",
+        TaskAction::Starts => "a task starts on each machine",
+        TaskAction::Restarts => "the task on each machine restarts",
+        TaskAction::Ends => "the task on each machine stops",
     });
     let parts: Vec<String> = number.chain(each.map(Into::into)).collect();
     let parts = match (parts.is_empty(), service.scheduled, service.change) {
@@ -184,7 +184,10 @@ mod tests {
                 service("db", Change::Unchanged, vec![], 0, 0, 0),
                 service("old", Change::Removed, vec![], 0, 0, 1),
                 service("web", Change::Created, vec![field("image", None, Some("\"nginx\""))], 3, 0, 0),
-                ServicePlan { each_machine: Some(Fate::Starts), ..service("x", Change::Created, vec![], 0, 0, 0) },
+                ServicePlan {
+                    each_machine: Some(TaskAction::Starts),
+                    ..service("x", Change::Created, vec![], 0, 0, 0)
+                },
                 ServicePlan { scheduled: true, ..service("y", Change::Created, vec![], 0, 0, 0) },
             ],
             notes: vec!["db may run twice".into()],

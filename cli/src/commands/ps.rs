@@ -1,7 +1,7 @@
 //! `rialto ps`: lists tasks.
 
 use rialto_client::Client;
-use rialto_protocol::api::{Answer, TaskRow, Tasks};
+use rialto_protocol::api::{Envelope, TaskRow, Tasks};
 
 use super::watch;
 use crate::args::Ps;
@@ -38,7 +38,7 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
 }
 
 /// Formats the table, or returns an empty string if there are no tasks.
-pub fn rows(answer: &Answer<Tasks>) -> String {
+pub fn rows(answer: &Envelope<Tasks>) -> String {
     if answer.data.tasks.is_empty() {
         return String::new();
     }
@@ -151,6 +151,6 @@ mod tests {
         let lost = TaskRow { task: "job.work.1".into(), lost: true, ports: vec![], ..row.clone() };
         let tasks = Tasks { tasks: vec![lost, ended, pending, row], remarks: vec![] };
         // 2026-01-01T00:03:00Z
-        insta::assert_snapshot!(rows(&Answer { as_of: 1_767_225_780_000, members_seen: 3, data: tasks }));
+        insta::assert_snapshot!(rows(&Envelope { as_of: 1_767_225_780_000, members_seen: 3, data: tasks }));
     }
 }

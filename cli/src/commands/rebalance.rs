@@ -38,7 +38,7 @@ fn shown(proposal: &api::Rebalance) -> String {
     }
     let cells = |row: &MoveRow| vec![row.task.clone(), row.from.clone(), row.to.clone(), row.pays.to_string()];
     let rows: Vec<Vec<String>> = proposal.moves.iter().map(cells).collect();
-    text + "\n" + &table::table(&["TASK", "FROM", "TO", "PAYS"], &[], &rows)
+    text + "\n" + &table::table(&["TASK", "FROM", "TO", "GAIN"], &[], &rows)
 }
 
 #[cfg(test)]

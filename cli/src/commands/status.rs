@@ -1,7 +1,7 @@
 //! `rialto status`: shows a summary of the cluster.
 
 use rialto_client::Client;
-use rialto_protocol::api::{Answer, LinkRow, TypedStatus};
+use rialto_protocol::api::{Envelope, LinkRow, TypedStatus};
 
 use super::watch;
 use crate::args;
@@ -18,11 +18,11 @@ pub async fn status(client: &Client, out: Output, status: &args::Status) -> Resu
     watch::repeat(client, status.watch, show).await
 }
 
-fn shown(answer: &Answer<TypedStatus>) -> String {
+fn shown(answer: &Envelope<TypedStatus>) -> String {
     let TypedStatus { status, hold, .. } = &answer.data;
     let mut pairs = vec![
         ("cluster", status.cluster_id.clone()),
-        ("asked", format!("{} (rialtod {})", status.machine, status.version)),
+        ("peer", format!("{} (rialtod {})", status.machine, status.version)),
         ("machines", format!("{} alive of {} known", status.machines_alive, status.machines_known)),
         ("tasks", format!("{} running, {} pending", status.tasks_running, status.tasks_pending)),
     ];
@@ -82,7 +82,7 @@ mod tests {
                 encrypted: false,
             }],
         };
-        let parsed = |data| Answer { as_of: 0, members_seen: 1, data: serde_json::from_value(data).unwrap() };
+        let parsed = |data| Envelope { as_of: 0, members_seen: 1, data: serde_json::from_value(data).unwrap() };
         let mut response = serde_json::to_value(status).unwrap();
         let released = shown(&parsed(response.clone()));
         insta::assert_snapshot!(released);

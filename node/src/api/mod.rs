@@ -4,7 +4,7 @@
 //! TCP ([`serve_tcp`]), and on each stream that another peer opens ([`serve_stream`]).
 //!
 //! The transport determines the caller's [`Identity`], and each handler checks a permission with [`Identity::may`]. A
-//! successful response is a [`rialto_protocol::api::Answer`], and an error is a [`rialto_protocol::api::ErrorBody`]. A
+//! successful response is a [`rialto_protocol::api::Envelope`], and an error is a [`rialto_protocol::api::ErrorBody`]. A
 //! request that only another machine can serve is forwarded to it through [`Peers`].
 //!
 //! When `closing` is cancelled, the listeners close, streaming clients are notified, and open requests get five seconds
@@ -38,7 +38,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
-use rialto_protocol::api::{Answer, ErrorCode};
+use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::View;
 use serde::Serialize;
@@ -129,10 +129,10 @@ impl Api {
     async fn answer<T: Send + 'static>(
         &self,
         read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
-    ) -> Result<Json<Answer<T>>, Problem> {
+    ) -> Result<Json<Envelope<T>>, Problem> {
         let answer = self.handle.read(move |brain, now| {
             let view = brain.view(now);
-            read(view).map(|data| Answer { as_of: now.wall, members_seen: view.members_seen(), data })
+            read(view).map(|data| Envelope { as_of: now.wall, members_seen: view.members_seen(), data })
         });
         answer.await.unwrap_or_else(|| Err(Problem::going_down())).map(Json)
     }
@@ -149,7 +149,7 @@ impl Api {
     }
 
     /// Wraps data that is already known in a response.
-    async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Answer<T>>, Problem> {
+    async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Envelope<T>>, Problem> {
         self.answer(move |_| Ok(data)).await
     }
 }

@@ -4,7 +4,7 @@ use axum::Json;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use rialto_protocol::api::{Answer, SecretBody, SecretSet, Secrets};
+use rialto_protocol::api::{Envelope, SecretBody, SecretSet, Secrets};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
@@ -19,7 +19,7 @@ pub trait SecretStore: Send + Sync + 'static {
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>>;
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Secrets>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Secrets>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(|view| Ok(Secrets { secrets: view.secrets() })).await
 }
@@ -30,7 +30,7 @@ pub async fn set(
     Segment(name): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<SecretBody>,
-) -> Result<Json<Answer<SecretSet>>, Problem> {
+) -> Result<Json<Envelope<SecretSet>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let value = STANDARD.decode(&body.value);
@@ -48,7 +48,7 @@ pub async fn remove(
     identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
-) -> Result<Json<Answer<SecretSet>>, Problem> {
+) -> Result<Json<Envelope<SecretSet>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let changed = api.secrets.put(name.clone(), None).await?;

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{Answer, ErrorCode, VolumeBody, VolumeRow, Volumes};
+use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeRow, Volumes};
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event;
@@ -39,7 +39,7 @@ pub struct VolumeOptions {
     force: bool,
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Volumes>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Volumes>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(|view| Ok(Volumes { volumes: view.volumes() })).await
 }

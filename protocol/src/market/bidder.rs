@@ -24,7 +24,7 @@ use crate::base::time::Now;
 use crate::model::{Machine, Resources, Subnet};
 use crate::placement::mix::Mix;
 use crate::placement::preemption::Cost;
-use crate::wire::market::{Bid, Decline, DeclineReason, Solicit};
+use crate::wire::market::{Bid, Decline, DeclineReason, Solicit, full};
 
 /// The lifetime of a reservation, in ms.
 pub const RESERVATION_MS: u64 = 3_000;
@@ -257,7 +257,7 @@ impl Bidder {
             if over {
                 let reason = match is_offered {
                     true => DeclineReason::Queued,
-                    false => DeclineReason::Full("reserved for others".into()),
+                    false => DeclineReason::Full(full::RESERVED.into()),
                 };
                 late.push((waiting.steward, Decline { auction: waiting.solicit.auction, reason }));
             }

@@ -124,6 +124,16 @@ pub enum DeclineReason {
     Unsupported(String),
 }
 
+/// Values of [`DeclineReason::Full`] that are not resource names. They are part of the wire format.
+pub(crate) mod full {
+    /// The machine's disk is nearly full.
+    pub const DISK: &str = "disk";
+    /// All task addresses of the machine are in use.
+    pub const ADDRESSES: &str = "addresses";
+    /// Open bids have reserved the free capacity.
+    pub const RESERVED: &str = "reserved for others";
+}
+
 impl std::fmt::Display for DeclineReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -7,16 +7,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use rialto_protocol::event::Now;
-use rialto_protocol::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
-use rialto_protocol::ledger::readings::{Pending, Readings, Stewardship};
+use rialto_protocol::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
+use rialto_protocol::base::time::Now;
+use rialto_protocol::ledger::index::{LedgerIndex, Pending, Stewardship};
 use rialto_protocol::market::auction::{Auction, BIDS_MS, Candidate, choose, cost_by, decide, summary};
-use rialto_protocol::market::bidder::{Answer, Bidder, Images};
-use rialto_protocol::market::constraint;
-use rialto_protocol::market::crowd::Crowd;
-use rialto_protocol::market::wire::{Award, Slot, Solicit};
-use rialto_protocol::model::{Claim, ClaimState, Executor, Machine, Resources, TaskSpec};
-use rialto_sim::Dice;
+use rialto_protocol::market::bidder::{BidResponse, Bidder, Images};
+use rialto_protocol::model::{Claim, ClaimState, Executor, Machine, Resources, TaskSpec, constraint};
+use rialto_protocol::placement::spread::SpreadCounts;
+use rialto_protocol::wire::market::{Award, Slot, Solicit};
+use rialto_sim::SimRng;
 
 use super::account::Account;
 use super::trace::{Host, Task};
@@ -68,8 +67,8 @@ enum Update {
 struct Replay<'a> {
     hosts: &'a [Host],
     settings: Settings,
-    rng: Dice,
-    view: Readings,
+    rng: SimRng,
+    view: LedgerIndex,
     bidders: BTreeMap<PeerId, Bidder>,
     /// The index of each machine, by peer id.
     places: BTreeMap<PeerId, usize>,
@@ -88,7 +87,7 @@ struct Replay<'a> {
 /// Fails if a machine allocates more than it has.
 pub fn replay(hosts: &[Host], tasks: &[Task], settings: Settings) -> anyhow::Result<Outcome> {
     let mut replay = Replay::new(hosts, settings);
-    let mut rng = Dice::new(settings.seed, "arrivals");
+    let mut rng = SimRng::new(settings.seed, "arrivals");
     let order = rng.sample(tasks.len(), tasks.len());
     let mut arrived = 0;
     for number in 0.. {
@@ -107,11 +106,11 @@ pub fn replay(hosts: &[Host], tasks: &[Task], settings: Settings) -> anyhow::Res
 
 impl<'a> Replay<'a> {
     fn new(hosts: &'a [Host], settings: Settings) -> Self {
-        let mut rng = Dice::new(settings.seed, "market");
+        let mut rng = SimRng::new(settings.seed, "market");
         let mut replay = Self {
             hosts,
             settings,
-            view: Readings::default(),
+            view: LedgerIndex::default(),
             bidders: BTreeMap::new(),
             places: BTreeMap::new(),
             account: Account::new(hosts),
@@ -208,14 +207,14 @@ impl<'a> Replay<'a> {
                 let bid = BidId(self.rng.bytes());
                 let now = Now { ms: self.now_ms, wall: self.now_ms };
                 match bidder.solicited(now, steward, &auction.solicit, auction.deadline_ms, images, bid) {
-                    Answer::Bid(bid) => {
+                    BidResponse::Bid(bid) => {
                         auction.bids.insert(peer, bid);
                     }
-                    Answer::Decline(decline) => {
+                    BidResponse::Decline(decline) => {
                         self.outcome.declined += 1;
                         auction.declines.insert(peer, decline.reason);
                     }
-                    Answer::Later => {}
+                    BidResponse::Later => {}
                 }
             }
             ask = auction.next_round(self.now_ms);
@@ -223,7 +222,7 @@ impl<'a> Replay<'a> {
     }
 
     fn decide(&mut self, auction: &Auction, task: &Task) -> anyhow::Result<()> {
-        let awards = decide(&auction.slots, &auction.bids, Crowd::default(), |_| None);
+        let awards = decide(&auction.slots, &auction.bids, SpreadCounts::default(), |_| None);
         let winner = awards.iter().next().map(|(peer, (bid, _))| (*peer, *bid));
         for (peer, bid) in &auction.bids {
             if Some(*peer) != winner.map(|(winner, _)| winner)

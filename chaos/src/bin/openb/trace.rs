@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use rialto_protocol::market::constraint::{Constraint, GPU_MODEL};
 use rialto_protocol::model::Resources;
+use rialto_protocol::model::constraint::{Constraint, GPU_MODEL};
 use rialto_protocol::model::resources::{GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, GPUS_MAX};
 
 /// A machine of the trace.

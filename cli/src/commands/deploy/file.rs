@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
-use rialto_protocol::compose::{self, AppFile, FILE_BYTES_MAX, Options, Problem, Source, Surroundings, ToSet, Unread};
+use rialto_protocol::compose::{self, AppFile, FILE_BYTES_MAX, Inputs, Options, Problem, ReadError, Source, ToSet};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::{SECCOMP_BYTES_MAX, Seccomp};
 use serde_json::json;
@@ -105,15 +105,15 @@ fn shown(path: &Path) -> String {
 /// Gives the Compose loader access to the local file system and environment.
 struct LocalFiles;
 
-impl Surroundings for LocalFiles {
-    fn read(&self, from: &str, path: &str) -> Result<Source, Unread> {
+impl Inputs for LocalFiles {
+    fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
         let dir = Path::new(from).parent().unwrap_or(Path::new(""));
         let path = direct(&dir.join(path));
         match text(&path) {
             Ok(text) => Ok(Source { name: path.display().to_string(), text }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Unread::Missing),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Unread::Failed(error.to_string())),
-            Err(error) => Err(Unread::Failed(error.to_string())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ReadError::Missing),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(ReadError::Failed(error.to_string())),
+            Err(error) => Err(ReadError::Failed(error.to_string())),
         }
     }
 

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, header};
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{Answer, ErrorCode, Explanation};
+use rialto_protocol::api::{Envelope, ErrorCode, Explanation};
 use rialto_protocol::view::explain::{ExplainError, Subject};
 
 use crate::api::http::error::Problem;
@@ -48,7 +48,7 @@ async fn explain_locally(
     api: &Api,
     subject: Subject,
     remark: Option<String>,
-) -> Result<Json<Answer<Explanation>>, Problem> {
+) -> Result<Json<Envelope<Explanation>>, Problem> {
     api.answer(move |view| {
         let mut explanation = view.explain(&subject).map_err(|error| {
             let place = match &error {

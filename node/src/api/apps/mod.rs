@@ -14,7 +14,7 @@ pub mod validate;
 
 use axum::Json;
 use rialto_protocol::api::{
-    Answer, App, Apps, Changed, DeployBody, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
+    App, Apps, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks, TypedHistory,
 };
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -34,12 +34,12 @@ use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 /// The pseudo-image that runs the host's own programs. Every machine has it.
 pub const HOST: &str = "host";
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Apps>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Apps>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(|view| Ok(Apps { apps: view.apps() })).await
 }
 
-pub async fn one(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Json<Answer<App>>, Problem> {
+pub async fn one(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(move |view| view.app(&name).ok_or_else(|| no_such_app(&name))).await
 }
@@ -50,7 +50,7 @@ pub async fn deploy(
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<DeployBody>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&body.spec)?;
@@ -82,7 +82,7 @@ pub async fn remove(
     identity: Identity,
     Segment(app): Segment,
     Options(options): Options<ChangeOptions>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let change = options.change.ok_or_else(|| {
@@ -99,7 +99,7 @@ pub async fn scale(
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<ScaleBody>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_replicas(body.replicas)?;
@@ -125,7 +125,7 @@ pub async fn restart(
     identity: Identity,
     Segment(app): Segment,
     Options(RestartOptions { change, service }): Options<RestartOptions>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     if let Some(service) = &service {
@@ -147,7 +147,7 @@ pub async fn history(
     identity: Identity,
     Segment(app): Segment,
     Options(HistoryOptions { all }): Options<HistoryOptions>,
-) -> Result<Json<Answer<TypedHistory>>, Problem> {
+) -> Result<Json<Envelope<TypedHistory>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(move |view| view.typed_history(&app, all).ok_or_else(|| no_such_app(&app))).await
 }
@@ -158,7 +158,7 @@ pub async fn rollback(
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<RollbackBody>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let RollbackBody { change, to } = body;
@@ -184,7 +184,7 @@ pub async fn wait(
     identity: Identity,
     Segment(app): Segment,
     Options(options): Options<WaitOptions>,
-) -> Result<Json<Answer<Tasks>>, Problem> {
+) -> Result<Json<Envelope<Tasks>>, Problem> {
     identity.may(Permission::Look)?;
     let WaitOptions { service, until, timeout_ms } = options;
     let (asked, meant) = (app.clone(), service.clone());
@@ -252,7 +252,7 @@ pub fn no_such_app(name: &str) -> Problem {
 
 impl Api {
     /// Sends a document change to the brain and waits for the reply.
-    pub async fn change(&self, request: Request) -> Result<Json<Answer<Changed>>, Problem> {
+    pub async fn change(&self, request: Request) -> Result<Json<Envelope<Changed>>, Problem> {
         match self.handle.request(request).await? {
             Reply::Changed { app, copies, changed } => {
                 self.answer_with(Changed {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use futures::StreamExt;
-use rialto_protocol::api::{Answer, ImagesBody, Resolved};
+use rialto_protocol::api::{Envelope, ImagesBody, Resolved};
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use tokio::time::{Instant, timeout_at};
 
@@ -28,7 +28,7 @@ pub async fn resolve(
     identity: Identity,
     Segment(app): Segment,
     extract::Json(ImagesBody { spec, resolve }): extract::Json<ImagesBody>,
-) -> Result<Json<Answer<Resolved>>, Problem> {
+) -> Result<Json<Envelope<Resolved>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&spec)?;

@@ -1,7 +1,7 @@
 //! Lists and controls rolling updates, and triggers manual runs of a service.
 
 use axum::Json;
-use rialto_protocol::api::{Answer, Changed, DispatchBody, RolloutBody, Rollouts};
+use rialto_protocol::api::{Changed, DispatchBody, Envelope, RolloutBody, Rollouts};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::RolloutCommand;
 use rialto_protocol::view::View;
@@ -13,7 +13,7 @@ use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id};
 use crate::api::http::principal::{Identity, Permission};
 
-pub async fn list(api: Shared, identity: Identity, Segment(app): Segment) -> Result<Json<Answer<Rollouts>>, Problem> {
+pub async fn list(api: Shared, identity: Identity, Segment(app): Segment) -> Result<Json<Envelope<Rollouts>>, Problem> {
     identity.may(Permission::Look)?;
     let found = move |view: View<'_>| {
         view.rollouts(&app).map(|rollouts| Rollouts { rollouts }).ok_or_else(|| no_such_app(&app))
@@ -27,7 +27,7 @@ pub async fn order(
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<RolloutBody>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let RolloutBody { change, service, action } = body;
@@ -51,7 +51,7 @@ pub async fn run(
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<DispatchBody>,
-) -> Result<Json<Answer<Changed>>, Problem> {
+) -> Result<Json<Envelope<Changed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_service_name(&body.service)?;

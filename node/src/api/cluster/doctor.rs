@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::Json;
-use rialto_protocol::api::{Answer, Check, Doctor};
+use rialto_protocol::api::{Check, Doctor, Envelope};
 
 use crate::api::http::error::Problem;
 use crate::api::http::principal::{Identity, Permission};
@@ -33,7 +33,7 @@ const DISK_BYTES_LOW: u64 = 1 << 30;
 /// The start of 2025, in Unix milliseconds. A clock that shows an earlier time is wrong.
 const CLOCK_EARLIEST: u64 = 1_735_689_600_000;
 
-pub async fn examine(api: Shared, identity: Identity) -> Result<Json<Answer<Doctor>>, Problem> {
+pub async fn examine(api: Shared, identity: Identity) -> Result<Json<Envelope<Doctor>>, Problem> {
     identity.may(Permission::Look)?;
     let data = api.here.data.clone();
     let local = tokio::task::spawn_blocking(move || vec![privileges(), cgroups(), disk(&data)]);

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{Answer, ErrorCode, InviteBody, Invited, MachineRow, Machines, TypedStatus};
+use rialto_protocol::api::{Envelope, ErrorCode, InviteBody, Invited, MachineRow, Machines, TypedStatus};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event;
@@ -62,21 +62,21 @@ pub struct Drained {
     pub draining: bool,
 }
 
-pub async fn healthz(api: Shared) -> Result<Json<Answer<Health>>, Problem> {
+pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
     let answer = api.answer_with(Health { status: "ok".into() });
     let late = |_| Problem::new(ErrorCode::Busy, "the peer did not respond in time");
     let answer = tokio::time::timeout(HEALTH_TIMEOUT, answer).await.map_err(late).flatten();
     answer.map_err(|problem| problem.with_status(axum::http::StatusCode::SERVICE_UNAVAILABLE))
 }
 
-pub async fn version(api: Shared, identity: Identity) -> Result<Json<Answer<Version>>, Problem> {
+pub async fn version(api: Shared, identity: Identity) -> Result<Json<Envelope<Version>>, Problem> {
     identity.may(Permission::Look)?;
     let version = env!("CARGO_PKG_VERSION").to_string();
     let protocol = rialto_protocol::wire::PROTOCOL;
     api.answer_with(Version { version, protocol, machine: api.machine.clone() }).await
 }
 
-pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<TypedStatus>>, Problem> {
+pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<TypedStatus>>, Problem> {
     identity.may(Permission::Look)?;
     let warnings = api.warnings.lock().expect("the lock is not poisoned").clone();
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
@@ -97,7 +97,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Typed
     .await
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Machines>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Machines>>, Problem> {
     identity.may(Permission::Look)?;
     let me = api.me.hex();
     api.answer(move |view| {
@@ -139,7 +139,7 @@ pub async fn unfreeze(
     api: Shared,
     identity: Identity,
     _: Options<NoOptions>,
-) -> Result<Json<Answer<Unfrozen>>, Problem> {
+) -> Result<Json<Envelope<Unfrozen>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     let held = api.handle.read(|brain, now| brain.view(now).status().holding_back);
     let released = held.await.ok_or_else(Problem::going_down)?;
@@ -168,7 +168,7 @@ pub async fn remove(
     identity: Identity,
     Segment(name): Segment,
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
-) -> Result<Json<Answer<Removed>>, Problem> {
+) -> Result<Json<Envelope<Removed>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     let rows = api.handle.read(|brain, now| brain.view(now).machines()).await.ok_or_else(Problem::going_down)?;
     let row = removal_target(&rows, &name, !force && last.is_none()).map_err(|problem| problem.at("machine"))?;
@@ -235,7 +235,7 @@ pub async fn invite(
     identity: Identity,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<InviteBody>,
-) -> Result<Json<Answer<Invited>>, Problem> {
+) -> Result<Json<Envelope<Invited>>, Problem> {
     identity.may(Permission::Invite)?;
     let InviteBody { ttl_seconds, uses } = body;
     if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {

@@ -1,7 +1,7 @@
 //! Plans and starts the rebalancing of tasks across machines.
 
 use axum::Json;
-use rialto_protocol::api::{Answer, Rebalance};
+use rialto_protocol::api::{Envelope, Rebalance};
 use rialto_protocol::event;
 
 use crate::api::Shared;
@@ -10,13 +10,17 @@ use crate::api::http::extract::{NoOptions, Options};
 use crate::api::http::principal::{Identity, Permission};
 
 /// Returns the planned moves and their expected effect.
-pub async fn plan(api: Shared, identity: Identity) -> Result<Json<Answer<Rebalance>>, Problem> {
+pub async fn plan(api: Shared, identity: Identity) -> Result<Json<Envelope<Rebalance>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(|view| Ok(view.rebalance().0)).await
 }
 
 /// Starts the planned moves. Each steward moves one task of an app at a time.
-pub async fn begin(api: Shared, identity: Identity, _: Options<NoOptions>) -> Result<Json<Answer<Rebalance>>, Problem> {
+pub async fn begin(
+    api: Shared,
+    identity: Identity,
+    _: Options<NoOptions>,
+) -> Result<Json<Envelope<Rebalance>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     let planned = api.handle.read(|brain, now| brain.view(now).rebalance());
     let (mut plan, moves) = planned.await.ok_or_else(Problem::going_down)?;

@@ -1,7 +1,7 @@
 //! Registry credentials. They apply to the whole cluster, and the API never returns passwords.
 
 use axum::Json;
-use rialto_protocol::api::{Answer, LoginBody, LoginRow, Logins, SecretSet};
+use rialto_protocol::api::{Envelope, LoginBody, LoginRow, Logins, SecretSet};
 use rialto_protocol::model::secret::{canonical_registry, login_fault, login_name, registry_fault};
 use serde::Deserialize;
 
@@ -13,7 +13,7 @@ use crate::api::http::principal::{Identity, Permission};
 /// Maximum length of a user name or password. It is large because a password may be a token.
 const BYTES_MAX: usize = 16 << 10;
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<Logins>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Logins>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(|view| Ok(Logins { logins: view.logins() })).await
 }
@@ -33,7 +33,7 @@ pub async fn set(
     Segment(registry): Segment,
     Options(setting): Options<Setting>,
     extract::Json(body): extract::Json<LoginBody>,
-) -> Result<Json<Answer<SecretSet>>, Problem> {
+) -> Result<Json<Envelope<SecretSet>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     if let Some(fault) = login_fault(&registry) {
         let next_step = "use an address that every machine can reach, or set 'registries.credentials' on each machine";
@@ -59,7 +59,7 @@ pub async fn remove(
     identity: Identity,
     Segment(registry): Segment,
     _: Options<NoOptions>,
-) -> Result<Json<Answer<LoginRow>>, Problem> {
+) -> Result<Json<Envelope<LoginRow>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check(&registry)?;
     let registry = canonical_registry(&registry).to_string();

@@ -22,7 +22,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use rialto_protocol::api::{
-    Answer, BlobTurn, ErrorCode, ImageRow, ImageSays, Images as ImageRows, LayerRow, LoginBody,
+    BlobDownloader, Envelope, ErrorCode, ImageConfig, ImageRow, Images as ImageRows, LayerRow, LoginBody,
 };
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
@@ -63,7 +63,7 @@ pub trait Images: Send + Sync + 'static {
     /// Checks that a registry accepts the credentials.
     fn enter(&self, registry: String, login: LoginBody) -> BoxFuture<'_, Result<(), ImageError>>;
     /// Returns the configuration and the digest of a local image.
-    fn says(&self, name: String) -> BoxFuture<'_, Result<(ImageSays, String), ImageError>>;
+    fn says(&self, name: String) -> BoxFuture<'_, Result<(ImageConfig, String), ImageError>>;
     /// Removes a name, and the data that only this image used.
     fn remove(&self, name: String) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
     /// Deletes unreferenced data. With `unused_for`, also evicts images that no task has used for that long.
@@ -139,7 +139,7 @@ impl From<ImageError> for Problem {
     }
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<ImageRows>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<ImageRows>>, Problem> {
     identity.may(Permission::Look)?;
     api.answer(|view| Ok(ImageRows { images: view.images() })).await
 }
@@ -157,7 +157,7 @@ pub async fn import(
     identity: Identity,
     Options(ImportOptions { name, fallback }): Options<ImportOptions>,
     body: Body,
-) -> Result<Json<Answer<ImageRow>>, Problem> {
+) -> Result<Json<Envelope<ImageRow>>, Problem> {
     let archive = Upload::new(body);
     identity.may(Permission::ImportImage)?;
     for name in [&name, &fallback].into_iter().flatten() {
@@ -235,7 +235,7 @@ pub async fn turn(
     identity: Identity,
     Segment(digest): Segment,
     Options(TurnOptions { failed }): Options<TurnOptions>,
-) -> Result<Json<Answer<BlobTurn>>, Problem> {
+) -> Result<Json<Envelope<BlobDownloader>>, Problem> {
     identity.may(Permission::FetchImage)?;
     let digest = Digest::parse(&digest).ok_or_else(no_digest)?;
     let requester = match identity {
@@ -243,7 +243,7 @@ pub async fn turn(
         _ => api.me,
     };
     let peer = api.turns.take(&digest, requester, failed.as_deref().and_then(PeerId::from_hex));
-    api.answer_with(BlobTurn { peer: peer.hex() }).await
+    api.answer_with(BlobDownloader { peer: peer.hex() }).await
 }
 
 fn no_digest() -> Problem {

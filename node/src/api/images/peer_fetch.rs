@@ -5,7 +5,7 @@ use std::io;
 use axum::body::Body;
 use axum::http::{Request, header};
 use futures::StreamExt;
-use rialto_protocol::api::{Answer, BlobTurn};
+use rialto_protocol::api::{BlobDownloader, Envelope};
 use rialto_protocol::base::ids::PeerId;
 
 use super::{Blob, Manifest};
@@ -41,7 +41,7 @@ pub async fn fetch_puller(
     let request = Request::post(path).body(Body::empty()).map_err(io::Error::other)?;
     let body = succeeded(peers.call(coordinator, request).await?).await?.into_body();
     let bytes = axum::body::to_bytes(body, SMALL_BYTES_MAX).await.map_err(io::Error::other)?;
-    let answer: Answer<BlobTurn> = serde_json::from_slice(&bytes).map_err(io::Error::other)?;
+    let answer: Envelope<BlobDownloader> = serde_json::from_slice(&bytes).map_err(io::Error::other)?;
     PeerId::from_hex(&answer.data.peer).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData).into())
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use futures::stream::{self, StreamExt};
-use rialto_protocol::api::{Answer, PullRow, Pulls};
+use rialto_protocol::api::{Envelope, PullRow, Pulls};
 use rialto_protocol::base::ids::PeerId;
 use serde::Deserialize;
 
@@ -28,7 +28,7 @@ pub async fn list(
     api: Shared,
     identity: Identity,
     Options(ListOptions { app }): Options<ListOptions>,
-) -> Result<Json<Answer<Pulls>>, Problem> {
+) -> Result<Json<Envelope<Pulls>>, Problem> {
     identity.may(Permission::ReadLogs)?;
     let pulls = match app {
         Some(app) => of_app(&api, app).await?,
@@ -56,7 +56,7 @@ async fn of_app(api: &Api, app: String) -> Result<Vec<PullRow>, Problem> {
         if peer == api.me {
             return here(api);
         }
-        let answer = read::<Answer<Pulls>>(&*api.peers, peer, "/v1/pulls".into()).await;
+        let answer = read::<Envelope<Pulls>>(&*api.peers, peer, "/v1/pulls".into()).await;
         answer.map(|answer| answer.data.pulls).unwrap_or_default()
     });
     let mut pulls: Vec<PullRow> = stream::iter(asked).buffer_unordered(QUERIES_MAX).concat().await;

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest};
 use axum::response::Response;
 use futures::stream::{self, StreamExt};
-use rialto_protocol::api::{Answer, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
+use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use rialto_protocol::view::View;
@@ -131,7 +131,7 @@ pub async fn remove(
     identity: Identity,
     Segment(name): Segment,
     Options(RemoveOptions { here, force }): Options<RemoveOptions>,
-) -> Result<Json<Answer<Freed>>, Problem> {
+) -> Result<Json<Envelope<Freed>>, Problem> {
     identity.may(Permission::Operate)?;
     check_new_name(&name)?;
     if here {
@@ -172,7 +172,7 @@ pub async fn collect(
     api: Shared,
     identity: Identity,
     Options(CollectOptions { here, unused_ms }): Options<CollectOptions>,
-) -> Result<Json<Answer<Freed>>, Problem> {
+) -> Result<Json<Envelope<Freed>>, Problem> {
     identity.may(Permission::Operate)?;
     let unused_for = unused_ms.map(Duration::from_millis);
     if here {
@@ -199,7 +199,7 @@ async fn everywhere<'a, F>(
     method: Method,
     path: &str,
     own: impl Fn() -> F,
-) -> Result<Json<Answer<Freed>>, Problem>
+) -> Result<Json<Envelope<Freed>>, Problem>
 where
     F: Future<Output = Result<Reclaimed, crate::api::ImageError>> + 'a,
 {
@@ -237,7 +237,7 @@ async fn call_peer(api: &Api, peer: PeerId, method: Method, path: &str) -> Resul
     }
     let bytes = axum::body::to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
     let bytes = bytes.map_err(|error| failed(error.to_string()))?;
-    let answer: Answer<Freed> = serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?;
+    let answer: Envelope<Freed> = serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?;
     answer.data.machines.into_iter().next().ok_or_else(|| failed("the response does not list the freed images".into()))
 }
 

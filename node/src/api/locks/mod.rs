@@ -9,7 +9,7 @@ pub mod sessions;
 
 use axum::Json;
 use rialto_locks::node_id;
-use rialto_protocol::api::{Answer, ErrorCode, Locks};
+use rialto_protocol::api::{Envelope, ErrorCode, Locks};
 use rialto_protocol::base::ids::PeerId;
 use serde::Deserialize;
 
@@ -27,7 +27,7 @@ pub struct Force {
 }
 
 /// Reports the group's leader, voters and size, as this peer knows them.
-pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks>>, Problem> {
+pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<Locks>>, Problem> {
     identity.may(Permission::Look)?;
     let locks = api.locks.clone().ok_or_else(no_group)?;
     let status = locks.told();
@@ -62,7 +62,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Answer<Locks
 }
 
 /// Creates a new group from this peer's state, with this peer as the only voter.
-pub async fn force(api: Shared, identity: Identity, options: Options<Force>) -> Result<Json<Answer<()>>, Problem> {
+pub async fn force(api: Shared, identity: Identity, options: Options<Force>) -> Result<Json<Envelope<()>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     if !options.0.lose_leases {
         let message =

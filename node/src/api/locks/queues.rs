@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use rialto_locks::kv::KEY_BYTES_MAX;
 use rialto_locks_service::Group;
 use rialto_locks_service::queue::{self, QueueEntry, QueuePosition};
-use rialto_protocol::api::{Answer, ErrorCode, LockLine, LockPlace, LockPlaceBody, LockQueue, LockQueues};
+use rialto_protocol::api::{Envelope, ErrorCode, LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
@@ -43,7 +43,7 @@ pub struct EndOptions {
     token: Option<i64>,
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Answer<LockQueues>>, Problem> {
+pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<LockQueues>>, Problem> {
     identity.may(Permission::Lock)?;
     let group = group(&api)?;
     group.fresh().await.map_err(lock_problem)?;
@@ -94,7 +94,7 @@ pub async fn wait(
     identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
-    extract::Json(body): extract::Json<LockPlaceBody>,
+    extract::Json(body): extract::Json<LockEntryBody>,
 ) -> Result<Response, Problem> {
     identity.may(Permission::Lock)?;
     let group = group(&api)?;
@@ -119,7 +119,7 @@ pub async fn end(
     identity: Identity,
     Segment(name): Segment,
     Options(options): Options<EndOptions>,
-) -> Result<Json<Answer<LockPlace>>, Problem> {
+) -> Result<Json<Envelope<LockEntry>>, Problem> {
     identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let name = named(name)?;
@@ -149,7 +149,7 @@ fn named(name: String) -> Result<Vec<u8>, Problem> {
 async fn held(
     group: &Group,
     place: &QueuePosition,
-    body: &LockPlaceBody,
+    body: &LockEntryBody,
     lines: &mpsc::Sender<Bytes>,
     closing: CancellationToken,
 ) -> LockLine {
@@ -165,7 +165,7 @@ async fn held(
                 Ok(_) => {
                     let value = body.value.clone();
                     let (session, token) = (body.session.clone(), place.token);
-                    return LockLine::Held(LockPlace { session, token, value, ttl_seconds: 0, left_ms: None });
+                    return LockLine::Held(LockEntry { session, token, value, ttl_seconds: 0, left_ms: None });
                 }
                 Err(error) => break lock_problem(error),
             },
@@ -195,8 +195,8 @@ async fn taken_by(group: &Group, place: &QueuePosition) -> Problem {
         Err(error) => return lock_problem(error),
     };
     let by = match holder {
-        Some(LockPlace { session, value, .. }) if value.is_empty() => format!(" by session {session}"),
-        Some(LockPlace { value, .. }) => format!(" by {value}"),
+        Some(LockEntry { session, value, .. }) if value.is_empty() => format!(" by session {session}"),
+        Some(LockEntry { value, .. }) => format!(" by {value}"),
         None => String::new(),
     };
     Problem::new(ErrorCode::Conflict, format!("{} is held{by}", lossy_text(&place.name)))
@@ -246,16 +246,16 @@ async fn timed(group: Group, name: Vec<u8>, taken: Vec<QueueEntry>) -> LockQueue
             place_of(taken, state.and_then(|state| u64::try_from(state.left_ms).ok()))
         }
     });
-    let places: Vec<LockPlace> = places.buffered(CONCURRENT_LOOKUPS_MAX).collect().await;
+    let places: Vec<LockEntry> = places.buffered(CONCURRENT_LOOKUPS_MAX).collect().await;
     queue_of(&name, places)
 }
 
-fn queue_of(name: &[u8], places: Vec<LockPlace>) -> LockQueue {
+fn queue_of(name: &[u8], places: Vec<LockEntry>) -> LockQueue {
     let mut places = places.into_iter();
     LockQueue { name: lossy_text(name), holder: places.next(), waiting: places.collect() }
 }
 
-fn place_of(taken: QueueEntry, left_ms: Option<u64>) -> LockPlace {
+fn place_of(taken: QueueEntry, left_ms: Option<u64>) -> LockEntry {
     let QueueEntry { lease, token, value, ttl_seconds } = taken;
-    LockPlace { session: format!("{lease:x}"), token, value: lossy_text(&value), ttl_seconds, left_ms }
+    LockEntry { session: format!("{lease:x}"), token, value: lossy_text(&value), ttl_seconds, left_ms }
 }

@@ -4,7 +4,7 @@
 use axum::Json;
 use rialto_locks::RequestError;
 use rialto_locks_service::Group;
-use rialto_protocol::api::{Answer, ErrorCode, LockSession, LockSessionBody};
+use rialto_protocol::api::{Envelope, ErrorCode, LockSession, LockSessionBody};
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
@@ -19,7 +19,7 @@ pub async fn grant(
     identity: Identity,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<LockSessionBody>,
-) -> Result<Json<Answer<LockSession>>, Problem> {
+) -> Result<Json<Envelope<LockSession>>, Problem> {
     identity.may(Permission::Lock)?;
     if !(1..=TTL_SECONDS_MAX).contains(&body.ttl_seconds) {
         return Err(Problem::invalid(format!("the lease TTL must be 1 to {TTL_SECONDS_MAX} seconds")).at("ttl_seconds"));
@@ -33,7 +33,7 @@ pub async fn renew(
     identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
-) -> Result<Json<Answer<LockSession>>, Problem> {
+) -> Result<Json<Envelope<LockSession>>, Problem> {
     identity.may(Permission::Lock)?;
     let state = group(&api)?.renew(lease_id(&name)?).await.map_err(lock_problem)?;
     api.answer_with(session(state.id, state.granted_seconds)).await
@@ -44,7 +44,7 @@ pub async fn end(
     identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
-) -> Result<Json<Answer<()>>, Problem> {
+) -> Result<Json<Envelope<()>>, Problem> {
     identity.may(Permission::Lock)?;
     match group(&api)?.revoke(lease_id(&name)?).await {
         // Ending a session is idempotent.

@@ -14,7 +14,7 @@ pub mod watch;
 use std::time::Duration;
 
 use axum::Json;
-use rialto_protocol::api::{Answer, ErrorCode, TaskRow, Tasks};
+use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
 use rialto_protocol::view::TaskFilter;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
@@ -53,7 +53,7 @@ pub async fn list(
     api: Shared,
     identity: Identity,
     Options(options): Options<ListOptions>,
-) -> Result<Json<Answer<Tasks>>, Problem> {
+) -> Result<Json<Envelope<Tasks>>, Problem> {
     identity.may(Permission::Look)?;
     let ListOptions { app, service, slot, all } = options;
     if service.is_some() && app.is_none() || slot.is_some() && service.is_none() {
@@ -79,7 +79,7 @@ pub async fn one(
     identity: Identity,
     Segment(name): Segment,
     Options(options): Options<WaitOptions>,
-) -> Result<Json<Answer<TaskRow>>, Problem> {
+) -> Result<Json<Envelope<TaskRow>>, Problem> {
     identity.may(Permission::Look)?;
     let target = Target::of(&name);
     let Target::Tasks { slot: Some(_), .. } = target else {

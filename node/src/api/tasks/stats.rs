@@ -2,7 +2,7 @@
 
 use axum::Json;
 use futures::stream::{self, StreamExt};
-use rialto_protocol::api::{Answer, Stats, StatsRow};
+use rialto_protocol::api::{Envelope, Stats, StatsRow};
 use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::view::TaskFilter;
 use serde::Deserialize;
@@ -31,7 +31,7 @@ pub async fn read(
     api: Shared,
     identity: Identity,
     Options(options): Options<ReadOptions>,
-) -> Result<Json<Answer<Stats>>, Problem> {
+) -> Result<Json<Envelope<Stats>>, Problem> {
     identity.may(Permission::ReadLogs)?;
     let ReadOptions { app, service, here } = options;
     if service.is_some() && app.is_none() {
@@ -102,7 +102,7 @@ async fn others(api: &Api, filter: TaskFilter, stats: &mut Stats) -> Result<(), 
     let asked = machines.into_iter().map(|(peer, name)| {
         let path = path.clone();
         async move {
-            let answer = read_of::<Answer<Stats>>(&*api.peers, peer, path).await;
+            let answer = read_of::<Envelope<Stats>>(&*api.peers, peer, path).await;
             answer.map(|answer| answer.data).map_err(|why| format!("cannot get statistics from {name}: {why}"))
         }
     });

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::api::session::{Decoder, Exec, Frame, Open};
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Health;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
-use rialto_protocol::session::{Decoder, Exec, Frame, Open};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

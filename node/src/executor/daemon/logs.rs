@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::Stream as AsyncStream;
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 

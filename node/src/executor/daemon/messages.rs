@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::TaskSpec;
 
 /// The failure reason for a task that this machine never started.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::{Health, TaskSpec};
 use tokio::sync::mpsc;
 use tokio_util::time::{DelayQueue, delay_queue::Key};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::Health;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

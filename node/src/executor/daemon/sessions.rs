@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use rialto_protocol::ids::{ClaimId, VolumeId};
+use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::base::ids::ClaimId;
 
 use super::supervisor::Supervisor;
 use super::task_table::Phase;

@@ -11,8 +11,8 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::volume::Content;
 use rialto_protocol::model::{Guard, Subnet, TaskSpec};

@@ -15,7 +15,7 @@ use nix::sys::stat::{Mode, fchmod, futimens, mkdirat, umask};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::session::{FRAME_BYTES_MAX, Failed, Frame};
+use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use tar::{Builder, EntryType, Header};
 
 use super::frames::{Connection, Received};

@@ -12,7 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, fchown, pipe2};
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
+use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 
 use super::frames::{Connection, Received};
 use super::join::{self, Program};

@@ -1,7 +1,7 @@
 //! The `rialtod enter TASK_DIR` process, which serves one exec or copy session.
 //!
 //! The daemon starts one such single-threaded process per session, so the daemon's own process stays out of the
-//! container. Descriptor 0 is the client's connection and carries [`rialto_protocol::session`] frames. The proxies in
+//! container. Descriptor 0 is the client's connection and carries [`rialto_protocol::api::session`] frames. The proxies in
 //! between only forward bytes.
 //!
 //! | Module | Purpose |
@@ -29,7 +29,7 @@ use std::process::exit;
 use nix::libc;
 use nix::unistd::setsid;
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::session::{Failed, Frame, Open};
+use rialto_protocol::api::session::{Failed, Frame, Open};
 
 use crate::executor::sys::process::{Pidfd, boot_id};
 use crate::executor::task::dir::{Plan, ShimInfo, TaskDir};

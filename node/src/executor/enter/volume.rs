@@ -10,7 +10,7 @@ use std::path::Path;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::syncfs;
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::session::{Failed, Frame, Open};
+use rialto_protocol::api::session::{Failed, Frame, Open};
 
 use super::copy::{self, Owners};
 use super::frames::Connection;

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use rialto_protocol::ids::{hex, unhex};
+use rialto_protocol::base::ids::{hex, unhex};
 use sha2::{Digest as _, Sha256};
 
 use super::ImageError;

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::{PullPolicy, TaskSpec};
 
 use super::blob::Digest;

@@ -42,7 +42,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rialto_protocol::api::LinkRow;
-use rialto_protocol::ids::{ClaimId, PeerId};
+use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::model::{Range, Subnet};
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 
 use super::netlink::{Address, Mac};
 

@@ -9,7 +9,7 @@ use std::sync::PoisonError;
 use nix::sys::socket::{getsockopt, sockopt};
 use rialto_protocol::api::LinkRow;
 use rialto_protocol::model::{Range, Subnet};
-use rialto_protocol::network::{AppNet, MachineNet, Machines};
+use rialto_protocol::view::network::{AppNet, MachineNet, Machines};
 use tokio::task::spawn_blocking;
 
 use super::netlink::{Address, Route};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use rialto_protocol::model::{Range, Subnet};
-use rialto_protocol::network::{AppNet, MachineNet};
+use rialto_protocol::view::network::{AppNet, MachineNet};
 
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
@@ -259,9 +259,9 @@ fn digest(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::ids::{ClaimId, PeerId};
+    use rialto_protocol::base::ids::{ClaimId, PeerId};
     use rialto_protocol::model::PortBinding;
-    use rialto_protocol::network::{ServiceNet, TaskNet};
+    use rialto_protocol::view::network::{ServiceNet, TaskNet};
 
     fn ip(text: &str) -> Ipv4Addr {
         text.parse().unwrap()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
-use rialto_protocol::session::{Decoder, Frame, Open, Size};
+use rialto_protocol::api::session::{Decoder, Frame, Open, Size};
 
 use crate::executor::task::log_file::Stream;
 

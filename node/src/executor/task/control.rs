@@ -39,7 +39,7 @@ pub enum Request {
     Output {
         after: u64,
     },
-    /// Attaches to the task's streams. After `done`, the connection carries [`rialto_protocol::session`] frames.
+    /// Attaches to the task's streams. After `done`, the connection carries [`rialto_protocol::api::session`] frames.
     Attach,
     #[serde(other)]
     Unknown,

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use rialto_protocol::ids::VolumeId;
+use rialto_protocol::base::ids::VolumeId;
 
 use super::mounts::clear;
 use crate::executor::sys::remove_tree::remove_tree;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use rialto_protocol::api::{ImageSays, LayerRow, LoginBody};
+use rialto_protocol::api::{ImageConfig, LayerRow, LoginBody};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use serde::Deserialize;
@@ -104,7 +104,7 @@ impl api::Images for ImagesForApi {
         })
     }
 
-    fn says(&self, name: String) -> BoxFuture<'_, Result<(ImageSays, String), ImageError>> {
+    fn says(&self, name: String) -> BoxFuture<'_, Result<(ImageConfig, String), ImageError>> {
         Box::pin(async move {
             let missing = ImageError::NotFound(format!("image {name}"));
             let Some(images) = self.store.clone() else { return Err(missing) };
@@ -171,8 +171,8 @@ fn imported(image: ImageInfo) -> Imported {
     Imported { name: image.name, digest: image.digest, bytes: image.bytes, layers: image.layers }
 }
 
-fn says(config: Config) -> ImageSays {
-    ImageSays {
+fn says(config: Config) -> ImageConfig {
+    ImageConfig {
         entrypoint: config.entrypoint,
         command: config.command,
         environment: config.environment,

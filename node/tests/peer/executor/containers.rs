@@ -8,9 +8,9 @@ use super::support::session::{Session, with};
 use super::support::*;
 use rialto_node::executor::logs::Stream;
 use rialto_node::executor::{Command, ExecutorEvent};
+use rialto_protocol::api::session::{Frame, Open};
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
-use rialto_protocol::session::{Frame, Open};
 
 macro_rules! on_containers {
     ($(#[$doc:meta])* async fn $name:ident($peer:ident) $body:block) => {

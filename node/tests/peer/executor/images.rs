@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use rialto_node::executor::images::{Bytes, Fetch, Images, Naming};
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::PeerId;
 use rialto_protocol::model::Health;
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::support::*;
 use rialto_node::driver::clock;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
 use rialto_protocol::lease::KILL_MS;
 use rialto_protocol::model::{Guard, TaskSpec};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rialto_node::executor::{Command, Executor, ExecutorEvent};
+use rialto_protocol::base::ids::{AppId, ClaimId, TaskId};
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::{AppId, ClaimId, TaskId};
 use rialto_protocol::model::TaskSpec;
 use tokio::sync::mpsc;
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::support::session::{Session, command, exec, with, words};
 use super::support::{GRACE_MS, Peer, containers_run, exited, has_ended, host, script};
+use rialto_protocol::api::session::{Exec, Frame, Open, Size};
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::container::{DeviceFile, Seccomp, Tmpfs, Ulimit};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::volume::VolumeMount;
 use rialto_protocol::model::{Container, Health, TaskSpec};
-use rialto_protocol::session::{Exec, Frame, Open, Size};
 use serde_json::json;
 use tokio::time::timeout;
 

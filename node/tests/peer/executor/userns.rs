@@ -10,13 +10,13 @@ use futures::future::BoxFuture;
 use rialto_node::executor::images::Naming;
 use rialto_node::executor::userns::Remap;
 use rialto_node::executor::{HostResources, Unseal};
+use rialto_protocol::api::session::{Exec, Frame, Open, Size};
+use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::container::{DeviceFile, Tmpfs, Ulimit};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::volume::{Bind, Content, FileMount, Mounts, Named, VolumeMount};
 use rialto_protocol::model::{Container, Health, TaskSpec};
-use rialto_protocol::session::{Exec, Frame, Open, Size};
 use serde_json::json;
 
 use super::support::session::{Session, command, exec, with, words};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use rialto_node::executor::images::{Bytes, Digest, Fetch, Images, Naming, PullElection, Settings};
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use rialto_test_support::require_root;
 use serde_json::json;
 

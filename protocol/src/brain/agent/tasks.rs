@@ -19,7 +19,7 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::model::{Claim, ClaimState, Executor, Health, Machine, TaskSpec};
 use crate::steward::array;
-use crate::wire::market::DeclineReason;
+use crate::wire::market::{DeclineReason, full};
 use crate::wire::{Message, StopReason};
 
 /// How long finished claims are kept, in ms.
@@ -98,7 +98,7 @@ impl Brain {
         } else if !self.agent.strays.is_empty() {
             Some(DeclineReason::NoExecutor("still stopping the tasks of its previous identity".into()))
         } else {
-            self.agent.disk_full.then(|| DeclineReason::Full("disk".into()))
+            self.agent.disk_full.then(|| DeclineReason::Full(full::DISK.into()))
         };
     }
 

@@ -11,7 +11,7 @@ use crate::model::resources::CPU_MILLIS;
 use crate::model::{Claim, ClaimState, Resources, ServiceRef, constraint};
 use crate::placement::preemption::{self, is_preemptible, victims};
 use crate::placement::score::{Demand, FreeResources, place};
-use crate::wire::market::{DeclineReason, Solicit};
+use crate::wire::market::{DeclineReason, Solicit, full};
 
 impl Bidder {
     /// The maximum number of copies that may run here regardless of free capacity, or the reason why none may.
@@ -44,7 +44,7 @@ impl Bidder {
         };
         let addresses = self.addresses_free();
         if addresses == 0 {
-            return Err(DeclineReason::Full("addresses".into()));
+            return Err(DeclineReason::Full(full::ADDRESSES.into()));
         }
         let most = most.min(addresses);
         if most == 0 {

@@ -12,7 +12,7 @@ use crate::membership::State;
 use crate::model::resources::PORT_PREFIX;
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
 use crate::view::View;
-use crate::wire::market::DeclineReason;
+use crate::wire::market::{DeclineReason, full};
 
 /// The machines that share one reason.
 #[derive(Debug, Default)]
@@ -165,9 +165,11 @@ impl View<'_> {
 fn declined(reason: DeclineReason) -> Why {
     let say = |code, text: String| Why::Declined { code, text };
     match reason {
-        DeclineReason::Full(dimension) if dimension.contains(' ') => say("reserved", dimension),
-        DeclineReason::Full(what) if what == "disk" => say("disk-full", "its disk is nearly full".into()),
-        DeclineReason::Full(what) if what == "addresses" => say("full", "all its task addresses are in use".into()),
+        DeclineReason::Full(dimension) if dimension == full::RESERVED => say("reserved", dimension),
+        DeclineReason::Full(dimension) if dimension == full::DISK => say("disk-full", "its disk is nearly full".into()),
+        DeclineReason::Full(dimension) if dimension == full::ADDRESSES => {
+            say("full", "all its task addresses are in use".into())
+        }
         DeclineReason::Full(dimension) => Why::Full(dimension),
         DeclineReason::TooSmall(dimension) => Why::TooSmall(dimension),
         DeclineReason::Constraint(constraint) => say("constraint", format!("the constraint {constraint} is not met")),

@@ -9,8 +9,8 @@ use std::fs;
 use std::io;
 use std::sync::Arc;
 
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::ClaimId;
 use rialto_protocol::model::Health;
 use tokio::sync::watch;
 use tracing::{info, warn};

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::libc;
-use rialto_protocol::ids::PeerId;
+use rialto_protocol::base::ids::PeerId;
 use tracing::warn;
 
 use super::clear_cgroup;

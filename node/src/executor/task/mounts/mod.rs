@@ -23,7 +23,7 @@ use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Component, Path, PathBuf};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use rialto_protocol::ids::VolumeId;
+use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Mounts;
 use rialto_protocol::model::volume::{Content, FileMount, VolumeMount};
 use serde::{Deserialize, Serialize};

@@ -13,8 +13,8 @@ pub use rialto_node::executor::logs::ANY_TIME;
 use rialto_node::executor::logs::{Output, Stream};
 use rialto_node::executor::userns::Remap;
 use rialto_node::executor::{Command, Config, Executor, ExecutorEvent, HostResources, probe};
+use rialto_protocol::base::ids::{AppId, ClaimId, TaskId};
 use rialto_protocol::event::TaskReport;
-use rialto_protocol::ids::{AppId, ClaimId, TaskId};
 use rialto_protocol::model::TaskSpec;
 use tokio::sync::mpsc;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use rialto_protocol::ids::ClaimId;
+use rialto_protocol::api::session::{Decoder, Exec, Frame, Open};
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::{Container, TaskSpec};
-use rialto_protocol::session::{Decoder, Exec, Frame, Open};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;

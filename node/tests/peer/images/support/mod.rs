@@ -128,7 +128,7 @@ impl Layout {
 }
 
 pub fn hex(bytes: &[u8]) -> String {
-    rialto_protocol::ids::hex(&Sha256::digest(bytes))
+    rialto_protocol::base::ids::hex(&Sha256::digest(bytes))
 }
 
 fn media_type(number: usize) -> String {
