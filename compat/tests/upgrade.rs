@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rialto_chaos::netns::{Binaries, Lab, Machine, REPLICAS, WEB, can_build};
+use rialto_chaos::netns::{Binaries, Lab, Machine, REPLICAS, WEB, can_build, example};
 use rialto_compat::cluster::{self, TIMEOUT, retry};
 use rialto_compat::data;
 
@@ -60,6 +60,16 @@ fn servers(lab: &Lab) -> BTreeSet<i32> {
     .unwrap()
 }
 
+/// Deploys `examples/web` with one replica on each machine.
+///
+/// A peer without tasks removes its task network when it stops, so its published ports would refuse connections until it is
+/// back. On a loaded host the scheduler may leave a machine empty unless the app forbids that.
+fn deploy_web_spread(lab: &Lab) {
+    let (web, spread) = (example("web/compose.yaml"), lab.folder().join("spread.yaml"));
+    std::fs::write(&spread, "services:\n  web: {deploy: {placement: {max_replicas_per_node: 1}}}\n").unwrap();
+    lab.machine(1).done(&["deploy", "-f", &web.to_string_lossy(), "-f", &spread.to_string_lossy()]).unwrap();
+}
+
 /// Deploys a new app with one task on each machine, and checks its output through every peer.
 fn deploy_everywhere(lab: &Lab, at: usize, app: &str) {
     let file = lab.folder().join("everywhere.yaml");
@@ -87,7 +97,7 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     let mut lab = cluster::machines(4, &released).unwrap();
     cluster::bootstrap(&mut lab).unwrap();
     lab.import_web(0).unwrap();
-    lab.deploy_web(1).unwrap();
+    deploy_web_spread(&lab);
     for machine in &lab.machines()[..3] {
         machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
     }
@@ -130,6 +140,8 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     // The current daemon controls the shims of the release, and the released CLI works with the current daemon.
     lab.machine_mut(0).set_binaries(released);
     lab.machine(0).done(&["exec", "shop.web.1", "--", "true"]).unwrap();
+    // A start-first restart needs a second replica on a machine, so lift the limit first.
+    lab.deploy_web(0).unwrap();
     lab.machine(0).done(&["restart", "shop"]).unwrap();
     lab.machine(0).serves(WEB, REPLICAS, TIMEOUT).unwrap();
     assert!(servers(&lab).is_disjoint(&processes));
