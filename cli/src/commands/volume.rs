@@ -151,13 +151,13 @@ fn inspected(row: &VolumeRow) -> String {
         format!("id        {}", row.id),
         format!("machine   {}", row.machine),
         format!("state     {}", row.state),
-        format!("made      {}", row.made_at),
+        format!("created   {}", row.made_at),
         format!("services  {}", if row.services.is_empty() { "none".into() } else { row.services.join(", ") }),
     ];
     if let (Some(bytes), Some(files)) = (row.bytes, row.files) {
-        lines.push(format!("holds     {} in {}", human::bytes(bytes), human::count(files, "file")));
+        lines.push(format!("size      {} in {}", human::bytes(bytes), human::count(files, "file")));
     }
-    lines.extend(row.path.as_ref().map(|path| format!("lies at   {path}")));
+    lines.extend(row.path.as_ref().map(|path| format!("path      {path}")));
     lines.join("\n") + "\n"
 }
 
