@@ -77,7 +77,7 @@ pub struct Layer {
     pub executor: Option<ExecutorKind>,
     /// Extra privilege that tasks may request: `privileged`, `cap=NET_ADMIN`, `seccomp=unconfined`, `device=/dev/fuse`
     /// or `bind=/srv/*`; a trailing * matches any suffix; may be repeated
-    #[arg(long, value_name = "WHAT", value_parser = attributes::allowance)]
+    #[arg(long, value_name = "PRIVILEGE", value_parser = attributes::allowance)]
     #[serde(deserialize_with = "attributes::allowances")]
     pub allow: Vec<String>,
     /// Devices that tasks can reserve, by class.

@@ -4,12 +4,14 @@ use super::*;
 use crate::api::ServiceExplained;
 use crate::base::codec::encode;
 use crate::base::ids::{ChangeId, ClaimId, ClusterId, TaskId};
+use crate::effect::Effect;
 use crate::event::{Event, Request};
 use crate::ledger::document::EditorId;
 use crate::ledger::record::{Kind, Proof, Record, RecordKey, SCHEMA, Signature, Stored};
 use crate::ledger::{ChangeValue, Edit};
 use crate::membership::Member;
 use crate::model::app::STEWARD;
+use crate::model::change::ChangeKind;
 use crate::model::volume::{Named, VolumeMount};
 use crate::model::{
     AppSpec, Claim, Outcome, RequestedRun, Restart, RolloutCommand, RolloutRequest, Schedule, ServiceSpec,
@@ -46,8 +48,8 @@ fn former(slot: &str, attempt: u32) -> Outcome {
     Outcome { slot, revision: 7, attempt, exit_code: Some(0), lost: false, reason: None, ended_at: None, machine: None }
 }
 
-/// A brain with one service, its outcome and its claims.
-fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Claim)>) -> Brain {
+/// The founder of a cluster, and its first effects.
+fn founder() -> (Brain, Vec<Effect>) {
     let nonce = [1; 16];
     let config = Config {
         me: ME,
@@ -58,7 +60,12 @@ fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Cl
         minority_hold_ms: None,
         forget_after_ms: FORGET_AFTER_MS,
     };
-    let mut brain = Brain::new(config, Restored::default(), NOW).0;
+    Brain::new(config, Restored::default(), NOW)
+}
+
+/// A brain with one service, its outcome and its claims.
+fn peer(service: &ServiceSpec, outcome: Option<Outcome>, claims: Vec<(PeerId, Claim)>) -> Brain {
+    let mut brain = founder().0;
     let mut document = Document::new(app());
     let spec = AppSpec { services: [("work".to_string(), service.clone())].into(), single_run: false };
     document.edit(EditorId::new(&ME, 1), &Edit::Spec(spec));
@@ -176,12 +183,29 @@ fn a_stewards_change_does_not_conflict_with_a_removal() {
 
 #[test]
 fn the_history_classifies_a_change_by_its_edit_and_not_by_its_author() {
-    use crate::model::change::ChangeKind;
-    let mut brain = peer(&work(1), None, vec![]);
-    let (app, change) = ("job".to_string(), ChangeId([7; 16]));
-    let request = Request::Renew { app, service: None, author: STEWARD.into(), change };
-    brain.handle(NOW, Event::Request { id: 1, request });
-    let history = brain.view(NOW).typed_history("job", false).unwrap();
+    let (mut brain, effects) = founder();
+    commit_all(&mut brain, effects);
+    let spec = AppSpec { services: [("work".to_string(), work(1))].into(), single_run: false };
+    let requests = [
+        Request::Deploy { change: ChangeId([1; 16]), author: "ada".into(), app: "job".into(), spec },
+        Request::Renew { app: "job".into(), service: None, author: STEWARD.into(), change: ChangeId([2; 16]) },
+    ];
+    for (id, request) in (1..).zip(requests) {
+        let effects =
+            brain.handle(Now { ms: NOW.ms + id * 1_000, wall: NOW.wall + id * 1_000 }, Event::Request { id, request });
+        commit_all(&mut brain, effects);
+    }
+    let history = brain.view(brain.now()).typed_history("job", false).unwrap();
     let classes: Vec<_> = history.revisions.iter().map(|revision| (revision.kind, revision.by_steward)).collect();
-    assert_eq!(classes, [(ChangeKind::Restart, false)]);
+    assert_eq!(classes, [(ChangeKind::Deploy, false), (ChangeKind::Restart, false)]);
+}
+
+/// Confirms every commit among `effects`, and those that follow from it.
+fn commit_all(brain: &mut Brain, mut effects: Vec<Effect>) {
+    while let Some(effect) = effects.pop() {
+        if let Effect::Commit { commit, drafts, .. } = effect {
+            let signatures = vec![Signature([0; 64]); drafts.len()];
+            effects.extend(brain.handle(brain.now(), Event::Committed { commit, signatures }));
+        }
+    }
 }

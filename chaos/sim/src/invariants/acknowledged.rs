@@ -127,7 +127,7 @@ mod tests {
     fn a_lost_change_is_detected_although_its_app_exists() {
         assert_eq!(lost_with_power(None), Vec::<String>::new());
         let lost = lost_with_power(Some(InjectedBug::Brain(BrainBug::AnswerEarly)));
-        assert!(lost.len() == 1 && lost[0].starts_with(&ChangeId([2; 16]).hex()), "{lost:?}");
+        assert!(lost.len() == 1 && lost[0].starts_with(&format!("change {}", ChangeId([2; 16]).hex())), "{lost:?}");
     }
 
     #[test]
