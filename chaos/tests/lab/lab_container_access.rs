@@ -43,7 +43,7 @@ fn exec_cp_stats_and_port_work_from_every_machine() {
     // An unhealthy task does not count as up, and the deploy reports the reason.
     let late = lab.machine(0).cli(&["deploy", "-f", file, "--app", "hands", "--timeout", "1s"]).unwrap();
     assert_eq!(late.code, 6, "{late:?}");
-    let why = "health check failed: its command ends with 1";
+    let why = "health check failed: the command exited with code 1";
     assert!(late.stderr.contains(why), "{late:?}");
     let rows = lab.machine(1).ps().unwrap();
     assert_eq!(live(&rows, "hands").first().and_then(|row| row.reason.as_deref()), Some(why));
