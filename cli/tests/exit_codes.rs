@@ -26,9 +26,9 @@ fn api_errors_map_to_exit_codes() {
         assert_eq!(invoke(&peer, "ps").0, exit, "{code}");
     }
     let dir = tempfile::tempdir().unwrap();
-    let nobody = rialto(&dir.path().join("nobody"), "status").output().unwrap();
-    assert_eq!(nobody.status.code(), Some(5));
-    assert!(String::from_utf8_lossy(&nobody.stderr).contains("no peer is reachable"));
+    let absent = rialto(&dir.path().join("missing"), "status").output().unwrap();
+    assert_eq!(absent.status.code(), Some(5));
+    assert!(String::from_utf8_lossy(&absent.stderr).contains("no peer is reachable"));
     for line in ["", "bogus", "ps --bogus", "scale shop", "--api m1 ps"] {
         assert_eq!(rialto(dir.path(), line).output().unwrap().status.code(), Some(2), "{line}");
     }
@@ -186,7 +186,7 @@ fn image_commands_report_progress() {
     let (_dir, peer) = peer(move |request, response| match (request.method.as_str(), request.path.as_str()) {
         ("POST", "/v1/images/r.example%2Fweb/pull") => tell(response, &lines),
         ("POST", "/v1/images/none/pull") => {
-            tell(response, &[json!({"failed": {"code": "not_found", "message": "nobody has it"}})]);
+            tell(response, &[json!({"failed": {"code": "not_found", "message": "no machine has the image"}})]);
         }
         ("DELETE", "/v1/images/web?force=true") => {
             response.json(json!({"machines": [{"machine": "m1", "images": ["web"], "bytes": 1 << 20}]}));
@@ -203,7 +203,7 @@ fn image_commands_report_progress() {
     let (code, out, _) = invoke(&peer, "-o json image pull r.example/web");
     assert!(code == 0 && out.contains("sha256:0123456789abcdef"), "{out}");
     let (code, _, err) = invoke(&peer, "image pull none");
-    assert!(code == 3 && err.contains("nobody has it"), "{err}");
+    assert!(code == 3 && err.contains("no machine has the image"), "{err}");
     let (code, _, err) = invoke(&peer, "image rm --force web");
     assert!(code == 0 && err.contains("m1: removed web, freed 1 MiB"), "{err}");
     let (code, _, err) = invoke(&peer, "image gc --unused 7d");
@@ -342,7 +342,7 @@ fn waiting_for_a_failed_task_fails() {
 #[test]
 fn version_works_without_a_peer() {
     let dir = tempfile::tempdir().unwrap();
-    let output = rialto(&dir.path().join("nobody"), "version").output().unwrap();
+    let output = rialto(&dir.path().join("missing"), "version").output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(text.contains(env!("CARGO_PKG_VERSION")) && text.contains("no peer is reachable"), "{text}");

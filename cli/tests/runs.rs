@@ -71,8 +71,8 @@ fn rialtos_own_failures_of_a_run_are_125() {
     assert_eq!((code, out.as_str()), (125, ""));
     assert_eq!(err, "rialto: no machine could ever hold it\n  hint: do otherwise\n");
     let dir = tempfile::tempdir().unwrap();
-    let nobody = rialto(&dir.path().join("nobody"), "run host true").output().unwrap();
-    assert_eq!(nobody.status.code(), Some(125));
+    let absent = rialto(&dir.path().join("missing"), "run host true").output().unwrap();
+    assert_eq!(absent.status.code(), Some(125));
     assert_eq!(rialto(dir.path(), "run --bogus").output().unwrap().status.code(), Some(125));
 }
 

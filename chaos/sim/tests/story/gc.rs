@@ -29,7 +29,7 @@ impl TestCluster {
     }
 
     fn ask(&mut self, at: usize, number: u8, request: impl FnOnce(ChangeId, String) -> Request) {
-        self.0.ask(at, u64::from(number), request(ChangeId([number; 16]), "somebody".into()));
+        self.0.ask(at, u64::from(number), request(ChangeId([number; 16]), "operator".into()));
     }
 
     fn deploy(&mut self, at: usize, number: u8, app: &str, single_run: bool) {
@@ -133,7 +133,7 @@ fn concurrent_edits_of_a_removed_app_are_purged_too() {
     cluster.0.notice_cuts();
     cluster.remove(0, 3, "shop");
     cluster.remove(0, 4, "job");
-    let (author, app) = ("somebody".to_string(), "shop".to_string());
+    let (author, app) = ("operator".to_string(), "shop".to_string());
     let request = Request::Scale { change: ChangeId([5; 16]), author, app, service: None, replicas: 3 };
     cluster.0.ask(4, 5, request);
     cluster.0.run_until(cluster.0.now_ms() + 150_000);

@@ -826,7 +826,7 @@ fn resolving_an_image_digest_late_restarts_nothing() {
     let mut cluster = TestCluster::new(25, 3);
     let web = |replicas| ServiceSpec { image: NAME.into(), ..service(replicas, &["forever"]) };
     let app = |replicas| AppSpec { services: [("web".to_string(), web(replicas))].into(), single_run: false };
-    let asked = |cluster: &TestCluster, anew| cluster.reader().names_to_ask("shop", &app(3), anew).len();
+    let asked = |cluster: &TestCluster, fresh| cluster.reader().names_to_ask("shop", &app(3), fresh).len();
     assert_eq!(asked(&cluster, false), 1, "a registry may know a digest that no peer knows");
     // The registry did not respond.
     cluster.deploy("shop", vec![("web", web(3))]);

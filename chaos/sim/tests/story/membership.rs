@@ -40,7 +40,7 @@ fn changes_built_on_those_of_a_stolen_key_remain() {
     let mut world = founded(7, 4);
     let thief = world.machines[2].id;
     let last = world.machines[0].brain.as_ref().map(|brain| brain.complete(&thief));
-    let (author, app) = ("somebody".to_string(), "shop".to_string());
+    let (author, app) = ("operator".to_string(), "shop".to_string());
     let web = ServiceSpec {
         image: "host".into(),
         command: vec!["forever".into()],
