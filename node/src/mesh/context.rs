@@ -40,6 +40,8 @@ pub(super) struct Shared {
     pub expelled: Mutex<Vec<PeerId>>,
     pub expulsion: Notify,
     pub outboxes: Mutex<HashMap<PeerId, Arc<Outbox>>>,
+    /// The highest protocol version of each machine whose join request is being decided.
+    pub joining: Mutex<HashMap<PeerId, u32>>,
     pub counters: Counters,
     /// Traffic written to and read from link streams.
     pub outgoing: Traffic,

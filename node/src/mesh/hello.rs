@@ -99,7 +99,13 @@ pub(super) async fn introduce(shared: Arc<Shared>, from: PeerId, stream: Stream,
         None => Err("too many machines are joining; try again in a moment".to_string()),
         Some(_) => match timeout(READ_MAX, frames.next()).await {
             Ok(Some(Ok(bytes))) => match wire::decode::<Hello>(&bytes) {
-                Ok(hello) => decide(&shared, from, hello).await,
+                Ok(hello) => {
+                    let joining = || shared.joining.lock().expect("the lock is not poisoned");
+                    joining().insert(from, hello.versions.iter().copied().max().unwrap_or(0));
+                    let decision = decide(&shared, from, hello).await;
+                    joining().remove(&from);
+                    decision
+                }
                 Err(error) => Err(format!("cannot parse the join request: {error}")),
             },
             _ => Err("no join request was received".to_string()),

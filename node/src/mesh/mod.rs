@@ -153,6 +153,7 @@ impl Mesh {
             expelled: Mutex::default(),
             expulsion: Notify::new(),
             outboxes: Mutex::default(),
+            joining: Mutex::default(),
             counters: counters::Counters::default(),
             outgoing: counters::Traffic::default(),
             incoming: counters::Traffic::default(),
@@ -185,6 +186,11 @@ impl Mesh {
     /// Sets the cluster after joining, which lets this peer admit others.
     pub fn set_cluster(&self, cluster: ClusterId) {
         *self.shared.cluster.write().expect("the lock is not poisoned") = Some(cluster);
+    }
+
+    /// The highest protocol version of a joining machine, while its [`MeshEvent::Hello`] awaits the reply.
+    pub(crate) fn joining_protocol(&self, peer: &PeerId) -> Option<u32> {
+        self.shared.joining.lock().expect("the lock is not poisoned").get(peer).copied()
     }
 
     /// Replaces the allow list and the members' advertised addresses (`IP:PORT`). It applies immediately, also to open

@@ -277,6 +277,7 @@ impl Peer {
             closing: closing.clone(),
         });
         tokio::spawn(adapters::network::carry(
+            mesh.clone(),
             mesh_events,
             brain_events.clone(),
             handle.clone(),

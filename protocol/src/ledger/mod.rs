@@ -18,6 +18,7 @@ pub(crate) mod change;
 pub mod clock_report;
 mod digest;
 pub mod document;
+pub(crate) mod floor;
 pub mod index;
 mod memo;
 pub mod owner;

@@ -49,6 +49,7 @@ impl Kind {
     pub const SECRET: Kind = Kind(22);
     pub const SEAL: Kind = Kind(23);
     pub const FORGOTTEN: Kind = Kind(31);
+    pub(crate) const FLOOR: Kind = Kind(40);
 
     /// The name of the kind, or `unknown` for a kind from a later version.
     pub fn name(self) -> &'static str {
@@ -68,6 +69,7 @@ impl Kind {
             Kind::SECRET => "secret",
             Kind::SEAL => "seal",
             Kind::FORGOTTEN => "forgotten",
+            Kind::FLOOR => "floor",
             _ => "unknown",
         }
     }

@@ -162,7 +162,13 @@ impl View<'_> {
             tasks_pending: self.pending(),
             holding_back: self.held_back(),
             holding_back_ms: self.gate_opens_ms().flatten().map(|opens_ms| opens_ms.saturating_sub(self.now.ms)),
-            warnings: self.remarks().into_iter().chain(self.namesakes()).chain(self.floods()).collect(),
+            warnings: self
+                .remarks()
+                .into_iter()
+                .chain(self.namesakes())
+                .chain(self.floods())
+                .chain(self.floor_warning())
+                .collect(),
             refused: BTreeMap::new(),
             subnet: self.network_machines().own.map(|(_, subnet)| subnet.to_string()),
             links: Vec::new(),

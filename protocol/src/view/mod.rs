@@ -14,6 +14,7 @@ pub mod network;
 mod rebalance;
 pub mod snapshot;
 mod tasks;
+mod versions;
 
 use std::sync::Arc;
 

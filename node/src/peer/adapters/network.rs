@@ -78,6 +78,7 @@ impl Network for Net {
 
 /// Dispatches mesh events to the brain, the API and the lock group until the mesh stops.
 pub async fn carry(
+    mesh: Mesh,
     mut mesh_events: mpsc::Receiver<MeshEvent>,
     events: mpsc::Sender<Event>,
     handle: Handle,
@@ -116,8 +117,12 @@ pub async fn carry(
             }
             MeshEvent::Hello { from, cluster, invitation, secret_hash, reply } => {
                 let request = Request::Admit { key: from, cluster, invitation, secret_hash };
-                let handle = handle.clone();
+                let (handle, protocol) = (handle.clone(), mesh.joining_protocol(&from));
                 tokio::spawn(async move {
+                    if let Some(refusal) = protocol_refusal(&handle, protocol).await {
+                        let _ = reply.send(Err(refusal));
+                        return;
+                    }
                     let answer = match handle.request(request).await {
                         Ok(Reply::Admitted { chain }) => Ok(chain),
                         Ok(_) => Err("unexpected internal reply to the admission request".to_owned()),
@@ -134,6 +139,12 @@ pub async fn carry(
             return;
         }
     }
+}
+
+/// The reason why a joining machine's protocol version is unacceptable. `protocol` is `None` if its request timed out.
+async fn protocol_refusal(handle: &Handle, protocol: Option<u32>) -> Option<String> {
+    let Some(protocol) = protocol else { return Some("the join request timed out; try again".into()) };
+    handle.read(move |brain, now| brain.view(now).protocol_refusal(protocol)).await.flatten()
 }
 
 /// A removed peer may still connect to learn of its removal, but it gets no other service.

@@ -6,6 +6,7 @@
 //! - `machine_record`: this machine's own record, and the requests that change it.
 //! - `removal`: permanent removal of a machine.
 //! - `shutdown`: graceful shutdown, and the wait for other machines after a restart.
+//! - `versions`: refuses features that older members would misread.
 
 mod admission;
 mod clocks;
@@ -13,6 +14,7 @@ mod machine_record;
 mod members;
 mod removal;
 mod shutdown;
+mod versions;
 
 use self::admission::Admissions;
 use self::clocks::Clocks;

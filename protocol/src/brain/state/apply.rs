@@ -210,6 +210,10 @@ impl Brain {
                     }
                 }
             }
+            Kind::FLOOR => {
+                let floor = self.typed(owner, value.bytes());
+                self.state.floor = self.state.floor.take().max(floor);
+            }
             Kind::CHANGE => self.read_change(owner, key, value),
             Kind::STEWARDSHIP => self.read_stewardship(owner, &key.id, value.bytes()),
             Kind::ADMISSION => self.read_admission(owner, value.bytes(), from),

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use crate::base::ids::{AppId, KeyId, PeerId};
 use crate::base::table::Table;
 use crate::ledger::document::DocumentError;
+use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport, Stewardship};
 use crate::ledger::record::{Edition, Frame, RecordKey, Stored};
 use crate::ledger::replica::MergeResult;
@@ -34,6 +35,8 @@ pub(crate) struct State {
     ledger: Ledger,
     index: LedgerIndex,
     documents: Table<AppId, Arc<Document>>,
+    /// The highest protocol floor of any owner.
+    floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
     open: VecDeque<AppId>,
     /// The records being applied came by anti-entropy, so related records may still be in transit.
@@ -193,6 +196,7 @@ impl State {
         self.shared = true;
         self.ledger = other.ledger.clone();
         self.index = other.index.clone();
+        self.floor.clone_from(&other.floor);
         self.documents = other.documents.clone();
         self.close_documents();
         if self.index.vitals.is_empty() {

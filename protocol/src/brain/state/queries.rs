@@ -5,15 +5,45 @@ use std::sync::Arc;
 
 use super::State;
 use crate::base::ids::{AppId, ChangeId, KeyId, PeerId};
+use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::Slots;
 use crate::ledger::record::{Kind, RecordKey, Stored};
 use crate::model::app::NAMESPACE;
 use crate::model::rollout::Progress;
 
+/// The maximum number of machines that one message names.
+const NAMES_MAX: usize = 10;
+
 impl State {
     /// A machine's name, or its peer id if it has no record.
     pub(crate) fn machine_name(&self, peer: &PeerId) -> String {
         self.index.machines.get(peer).map_or_else(|| peer.to_string(), |machine| machine.name.clone())
+    }
+
+    /// The names of some machines in alphabetical order, as a list for a message.
+    pub(crate) fn machine_names(&self, peers: &[PeerId]) -> String {
+        let mut names: Vec<String> = peers.iter().map(|peer| self.machine_name(peer)).collect();
+        names.sort();
+        match names.split_at(names.len().min(NAMES_MAX)) {
+            (all, []) => all.join(", "),
+            (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
+        }
+    }
+
+    /// Whether a peer has published that it supports a protocol version.
+    pub(crate) fn supports(&self, peer: &PeerId, protocol: u32) -> bool {
+        self.index.machines.get(peer).is_some_and(|machine| machine.protocol >= protocol)
+    }
+
+    /// The members that do not support a protocol version, including those that are down.
+    pub(crate) fn older_than(&self, protocol: u32) -> Vec<PeerId> {
+        let members = self.index.machines.keys().filter(|peer| !self.index.departed.contains_key(*peer));
+        members.filter(|peer| !self.supports(peer, protocol)).copied().collect()
+    }
+
+    /// The lowest protocol version that a joining peer must support, if a feature has set one.
+    pub(crate) fn floor(&self) -> Option<&ProtocolFloor> {
+        self.floor.as_ref()
     }
 
     /// The sequence number through which this peer holds every record that `owner` wrote.
