@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::expansion::Expansion;
 use super::interpolate::{self, InterpolationError};
 
 /// The maximum total number of variables from files.
@@ -29,6 +30,7 @@ pub fn parse(
     text: &str,
     raw: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
+    expansion: &Expansion,
     variables: &mut BTreeMap<String, String>,
 ) -> Result<Vec<(u32, String)>, SyntaxError> {
     let mut unset = Vec::new();
@@ -87,7 +89,7 @@ pub fn parse(
         let value = if is_literal {
             value
         } else {
-            let lookup = |name: &str| lookup(name).or_else(|| variables.get(name).cloned());
+            let lookup = |name: &str| lookup(name).or_else(|| expansion.copy(variables.get(name)?));
             let mut missing = Vec::new();
             let filled = interpolate::fill(&value, &lookup, &mut missing).map_err(|fault| match fault {
                 InterpolationError::Required { name, message } => {
@@ -100,6 +102,9 @@ pub fn parse(
             unset.extend(missing.into_iter().map(|name| (begun, name)));
             filled
         };
+        if expansion.is_exceeded() {
+            return Err(wrong(&Expansion::message()));
+        }
         if value.contains('\0') {
             return Err(wrong("a value cannot contain a NUL character"));
         }
@@ -160,7 +165,13 @@ mod tests {
     /// Parses `text` after a file that set FILE, in a shell that has HOME.
     fn read(text: &str) -> Result<BTreeMap<String, String>, SyntaxError> {
         let mut variables = BTreeMap::from([("FILE".to_string(), "before".to_string())]);
-        parse(text, false, &|name| (name == "HOME").then(|| "/root".to_string()), &mut variables)?;
+        parse(
+            text,
+            false,
+            &|name| (name == "HOME").then(|| "/root".to_string()),
+            &Expansion::default(),
+            &mut variables,
+        )?;
         Ok(variables)
     }
 
@@ -189,13 +200,13 @@ mod tests {
         let set = read(text).unwrap();
         assert_eq!(set.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect::<Vec<_>>(), want);
         let mut raw = BTreeMap::new();
-        parse("A='1' # $x \nB\n", true, &|_| None, &mut raw).unwrap();
+        parse("A='1' # $x \nB\n", true, &|_| None, &Expansion::default(), &mut raw).unwrap();
         assert_eq!(raw, BTreeMap::from([("A".to_string(), "'1' # $x ".to_string())]));
     }
 
     #[test]
     fn unset_variables_are_reported_with_their_line() {
-        let unset = parse("A=1\nB=\"\n$A$C\"\nD='$E'\n", false, &|_| None, &mut BTreeMap::new());
+        let unset = parse("A=1\nB=\"\n$A$C\"\nD='$E'\n", false, &|_| None, &Expansion::default(), &mut BTreeMap::new());
         assert_eq!(unset.unwrap(), [(2, "C".to_string())]);
     }
 

@@ -102,7 +102,7 @@ fn files(
     let mut variables = BTreeMap::new();
     for item in items {
         let Some(Named { at, file, required, raw }) = named(reader, item, path) else { continue };
-        let source = match reader.inputs().read(reader.base(at), &file) {
+        let source = match reader.scope.read(reader.base(at), &file) {
             Ok(source) => source,
             Err(ReadError::Missing) if !required => continue,
             Err(error) => {
@@ -111,7 +111,7 @@ fn files(
             }
         };
         let scope = reader.scope_of(at).clone();
-        let lookup = |name: &str| scope.variable(name).or_else(|| own.get(name).cloned().flatten());
+        let lookup = |name: &str| scope.variable(name).or_else(|| scope.expansion.copy(own.get(name)?.as_ref()?));
         load::env_file(reader, source, raw, &lookup, &mut variables);
     }
     variables

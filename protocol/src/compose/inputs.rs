@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use super::expansion::Expansion;
+
 /// The content of a file and its name in messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
@@ -49,23 +51,37 @@ impl Inputs for NoInputs {
 #[derive(Clone)]
 pub struct Scope<'a> {
     inputs: &'a dyn Inputs,
-    set: Rc<BTreeMap<String, String>>,
+    set: Rc<BTreeMap<String, Rc<str>>>,
+    pub expansion: Expansion,
 }
 
 impl<'a> Scope<'a> {
     /// A scope with only the user's environment.
     pub fn new(inputs: &'a dyn Inputs) -> Self {
-        Self { inputs, set: Rc::default() }
+        Self { inputs, set: Rc::default(), expansion: Expansion::default() }
     }
 
     /// A nested scope. The variables of this scope override those in `set`.
-    pub fn within(&self, mut set: BTreeMap<String, String>) -> Self {
+    pub fn within(&self, set: BTreeMap<String, String>) -> Self {
+        let mut set: BTreeMap<String, Rc<str>> = set.into_iter().map(|(name, value)| (name, value.into())).collect();
         set.extend(self.set.iter().map(|(name, value)| (name.clone(), value.clone())));
-        Self { inputs: self.inputs, set: Rc::new(set) }
+        Self { inputs: self.inputs, set: Rc::new(set), expansion: self.expansion.clone() }
     }
 
+    /// Returns a variable's value. Once the app exceeds its expansion limit, every variable is unset.
     pub fn variable(&self, name: &str) -> Option<String> {
-        self.inputs.variable(name).or_else(|| self.set.get(name).cloned())
+        match self.inputs.variable(name) {
+            Some(value) => self.expansion.copy(&value),
+            None => self.expansion.copy(self.set.get(name)?),
+        }
+    }
+
+    /// Like [`Inputs::read`], within the app's expansion limit.
+    pub fn read(&self, from: &str, path: &str) -> Result<Source, ReadError> {
+        if self.expansion.is_exceeded() {
+            return Err(ReadError::Failed(Expansion::message()));
+        }
+        self.inputs.read(from, path).inspect(|source| _ = self.expansion.charge(source.text.len()))
     }
 }
 

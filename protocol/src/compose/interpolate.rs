@@ -1,5 +1,6 @@
 //! Variable interpolation: `$NAME`, `${NAME}` and Compose's forms for defaults and required variables.
 
+use super::PROBLEMS_MAX;
 use super::tree::{Node, Value};
 
 /// The maximum nesting depth of defaults.
@@ -101,7 +102,7 @@ fn braced(
 
 fn plain(name: &str, lookup: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<String>) -> String {
     lookup(name).unwrap_or_else(|| {
-        if !unset.iter().any(|known| known == name) {
+        if unset.len() < PROBLEMS_MAX && !unset.iter().any(|known| known == name) {
             unset.push(name.to_string());
         }
         String::new()

@@ -7,7 +7,7 @@ use super::interpolate::{self, Diagnostic, InterpolationError};
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{self, Entry, Node, Position, Value};
-use super::{FILE_BYTES_MAX, dotenv, extends, keys, merge};
+use super::{FILE_BYTES_MAX, PROBLEMS_MAX, dotenv, extends, keys, merge};
 
 /// The maximum number of files of one app, including included and extended files.
 pub const FILES_MAX: usize = 64;
@@ -125,7 +125,10 @@ fn fill(reader: &mut Reader, node: &mut Node, key: &str) -> bool {
     });
     reader.budget = budget;
     let is_filled = messages.iter().all(|(.., is_wrong)| !is_wrong);
-    for (place, message, hint, is_wrong) in messages {
+    // Finding a key path takes a walk of the tree, so skip the messages that would not be shown.
+    let (errors, warnings): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(.., is_wrong)| *is_wrong);
+    let first = |messages: Vec<_>| messages.into_iter().take(2 * PROBLEMS_MAX);
+    for (place, message, hint, is_wrong) in first(errors).chain(first(warnings)) {
         let path = path_to(node, place, key).unwrap_or_else(|| key.into());
         match is_wrong {
             true => reader.error_with_hint(place, &path, message, hint.map(Into::into)),
@@ -157,7 +160,7 @@ pub fn variables(reader: &mut Reader, base: &str, files: &[String]) {
     let mut found = Vec::new();
     for (path, is_named) in named {
         let from = if is_named { "" } else { base };
-        match reader.inputs().read(from, path) {
+        match reader.scope.read(from, path) {
             Ok(source) => found.push(source),
             Err(ReadError::Missing) if !is_named => {}
             Err(error) => {
@@ -191,7 +194,7 @@ pub fn env_file(
             line: 1,
             message: format!("the file is larger than {} KiB", FILE_BYTES_MAX >> 10),
         }),
-        false => dotenv::parse(&source.text, raw, lookup, variables),
+        false => dotenv::parse(&source.text, raw, lookup, &reader.scope.expansion, variables),
     };
     if matches!(&read, Ok(names) if names.is_empty()) {
         return;
@@ -199,7 +202,7 @@ pub fn env_file(
     let file = reader.add_file(source.name.clone(), source.name);
     match read {
         Ok(names) => {
-            for (line, name) in names {
+            for (line, name) in names.into_iter().take(2 * PROBLEMS_MAX) {
                 reader.warn(Position { file, line, column: 1 }, "", unset(&name));
             }
         }

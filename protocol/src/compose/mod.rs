@@ -16,6 +16,7 @@ pub mod describe;
 mod devices;
 mod dotenv;
 mod environment;
+mod expansion;
 mod extends;
 mod extension;
 mod health;

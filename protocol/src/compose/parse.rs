@@ -1,7 +1,9 @@
 //! The parser's entry points, the top level of a file, and [`Reader`], which collects errors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use super::expansion::Expansion;
 use super::inputs::{Inputs, NoInputs, Options, Scope, Source};
 use super::keys::{self, Level};
 use super::quantity::shown;
@@ -37,6 +39,9 @@ pub fn parse(text: &str, file: &str) -> Result<AppFile, Vec<Problem>> {
 pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) -> Result<AppFile, Vec<Problem>> {
     let mut reader = Reader::new(inputs, options);
     let found = load::load(&mut reader, files).and_then(|root| reader.app(root));
+    if reader.scope.expansion.is_exceeded() {
+        reader.error(Position { file: 0, line: 1, column: 1 }, "", Expansion::message());
+    }
     let in_order = |problems: &mut Vec<(Position, Problem)>| -> Vec<Problem> {
         problems.sort_by_key(|(place, _)| *place);
         std::mem::take(problems).into_iter().map(|(_, problem)| problem).collect()
@@ -79,7 +84,8 @@ pub struct Reader<'a> {
     problems: Vec<(Position, Problem)>,
     warnings: Vec<(Position, Problem)>,
     conditions: Vec<(Position, Problem)>,
-    inputs: &'a dyn Inputs,
+    /// Whether the expansion limit was reported. Later problems only follow from it.
+    has_overflowed: bool,
     options: &'a Options,
     /// The variables visible to the files that are being read.
     pub scope: Scope<'a>,
@@ -91,8 +97,8 @@ pub struct Reader<'a> {
     pub networks: BTreeMap<String, Option<String>>,
     /// The declared volumes, configs and secrets.
     pub volumes: BTreeMap<String, Named>,
-    pub configs: BTreeMap<String, Content>,
-    pub secrets: BTreeMap<String, Content>,
+    pub configs: Rc<BTreeMap<String, Content>>,
+    pub secrets: Rc<BTreeMap<String, Content>>,
     /// The secrets that the client must set.
     pub to_set: ToSet,
     /// The paths `services.NAME.depends_on.OTHER` that have `required: false`.
@@ -110,15 +116,15 @@ impl<'a> Reader<'a> {
             problems: Vec::new(),
             warnings: Vec::new(),
             conditions: Vec::new(),
-            inputs,
+            has_overflowed: false,
             options,
             scope: Scope::new(inputs),
             budget: VALUE_BYTES_MAX,
             copies: COPIES_MAX,
             networks: BTreeMap::new(),
             volumes: BTreeMap::new(),
-            configs: BTreeMap::new(),
-            secrets: BTreeMap::new(),
+            configs: Rc::default(),
+            secrets: Rc::default(),
             to_set: ToSet::new(),
             optional: BTreeSet::new(),
             awaited: BTreeMap::new(),
@@ -133,7 +139,7 @@ impl<'a> Reader<'a> {
 
     /// Records an error with an optional hint.
     pub fn error_with_hint(&mut self, at: Position, key: &str, message: impl Into<String>, hint: Option<String>) {
-        if self.problems.len() < PROBLEMS_MAX {
+        if !self.overflows(at, key) && self.problems.len() < PROBLEMS_MAX {
             let problem = self.problem(at, key, message.into(), hint);
             self.problems.push((at, problem));
         }
@@ -141,7 +147,7 @@ impl<'a> Reader<'a> {
 
     /// Records a warning.
     pub fn warn(&mut self, at: Position, key: &str, message: impl Into<String>) {
-        if self.warnings.len() < PROBLEMS_MAX {
+        if !self.overflows(at, key) && self.warnings.len() < PROBLEMS_MAX {
             let problem = self.problem(at, key, message.into(), None);
             // Several services may read the same environment file.
             if self.warnings.iter().all(|(_, known)| *known != problem) {
@@ -156,6 +162,15 @@ impl<'a> Reader<'a> {
             let problem = self.problem(at, key, message.into(), None);
             self.conditions.push((at, problem));
         }
+    }
+
+    /// Returns whether the expansion limit is exceeded. The first problem after that gives the error its position.
+    fn overflows(&mut self, at: Position, key: &str) -> bool {
+        if self.scope.expansion.is_exceeded() && !std::mem::replace(&mut self.has_overflowed, true) {
+            self.problems.truncate(PROBLEMS_MAX - 1);
+            self.problems.push((at, self.problem(at, key, Expansion::message(), None)));
+        }
+        self.has_overflowed
     }
 
     fn problem(&self, at: Position, key: &str, message: String, hint: Option<String>) -> Problem {
@@ -173,10 +188,6 @@ impl<'a> Reader<'a> {
         self.files.len()
     }
 
-    pub fn inputs(&self) -> &'a dyn Inputs {
-        self.inputs
-    }
-
     /// The file that paths at this position are relative to.
     pub fn base(&self, at: Position) -> &str {
         self.files.get(usize::from(at.file)).map_or("", |file| file.base.as_str())
@@ -184,7 +195,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a file that is referenced at a position. Records an error if that fails.
     pub fn read_relative(&mut self, at: Position, path: &str, key: &str) -> Option<Source> {
-        match self.inputs.read(self.base(at), path) {
+        match self.scope.read(self.base(at), path) {
             Ok(source) => Some(source),
             Err(error) => {
                 self.error(at, key, format!("{}: {}", shown(path), load::describe_read_error(&error)));
@@ -229,10 +240,10 @@ impl<'a> Reader<'a> {
             self.volumes = volumes::top(self, entry.value);
         }
         if let Some(entry) = top.remove("configs") {
-            self.configs = secrets::top(self, entry.value, secrets::Kind::Config);
+            self.configs = secrets::top(self, entry.value, secrets::Kind::Config).into();
         }
         if let Some(entry) = top.remove("secrets") {
-            self.secrets = secrets::top(self, entry.value, secrets::Kind::Secret);
+            self.secrets = secrets::top(self, entry.value, secrets::Kind::Secret).into();
         }
         let services = match top.remove("services") {
             Some(node) => self.services(node.value),

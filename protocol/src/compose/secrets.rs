@@ -2,7 +2,9 @@
 //! A secret's value never does.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
+use super::expansion::Expansion;
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Position, Value};
@@ -126,7 +128,8 @@ fn from_here(reader: &Reader, content: Content, place: Position) -> Content {
 
 /// Parses a service's configs or secrets, in the short or long syntax.
 pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Vec<FileMount> {
-    let known = if kind == Kind::Config { reader.configs.clone() } else { reader.secrets.clone() };
+    let known = Rc::clone(if kind == Kind::Config { &reader.configs } else { &reader.secrets });
+    let expansion = reader.scope.expansion.clone();
     let mut files = Vec::new();
     let items = reader.items(node, path, OPTIONS_MAX);
     reader.each_once(&items, path);
@@ -134,7 +137,10 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Ve
         let place = item.place;
         let find = |name: &str| {
             let missing = || format!("'{}' is not defined in the top-level {}", shown(name), kind.key());
-            known.get(name).cloned().map(|content| (name.to_string(), content)).ok_or_else(missing)
+            match known.get(name).ok_or_else(missing)? {
+                Content::Text(text) if !expansion.charge(text.len()) => Err(Expansion::message()),
+                content => Ok((name.to_string(), content.clone())),
+            }
         };
         if !matches!(item.value, Value::Map(_)) {
             if let Some((name, content)) = reader.value(&item, path, find) {

@@ -10,6 +10,9 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Spanned, Tagged};
 
+/// The amount of text that weighs as much as one node, in bytes.
+const NODE_BYTES: usize = 128;
+
 /// A source position. Lines and columns start at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
@@ -61,12 +64,15 @@ impl Value {
         }
     }
 
-    /// The number of nodes in the value.
+    /// The number of nodes in the value. Long text counts as several nodes.
     pub fn weight(&self) -> usize {
         match self {
-            Value::Null | Value::Scalar(_) | Value::Reset => 1,
+            Value::Null | Value::Reset => 1,
+            Value::Scalar(text) => 1 + text.len() / NODE_BYTES,
             Value::List(items) => items.iter().map(|item| item.value.weight()).sum::<usize>() + 1,
-            Value::Map(entries) => entries.iter().map(|entry| entry.value.value.weight()).sum::<usize>() + 1,
+            Value::Map(entries) => {
+                entries.iter().map(|entry| entry.key.len() / NODE_BYTES + entry.value.value.weight()).sum::<usize>() + 1
+            }
             Value::Override(value) => value.weight(),
         }
     }

@@ -6,6 +6,7 @@
 
 mod corpus;
 mod docs;
+mod expansion;
 mod multiple_files;
 mod mutations;
 mod schema;
