@@ -1,11 +1,13 @@
 //! Exit codes and error reporting.
 
-use std::io::{self, Write};
+use std::io;
 use std::process::ExitCode;
 
 use rialto_client::Error;
 use rialto_protocol::api::ErrorCode;
 use serde_json::Value;
+
+use crate::output::report;
 
 /// The exit codes of `rialto`. Scripts depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,10 +107,9 @@ impl Failure {
         if self.message.is_empty() {
             return;
         }
-        let mut err = io::stderr().lock();
-        let _ = writeln!(err, "rialto: {}", self.message);
+        report(format!("rialto: {}", self.message));
         if let Some(hint) = &self.hint {
-            let _ = writeln!(err, "  hint: {hint}");
+            report(format!("  hint: {hint}"));
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use crate::output::one_line;
 use crate::terminal;
 
 /// The block on stderr. The cursor stays below it, so later messages do not overwrite it.
@@ -27,7 +28,7 @@ impl LiveView {
     fn over(&mut self, lines: &[String], columns: usize, height: usize) -> String {
         let up = if self.lines == 0 { String::new() } else { format!("\x1b[{}A", self.lines) };
         self.lines = lines.len().min(height);
-        let shown = lines.iter().take(height).map(|line| format!("{}\x1b[K\r\n", cut(line, columns)));
+        let shown = lines.iter().take(height).map(|line| format!("{}\x1b[K\r\n", cut(&one_line(line), columns)));
         format!("\r{up}{}\x1b[J", shown.collect::<String>())
     }
 }

@@ -40,7 +40,7 @@ impl Output {
             return Ok(());
         }
         let mut out = io::stdout().lock();
-        out.write_all(text.as_bytes())?;
+        out.write_all(printable(text).as_bytes())?;
         if !text.ends_with('\n') {
             out.write_all(b"\n")?;
         }
@@ -50,7 +50,7 @@ impl Output {
 
 /// Prints a message on stderr, ignoring write errors.
 pub fn report(text: impl AsRef<str>) {
-    let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
+    let _ = writeln!(io::stderr().lock(), "{}", printable(text.as_ref()));
 }
 
 /// Writes a task's output unchanged to the matching stream.
@@ -68,5 +68,35 @@ pub fn pass(stream: &str, data: &[u8]) -> io::Result<()> {
 
 /// Replaces control characters with spaces, so that untrusted text cannot add lines or move the cursor.
 pub fn one_line(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.chars().map(|c| if is_terminal_control(c) { ' ' } else { c }).collect()
+}
+
+/// Escapes control characters except line feeds and tabs. The escapes are those of JSON, so JSON text keeps its value.
+pub fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match is_terminal_control(c) && c != '\n' && c != '\t' {
+            true => shown += &format!("\\u{:04x}", u32::from(c)),
+            false => shown.push(c),
+        }
+    }
+    shown
+}
+
+/// Whether a character instructs the terminal. This includes the characters that reverse the direction of text.
+fn is_terminal_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_and_json_keeps_its_value() {
+        let text = "a\x1b[2J\r\u{9b}\u{202e}\té\n";
+        assert_eq!(printable(text), "a\\u001b[2J\\u000d\\u009b\\u202e\té\n");
+        let json = printable(&serde_json::to_string(text).unwrap());
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
+    }
 }

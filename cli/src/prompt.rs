@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 
 use crate::exit::{Exit, Failure};
+use crate::output::printable;
 
 /// Returns whether stdin and stderr are terminals, so that a user can answer a prompt.
 pub fn is_interactive() -> bool {
@@ -19,7 +20,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
         return Ok(());
     }
     let mut err = io::stderr().lock();
-    write!(err, "{question} [y/N] ")?;
+    write!(err, "{} [y/N] ", printable(question))?;
     err.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

@@ -54,7 +54,7 @@ pub fn read_password(question: &str) -> io::Result<String> {
     let mut unseen = before.clone();
     unseen.local_flags.remove(LocalFlags::ECHO);
     unseen.local_flags.insert(LocalFlags::ECHONL);
-    eprint!("{question}");
+    eprint!("{}", crate::output::printable(question));
     tcsetattr(stdin.as_fd(), SetArg::TCSAFLUSH, &unseen)?;
     let _restored = Raw(before);
     let mut line = String::new();

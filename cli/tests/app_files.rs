@@ -71,6 +71,26 @@ fn third_party_files_pass_or_report_the_position_of_each_error() {
 }
 
 #[test]
+fn plan_masks_credentials_and_escapes_control_characters() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("compose.yaml");
+    let environment = r#"{DB_PASSWORD: hunter2, TITLE: "a\u009b2J\u202eb"}"#;
+    std::fs::write(&file, format!("name: a\nservices: {{web: {{image: host, environment: {environment}}}}}")).unwrap();
+    let plan = |flags: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rialto"));
+        let output = command.args(["plan", "--offline", "-f"]).arg(&file).args(flags).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(!text.contains(['\u{9b}', '\u{202e}']), "{text:?}");
+        text
+    };
+    assert!(plan(&[]).contains("environment.DB_PASSWORD: ********\n") && !plan(&[]).contains("hunter2"));
+    assert!(plan(&["--show-secrets"]).contains("hunter2"));
+    assert_eq!(check(&file).data["app"]["services"]["web"]["environment"]["TITLE"], "a\u{9b}2J\u{202e}b");
+    assert!(plan(&["-o", "json"]).contains("hunter2"));
+}
+
+#[test]
 fn an_invalid_file_reports_line_column_and_cause() {
     let dir = tempfile::tempdir().unwrap();
     for (text, place, reason) in [

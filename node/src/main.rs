@@ -14,6 +14,8 @@ use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, end_orphans, orphans};
 use rialto_node::{executor, machine, peer, signals};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 /// Exit code for success.
 const DONE: u8 = 0;
@@ -60,7 +62,7 @@ fn main() -> ExitCode {
     }
     let filter = EnvFilter::try_from_env("RIALTO_LOG").unwrap_or_else(|_| EnvFilter::new(LOG));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
-    log.with_ansi(std::io::stderr().is_terminal()).init();
+    log.fmt_fields(debug_fn(log_field).delimited(" ")).with_ansi(std::io::stderr().is_terminal()).init();
     if let Err(error) = hidden {
         tracing::warn!(%error, "the --join token is visible to every user of this machine; pass it in RIALTO_JOIN instead");
     }
@@ -71,6 +73,15 @@ fn main() -> ExitCode {
             if needs_operator(&error) { NEEDS_OPERATOR } else { FAILED }.into()
         }
     }
+}
+
+/// Writes one field of a log line. Control characters are escaped, so that a user's text cannot forge a line.
+fn log_field(out: &mut Writer<'_>, field: &tracing::field::Field, value: &dyn std::fmt::Debug) -> std::fmt::Result {
+    if field.name() != "message" {
+        write!(out, "{field}=")?;
+    }
+    let text = format!("{value:?}");
+    text.chars().try_for_each(|c| if c.is_control() { write!(out, "{}", c.escape_debug()) } else { out.write_char(c) })
 }
 
 /// Adds the directories of `nft` and `iptables` to `PATH`, which lacks them after a plain `su`.

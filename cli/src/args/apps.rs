@@ -66,6 +66,9 @@ pub struct Deploy {
     /// Resolve image tags again instead of keeping the digests that the app already uses.
     #[arg(long)]
     pub resolve: bool,
+    /// Show values that look like credentials in the plan instead of masking them.
+    #[arg(long)]
+    pub show_secrets: bool,
     /// Maximum time to wait; the cluster keeps trying afterwards.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = human::duration)]
     pub timeout: Duration,
@@ -100,6 +103,9 @@ pub struct Plan {
     /// Resolve image tags again, like `deploy --resolve`.
     #[arg(long)]
     pub resolve: bool,
+    /// Show values that look like credentials in the plan instead of masking them.
+    #[arg(long)]
+    pub show_secrets: bool,
 }
 
 /// Remove an app, by default the one in the local Compose file.

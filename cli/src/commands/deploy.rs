@@ -38,7 +38,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), 
     file::warn(&warnings);
     let secrets = secrets::load(&secrets, &app)?;
     let plan = plan::compare(client, &app, &mut spec, deploy.resolve).await?;
-    show(&plan);
+    show(&plan, deploy.show_secrets);
     // An empty plan needs no confirmation.
     if !plan.is_empty() {
         prompt::confirm(&format!("deploy {app}?"), deploy.yes)?;
@@ -66,9 +66,9 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), 
 }
 
 /// Prints the whole plan on a terminal, and only its notes otherwise.
-fn show(plan: &Plan) {
+fn show(plan: &Plan, show_secrets: bool) {
     if prompt::is_interactive() {
-        report(plan::tree(plan, false).trim_end());
+        report(plan::format(plan, false, show_secrets).trim_end());
     } else {
         plan.notes.iter().for_each(|note| report(format!("note: {note}")));
     }

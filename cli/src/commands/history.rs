@@ -4,6 +4,7 @@ use rialto_client::Client;
 use rialto_protocol::api::{self, RevisionRow};
 
 use crate::args::History;
+use crate::credentials::masked_conflict;
 use crate::exit::Failure;
 use crate::output::{Output, one_line, report};
 use crate::table;
@@ -15,7 +16,7 @@ pub const DIGITS: usize = 10;
 pub async fn history(client: &Client, out: Output, history: History) -> Result<(), Failure> {
     let found = client.history(&history.app, history.all).await?.data;
     for conflict in &found.conflicts {
-        report(format!("conflict: {}; the next deploy resolves it", one_line(conflict)));
+        report(format!("conflict: {}; the next deploy resolves it", one_line(&masked_conflict(conflict))));
     }
     out.data(&found, || rows(&found))
 }

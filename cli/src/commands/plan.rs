@@ -11,8 +11,8 @@ use serde_json::json;
 use super::deploy::file::{self, LoadedApp};
 use crate::args;
 use crate::exit::Failure;
-use crate::human;
 use crate::output::{Output, one_line};
+use crate::{credentials, human};
 
 /// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
@@ -20,7 +20,7 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
     let found = compare(client, &app, &mut spec, plan.resolve).await?;
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
-    out.data(&data, || tree(&found, true))
+    out.data(&data, || format(&found, true, plan.show_secrets))
 }
 
 /// Validates the Compose files without a peer.
@@ -31,7 +31,7 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     file::warn(&warnings);
     file::warn(&conditions);
     let warnings: Vec<_> = file::as_json(&warnings).into_iter().chain(file::as_json(&conditions)).collect();
-    out.data(&json!({"plan": found, "app": spec, "warnings": warnings}), || tree(&found, true))
+    out.data(&json!({"plan": found, "app": spec, "warnings": warnings}), || format(&found, true, plan.show_secrets))
 }
 
 /// Resolves the images in `spec` with [`name_images`] and compares it with the deployed app.
@@ -78,8 +78,13 @@ pub async fn name_images(
     Ok(remarks)
 }
 
+/// Formats a plan for users. Credentials are masked unless `show_secrets` is set.
+pub fn format(plan: &Plan, whole: bool, show_secrets: bool) -> String {
+    if show_secrets { tree(plan, whole) } else { tree(&credentials::masked(plan), whole) }
+}
+
 /// Formats the services and their changed fields. With `whole`, the fields of new services are included.
-pub fn tree(plan: &Plan, whole: bool) -> String {
+fn tree(plan: &Plan, whole: bool) -> String {
     let mut text = match (plan.is_new, plan.is_empty()) {
         (true, _) => format!("{}: new\n", plan.app),
         (false, true) => format!("{}: no changes\n", plan.app),

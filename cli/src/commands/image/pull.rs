@@ -60,7 +60,7 @@ impl Shown {
                     let bar = ProgressBar::new(layer.bytes_total).with_style(style()).with_prefix(short(&layer.digest));
                     all.add(bar)
                 });
-                bar.set_message(layer.state.clone());
+                bar.set_message(crate::output::one_line(&layer.state));
                 bar.set_position(layer.bytes);
             }
             Shown::Lines(printed) => {
