@@ -8,7 +8,9 @@
 # make examples     the nginx, Redis, PostgreSQL and Spark examples on real peers
 # make upgrade      upgrade a cluster from release 0.1.0 under load, one peer at a time
 # make guest        resource limits under cgroup v2, in a virtual machine (GUEST_ACCEL=kvm if available)
-# make soak         the long runs: upgrade, guest, 10,000 seeds (SEEDS, PEERS), a year of schedules, a million mutated app files
+# make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
+# make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
+# make soak         the long runs: upgrade, guest, faults, ten minutes per fuzz target, 10,000 seeds (SEEDS, PEERS) and more
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -27,7 +29,7 @@ PEERS ?= 20
 # Builds the named programs with the shipping profile.
 release = cargo build --release --workspace $(addprefix --bin ,$(1))
 
-.PHONY: build install demo check test lab examples upgrade guest soak bench bench-locks openb yardstick size
+.PHONY: build install demo check test lab examples upgrade guest fuzz faults soak bench bench-locks openb yardstick size
 .PHONY: setup setup-build setup-demo clean
 
 build: setup-build
@@ -64,13 +66,22 @@ upgrade: setup
 guest: setup build
 	chaos/guest/run
 
-soak: upgrade guest
+fuzz:
+	@scripts/setup fuzz
+	scripts/fuzz $(FUZZ)
+
+faults: setup
+	cargo test --workspace --test lab -- --ignored --nocapture lab_soak::
+
+soak: upgrade guest faults
+	$(MAKE) fuzz FUZZ_SECONDS=600
 	$(call release,yardstick sim locks-sim)
 	RIALTO_MUTATIONS=1000000 cargo test --workspace --test compose -- mutations --nocapture
 	$(TARGET)/yardstick --machines 1000 --hour --only hour --ours
 	$(TARGET)/sim --seeds $(SEEDS) --peers $(PEERS)
 	$(TARGET)/locks-sim --seeds $(SEEDS)
 	cargo test --workspace --test stories -- --ignored --nocapture
+	cargo test --workspace --lib -- --ignored a_year_of_minutes
 	cargo test --workspace --test lab -- --ignored --nocapture lab_histories::
 
 bench: setup

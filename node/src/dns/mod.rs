@@ -10,10 +10,11 @@
 
 mod cache;
 mod forward;
-#[cfg(test)]
-mod fuzz;
+mod fuzz_entry;
 mod handler;
 mod limits;
+#[cfg(test)]
+mod malformed_tests;
 mod packet;
 mod reverse;
 mod sockets;
@@ -35,6 +36,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use forward::Forwarder;
+#[doc(hidden)]
+pub use fuzz_entry::responses_to;
 use limits::{Guard, LocalClients};
 pub use zone::{Directory, Lookup, ZoneName};
 

@@ -107,7 +107,7 @@ async fn body_of(body: Incoming) -> Result<Bytes, Status> {
 }
 
 /// Parses a request. An empty body counts as `{}`.
-fn read<Q: Json>(params: &[u8]) -> Result<Q, Status> {
+pub(super) fn read<Q: Json>(params: &[u8]) -> Result<Q, Status> {
     let invalid = |why: String| Status::invalid_argument(why);
     if params.trim_ascii().is_empty() {
         return Q::of("the request", json!({})).map_err(invalid);

@@ -7,6 +7,7 @@
 //! - `gateway`, `json`: the JSON gateway and its encoding.
 
 mod elect;
+mod fuzz_entry;
 mod gateway;
 mod json;
 mod kv;
@@ -14,6 +15,9 @@ mod lease;
 pub mod messages;
 mod status;
 mod watch;
+
+#[doc(hidden)]
+pub use fuzz_entry::reencode_json;
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};

@@ -26,6 +26,7 @@ mod docker_archive;
 mod download;
 mod fetch;
 mod follow;
+mod fuzz_entry;
 mod gc;
 mod implicit_dirs;
 mod import;
@@ -58,6 +59,8 @@ use crate::executor::task::dir::{Image, Layers};
 pub use blob::Digest;
 use download::Download;
 pub use fetch::{Bytes, Fetch};
+#[doc(hidden)]
+pub use fuzz_entry::unpack_small_layer;
 use gc::Leases;
 pub use gc::{Freed, Lease};
 pub use import::Naming;

@@ -1,0 +1,58 @@
+//! Messages between peers and between lock replicas, and the records inside them.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use rialto_locks::wire::{Body, Envelope, Request};
+use rialto_protocol::wire::{self, Incoming, Message};
+use rialto_sim::test_cluster::{TestCluster, service};
+
+/// The number of seeds for each kind of message.
+const SEEDS_PER_KIND: usize = 6;
+
+pub fn check(bytes: &[u8]) -> bool {
+    if let Ok(envelope) = Envelope::decode(bytes) {
+        assert_eq!(Envelope::decode(&envelope.encode()).ok(), Some(envelope));
+        return true;
+    }
+    let Ok(Incoming::Message(message)) = wire::receive(bytes) else { return false };
+    assert_eq!(wire::receive(&wire::encode(&message)).ok(), Some(Incoming::Message(message.clone())));
+    let records = match &message {
+        Message::Frame(frame) if frame.is_sound() => {
+            assert!(frame.stored().iter().all(|record| record.signed() == frame.signed()), "a proof is wrong");
+            frame.stored()
+        }
+        Message::Records(response) => &response.records[..],
+        Message::Keep { records, .. } | Message::Told(records) => &records[..],
+        _ => &[],
+    };
+    for record in records {
+        std::hint::black_box((record.signed(), record.reading()));
+    }
+    true
+}
+
+/// Records the messages of a simulated cluster that deploys an app and loses a machine.
+pub fn seeds() -> Vec<Vec<u8>> {
+    static SENT: Mutex<BTreeMap<&str, Vec<Vec<u8>>>> = Mutex::new(BTreeMap::new());
+    let sent = || SENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.world.network.loses = Some(|message| {
+        let mut sent = SENT.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_kind = sent.entry(message.kind()).or_default();
+        if of_kind.len() < SEEDS_PER_KIND {
+            of_kind.push(wire::encode(message));
+        }
+        false
+    });
+    cluster.deploy("shop", vec![("web", service(3, 100))]);
+    cluster.run(2_000);
+    cluster.world.crash(2, false);
+    cluster.scale("shop", 1);
+    cluster.run(5_000);
+    cluster.world.start(2);
+    cluster.run(5_000);
+    let bodies = [Body::Raft(vec![8, 1]), Body::Ask { id: 1, ask: Request::Renew(7) }, Body::Gone { index: 3 }];
+    let envelopes = bodies.map(|body| Envelope { epoch: 1, body }.encode());
+    std::mem::take(&mut *sent()).into_values().flatten().chain(envelopes).collect()
+}
