@@ -153,6 +153,8 @@ pub struct Run {
     #[arg(long, value_name = "bridge|host", value_parser = compose::network_mode)]
     pub network: Option<NetworkMode>,
     /// Stop the task and exit with 125 this long after the command starts.
+    ///
+    /// The task then has its grace period of ten seconds to end.
     #[arg(long, value_name = "TIME", value_parser = human::duration, conflicts_with = "detach")]
     pub timeout: Option<Duration>,
     /// Start the task again up to N times if its machine is lost.

@@ -375,3 +375,49 @@ fn explain_foresee_and_rebalance_map_errors_to_exit_codes() {
     assert_eq!((code, out.as_str(), err.as_str()), (0, "", "no move would gain more than a restart costs\n"));
     assert_eq!(invoke(&peer, "rebalance").0, 3, "it is a POST");
 }
+
+#[test]
+fn every_timeout_holds_while_the_peer_waits_for_its_disk() {
+    let (dir, peer) = peer(|request, mut response| match request.path.as_str() {
+        "/v1/healthz" => {
+            response.whole(503, &json!({ "code": "internal", "message": "the disk of m1 is full", "where": "disk" }));
+        }
+        _ => std::thread::sleep(std::time::Duration::from_secs(60)),
+    });
+    let file = dir.path().join("compose.yaml");
+    std::fs::write(&file, "name: shop\nservices: {web: {image: host}}").unwrap();
+    let deploy = format!("deploy -f {}", file.display());
+    let commands = [(&*deploy, 6), ("restart shop", 6), ("stop shop", 6), ("wait shop", 6), ("run host true", 125)];
+    let began = std::time::Instant::now();
+    std::thread::scope(|scope| {
+        for (command, exit) in commands {
+            let peer = &peer;
+            scope.spawn(move || {
+                let (code, _, err) = invoke(peer, &command.replacen(' ', " --timeout 1s ", 1));
+                assert!(code == exit && err.contains("the disk of m1 is full") && err.contains("timed out"), "{err}");
+            });
+        }
+    });
+    assert!(began.elapsed().as_secs() < 20, "a request's own timeout is 30 s");
+}
+
+#[test]
+fn an_incomplete_backup_does_not_replace_the_file() {
+    let is_complete = std::sync::Arc::new(AtomicBool::new(false));
+    let sends_all = is_complete.clone();
+    let (dir, peer) = peer(move |request, mut response| {
+        assert_eq!(request.json()["passphrase"], "hush");
+        let body = if sends_all.load(Ordering::Relaxed) { "complete" } else { "comp" };
+        response.raw(&format!("HTTP/1.1 200 OK\r\nrialto-backup: {{\"apps\":2}}\r\ncontent-length: 8\r\n\r\n{body}"));
+    });
+    let file = dir.path().join("cluster.backup");
+    std::fs::write(&file, "earlier").unwrap();
+    let line = format!("backup {}", file.display());
+    assert_eq!(invoke(&peer, &line).0, 2, "there is neither a passphrase nor a terminal");
+    for (code, contents) in [(1, "earlier"), (0, "complete")] {
+        let output = rialto(&peer.socket, &line).env("RIALTO_BACKUP_PASSPHRASE", "hush").output().unwrap();
+        assert_eq!((output.status.code(), &*std::fs::read_to_string(&file).unwrap()), (Some(code), contents));
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only the socket and the backup");
+        is_complete.store(true, Ordering::Relaxed);
+    }
+}

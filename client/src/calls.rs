@@ -76,6 +76,14 @@ impl Client {
         self.call_json(Call::get("/v1/version")).await
     }
 
+    /// Returns the peer's message if its disk is full or stalled (`GET /v1/healthz`).
+    pub async fn disk_fault(&self) -> Result<Option<String>, Error> {
+        match self.fetch(Call::get("/v1/healthz")).await {
+            Err(Error::Refused(body)) if body.place.as_deref() == Some(DISK_FAULT) => Ok(Some(body.message)),
+            other => other.map(|_| None),
+        }
+    }
+
     /// Runs the peer's checks of its own machine (`GET /v1/doctor`).
     pub async fn doctor(&self) -> Result<Envelope<Doctor>, Error> {
         self.call_json(Call::get("/v1/doctor")).await

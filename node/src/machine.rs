@@ -162,6 +162,19 @@ fn ticks(stat: &str) -> Option<(u64, u64)> {
     Some((all - idle, all))
 }
 
+/// New tasks need this many free bytes, or this fraction of the disk if that is less.
+const DISK_BYTES_MIN: u64 = 64 << 20;
+const DISK_PART_MIN: u64 = 20;
+
+/// Whether the disk that holds `path` is so full that a new task would soon fail, or has no inode left.
+pub(crate) fn is_disk_full(path: &std::path::Path) -> bool {
+    nix::sys::statvfs::statvfs(path).is_ok_and(|disk| {
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        let lacks_inodes = disk.files() > 0 && disk.files_available() == 0;
+        lacks_inodes || bytes(disk.blocks_available()) < DISK_BYTES_MIN.min(bytes(disk.blocks()) / DISK_PART_MIN)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

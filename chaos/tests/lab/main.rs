@@ -15,6 +15,7 @@ mod lab_examples_spark;
 mod lab_failover;
 mod lab_faults;
 mod lab_foresee;
+mod lab_full_disk;
 mod lab_histories;
 mod lab_invalid_input;
 mod lab_join;

@@ -19,6 +19,7 @@ use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
 use tokio::time::{Instant, sleep};
 
+use super::deadline::Deadline;
 use super::plan;
 use super::wait::retry;
 use crate::args::Deploy;
@@ -33,15 +34,15 @@ use rollout::{RolloutState, RolloutTracker};
 /// The interval between progress updates, which is also the timeout of each long poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), Failure> {
-    let file::LoadedApp { app, mut spec, secrets, warnings, .. } = file::read(&deploy.files)?;
+pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Deadline) -> Result<(), Failure> {
+    let file::LoadedApp { app, mut spec, secrets, warnings, .. } = deadline.excluding(|| file::read(&deploy.files))?;
     file::warn(&warnings);
     let secrets = secrets::load(&secrets, &app)?;
     let plan = plan::compare(client, &app, &mut spec, deploy.resolve).await?;
     show(&plan, deploy.show_secrets);
     // An empty plan needs no confirmation.
     if !plan.is_empty() {
-        prompt::confirm(&format!("deploy {app}?"), deploy.yes)?;
+        deadline.excluding(|| prompt::confirm(&format!("deploy {app}?"), deploy.yes))?;
     }
     let readiness = match deploy.detach {
         true => None,
@@ -60,7 +61,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy) -> Result<(), 
         let before = if changed.changed { before } else { BTreeMap::new() };
         let name = Name::of(&app);
         let tracker = RolloutTracker::of(client, name, before).await?;
-        wait_until_ready(client, name, &spec, readiness, Some(&tracker), deploy.timeout).await?;
+        wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await?;
     }
     out.data(&changed, String::new)
 }
@@ -88,13 +89,13 @@ pub async fn wait_until_ready(
     spec: &AppSpec,
     mut readiness: Readiness,
     tracker: Option<&RolloutTracker>,
-    timeout: Duration,
+    deadline: &Deadline,
 ) -> Result<(), Failure> {
     let begun = Instant::now();
     let Name { whole, app, .. } = name;
     let mut progress = Progress::new(app, spec);
     loop {
-        let left = timeout.saturating_sub(begun.elapsed());
+        let left = deadline.left();
         let answer = retry(async || client.wait(whole, Wait::Running, left.min(POLL_INTERVAL)).await).await;
         let rollout_state = match tracker {
             Some(tracker) => retry(async || tracker.rollout_state(client).await).await?,
@@ -144,7 +145,8 @@ pub async fn wait_until_ready(
                 if left > POLL_INTERVAL {
                     continue;
                 }
-                let message = format!("{whole} is not running after {} s: {}", timeout.as_secs(), progress.summary());
+                let message =
+                    format!("{whole} is not running after {} s: {}", deadline.timeout().as_secs(), progress.summary());
                 let failure = Failure::new(Exit::TimedOut, message);
                 return Err(failure
                     .hint(format!("the app stays deployed and the cluster keeps trying; see `rialto ps {whole}`")));

@@ -9,6 +9,9 @@ use super::lock_session::{self, LockRequest, Session};
 use crate::args::Lock;
 use crate::exit::{Exit, Failure};
 
+/// How long after `--wait` the command waits for a peer's response. A lock group without a quorum reports that sooner.
+const RESPONSE_MAX: Duration = Duration::from_secs(10);
+
 pub async fn lock(client: &Client, lock: Lock) -> Result<Exit, Failure> {
     let wait = if lock.no_wait { Some(Duration::ZERO) } else { lock.wait };
     let request = LockRequest { name: &lock.name, value: "", ttl_seconds: lock.lease.ttl, wait };
@@ -19,7 +22,11 @@ pub async fn lock(client: &Client, lock: Lock) -> Result<Exit, Failure> {
 /// Waits for the lock, unless a signal interrupts the wait.
 pub async fn acquire(client: &Client, request: &LockRequest<'_>) -> Result<(Session, i64), Failure> {
     let mut signals = Signals::new()?;
+    let limit = request.wait.map_or(Duration::MAX, |wait| wait.saturating_add(RESPONSE_MAX));
     tokio::select! {
+        () = tokio::time::sleep(limit) => {
+            Err(Failure::new(Exit::NotHeld, format!("timed out waiting for {}: the peer does not respond", request.name)))
+        }
         held = lock_session::hold(client, request) => held.map(|(session, place)| (session, place.token)),
         // Disconnecting leaves the queue, and the lease expires by itself.
         signal = signals.next() => Err(Failure::silent(Exit::Task(128 + signal as i32 as u8))),

@@ -1,10 +1,14 @@
 //! The commands. Most submodules implement the command of the same name.
 //!
+//! `deadline` enforces `--timeout`, and `disk_watch` reports a full disk while a command waits.
+//!
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use.
 
 mod cp;
+mod deadline;
 mod deploy;
+mod disk_watch;
 mod doctor;
 mod elect;
 mod events;
@@ -41,7 +45,9 @@ mod wait;
 mod watch;
 
 use clap::CommandFactory;
+use rialto_client::Client;
 
+use self::deadline::Deadline;
 use crate::args::{Args, CliCommand};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -62,12 +68,28 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
         return plan::offline(out, plan).map(|()| Exit::Done);
     }
     let client = peer::client(&args.endpoint)?;
-    match args.subcommand {
+    match disk_watch::may_wait(&args.subcommand) {
+        true => disk_watch::during(&client, dispatch(client.clone(), out, args.subcommand)).await,
+        false => dispatch(client, out, args.subcommand).await,
+    }
+}
+
+async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Exit, Failure> {
+    match command {
         CliCommand::Run(run) => return run::run(&client, out, run).await,
-        CliCommand::Deploy(deploy) => deploy::deploy(&client, out, deploy).await?,
+        CliCommand::Deploy(deploy) => {
+            Deadline::enforce(deploy.timeout, async |deadline| deploy::deploy(&client, out, deploy, deadline).await)
+                .await?
+        }
         CliCommand::Plan(plan) => plan::plan(&client, out, &plan).await?,
-        CliCommand::Wait(wait) => return wait::wait(&client, out, wait).await,
-        CliCommand::Restart(restart) => restart::restart(&client, out, restart).await?,
+        CliCommand::Wait(wait) => {
+            return Deadline::enforce(wait.timeout, async |deadline| wait::wait(&client, out, wait, deadline).await)
+                .await;
+        }
+        CliCommand::Restart(restart) => {
+            Deadline::enforce(restart.timeout, async |deadline| restart::restart(&client, out, restart, deadline).await)
+                .await?
+        }
         CliCommand::Down(down) => rm::down(&client, out, down).await?,
         CliCommand::History(history) => history::history(&client, out, history).await?,
         CliCommand::Rollback(rollback) => rollback::rollback(&client, out, rollback).await?,
@@ -80,7 +102,9 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
         CliCommand::Cp(cp) => cp::cp(&client, cp).await?,
         CliCommand::Port(port) => port::port(&client, out, port).await?,
         CliCommand::Stats(stats) => stats::stats(&client, out, stats).await?,
-        CliCommand::Stop(stop) => stop::stop(&client, out, stop).await?,
+        CliCommand::Stop(stop) => {
+            Deadline::enforce(stop.timeout, async |deadline| stop::stop(&client, out, stop, deadline).await).await?
+        }
         CliCommand::Rm(rm) => rm::rm(&client, out, rm).await?,
         CliCommand::Scale(scale) => scale::scale(&client, out, scale).await?,
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,

@@ -3,6 +3,7 @@
 use rialto_client::{Client, new_change};
 use rialto_protocol::model::AppSpec;
 
+use super::deadline::Deadline;
 use super::deploy::rollout::{RolloutTracker, latest_rollouts};
 use super::deploy::{track_readiness, wait_until_ready};
 use crate::args::Restart;
@@ -10,7 +11,7 @@ use crate::exit::Failure;
 use crate::name::Name;
 use crate::output::{Output, report};
 
-pub async fn restart(client: &Client, out: Output, restart: Restart) -> Result<(), Failure> {
+pub async fn restart(client: &Client, out: Output, restart: Restart, deadline: &Deadline) -> Result<(), Failure> {
     let name = Name::of(&restart.name);
     let found = client.app(name.app).await?.data;
     name.check(&found)?;
@@ -18,26 +19,32 @@ pub async fn restart(client: &Client, out: Output, restart: Restart) -> Result<(
     // Wait only for the selected services.
     spec.services.retain(|service, _| name.means(service));
     if name.slot.is_some() {
-        return one(client, out, &restart, &spec).await;
+        return one(client, out, &restart, &spec, deadline).await;
     }
     let (before, earlier) = (track_readiness(client, app, &spec).await?, latest_rollouts(client, app).await);
     let changed = client.restart_app(app, name.service, new_change()).await?.data;
     report(format!("restarting {}", restart.name));
     if !restart.detach {
         let tracker = RolloutTracker::of(client, name, earlier).await?;
-        wait_until_ready(client, name, &spec, before, Some(&tracker), restart.timeout).await?;
+        wait_until_ready(client, name, &spec, before, Some(&tracker), deadline).await?;
     }
     out.data(&changed, String::new)
 }
 
 /// Restarts one task without changing the app: its machine stops it, and the steward replaces it.
-async fn one(client: &Client, out: Output, restart: &Restart, spec: &AppSpec) -> Result<(), Failure> {
+async fn one(
+    client: &Client,
+    out: Output,
+    restart: &Restart,
+    spec: &AppSpec,
+    deadline: &Deadline,
+) -> Result<(), Failure> {
     let service = Name::of(&restart.name).without_slot();
     let before = track_readiness(client, service.app, spec).await?;
     let ended = client.restart(&restart.name).await?.data;
     report(format!("restarting {}", ended.task));
     if !restart.detach {
-        wait_until_ready(client, service, spec, before, None, restart.timeout).await?;
+        wait_until_ready(client, service, spec, before, None, deadline).await?;
     }
     out.data(&ended, String::new)
 }

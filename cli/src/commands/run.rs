@@ -54,17 +54,23 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
         signal = signals.next() => Err(Stopped::Signal(signal)),
         () = stopping::at(deadline) => Err(Stopped::Late),
     };
-    match lines {
-        Ok(lines) => {
-            let following =
-                Following { client, out, app: &app, task, printed: BTreeMap::new(), row: None, unread: None };
-            following.follow(lines, Stopping::new(client, &app, signals, deadline)).await
+    let rest = async {
+        match lines {
+            Ok(lines) => {
+                let following =
+                    Following { client, out, app: &app, task, printed: BTreeMap::new(), row: None, unread: None };
+                following.follow(lines, Stopping::new(client, &app, signals, deadline)).await
+            }
+            // Interrupted before the response. The run may or may not have started.
+            Err(why) => tokio::select! {
+                stopped = stopping::stop(client, &app, why) => stopped.and_then(|()| why.exit()),
+                signal = signals.next() => Ok(Exit::Task(128 + signal)),
+            },
         }
-        // Interrupted before the response. The run may or may not have started.
-        Err(why) => tokio::select! {
-            stopped = stopping::stop(client, &app) => stopped.and_then(|()| why.exit()),
-            signal = signals.next() => Ok(Exit::Task(128 + signal)),
-        },
+    };
+    tokio::select! {
+        exit = rest => exit,
+        failure = stopping::overdue(&app, deadline) => Err(failure),
     }
 }
 

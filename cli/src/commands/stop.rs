@@ -1,14 +1,14 @@
 //! `rialto stop`: scales apps or services to zero replicas.
 
 use rialto_client::{Client, Wait, new_change};
-use tokio::time::Instant;
 
+use super::deadline::Deadline;
 use super::wait::long_poll;
 use crate::args::Stop;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 
-pub async fn stop(client: &Client, out: Output, stop: Stop) -> Result<(), Failure> {
+pub async fn stop(client: &Client, out: Output, stop: Stop, deadline: &Deadline) -> Result<(), Failure> {
     let mut changes = Vec::new();
     let mut stopping = Vec::new();
     for name in &stop.names {
@@ -17,10 +17,8 @@ pub async fn stop(client: &Client, out: Output, stop: Stop) -> Result<(), Failur
         stopping.push((name, service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"))));
     }
     if !stop.detach {
-        let deadline = Instant::now() + stop.timeout;
         for (name, whole) in stopping {
-            let left = deadline.saturating_duration_since(Instant::now());
-            long_poll(left, async |at_most| client.wait(&whole, Wait::Finished, at_most).await).await?;
+            long_poll(deadline.left(), async |at_most| client.wait(&whole, Wait::Finished, at_most).await).await?;
             report(format!("stopped {name}"));
         }
     }

@@ -6,6 +6,7 @@ use rialto_client::{Client, Error, Wait as Until};
 use rialto_protocol::api::{ErrorCode, TaskRow, present};
 use tokio::time::{Instant, sleep};
 
+use super::deadline::Deadline;
 use super::ps::state;
 use crate::args::{self, Wait};
 use crate::exit::{Exit, Failure};
@@ -21,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A request that stayed open this long did reach a peer. Connection and proxy failures are faster.
 const REACHED_AFTER: Duration = OUTAGE_MAX;
 
-pub async fn wait(client: &Client, out: Output, wait: Wait) -> Result<Exit, Failure> {
+pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline) -> Result<Exit, Failure> {
     let name = Name::of(&wait.name);
     let app = client.app(name.app).await?.data;
     name.check(&app)?;
@@ -32,7 +33,7 @@ pub async fn wait(client: &Client, out: Output, wait: Wait) -> Result<Exit, Fail
         None if meant.all(|(_, service)| service.is_batch()) => Until::Finished,
         None => Until::Running,
     };
-    let rows = long_poll(wait.timeout, async |at_most| request(client, name, until, at_most).await).await?;
+    let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await).await?;
     out.data(&rows, String::new)?;
     // For a running app or service, the failures of earlier tasks do not matter.
     let counts = until == Until::Finished || name.slot.is_some();

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// The `where` of the error that `GET /v1/healthz` returns while the peer's disk is full or stalled.
+pub const DISK_FAULT: &str = "disk";
+
 /// The response of `GET /v1/machines`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Machines {

@@ -54,6 +54,16 @@ impl Brain {
         self.state.complete(owner)
     }
 
+    /// The monotonic time at which the commit in progress began, in ms.
+    pub(crate) fn commit_began_ms(&self) -> Option<u64> {
+        self.cx.writer().flight_began_ms()
+    }
+
+    /// Whether the simulator injected this bug.
+    pub(crate) fn has_bug(&self, bug: InjectedBug) -> bool {
+        self.cx.has(bug)
+    }
+
     pub(crate) fn me(&self) -> PeerId {
         self.cx.me()
     }

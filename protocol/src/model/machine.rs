@@ -57,8 +57,9 @@ pub enum Executor {
 ///
 /// It changes too often to be a record, so it is gossiped and never stored. The highest (`started`, `counter`) wins.
 ///
-/// `used`, `load_millis` and `images` are sent empty, because earlier versions require the fields. Records already
-/// carry usage and image locations, and a machine accounts for its own load when it bids.
+/// `load_millis` and `images` are sent empty, because earlier versions require the fields. Records already carry usage
+/// and image locations, and a machine accounts for its own load when it bids. `used` only marks a full disk, which
+/// cannot be reported in a record. A new field would break the signature at earlier versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
     /// The start time of the process, in ms since the Unix epoch. It is higher than that if the clock was set back.
@@ -77,6 +78,19 @@ pub struct ClockReport {
     pub load_millis: u64,
     #[serde(default)]
     pub images: Vec<String>,
+}
+
+/// The entry of [`ClockReport::used`] that marks a full disk.
+const DISK_FULL: &str = "disk_full";
+
+impl ClockReport {
+    pub(crate) fn mark_disk_full(&mut self) {
+        self.used.set(DISK_FULL, 1);
+    }
+
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.used.get(DISK_FULL) > 0
+    }
 }
 
 // Names of release 0.1.0.

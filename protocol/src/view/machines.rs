@@ -16,7 +16,7 @@ fn hold_warning(detail: &str) -> String {
 }
 
 impl View<'_> {
-    /// Warnings about missing volumes, held replacements and ports that several apps publish.
+    /// Warnings about missing volumes, held replacements, full disks and ports that several apps publish.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks = self.volume_remarks();
         let held = self.held_back();
@@ -24,6 +24,7 @@ impl View<'_> {
             remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
         }
         remarks.extend(self.brain.shared_ports());
+        remarks.extend(self.full_disks());
         remarks
     }
 

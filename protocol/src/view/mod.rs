@@ -4,6 +4,7 @@
 
 mod apps;
 pub mod cursor;
+mod disks;
 mod endpoints;
 mod events;
 pub mod explain;

@@ -1,6 +1,8 @@
 //! The test modules, one for each area of the brain's behaviour.
 
 mod awards;
+mod backup;
+mod disks;
 mod foresee;
 mod gc;
 mod gossip;

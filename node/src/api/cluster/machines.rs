@@ -6,7 +6,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
-use rialto_protocol::api::{Envelope, ErrorCode, InviteBody, Invited, MachineRow, Machines, TypedStatus};
+use rialto_protocol::api::{DISK_FAULT, Envelope, ErrorCode, InviteBody, Invited, MachineRow, Machines, TypedStatus};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event;
@@ -63,7 +63,12 @@ pub struct Drained {
 }
 
 pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
-    let answer = api.answer_with(Health { status: "ok".into() });
+    let answer = async {
+        match super::disk::fault(&api).await {
+            Some(fault) => Err(Problem::new(ErrorCode::Internal, fault).at(DISK_FAULT)),
+            None => api.answer_with(Health { status: "ok".into() }).await,
+        }
+    };
     let late = |_| Problem::new(ErrorCode::Busy, "the peer did not respond in time");
     let answer = tokio::time::timeout(HEALTH_TIMEOUT, answer).await.map_err(late).flatten();
     answer.map_err(|problem| problem.with_status(axum::http::StatusCode::SERVICE_UNAVAILABLE))
@@ -78,7 +83,8 @@ pub async fn version(api: Shared, identity: Identity) -> Result<Json<Envelope<Ve
 
 pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<TypedStatus>>, Problem> {
     identity.may(Permission::Look)?;
-    let warnings = api.warnings.lock().expect("the lock is not poisoned").clone();
+    let mut warnings = super::disk::warnings(&api).await;
+    warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();
     api.answer(move |view| {

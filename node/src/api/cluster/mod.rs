@@ -1,8 +1,10 @@
 //! Endpoints for the cluster and for this peer.
 //!
 //! `machines` serves status, membership changes and invitations, and `rebalance` moves tasks between machines.
-//! `events`, `doctor` and `metrics` report on this peer.
+//! `events`, `doctor` and `metrics` report on this peer, and `disk` checks its disks. `backup` writes backups.
 
+pub mod backup;
+mod disk;
 pub mod doctor;
 pub mod events;
 pub mod machines;

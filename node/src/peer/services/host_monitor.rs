@@ -17,6 +17,8 @@ use crate::machine::{self, Load};
 
 /// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks of the disk. A change causes a measurement at once.
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Builds this machine's description.
 pub struct Describe {
@@ -54,18 +56,6 @@ impl Describe {
     }
 }
 
-/// New tasks need this many free bytes, or this fraction of the disk if that is less.
-const DISK_BYTES_MIN: u64 = 64 << 20;
-const DISK_PART_MIN: u64 = 20;
-
-/// Whether the disk is so full that a new task would soon fail.
-fn is_full(data: &Path) -> bool {
-    nix::sys::statvfs::statvfs(data).is_ok_and(|disk| {
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        bytes(disk.blocks_available()) < DISK_BYTES_MIN.min(bytes(disk.blocks()) / DISK_PART_MIN)
-    })
-}
-
 /// Measures periodically until the brain stops. `each` is called on every tick.
 pub async fn measure(
     describe: Arc<Describe>,
@@ -78,10 +68,14 @@ pub async fn measure(
     let mut reported = describe.now();
     let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut disk_full = false;
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = disk_change(&describe.config.data, disk_full) => {}
+        }
         each();
-        let disk_full = is_full(&describe.config.data);
+        disk_full = machine::is_disk_full(&describe.config.data);
         let measured = Event::Measured { load_millis: load.look(), images: images(), disk_full };
         if events.send(measured).await.is_err() {
             return;
@@ -91,6 +85,16 @@ pub async fn measure(
             reported = description.clone();
             tracing::info!(addresses = ?reported.addresses, "machine description changed");
             let _ = handle.request(Request::Describe(description)).await;
+        }
+    }
+}
+
+/// Resolves when the disk has filled up or has space again.
+async fn disk_change(data: &Path, was_full: bool) {
+    loop {
+        tokio::time::sleep(DISK_INTERVAL).await;
+        if machine::is_disk_full(data) != was_full {
+            return;
         }
     }
 }

@@ -67,6 +67,10 @@ impl Agent {
             .min()
     }
 
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.disk_full
+    }
+
     pub(super) fn bidder(&self) -> &Bidder {
         &self.bidder
     }

@@ -339,6 +339,7 @@ impl Brain {
         self.agent.bidder.load_millis = load_millis;
         self.agent.images = images.into_iter().collect();
         if std::mem::replace(&mut self.agent.disk_full, disk_full) != disk_full {
+            self.report_disk_change();
             self.update_availability(self.drains());
             // Work that was declined while the disk was full may fit now.
             self.agent.capacity_freed |= !disk_full;

@@ -180,6 +180,11 @@ impl Brain {
         }
     }
 
+    /// Makes a report due immediately, because the disk has filled up or has space again.
+    pub(in crate::brain) fn report_disk_change(&mut self) {
+        self.gossip.vitals.due_ms = self.cx.now().ms;
+    }
+
     fn create_report(&mut self) {
         if self.agent.bidder().capacity.0.is_empty() {
             return;
@@ -187,13 +192,16 @@ impl Brain {
         self.gossip.vitals.counter += 1;
         self.gossip.vitals.shown = self.cx.now();
         let majority_ms = self.cluster.majority_offset_ms(self.cx.now());
-        let vitals = ClockReport {
+        let mut vitals = ClockReport {
             started: self.gossip.vitals.started,
             counter: self.gossip.vitals.counter,
             at: self.cx.now().wall,
             ahead_ms: Some(majority_ms.saturating_neg()).filter(|ahead_ms| *ahead_ms != 0),
             ..ClockReport::default()
         };
+        if self.agent.is_disk_full() {
+            vitals.mark_disk_full();
+        }
         self.gossip.vitals.unsigned = Some(vitals.clone());
         self.cx.emit(Effect::SignVitals { vitals });
     }
@@ -217,8 +225,11 @@ impl Brain {
         let owner = signed.owner;
         // Batching delays differ between one report and the next.
         let late_ms = 2 * gather_ms(self.cluster.members().live_count());
-        let shows = signed.vitals.at;
+        let (shows, is_disk_full) = (signed.vitals.at, signed.vitals.is_disk_full());
         let before = self.state.record_clock_report(owner, ReceivedClockReport { signed, read_ms: self.cx.now().ms });
+        if before.as_ref().is_some_and(|before| before.signed.vitals.is_disk_full()) != is_disk_full {
+            self.dirty.notify_machines();
+        }
         let believed = before.map_or(self.cx.now().wall, |heard| heard.wall(self.cx.now().ms));
         // A clock change alters the apparent age of the machine's incarnation, which can change the steward assignment.
         if let Some(machine) = self.state.index().machines.get(&owner)

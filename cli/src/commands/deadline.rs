@@ -1,0 +1,61 @@
+//! Enforces `--timeout` on a whole command, whichever of its requests hangs.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::exit::{Exit, Failure};
+
+/// The time after the deadline in which a command may finish its last request and report what it was waiting for.
+const GRACE: Duration = Duration::from_millis(1_500);
+
+/// The time by which a command must end.
+pub struct Deadline {
+    timeout: Duration,
+    began: Cell<Instant>,
+}
+
+impl Deadline {
+    /// Runs a command, and abandons it shortly after `timeout`.
+    pub async fn enforce<T>(
+        timeout: Duration,
+        command: impl AsyncFnOnce(&Deadline) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = Self { timeout, began: Cell::new(Instant::now()) };
+        tokio::select! {
+            biased;
+            result = command(&deadline) => result,
+            () = deadline.passed() => {
+                let message = format!("timed out after {timeout:?}: the peer has not completed the request");
+                Err(Failure::new(Exit::TimedOut, message).hint("a requested change may still take effect; see `rialto status`"))
+            }
+        }
+    }
+
+    /// The value of `--timeout`.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// The time until the deadline.
+    pub fn left(&self) -> Duration {
+        self.timeout.saturating_sub(self.began.get().elapsed())
+    }
+
+    /// Stops the clock while the command waits for its user's input.
+    pub fn excluding<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let before = Instant::now();
+        let result = wait();
+        self.began.set(self.began.get() + before.elapsed());
+        result
+    }
+
+    async fn passed(&self) {
+        // The end moves while the clock is stopped.
+        let end = || self.began.get() + self.timeout + GRACE;
+        while Instant::now() < end() {
+            sleep_until(end()).await;
+        }
+    }
+}
