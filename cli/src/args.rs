@@ -5,6 +5,7 @@
 //! the reference page. The other submodules each define a family of commands.
 
 mod apps;
+mod backup;
 mod containers;
 mod help;
 mod images;
@@ -27,6 +28,7 @@ use rialto_protocol::model::{NetworkMode, PortSpec};
 
 use crate::human;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
+pub use backup::Backup;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use help::parse;
 pub use images::Image;
@@ -104,6 +106,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Machine(Machine),
     Invite(Invite),
+    Backup(Backup),
     #[command(subcommand)]
     Image(Image),
     Login(Login),

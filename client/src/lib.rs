@@ -14,6 +14,7 @@
 //! # }
 //! ```
 
+mod backup;
 mod calls;
 mod endpoint;
 mod error;
@@ -23,6 +24,7 @@ mod transport;
 
 use rialto_protocol::base::ids::ChangeId;
 
+pub use backup::BackupDownload;
 pub use calls::{Naming, Part, Wait};
 pub use endpoint::{BadEndpoint, Endpoint};
 pub use error::{Error, Tried};

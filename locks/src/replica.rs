@@ -66,6 +66,8 @@ pub enum Input {
     Candidates(Vec<Candidate>),
     /// An operator has declared the other voters permanently lost. This replica forms a new group alone.
     ForceNew,
+    /// Like [`Input::ForceNew`], with the wall-clock time in ms that the revisions of a restored store follow.
+    ForceNewAt(u64),
 }
 
 /// An action for the driver. Actions must be performed in order.
@@ -205,7 +207,8 @@ impl Replica {
                 self.unresponsive.readmit(&candidates);
                 self.candidates = candidates;
             }
-            Input::ForceNew => self.force_new(),
+            Input::ForceNew => self.force_new(0),
+            Input::ForceNewAt(wall_ms) => self.force_new(wall_ms),
         }
     }
 

@@ -58,6 +58,8 @@ pub struct Config {
     pub advertise: Vec<Advertise>,
     /// The join token. It is validated where it is used.
     pub join: Option<String>,
+    /// The backup from which to create a cluster.
+    pub restore: Option<PathBuf>,
     pub api: Option<SocketAddr>,
     pub socket: PathBuf,
     pub dns: Option<SocketAddr>,
@@ -138,6 +140,7 @@ which overrides the configuration file, which overrides the default.
 Examples:
   rialtod                                    Create a cluster, or resume the one in the data directory
   rialtod --join rialto1.…                   Join a cluster with a token from `rialto invite`
+  rialtod --restore cluster.backup           Create a cluster from a file that `rialto backup` wrote
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1
                                              Advertise a different address to other peers
   rialtod --api 10.0.0.1:7401                Also serve the API on TCP, with the token in DATA/api-token
@@ -185,11 +188,17 @@ impl Layer {
                  root user; allow individual privileges, or remove one of the two settings";
             return Err(ConfigError::Invalid(message.into()));
         }
+        if self.restore.is_some() && self.join.is_some() {
+            let message = "restore: a restore creates a new cluster, so it cannot be combined with join; restore on one \
+                 machine and join the others to it";
+            return Err(ConfigError::Invalid(message.into()));
+        }
         Ok(Config {
             name,
             listen: self.listen.unwrap_or_else(|| SocketAddr::new(machine::everywhere(), LISTEN_PORT)),
             advertise: self.advertise,
             join: self.join,
+            restore: self.restore.map(absolute),
             api: self.api.and_then(|api| api.0),
             socket: absolute(socket),
             dns: self.dns.map_or(Some(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT)), |dns| dns.0),

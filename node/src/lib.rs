@@ -8,12 +8,14 @@
 //! | [`driver`], [`handle`], [`updates`], [`events`] | The brain's thread, access to it, and its notifications |
 //! | [`mesh`] | Connections to other peers, over libp2p |
 //! | [`store`] | The ledger on disk |
+//! | `backup` | The format and encryption of backup files |
 //! | [`executor`] | Containers, images and the task network |
 //! | [`api`], [`dns`] | The HTTP API and the DNS server |
 //! | [`identity`], [`invitation`], [`verify`], `sealing` | Keys, join tokens, signatures and secret encryption |
 //! | [`machine`] | The host's capacity, addresses and load |
 
 pub mod api;
+mod backup;
 pub mod config;
 pub mod dns;
 pub mod driver;

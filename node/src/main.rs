@@ -11,8 +11,9 @@ use anyhow::Context;
 use rialto_node::config::{Config, ConfigError, Environment, without_token};
 use rialto_node::invitation::Invitation;
 use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
-use rialto_node::peer::{PeerError, end_orphans, orphans};
+use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
 use rialto_node::{executor, machine, peer, signals};
+use rialto_protocol::api::BACKUP_PASSPHRASE_VARIABLE;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
@@ -113,6 +114,7 @@ fn hide_token(args: &[String]) -> io::Result<()> {
 /// Whether the error needs an operator to change the data directory, so that restarting cannot help.
 fn needs_operator(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(DataDirError::Retired(..)))
+        || error.downcast_ref().is_some_and(RestoreError::is_permanent)
         || matches!(
             error.downcast_ref(),
             Some(PeerError::Retired(_) | PeerError::Removed(..) | PeerError::OtherCluster(_))
@@ -124,6 +126,11 @@ fn run(config: Config) -> anyhow::Result<()> {
         return stop_other(&config.data);
     }
     let dir = DataDir::take(&config.data)?;
+    let passphrase = std::env::var_os(BACKUP_PASSPHRASE_VARIABLE);
+    // Shims and other child processes must not inherit it.
+    // SAFETY: the process has one thread.
+    unsafe { std::env::remove_var(BACKUP_PASSPHRASE_VARIABLE) };
+    peer::restore(config.restore.as_deref(), &dir, passphrase)?;
     Ok(wait_for(peer::run(config, dir))??)
 }
 

@@ -40,9 +40,11 @@
 //! | [`api`] | The types of the HTTP API |
 //! | [`brain`] | The state machine that connects all of the above |
 //! | [`view`] | Read-only queries on a brain |
+//! | [`backup`] | Cluster backups, and the first ledger of a restored cluster |
 //! | [`compose`] | The parser for Compose app files |
 
 pub mod api;
+pub mod backup;
 pub mod base;
 pub mod brain;
 pub mod compose;

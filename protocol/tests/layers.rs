@@ -26,6 +26,7 @@ const LAYERS: &[&str] = &[
     "api",
     "brain",
     "view",
+    "backup",
     "compose",
 ];
 

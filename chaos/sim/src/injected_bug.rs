@@ -21,7 +21,7 @@ pub enum InjectedBug {
 }
 
 /// All injected bugs. Each entry has the name, the bug, the invariant that must detect it, and a description.
-pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 32] = [
+pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 33] = [
     ("boast-room", InjectedBug::BoastRoom, "capacity", "a driver reports twice its machine's capacity"),
     (
         "blind-executors",
@@ -132,6 +132,12 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 32] = [
         InjectedBug::Brain(BrainBug::NumbersAlone),
         "settles",
         "anti-entropy compares only sequence numbers, not contents",
+    ),
+    (
+        "back-up-own-changes",
+        InjectedBug::Brain(BrainBug::BackUpOwnChanges),
+        "backup-restores",
+        "a backup holds only the changes that the peer wrote itself",
     ),
     (
         "forget-volumes",

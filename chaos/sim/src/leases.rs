@@ -70,6 +70,11 @@ impl LeaseRenewers {
 }
 
 impl LockGroup {
+    /// A group that was restored at this wall-clock time, from a backup that predates all exactly-once runs.
+    pub(super) fn restored(wall_ms: u64) -> Self {
+        Self { revision: wall_ms as i64 * 1000, ..Self::default() }
+    }
+
     fn expire(&mut self, now_us: u64) {
         let over: Vec<i64> =
             self.leases.iter().filter(|(_, lease)| lease.ends_us <= now_us).map(|(id, _)| *id).collect();

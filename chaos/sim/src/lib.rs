@@ -34,6 +34,7 @@ pub mod oracle;
 pub mod parallel;
 mod perform;
 mod queue;
+mod restore;
 pub mod rng;
 mod rollouts;
 pub mod run;

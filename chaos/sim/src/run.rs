@@ -167,6 +167,9 @@ pub fn run(settings: &Settings) -> Outcome {
         }
         if run.world.promises.is_kept() {
             run.check_schedules();
+            if let Some(text) = crate::invariants::backups::difference(&run.world) {
+                run.world.promises.broken(crate::invariants::BACKUPS, run.world.now_ms(), text);
+            }
             run.change_all();
         }
         if run.world.promises.is_kept() {

@@ -146,8 +146,13 @@ impl Machine {
 
     /// Starts the peer without waiting for it.
     pub fn spawn(&mut self, flags: &[&str]) -> Result<()> {
+        self.spawn_with_variables(flags, &[])
+    }
+
+    /// Like [`Machine::spawn`], with additional environment variables.
+    pub fn spawn_with_variables(&mut self, flags: &[&str], variables: &[(&str, &str)]) -> Result<()> {
         let mut command = self.peer_command()?;
-        command.args(flags);
+        command.args(flags).envs(variables.iter().copied());
         self.peer = Some(command.spawn().map_err(LabError::io("starting rialtod"))?);
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use.
 
+mod backup;
 mod cp;
 mod deadline;
 mod deploy;
@@ -116,6 +117,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Status(status) => status::status(&client, out, &status).await?,
         CliCommand::Machine(machine) => machine::machine(&client, out, machine).await?,
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
+        CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,
         CliCommand::Image(image) => image::image(&client, out, image).await?,
         CliCommand::Login(login) => login::login(&client, out, login).await?,
         CliCommand::Logout(logout) => login::logout(&client, out, logout).await?,

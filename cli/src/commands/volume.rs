@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
-use rialto_protocol::api::{ErrorCode, VolumeRow};
+use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VolumeRow};
 
 use super::cp::{push, receive};
 use crate::args::{OneVolume, Volume};
@@ -49,9 +49,13 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         }
         Volume::Release { name, yes } => {
             if prompt::is_interactive() && !yes {
-                let row = client.volume(&name, None).await?.data;
-                let question =
-                    format!("abandon the data of volume {name} on {} and start with an empty volume?", row.machine);
+                let question = match awaited(client, &name).await? {
+                    Some(_) => format!("start the tasks of volume {name} without restoring its data?"),
+                    None => {
+                        let machine = client.volume(&name, None).await?.data.machine;
+                        format!("abandon the data of volume {name} on {machine} and start with an empty volume?")
+                    }
+                };
                 prompt::confirm(&question, yes)?;
             }
             let row = client.release_volume(&name).await?.data;
@@ -113,6 +117,9 @@ async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(),
             Box::new(File::open(file).map_err(wrong)?)
         }
     };
+    // The ID of an awaited volume can be that of the old cluster, so use its name.
+    let awaited = awaited(client, name).await?;
+    let name = awaited.as_ref().map_or(name, |row| &row.name);
     match client.volume(name, machine.as_deref()).await {
         Ok(found) if found.data.state == GIVEN_UP => {
             let message =
@@ -133,7 +140,18 @@ async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result<(),
         io::copy(&mut archive, &mut sink)?;
         sink.flush()
     })
-    .await
+    .await?;
+    if awaited.is_some() {
+        client.release_volume(name).await?;
+        report(format!("volume {name} has its data back; its tasks can start"));
+    }
+    Ok(())
+}
+
+/// Finds a volume that awaits its data after the cluster was restored, by its name or ID.
+async fn awaited(client: &Client, name: &str) -> Result<Option<VolumeRow>, Failure> {
+    let mut rows = client.volumes().await?.data.volumes.into_iter();
+    Ok(rows.find(|row| row.state == VOLUME_AWAITED && (row.name == name || row.id == name)))
 }
 
 fn rows(volumes: &[VolumeRow]) -> String {

@@ -25,7 +25,7 @@ use rialto_locks::{Input, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use driver::start;
-pub use log::{FILE, LogError, bootstrap};
+pub use log::{FILE, LogError, bootstrap, bootstrap_with};
 
 /// The capacity of the replica's job queue.
 const INBOX_MAX: usize = 4096;
@@ -160,7 +160,8 @@ impl Group {
     /// Creates a new group from this replica's state, with this node as the only voter. Writes of the old group that
     /// this replica has not applied are lost. Does nothing on a replica that is not in the group.
     pub async fn force_new(&self) -> Result<(), RequestError> {
-        self.put(Job::Input(Input::ForceNew)).await
+        let wall_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+        self.put(Job::Input(Input::ForceNewAt(wall_ms))).await
     }
 
     pub fn told(&self) -> GroupStatus {

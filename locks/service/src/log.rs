@@ -58,7 +58,12 @@ fn failed(error: impl std::fmt::Display) -> LogError {
 
 /// Creates the log of a new group in `dir`, with `node` as the first voter. Replaces any existing log.
 pub fn bootstrap(dir: &Path, node: u64) -> Result<(), LogError> {
-    make(&dir.join(FILE), Some(Replica::founding(node, &Store::default())))
+    bootstrap_with(dir, node, &Store::default())
+}
+
+/// Like [`bootstrap`], for a group that starts with the contents of `store`.
+pub fn bootstrap_with(dir: &Path, node: u64, store: &Store) -> Result<(), LogError> {
+    make(&dir.join(FILE), Some(Replica::founding(node, store)))
 }
 
 /// Creates a log under a temporary name and then renames it, so that a crash never leaves a partial log file.

@@ -15,13 +15,13 @@ const COUNT_SHIFT: u32 = 32;
 
 impl Replica {
     /// Creates a new group from the local store, with this replica as the only voter.
-    pub(super) fn force_new(&mut self) {
+    pub(super) fn force_new(&mut self, wall_ms: u64) {
         if self.consensus.is_blank() {
             return;
         }
         let count = (self.config.epoch >> COUNT_SHIFT).saturating_add(1).min(u64::from(u32::MAX));
         let chance = self.config.seed & u64::from(u32::MAX);
-        let saved = Self::founding(self.config.node, &self.store.clone().reborn());
+        let saved = Self::founding(self.config.node, &self.store.clone().reborn_at(wall_ms));
         self.restart_in_epoch(count << COUNT_SHIFT | chance, saved);
     }
 

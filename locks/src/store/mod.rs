@@ -4,7 +4,9 @@
 //! - `check`: validates an operation before it is applied.
 //! - `read`: range reads.
 //! - `history`: past changes.
+//! - `backup`: backups, and the revision after a restore.
 
+mod backup;
 mod check;
 mod history;
 mod read;
@@ -16,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, Unreadable};
 use crate::kv::{Applied, Bytes, Delete, KeyValue, LEASES_MAX, Op, OpResult, Put, RequestError, TTL_SECONDS_MAX, Txn};
+pub use backup::StoreBackup;
 use history::History;
 pub use history::{CHANGES_MAX, Change, HISTORY_BYTES_MAX};
 

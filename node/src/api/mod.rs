@@ -17,7 +17,7 @@
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `locks` | The lock group, its sessions and its queues |
-//! | `cluster` | Machines, status, rebalancing, local events, doctor and metrics |
+//! | `cluster` | Machines, status, backups, rebalancing, local events, doctor and metrics |
 //! | `volumes`, `secrets` | Volumes and secrets |
 
 mod apps;
@@ -240,6 +240,9 @@ pub fn router(state: State) -> Router {
         .route("/v1/locks", get(locks::status))
         .route("/v1/locks/force-new-group", post(locks::force))
         .route("/v1/ledger", get(apps::explain::ledger))
+        .route("/v1/backup", post(cluster::backup::create))
+        .route("/v1/backup/position", get(cluster::backup::position))
+        .route("/v1/backup/locks", get(cluster::backup::locks))
         .route("/v1/doctor", get(cluster::doctor::examine))
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)

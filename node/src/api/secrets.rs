@@ -17,6 +17,11 @@ use super::http::principal::{Identity, Permission};
 pub trait SecretStore: Send + Sync + 'static {
     /// Sets a secret, or removes it if `value` is `None`. Returns `false` if nothing changed.
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>>;
+
+    /// Decrypts a secret, for a backup or a comparison. Returns `None` if it is not set.
+    fn read(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, RequestError>> {
+        Box::pin(async move { Err(RequestError::Denied(format!("this peer cannot decrypt secret {name}"))) })
+    }
 }
 
 pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Secrets>>, Problem> {

@@ -117,7 +117,16 @@ pub async fn remove(
     Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
     identity.may(Permission::Operate)?;
-    let at = find(&api, &name, which.machine.as_deref()).await?;
+    let at = match (find(&api, &name, which.machine.as_deref()).await, awaited(&api, &name).await?) {
+        (Err(problem), Some(row)) if problem.body().code == ErrorCode::NotFound => {
+            if let Some(service) = row.services.first().filter(|_| !which.force) {
+                let message = format!("volume {} is referenced by {service}", row.name);
+                return Err(Problem::new(ErrorCode::Denied, message).hint("remove that service first, or use --force"));
+            }
+            return end_wait(&api, identity, row).await;
+        }
+        (found, _) => found?,
+    };
     if at.owner != api.me {
         reject_if_forwarded(&api, identity, &name)?;
         if !at.reachable {
@@ -147,7 +156,7 @@ pub async fn remove(
     Ok(row)
 }
 
-/// Releases a volume whose machine is down.
+/// Releases a volume whose machine is down, or one that awaits its data after a restore.
 pub async fn release(
     api: Shared,
     identity: Identity,
@@ -155,9 +164,25 @@ pub async fn release(
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     identity.may(Permission::ChangeApps)?;
+    if let Some(row) = awaited(&api, &name).await? {
+        return end_wait(&api, identity, row).await;
+    }
     let at = find(&api, &name, None).await?;
     api.handle.request(event::Request::VolumeRelease { name: at.volume.name }).await?;
     row_of(&api, &at.volume.id).await
+}
+
+/// Finds a volume that awaits its data after the cluster was restored.
+async fn awaited(api: &Api, name: &str) -> Result<Option<VolumeRow>, Problem> {
+    let name = name.to_string();
+    api.handle.read(move |brain, now| brain.view(now).awaited_volume(&name)).await.ok_or_else(Problem::going_down)
+}
+
+/// Lets the tasks of an awaited volume start.
+async fn end_wait(api: &Api, identity: Identity, row: VolumeRow) -> Result<Response, Problem> {
+    identity.may(Permission::ChangeApps)?;
+    api.handle.request(event::Request::VolumeRelease { name: row.name.clone() }).await?;
+    Ok(api.answer_with(row).await?.into_response())
 }
 
 /// Upgrades the connection to a session that copies an archive to or from the volume.
@@ -205,7 +230,10 @@ async fn find(api: &Api, name: &str, machine: Option<&str>) -> Result<VolumeAt, 
             Some(name) => Some(view.machine(name).ok_or_else(|| Problem::not_found(format!("machine {name}")))?.0),
             None => None,
         };
-        view.volume(&asked, peer.as_ref()).map_err(Problem::from)
+        view.volume(&asked, peer.as_ref()).map_err(|none| match (none, view.awaited_reason(&asked)) {
+            (NoVolume::Missing(_), Some(reason)) => Problem::new(ErrorCode::NotFound, reason),
+            (none, _) => none.into(),
+        })
     });
     found.await.ok_or_else(Problem::going_down)?
 }

@@ -32,6 +32,10 @@ pub struct Layer {
     /// Join the cluster that issued this token instead of creating a new one
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
+    /// Create a cluster from this backup; needs an empty data directory, and the passphrase from a prompt or
+    /// RIALTO_BACKUP_PASSPHRASE
+    #[arg(long, value_name = "FILE")]
+    pub restore: Option<PathBuf>,
     /// Also serve the HTTP API on this TCP address, with token authentication [default: none]
     #[arg(long, value_name = "IP:PORT|none")]
     pub api: Option<Address>,
@@ -112,6 +116,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("LISTEN", "listen", false),
     ("ADVERTISE", "advertise", true),
     ("JOIN", "join", false),
+    ("RESTORE", "restore", false),
     ("API", "api", false),
     ("SOCKET", "socket", false),
     ("DNS", "dns", false),
@@ -169,6 +174,7 @@ impl Layer {
             listen: self.listen.or(lower.listen),
             advertise: if self.advertise.is_empty() { lower.advertise } else { self.advertise },
             join: self.join.or(lower.join),
+            restore: self.restore.or(lower.restore),
             api: self.api.or(lower.api),
             socket: self.socket.or(lower.socket),
             dns: self.dns.or(lower.dns),

@@ -49,6 +49,7 @@ pub use lifecycle::data_dir;
 use lifecycle::data_dir::{DataDir, DataDirError};
 use lifecycle::executor::{ExecutorDeps, ExecutorSetup};
 use lifecycle::listeners::Listeners;
+pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, executor, join, shutdown};
 use services::host_monitor::Describe;

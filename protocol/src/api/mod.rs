@@ -3,6 +3,7 @@
 //! [`plan`] compares two app specs, and [`session`] defines the frames of `exec`, `attach` and `cp`.
 
 mod apps;
+mod backup;
 mod images;
 mod locks;
 mod machines;
@@ -15,6 +16,7 @@ mod volumes;
 use serde::{Deserialize, Serialize};
 
 pub use apps::*;
+pub use backup::*;
 pub use images::*;
 pub use locks::*;
 pub use machines::*;

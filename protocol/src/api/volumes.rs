@@ -1,6 +1,11 @@
 //! Request and response types for volumes and secrets.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+/// The state of a volume whose data has not come back since the cluster was restored from a backup.
+pub const VOLUME_AWAITED: &str = "awaited";
 
 /// The response of `GET /v1/volumes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,8 +22,8 @@ pub struct VolumeRow {
     pub id: String,
     /// The machine that holds it.
     pub machine: String,
-    /// `here`, `down` (its machine is down), `given up` (released, or superseded by another volume of this name) or
-    /// `gone` (its machine was removed).
+    /// `here`, `down` (its machine is down), `given up` (released, or superseded by another volume of this name),
+    /// `gone` (its machine was removed) or [`VOLUME_AWAITED`].
     pub state: String,
     /// The time in RFC 3339.
     pub made_at: String,

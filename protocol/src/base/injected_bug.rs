@@ -60,6 +60,8 @@ pub enum InjectedBug {
     ForgetInstants,
     /// Garbage collection also deletes the record of an app's removal.
     ForgetRemovals,
+    /// A backup holds only the changes that the peer wrote itself.
+    BackUpOwnChanges,
     /// A request that is answered once it is durable is also answered immediately.
     AnswerTwice,
     /// Write budgets are not enforced.

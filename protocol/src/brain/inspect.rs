@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, PeerId};
+use crate::base::injected_bug::InjectedBug;
 use crate::base::table::Table;
 use crate::base::time::Now;
 use crate::brain::state::State;

@@ -1,11 +1,52 @@
-//! Stores the classification of a change in its record, in fields that release 0.1.0 ignores.
+//! Stores the classification and other facts about a change in its record, in fields that release 0.1.0 ignores.
 
 use serde::{Deserialize, Serialize};
 
+use super::record::{RecordKey, VALUE_BYTES_MAX};
 use super::{ChangeValue, Edit};
 use crate::base::codec::{decode, encode};
 use crate::base::ids::AppId;
 use crate::model::change::{ChangeClass, ChangeKind, classify_legacy_change};
+
+/// In the key of a restored change, separates the change ID from a number that makes the key unique.
+pub(crate) const DUPLICATE_MARK: char = '~';
+/// The CBOR header of a map with up to 23 fields is this value plus their number (RFC 8949, section 3).
+const SMALL_MAP: u8 = 0xa0;
+const SMALL_MAP_FIELDS_MAX: u8 = 23;
+/// The space that added fields leave for the key and the other parts of a record, in bytes.
+const RESERVED_BYTES: usize = 256;
+
+/// The ID that the client chose for the change with this key.
+pub(crate) fn change_id(key: &RecordKey) -> &str {
+    key.id.split_once(DUPLICATE_MARK).map_or(&key.id, |(id, _)| id)
+}
+
+/// Appends a field to the value of a change record, and keeps the fields that this version does not know. Returns the
+/// value unchanged if the field does not fit.
+pub(crate) fn with_field(mut value: Vec<u8>, name: &str, field: &impl Serialize) -> Vec<u8> {
+    let encoded = [encode(&name), encode(field)].concat();
+    let fits = value.len() + encoded.len() + RESERVED_BYTES <= VALUE_BYTES_MAX;
+    let is_small_map = |head: &&mut u8| (SMALL_MAP..SMALL_MAP + SMALL_MAP_FIELDS_MAX).contains(&**head);
+    if let Some(head) = value.first_mut().filter(|head| fits && is_small_map(head)) {
+        *head += 1;
+        value.extend(encoded);
+    }
+    value
+}
+
+/// The name of the machine that first wrote a change, if the change was restored from a backup.
+pub(crate) fn origin(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Stored {
+        origin: String,
+    }
+    decode::<Stored>(value).ok().map(|stored| stored.origin)
+}
+
+/// Records the machine that wrote a change, unless an earlier backup has.
+pub(crate) fn with_origin(value: Vec<u8>, machine: &str) -> Vec<u8> {
+    if origin(&value).is_some() { value } else { with_field(value, "origin", &machine) }
+}
 
 /// The value of a `change` record, with its classification.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +145,17 @@ mod tests {
             // The release decodes the record as a `ChangeValue`.
             assert_eq!(decode::<ChangeValue>(&change.encode()).unwrap(), change.value);
         }
+    }
+
+    #[test]
+    fn the_first_origin_is_kept_and_the_release_ignores_it() {
+        let change = value("ada", "deploy");
+        assert_eq!(origin(&encode(&change)), None);
+        let restored_twice = with_origin(with_origin(encode(&change), "m1"), "m2");
+        assert_eq!(origin(&restored_twice).as_deref(), Some("m1"));
+        assert_eq!(decode::<ChangeValue>(&restored_twice).unwrap(), change);
+        let largest = encode(&ChangeValue { bytes: vec![0; VALUE_BYTES_MAX - RESERVED_BYTES], ..change });
+        assert_eq!(with_origin(largest.clone(), "m1"), largest);
     }
 
     #[test]

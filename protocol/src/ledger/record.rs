@@ -46,6 +46,7 @@ impl Kind {
     pub const QUOTA: Kind = Kind(10);
     pub const EVENT: Kind = Kind(11);
     pub const RELEASE: Kind = Kind(21);
+    pub(crate) const AWAITED_VOLUME: Kind = Kind(48);
     pub const SECRET: Kind = Kind(22);
     pub const SEAL: Kind = Kind(23);
     pub const FORGOTTEN: Kind = Kind(31);
@@ -66,6 +67,7 @@ impl Kind {
             Kind::QUOTA => "quota",
             Kind::EVENT => "event",
             Kind::RELEASE => "release",
+            Kind::AWAITED_VOLUME => "awaited volume",
             Kind::SECRET => "secret",
             Kind::SEAL => "seal",
             Kind::FORGOTTEN => "forgotten",

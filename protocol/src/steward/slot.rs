@@ -358,7 +358,8 @@ fn ran_ms(claim: &Claim) -> u64 {
     claim.ended_at.unwrap_or(0).saturating_sub(claim.started_at.unwrap_or(u64::MAX))
 }
 
-fn outcome(slot: &str, entry: &ClaimEntry, revision: u64, lost: bool) -> Outcome {
+/// The outcome of a slot that this claim finishes.
+pub(crate) fn outcome(slot: &str, entry: &ClaimEntry, revision: u64, lost: bool) -> Outcome {
     let claim = &entry.claim;
     Outcome {
         slot: slot.to_string(),

@@ -4,7 +4,7 @@ use crate::api::{History, RevisionRow, TypedHistory, TypedRevision};
 use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
 use crate::ledger::Document;
-use crate::ledger::change::ClassifiedChange;
+use crate::ledger::change::{ClassifiedChange, change_id, origin};
 use crate::model::app::NAMESPACE;
 use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
@@ -36,10 +36,10 @@ impl View<'_> {
                     continue;
                 }
                 let row = RevisionRow {
-                    revision: key.id.to_string(),
+                    revision: change_id(key).to_string(),
                     at: rfc3339(record.stamp),
                     author: change.author,
-                    machine: self.brain.state().machine_name(owner),
+                    machine: record.value.as_deref().and_then(origin).unwrap_or_else(|| self.name_of(owner)),
                     summary: change.summary,
                     generation: app.generation,
                 };

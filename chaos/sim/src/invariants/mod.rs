@@ -4,7 +4,7 @@
 //! | Topic | Modules |
 //! |---|---|
 //! | Resources (P1) | [`capacity`], [`release_order`] |
-//! | Ledger (P2, P3) | [`acknowledged`], [`owners`], [`budget`] |
+//! | Ledger (P2, P3) | [`acknowledged`], [`owners`], [`budget`], [`backups`] |
 //! | Recovery (P4) | [`settles`], [`convergence`], [`finished`], [`resurrection`], [`stop_authority`] |
 //! | Singletons (P5) | [`strict`] |
 //! | Availability (P7) | [`survivors`] |
@@ -15,6 +15,7 @@
 
 pub mod acknowledged;
 pub mod addresses;
+pub mod backups;
 pub mod budget;
 pub mod capacity;
 pub mod convergence;
@@ -64,6 +65,8 @@ pub const FREED_LAST: &str = "room-freed-last";
 pub const ACKNOWLEDGED: &str = "acknowledged-kept";
 /// P3: only its owner writes a record, and each sequence number is used once.
 pub const OWNERS: &str = "owners-only";
+/// A backup restores the apps and their history.
+pub const BACKUPS: &str = "backup-restores";
 /// No peer accepts more data from an owner than the owner's budget.
 pub const BUDGET: &str = "budget-held";
 /// P4: after the faults end, exactly the desired tasks run.

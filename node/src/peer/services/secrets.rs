@@ -209,6 +209,17 @@ impl Logins for SecretManager {
 }
 
 impl api::SecretStore for SecretManager {
+    fn read(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, RequestError>> {
+        async move {
+            match self.get(&name).await {
+                Ok(value) => Ok(Some(value)),
+                Err(SecretError::NotSet) => Ok(None),
+                Err(error) => Err(RequestError::Denied(error.to_string())),
+            }
+        }
+        .boxed()
+    }
+
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>> {
         async move {
             self.put(name, value).await.map_err(|error| match error {

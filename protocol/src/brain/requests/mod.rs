@@ -19,6 +19,7 @@ use crate::brain::context::{Context, Urgency};
 use crate::effect::{Effect, Reply, RequestError};
 use crate::event::Request;
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
+use crate::ledger::change::change_id;
 use crate::ledger::document::{ChangeValue, EditorId};
 use crate::ledger::index::Image;
 use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
@@ -276,7 +277,7 @@ impl Brain {
         let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
         // A retried change may exist under two owners or in two generations. The later one is used.
         meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
-        meant.dedup_by(|(_, one), (_, other)| one.id == other.id);
+        meant.dedup_by(|(_, one), (_, other)| change_id(one) == change_id(other));
         let (owner, key) = match meant[..] {
             [found] => found.clone(),
             [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),

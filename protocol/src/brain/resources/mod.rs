@@ -1,9 +1,11 @@
 //! Cluster-wide resources that tasks use: volumes, secrets and network addresses.
 //!
 //! - `volumes`: creates named volumes and pins the tasks that use them to their machine.
+//! - `awaited`: holds back the tasks of a restored cluster until their volumes have come back.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
 //! - `subnets`: assigns subnets and virtual addresses, and detects port conflicts.
 
+mod awaited;
 mod secrets;
 mod subnets;
 mod volumes;

@@ -52,6 +52,7 @@ impl Brain {
     ) -> Option<DeclineReason> {
         for (name, is_external) in volumes {
             match self.holder(&name) {
+                _ if self.is_awaited(&name) => return Some(DeclineReason::Volume { volume: name, on: None }),
                 Some((holder, _)) if holder != *peer => {
                     return Some(DeclineReason::Volume { volume: name, on: Some(self.state.machine_name(&holder)) });
                 }
@@ -87,6 +88,9 @@ impl Brain {
             spec.container.mounts.names(app).map(|(name, _)| name).collect::<Vec<String>>()
         };
         let Some(wanted) = spec.services.get(service) else { return };
+        if names(app, wanted).iter().any(|name| self.is_awaited(name)) {
+            return missing.clear();
+        }
         let new: Vec<String> = names(app, wanted).into_iter().filter(|name| self.holder(name).is_none()).collect();
         if new.is_empty() || self.cx.has(InjectedBug::ForgetVolumes) {
             return;
@@ -296,7 +300,12 @@ impl Brain {
     }
 
     /// Releases a volume whose machine is unreachable. The next task that uses the name starts with an empty volume.
+    /// For a volume that awaits its data after a restore, this only ends the wait.
     pub(in crate::brain) fn volume_release(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
+        if self.settle_awaited(name) {
+            self.cx.reply_when_durable(request, Reply::Done);
+            return Ok(());
+        }
         let held = self.holder(name).map(|(holder, volume)| (holder, volume.id));
         let (holder, id) = held.ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
         let machine = self.state.machine_name(&holder);

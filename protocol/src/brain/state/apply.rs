@@ -17,6 +17,7 @@ use crate::brain::{Brain, Restored};
 use crate::effect::BadInput;
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::document::{DocumentError, EditorId};
+use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::{Admission, DecodedValue, Departure, Image, Stewardship, SuspicionRecord};
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
@@ -221,6 +222,7 @@ impl Brain {
             Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
+            Kind::AWAITED_VOLUME => self.read_awaited(owner, &key.id, value.bytes()),
             Kind::SECRET => self.read_secret(owner, &key.id, value.bytes()),
             Kind::SEAL => self.read_seal(owner, &key.id, value.bytes()),
             Kind::EVENT => match value.reading(Kind::EVENT) {
@@ -460,6 +462,16 @@ impl Brain {
         };
         self.state.index.volumes.release(owner, id, released);
         self.volumes_changed();
+    }
+
+    fn read_awaited(&mut self, owner: PeerId, name: &str, value: Option<&[u8]>) {
+        let awaited = match value.map(decode::<AwaitedVolume>) {
+            Some(Ok(awaited)) if awaited.name == name && awaited.fault().is_none() => Some(awaited),
+            None => None,
+            _ => return self.cx.report(Some(owner), BadInput::Unreadable),
+        };
+        self.state.index.volumes.awaited.take(owner, name, awaited);
+        self.awaited_changed(name);
     }
 
     fn read_secret(&mut self, owner: PeerId, name: &str, value: Option<&[u8]>) {

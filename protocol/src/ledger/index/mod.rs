@@ -3,6 +3,7 @@
 //! This module indexes machines, claims, images, admissions and the queue of pending tasks. [`secrets`] and [`volumes`]
 //! index their own records. If a new value cannot be decoded, the last valid one stays in effect.
 
+pub(crate) mod awaited;
 pub mod secrets;
 pub mod volumes;
 

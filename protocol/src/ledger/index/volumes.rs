@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::awaited::AwaitedVolumes;
 use crate::base::ids::{PeerId, VolumeId};
 use crate::model::Volume;
 use crate::model::volume::Released;
@@ -13,6 +14,8 @@ pub struct Volumes {
     names: BTreeMap<String, BTreeSet<(PeerId, VolumeId)>>,
     /// The `release` records, by volume and author.
     released: BTreeMap<VolumeId, BTreeMap<PeerId, Released>>,
+    /// The volumes whose data has not come back since the cluster was restored.
+    pub(crate) awaited: AwaitedVolumes,
 }
 
 impl Volumes {

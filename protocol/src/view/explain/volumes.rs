@@ -64,6 +64,9 @@ impl View<'_> {
     /// The reason why a service's tasks wait for a volume, if they do.
     pub(crate) fn waits_for_volume(&self, app: &AppId, spec: &ServiceSpec) -> Option<String> {
         for (name, is_external) in spec.container.mounts.names(app) {
+            if let Some(reason) = self.awaited_reason(&name) {
+                return Some(reason);
+            }
             let Some((holder, _)) = self.brain.holder(&name) else {
                 if is_external {
                     return Some(format!("volume {name} does not exist; create it with `rialto volume create {name}`"));
@@ -202,6 +205,7 @@ impl View<'_> {
             }
         };
         let mut rows: Vec<VolumeRow> = self.brain.index().volumes.iter().map(row).collect();
+        self.mark_awaited(&mut rows);
         rows.sort_by(|one, other| (&one.name, &one.machine, &one.id).cmp(&(&other.name, &other.machine, &other.id)));
         rows
     }

@@ -1,0 +1,163 @@
+//! Reads a backup from a peer's view of the ledger.
+
+use std::collections::BTreeMap;
+
+use super::{AppBackup, ChangeBackup, LedgerBackup};
+use crate::base::ids::{AppId, PeerId};
+use crate::base::injected_bug::InjectedBug;
+use crate::base::time::Now;
+use crate::ledger::Document;
+use crate::ledger::change::{change_id, with_origin};
+use crate::ledger::index::awaited::AwaitedVolume;
+use crate::ledger::index::{ClaimEntry, Slots};
+use crate::membership::State;
+use crate::model::{Guard, Mode, OnLost, Outcome, ServiceSpec};
+use crate::steward::{array, cron, slot};
+use crate::view::View;
+
+static NO_SLOTS: Slots = Slots::new();
+
+/// The reason in the outcome of a task that a restore does not start.
+const MAY_HAVE_RUN: &str = "the cluster was restored from a backup; the task may have run after the backup";
+
+impl View<'_> {
+    /// The apps, their history and the names of the volumes, as this peer knows them.
+    pub fn backup(&self) -> LedgerBackup {
+        let apps = self.brain.documents().iter().map(|(app, document)| self.app_backup(app, document));
+        let (apps, volumes) = (apps.filter(|app| !app.changes.is_empty()).collect(), self.volume_backups());
+        LedgerBackup { apps, volumes, protocol: self.brain.state().floor().map_or(0, |floor| floor.protocol) }
+    }
+
+    /// The time on which the majority of the machines agree, in ms since the Unix epoch.
+    pub fn cluster_time(&self) -> u64 {
+        self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now))
+    }
+
+    /// For each member, the sequence number through which this peer holds all of its records.
+    pub fn ledger_position(&self) -> Vec<(PeerId, u64)> {
+        self.brain.state().readers().into_iter().map(|peer| (peer, self.brain.complete(&peer))).collect()
+    }
+
+    /// Whether this peer holds every record that another peer's [`View::ledger_position`] covers.
+    pub fn has_reached(&self, position: &[(PeerId, u64)]) -> bool {
+        position.iter().all(|(owner, seq)| self.has_departed(owner) || self.brain.complete(owner) >= *seq)
+    }
+
+    /// The other members, each with whether it is considered down. A member whose machine record has not arrived is not
+    /// down.
+    pub fn other_members(&self) -> Vec<(PeerId, bool)> {
+        let is_down = |peer: &PeerId| {
+            self.brain.index().machines.contains_key(peer) && self.brain.members().state(peer) > State::Suspect
+        };
+        let others = self.brain.state().readers().into_iter().filter(|peer| *peer != self.brain.me());
+        others.map(|peer| (peer, is_down(&peer))).collect()
+    }
+
+    fn app_backup(&self, app: &AppId, document: &Document) -> AppBackup {
+        let mut backup = AppBackup {
+            app: app.clone(),
+            removed: document.deleted || document.is_empty(),
+            changes: self.change_backups(app),
+            rollouts: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
+            cursors: BTreeMap::new(),
+            exactly_once: Vec::new(),
+        };
+        for (name, service) in document.spec.services.iter().filter(|_| !document.deleted) {
+            backup.rollouts.extend(self.brain.state().progress_of(app, name).map(|progress| (name.clone(), progress)));
+            let claims = self.brain.index().slots(app, name).unwrap_or(&NO_SLOTS);
+            let outcomes = unrecorded_outcomes(document, name, service, claims);
+            if !outcomes.is_empty() {
+                backup.outcomes.insert(name.clone(), outcomes);
+            }
+            backup.cursors.extend(self.unrecorded_cursor(document, name, service, claims).map(|at| (name.clone(), at)));
+            if service.schedule.as_ref().is_some_and(|schedule| schedule.exactly_once) {
+                backup.exactly_once.push(name.clone());
+            }
+        }
+        backup
+    }
+
+    /// An app's change records, oldest first.
+    fn change_backups(&self, app: &AppId) -> Vec<ChangeBackup> {
+        let own_only = self.brain.has_bug(InjectedBug::BackUpOwnChanges);
+        let keys = self.brain.index().changes_of(app).filter(|(owner, _)| !own_only || *owner == self.brain.me());
+        let backup = keys.filter_map(|(owner, key)| {
+            let record = &self.brain.ledger().get(owner, key)?.record;
+            let value = with_origin(record.value.clone()?, &self.name_of(owner));
+            Some(ChangeBackup { id: change_id(key).into(), stamp: record.stamp, value })
+        });
+        let mut changes: Vec<ChangeBackup> = backup.collect();
+        changes.sort_by_key(|change| change.stamp);
+        changes
+    }
+
+    /// The cursor that covers a schedule's finished runs. The steward writes the cursor only every half hour and relies
+    /// on claims in between, and a backup has no claims.
+    fn unrecorded_cursor(&self, document: &Document, name: &str, service: &ServiceSpec, claims: &Slots) -> Option<u64> {
+        let schedule = service.schedule.as_ref()?;
+        let now = Now { wall: self.cluster_time(), ..self.now };
+        let recorded = document.cursors.get(name).copied().unwrap_or(0);
+        let due = cron::due(now, service, schedule, recorded, claims, |_| false);
+        // A run can finish while an earlier one is still active. The earlier one is then not started again.
+        let ended = claims.iter().filter(|(_, entries)| array::last(service, entries.iter()).is_some());
+        let latest = ended.filter_map(|(slot, _)| array::instant(slot)).filter(|at| *at <= now.wall).max();
+        Some(due.settled.max(latest.unwrap_or(0))).filter(|cursor| *cursor > recorded)
+    }
+
+    /// The volumes that hold data, and those that a task may create after the backup.
+    fn volume_backups(&self) -> Vec<AwaitedVolume> {
+        let mut volumes: BTreeMap<String, AwaitedVolume> = BTreeMap::new();
+        for (app, document) in self.living() {
+            let names = document.spec.services.values().flat_map(|service| service.container.mounts.names(app));
+            for (name, _) in names.filter(|(_, is_external)| !is_external) {
+                volumes.insert(name.clone(), AwaitedVolume { name, ..AwaitedVolume::default() });
+            }
+        }
+        let index = &self.brain.index().volumes;
+        for (owner, volume) in index.iter().filter(|(owner, volume)| self.brain.volume_counts(owner, volume)) {
+            let (name, id, machine) = (volume.name.clone(), volume.id, self.name_of(owner));
+            volumes.insert(name.clone(), AwaitedVolume { name, id, machine, made_at: volume.made_at, settled: false });
+        }
+        // This cluster was itself restored, and these volumes have not come back yet.
+        volumes.extend(index.awaited.iter().map(|volume| (volume.name.clone(), volume.clone())));
+        volumes.into_values().collect()
+    }
+}
+
+/// The outcomes that keep a service's tasks from running twice: those of tasks that have just finished, and those of
+/// unfinished tasks that are never retried after a loss.
+fn unrecorded_outcomes(document: &Document, name: &str, service: &ServiceSpec, claims: &Slots) -> Vec<Outcome> {
+    if !service.is_batch() {
+        return Vec::new();
+    }
+    let revision = service.revision();
+    let has_own_slots = service.mode == Mode::Replicated && service.schedule.is_none();
+    let own = array::slots(None, if has_own_slots { service.replicas } else { 0 }).map(|slot| (slot, false));
+    let runs = document.runs.get(name).into_iter().flatten();
+    let requested = runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)).map(|slot| (slot, true));
+    let at_most_once = service.guard() == Some(Guard::Once) || service.on_lost == OnLost::Retry(0);
+    let outcome_of = |(slot, any_revision): (String, bool)| {
+        let recorded = document.outcomes.get(name).and_then(|all| all.get(&slot));
+        if recorded.is_some_and(|outcome| any_revision || outcome.revision == revision) {
+            return None;
+        }
+        let floor = recorded.map_or(0, |outcome| outcome.attempt);
+        let counts =
+            |entry: &&ClaimEntry| (any_revision || entry.claim.revision == revision) && entry.claim.attempt > floor;
+        if let Some(done) = array::last(service, claims.get(&slot).into_iter().flatten().filter(counts)) {
+            return Some(slot::outcome(&slot, done, revision, false));
+        }
+        at_most_once.then(|| Outcome {
+            slot,
+            revision,
+            attempt: floor.saturating_add(1),
+            exit_code: None,
+            lost: true,
+            reason: Some(MAY_HAVE_RUN.into()),
+            ended_at: None,
+            machine: None,
+        })
+    };
+    own.chain(requested).filter_map(outcome_of).collect()
+}

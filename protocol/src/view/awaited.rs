@@ -1,0 +1,50 @@
+//! Queries about the volumes of a restored cluster whose data has not come back.
+
+use super::View;
+use crate::api::{VOLUME_AWAITED, VolumeRow};
+use crate::base::time::rfc3339;
+use crate::ledger::index::awaited::AwaitedVolume;
+
+impl View<'_> {
+    /// The row of an awaited volume, selected by its name or by its ID in the old cluster.
+    pub fn awaited_volume(&self, name: &str) -> Option<VolumeRow> {
+        let awaited = &self.brain.index().volumes.awaited;
+        let by_id = || awaited.iter().find(|volume| volume.id.hex() == name);
+        awaited.get(name).or_else(by_id).map(|volume| self.awaited_row(volume))
+    }
+
+    /// The reason why tasks wait for a volume, if it is awaited.
+    pub fn awaited_reason(&self, name: &str) -> Option<String> {
+        let volume = self.brain.index().volumes.awaited.get(name)?;
+        let place = volume.former_machine().map(|machine| format!(" (it was on {machine})")).unwrap_or_default();
+        Some(format!(
+            "volume {name} awaits its data after the cluster was restored{place}; run `rialto volume restore {name} \
+             FILE`, or `rialto volume release {name}` to start without the data"
+        ))
+    }
+
+    /// Marks the rows of awaited volumes, and adds rows for those that no machine has created yet.
+    pub(super) fn mark_awaited(&self, rows: &mut Vec<VolumeRow>) {
+        for volume in self.brain.index().volumes.awaited.iter() {
+            let id = self.brain.holder(&volume.name).map(|(_, held)| held.id.hex());
+            match rows.iter_mut().find(|row| Some(&row.id) == id.as_ref()) {
+                Some(row) => row.state = VOLUME_AWAITED.into(),
+                None => rows.push(self.awaited_row(volume)),
+            }
+        }
+    }
+
+    fn awaited_row(&self, volume: &AwaitedVolume) -> VolumeRow {
+        VolumeRow {
+            name: volume.name.clone(),
+            id: volume.id.hex(),
+            machine: volume.former_machine().unwrap_or("-").into(),
+            state: VOLUME_AWAITED.into(),
+            made_at: rfc3339(volume.made_at),
+            services: self.brain.state().services_with(&volume.name),
+            bytes: None,
+            files: None,
+            path: None,
+        }
+    }
+}
