@@ -9,11 +9,12 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Method;
 use hyper::body::Frame;
 use rialto_protocol::api::{
-    App, AppEvent, AppEvents, Apps, Changed, DeployBody, DispatchBody, Doctor, Envelope, EventRow, Events, Explanation,
-    Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited, LockEntry, LockEntryBody, LockLine,
-    LockQueue, LockQueues, LockSession, LockSessionBody, Locks, LogLine, LoginBody, LoginRow, Logins, Machines,
-    PullLine, Pulls, Rebalance, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, SecretBody,
-    SecretSet, Secrets, Stats, Status, TaskRow, Tasks, TypedHistory, TypedStatus, VolumeBody, VolumeRow, Volumes,
+    App, AppEvent, AppEvents, Apps, Changed, DISK_FAULT, DeployBody, DispatchBody, Doctor, Envelope, EventRow, Events,
+    Explanation, Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited, LockEntry,
+    LockEntryBody, LockLine, LockQueue, LockQueues, LockSession, LockSessionBody, Locks, LogLine, LoginBody, LoginRow,
+    Logins, Machines, OutdatedSecrets, PullLine, Pulls, Rebalance, Resolved, RollbackBody, RolloutBody, Rollouts,
+    RunBody, ScaleBody, SecretBody, SecretSet, Secrets, Stats, Status, TaskRow, Tasks, TypedHistory, TypedStatus,
+    VolumeBody, VolumeRow, Volumes,
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -522,6 +523,17 @@ impl Client {
     pub async fn set_secret(&self, name: &str, value: &[u8]) -> Result<Envelope<SecretSet>, Error> {
         let body = SecretBody::of(value);
         self.call_json(Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body)).await
+    }
+
+    /// Reports whether setting a secret to this value would change it (`POST /v1/secrets/{name}/compare`).
+    pub async fn compare_secret(&self, name: &str, value: &[u8]) -> Result<Envelope<SecretSet>, Error> {
+        let path = format!("/v1/secrets/{}/compare", escaped(name));
+        self.call_json(Call::with(Method::POST, path, &SecretBody::of(value))).await
+    }
+
+    /// Lists the secrets that changed after an app's services were rolled out (`GET /v1/apps/{app}/secrets`).
+    pub async fn outdated_secrets(&self, app: &str) -> Result<Envelope<OutdatedSecrets>, Error> {
+        self.call_json(Call::get(format!("/v1/apps/{}/secrets", escaped(app)))).await
     }
 
     /// Removes a secret (`DELETE /v1/secrets/{name}`).

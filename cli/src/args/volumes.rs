@@ -125,7 +125,8 @@ Examples:
 
 An app's own secret is named `APP/NAME`; a secret that apps share (`external: true`) is named
 `NAME`. Secrets are stored encrypted on every machine. A machine decrypts one when it runs a task
-that uses it. Running tasks keep the value that they started with.")]
+that uses it. Running tasks keep the value that they started with until the next `rialto deploy`
+of their app, which restarts them.")]
 pub enum Secret {
     /// Set a secret to the exact bytes of a file or stdin.
     #[command(after_help = "\

@@ -7,7 +7,7 @@ pub mod file;
 mod progress;
 mod readiness;
 pub mod rollout;
-mod secrets;
+pub mod secrets;
 mod tree;
 
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     let file::LoadedApp { app, mut spec, secrets, warnings, .. } = deadline.excluding(|| file::read(&deploy.files))?;
     file::warn(&warnings);
     let secrets = secrets::load(&secrets, &app)?;
-    let plan = plan::compare(client, &app, &mut spec, deploy.resolve).await?;
+    let plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
     show(&plan, deploy.show_secrets);
     // An empty plan needs no confirmation.
     if !plan.is_empty() {

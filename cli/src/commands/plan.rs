@@ -9,6 +9,7 @@ use rialto_protocol::model::AppSpec;
 use serde_json::json;
 
 use super::deploy::file::{self, LoadedApp};
+use super::deploy::secrets::{self, Secrets};
 use crate::args;
 use crate::exit::Failure;
 use crate::output::{Output, one_line};
@@ -16,8 +17,10 @@ use crate::{credentials, human};
 
 /// Compares the Compose files with the deployed app.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
-    let LoadedApp { app, mut spec, warnings, .. } = file::read(&plan.files)?;
-    let found = compare(client, &app, &mut spec, plan.resolve).await?;
+    let LoadedApp { app, mut spec, secrets, warnings, .. } = file::read(&plan.files)?;
+    let (secrets, unread) = secrets::load_available(&secrets, &app);
+    let mut found = compare(client, &app, &mut spec, &secrets, plan.resolve).await?;
+    found.notes.extend(unread);
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
     out.data(&data, || format(&found, true, plan.show_secrets))
@@ -34,13 +37,20 @@ pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     out.data(&json!({"plan": found, "app": spec, "warnings": warnings}), || format(&found, true, plan.show_secrets))
 }
 
-/// Resolves the images in `spec` with [`name_images`] and compares it with the deployed app.
-pub async fn compare(client: &Client, app: &str, spec: &mut AppSpec, resolve: bool) -> Result<Plan, Failure> {
+/// Resolves the images in `spec` with [`name_images`] and compares it and its secrets with the deployed app.
+pub async fn compare(
+    client: &Client,
+    app: &str,
+    spec: &mut AppSpec,
+    secrets: &Secrets,
+    resolve: bool,
+) -> Result<Plan, Failure> {
     let remarks = name_images(client, app, spec, resolve).await?;
     let mut found = match client.app(app).await {
         Ok(answer) => {
             let mut found = plan::plan(app, Some(&answer.data.spec), spec);
             found.notes.extend(conflict_remark(app, answer.data.conflicts.len()));
+            secrets::add_to_plan(client, &mut found, (&answer.data.spec, spec), secrets).await?;
             found
         }
         Err(error) if error.code() == Some(ErrorCode::NotFound) => plan::plan(app, None, spec),

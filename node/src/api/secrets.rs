@@ -1,10 +1,10 @@
-//! Secret endpoints: set, list and remove. The API never returns a secret's value.
+//! Secret endpoints: set, compare, list and remove. None of them returns a secret's value.
 
 use axum::Json;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use rialto_protocol::api::{Envelope, SecretBody, SecretSet, Secrets};
+use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
@@ -38,14 +38,34 @@ pub async fn set(
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check(&name)?;
-    let value = STANDARD.decode(&body.value);
-    let value = value.map_err(|_| Problem::invalid("the value is not valid base64").at("value"))?;
-    if value.is_empty() || value.len() > SECRET_BYTES_MAX {
-        let message = format!("a secret must be 1 to {SECRET_BYTES_MAX} bytes long; this one has {}", value.len());
-        return Err(Problem::invalid(message).at("value"));
-    }
-    let changed = api.secrets.put(name.clone(), Some(value)).await?;
+    let changed = api.secrets.put(name.clone(), Some(value_of(&body)?)).await?;
     api.answer_with(SecretSet { name, changed }).await
+}
+
+/// Reports whether setting this value would change the secret.
+pub async fn compare(
+    api: Shared,
+    identity: Identity,
+    Segment(name): Segment,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<SecretBody>,
+) -> Result<Json<Envelope<SecretSet>>, Problem> {
+    identity.may(Permission::ChangeApps)?;
+    check(&name)?;
+    let value = value_of(&body)?;
+    // Setting a secret replaces a value that cannot be read.
+    let changed = api.secrets.read(name.clone()).await.ok().flatten() != Some(value);
+    api.answer_with(SecretSet { name, changed }).await
+}
+
+/// Lists the secrets that changed after an app's services were rolled out.
+pub async fn outdated(
+    api: Shared,
+    identity: Identity,
+    Segment(app): Segment,
+) -> Result<Json<Envelope<OutdatedSecrets>>, Problem> {
+    identity.may(Permission::Look)?;
+    api.answer(move |view| view.outdated_secrets(&app).ok_or_else(|| super::apps::no_such_app(&app))).await
 }
 
 pub async fn remove(
@@ -58,6 +78,16 @@ pub async fn remove(
     check(&name)?;
     let changed = api.secrets.put(name.clone(), None).await?;
     api.answer_with(SecretSet { name, changed }).await
+}
+
+fn value_of(body: &SecretBody) -> Result<Vec<u8>, Problem> {
+    let value = STANDARD.decode(&body.value);
+    let value = value.map_err(|_| Problem::invalid("the value is not valid base64").at("value"))?;
+    if value.is_empty() || value.len() > SECRET_BYTES_MAX {
+        let message = format!("a secret must be 1 to {SECRET_BYTES_MAX} bytes long; this one has {}", value.len());
+        return Err(Problem::invalid(message).at("value"));
+    }
+    Ok(value)
 }
 
 fn check(name: &str) -> Result<(), Problem> {

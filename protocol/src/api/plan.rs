@@ -1,6 +1,8 @@
 //! Computes the effect of a deploy before it happens: the changed services and fields, and the tasks that start,
 //! restart or stop.
 
+mod secrets;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -218,6 +220,7 @@ fn changes(plan: ServicePlan) -> Vec<String> {
     fields.dedup_by(|next, last| next.field == "image_digest" && last.field == "image");
     fields.sort_by_key(|field| field.field != "image");
     let text = |field: &FieldChange| match safe_value(field) {
+        _ if field.field == "restarts" => format!("{service} restarted"),
         Some(value) => format!("{service}.{} {value}", field.field),
         None => format!("{service}.{}", field.field),
     };

@@ -86,6 +86,14 @@ pub struct SecretSet {
     pub changed: bool,
 }
 
+/// The response of `GET /v1/apps/{app}/secrets`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OutdatedSecrets {
+    /// By service, the secrets that were set after its tasks were rolled out. The next deploy restarts these services.
+    pub outdated: BTreeMap<String, Vec<String>>,
+}
+
 /// The body of `POST /v1/volumes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBody {

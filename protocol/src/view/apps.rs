@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::View;
-use crate::api::{App, ImageRow, conflict_remark};
+use crate::api::{App, ImageRow, OutdatedSecrets, conflict_remark};
 use crate::base::ids::{AppId, ChangeId};
 use crate::ledger::Document;
 use crate::membership::State;
@@ -20,6 +20,11 @@ impl View<'_> {
     pub fn app(&self, name: &str) -> Option<App> {
         let app = self.brain.state().app_named(name)?;
         Some(self.app_row(app, self.brain.documents().get(app)?))
+    }
+
+    /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.
+    pub fn outdated_secrets(&self, app: &str) -> Option<OutdatedSecrets> {
+        Some(OutdatedSecrets { outdated: self.brain.changed_secrets(self.brain.state().app_named(app)?) })
     }
 
     /// Warnings about concurrent changes to the named app, or to all apps.

@@ -14,6 +14,7 @@ mod membership;
 mod rebalance;
 mod rollouts;
 mod schedules;
+mod secrets;
 mod shutdown;
 mod sim;
 mod size;

@@ -3,7 +3,10 @@
 use std::path::Path;
 
 use rialto_client::Client;
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::plan::Plan;
 use rialto_protocol::compose::ToSet;
+use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
 
 use crate::commands::secret;
@@ -18,7 +21,51 @@ pub fn load(to_set: &ToSet, app: &str) -> Result<Secrets, Failure> {
     to_set.iter().map(|(name, content)| Ok((name.of(app), source(content)?))).collect()
 }
 
-/// Stores the secrets. Running tasks keep the values that they started with.
+/// Like [`load`], for a plan, which needs no secret. Returns a note for each one that cannot be read.
+pub fn load_available(to_set: &ToSet, app: &str) -> (Secrets, Vec<String>) {
+    let (mut secrets, mut notes) = (Vec::new(), Vec::new());
+    for (name, content) in to_set {
+        match source(content) {
+            Ok(bytes) => secrets.push((name.of(app), bytes)),
+            Err(failure) => notes.push(format!("secret {} is not compared: {}", name.of(app), failure.message)),
+        }
+    }
+    (secrets, notes)
+}
+
+/// Adds the services that restart for a changed secret to the plan. `now` is the deployed spec.
+pub async fn add_to_plan(
+    client: &Client,
+    plan: &mut Plan,
+    (now, then): (&AppSpec, &AppSpec),
+    secrets: &Secrets,
+) -> Result<(), Failure> {
+    let mut files = now.services.values().flat_map(|service| &service.container.mounts.files);
+    if !files.any(|file| matches!(file.content, Content::Sealed(_))) {
+        return Ok(());
+    }
+    let outdated = match client.outdated_secrets(&plan.app).await {
+        Ok(answer) => answer.data.outdated,
+        Err(error) if error.code() == Some(ErrorCode::NotFound) => {
+            let app = &plan.app;
+            plan.notes.push(format!(
+                "this peer's version does not roll out a changed secret; after changing one, run `rialto restart {app}`"
+            ));
+            return Ok(());
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let mut updated = Vec::new();
+    for (name, bytes) in secrets {
+        if client.compare_secret(name, bytes).await?.data.changed {
+            updated.push(name.clone());
+        }
+    }
+    plan.add_changed_secrets(now, then, &outdated, &updated);
+    Ok(())
+}
+
+/// Stores the secrets. The deploy that follows restarts the services whose secrets have changed.
 pub async fn set(client: &Client, secrets: Secrets) -> Result<(), Failure> {
     for (name, bytes) in secrets {
         if client.set_secret(&name, &bytes).await?.data.changed {

@@ -129,6 +129,21 @@ impl Writer {
         self.last
     }
 
+    /// The monotonic time at which the flush in flight began, in ms.
+    pub fn flight_began_ms(&self) -> Option<u64> {
+        self.last_flush_ms.filter(|_| self.flight.is_some())
+    }
+
+    /// The timestamp and value of a record that is not durable yet.
+    pub fn unwritten(&self, key: &RecordKey) -> Option<(u64, &[u8])> {
+        if let Some((stamp, value)) = self.pending.get(key) {
+            return Some((*stamp, value.as_deref()?));
+        }
+        let mut in_flight = self.flight.iter().flat_map(|flight| &flight.drafts).flat_map(|draft| &draft.records);
+        let record = in_flight.find(|record| record.key == *key)?;
+        Some((record.stamp, record.value.as_deref()?))
+    }
+
     /// Queues a record. A value of `None` is a tombstone.
     pub fn write(&mut self, now: Now, key: RecordKey, value: Option<Vec<u8>>, urgency: Urgency) {
         self.pending.insert(key, (now.wall, value));

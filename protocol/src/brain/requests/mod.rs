@@ -5,9 +5,11 @@
 //!
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
 //! - `images`: resolves image names to digests.
+//! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 
 mod images;
 mod rollout;
+mod secret_versions;
 
 use std::sync::Arc;
 
@@ -179,7 +181,7 @@ impl Brain {
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }
-        let spec = self.with_digests(&app, self.with_restarts(&app, spec));
+        let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
         let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
         self.change(request, change, author, app, &edit, word)

@@ -401,7 +401,7 @@ impl Brain {
     fn write_edit(&mut self, app: &AppId, edit: &Edit, user: Option<&str>, change: ChangeId, urgency: Urgency) -> bool {
         let hand = EditorId::new(&self.cx.me(), self.cx.config().seed);
         let document = self.state.document(app);
-        let before = document.spec.clone();
+        let (before, revisions) = (document.spec.clone(), document.revisions.clone());
         let Some(bytes) = document.edit(hand, edit) else { return false };
         // Release 0.1.0 classifies changes by these summaries, so their fixed words must not change.
         let summary = match edit {
@@ -431,7 +431,8 @@ impl Brain {
         let class = ChangeClass { kind: edit.kind(), by_steward: user.is_none() };
         let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
         self.state.record_change(app, self.cx.me(), key.clone());
-        self.cx.write(Kind::CHANGE, &key.id, Some(ClassifiedChange { value, class }.encode()), urgency);
+        let value = self.with_secret_versions(app, edit, &revisions, ClassifiedChange { value, class }.encode());
+        self.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
         self.dirty.mark_specs();
         self.dirty.mark_app(app.clone());
         true

@@ -226,6 +226,11 @@ impl View<'_> {
         secrets.filter(|secret| registry_of(&secret.name).is_none()).map(row).collect()
     }
 
+    /// The names of all secrets and registry credentials, each with the time at which it was set.
+    pub fn secret_versions(&self) -> Vec<(String, u64)> {
+        self.brain.index().secrets.iter().map(|secret| (secret.name.clone(), secret.at)).collect()
+    }
+
     /// The registries with stored credentials.
     pub fn logins(&self) -> Vec<LoginRow> {
         let row = |secret: &Secret| {

@@ -1,0 +1,58 @@
+//! Tests that a deploy restarts exactly the services whose secrets have changed.
+
+use rialto_protocol::base::ids::{ChangeId, KeyId};
+use rialto_protocol::event::Request;
+use rialto_protocol::model::ServiceSpec;
+use rialto_protocol::model::secret::Secret;
+use rialto_protocol::model::volume::{Content, FileMount, Named};
+use rialto_sim::test_cluster::{TestCluster, service};
+
+fn set_secret(cluster: &mut TestCluster) {
+    let secret = Secret { name: "token".into(), at: 0, key: KeyId([1; 16]), sealed: Some(vec![1]) };
+    cluster.ask(Request::Secret { secret, anew: false });
+    cluster.run(1_000);
+}
+
+/// Deploys the same app, and returns how many containers `web` and `other` have had.
+fn deploy(cluster: &mut TestCluster) -> [usize; 2] {
+    let mut web: ServiceSpec = service(2, 100);
+    let content = Content::Sealed(Named::Shared { name: "token".into(), external: true });
+    web.container.mounts.files.push(FileMount { path: "/token".into(), content, uid: 0, gid: 0, mode: 0o444 });
+    cluster.deploy("shop", vec![("web", web), ("other", service(1, 100))]);
+    cluster.run(20_000);
+    let runs = |name| cluster.world.promises.history.all().filter(move |(task, _)| task.service == name);
+    ["web", "other"].map(|name| runs(name).map(|(_, runs)| runs.len()).sum())
+}
+
+#[test]
+fn a_changed_secret_rolls_out_once_whatever_the_clocks_show() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.world.machines[1].wall_offset_ms = 3_600_000;
+    cluster.at = 1;
+    set_secret(&mut cluster);
+    cluster.at = 0;
+    assert_eq!([deploy(&mut cluster), deploy(&mut cluster)], [[2, 1]; 2]);
+
+    set_secret(&mut cluster);
+    assert_eq!(cluster.view(2).outdated_secrets("shop").unwrap().outdated["web"], ["token"]);
+    // Another change in between does not hide the secret.
+    cluster.scale("shop", 2);
+    cluster.run(5_000);
+    cluster.at = 2;
+    assert_eq!([deploy(&mut cluster), deploy(&mut cluster)], [[4, 2]; 2]);
+
+    // A restart has already delivered this value.
+    set_secret(&mut cluster);
+    let (change, author, service) = (ChangeId([99; 16]), "ada".into(), Some("web".into()));
+    cluster.ask(Request::Renew { change, author, app: "shop".into(), service });
+    assert_eq!(deploy(&mut cluster), [6, 2]);
+}
+
+/// Without recorded versions, as for a revision that release 0.1.0 wrote, timestamps decide.
+#[test]
+fn a_revision_without_versions_restarts_only_for_a_later_secret() {
+    let mut cluster = TestCluster::new(2, 3);
+    assert_eq!([deploy(&mut cluster), deploy(&mut cluster)], [[2, 1]; 2]);
+    set_secret(&mut cluster);
+    assert_eq!([deploy(&mut cluster), deploy(&mut cluster)], [[4, 1]; 2]);
+}
