@@ -192,7 +192,8 @@ impl Consensus {
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config, log, &silent).map_err(|error| Damaged(error.to_string()))?;
         let (drawn, snapshot_written, snapshots) = (None, None, BTreeMap::new());
-        let mut this = Self { raw, seed, drawn, snapshot_written, snapshots, had: 0, heartbeat_seen: false };
+        let had = saved.hard.as_deref().map_or(0, log_loss::stored_had);
+        let mut this = Self { raw, seed, drawn, snapshot_written, snapshots, had, heartbeat_seen: false };
         this.draw();
         Ok((this, state))
     }
@@ -221,6 +222,7 @@ impl Consensus {
             MessageType::MsgPropose => return,
             // A node that lost acknowledged entries must not vote until it has them again.
             kind if log_loss::elects(kind) && self.has_lost_entries() => return,
+            MessageType::MsgSnapshot if self.has_lost_entries() => self.had = self.had.max(message.commit),
             MessageType::MsgHeartbeat => {
                 self.heartbeat_seen = true;
                 if message.commit > self.raw.raft.raft_log.last_index() {
@@ -286,10 +288,10 @@ impl Consensus {
         writes.entries = entries.iter().map(|entry| (entry.index, entry.encode_to_vec())).collect();
         self.raw.mut_store().append(entries);
         if let Some(hard) = ready.hs() {
-            writes.hard = Some(hard.encode_to_vec());
+            writes.hard = Some(self.encode_hard_state(hard));
             self.raw.mut_store().hard = hard.clone();
         }
-        step.sends = encoded(ready.take_messages());
+        step.sends = encoded(self.with_commit_index(ready.take_messages()));
         step.promises = encoded(ready.take_persisted_messages());
         step.reads = ready.take_read_states().into_iter().map(|read| (read.request_ctx, read.index)).collect();
         let committed = ready.take_committed_entries();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rialto_locks::consensus::TICK_MS;
+use rialto_locks::consensus::{Group, TICK_MS};
 use rialto_locks::injected_bug::InjectedBug;
 use rialto_locks::voters::{Candidate, PeerStatus};
 use rialto_locks::{Config, Input, Output, Replica, Store};
@@ -74,6 +74,7 @@ enum Event {
     Ask { client: usize },
     GiveUp { client: usize, request: u64 },
     Strike,
+    Corrupt,
     Blackout { side: Vec<bool>, back: u64 },
     Start { node: usize },
     Gossip,
@@ -94,6 +95,7 @@ pub struct World {
     lossy: (u64, u64),
     network_rng: SimRng,
     fault_rng: SimRng,
+    corruption_rng: SimRng,
     histories: Vec<Vec<Op>>,
     lock: Lock,
     /// For each applied index, the first machine that reached it and its encoded store.
@@ -144,6 +146,7 @@ impl World {
             lossy: (0, 0),
             network_rng: SimRng::new(settings.seed, "wires"),
             fault_rng,
+            corruption_rng: SimRng::new(settings.seed, "corruption"),
             histories: vec![Vec::new(); KEYS],
             lock: Lock::default(),
             states: BTreeMap::new(),
@@ -158,6 +161,9 @@ impl World {
             world.at(1_000_000 + client as u64 * 10_000, Event::Ask { client });
         }
         world.at(CALM, Event::Strike);
+        if settings.only.is_none() && settings.plant.is_none() && world.corruption_rng.chance(0.3) {
+            world.at(CALM, Event::Corrupt);
+        }
         world.at(0, Event::Gossip);
         world
     }
@@ -207,6 +213,7 @@ impl World {
                 }
             }
             Event::Strike => self.strike(end),
+            Event::Corrupt => self.corrupt(end),
             Event::Blackout { side, back } => {
                 for node in (0..side.len()).filter(|node| side[*node]) {
                     self.crash(node);
@@ -392,6 +399,38 @@ impl World {
         }
         let next = self.fault_rng.exponential(1_500_000);
         self.at(self.now + 50_000 + next, Event::Strike);
+    }
+
+    /// Damages a voter's log, so that the voter restarts with an empty one. Raft tolerates that only while the other
+    /// voters are intact, so the fault waits for such a moment. Any other fault may follow during the recovery.
+    fn corrupt(&mut self, end: u64) {
+        if self.now + 2 * CALM >= end {
+            return;
+        }
+        let group = |node: &u64| {
+            let machine = &self.machines[*node as usize - 1];
+            machine.replica.as_ref().filter(|_| machine.paused_until <= self.now).map(Replica::group)
+        };
+        let all = (1..=self.machines.len() as u64).filter_map(|node| group(&node));
+        let leader = all.filter(|group| group.is_leader).max_by_key(|group| group.term);
+        let is_intact = |leader: &Group| {
+            let follows =
+                |own: Group| (own.term, own.applied, &own.voters) == (leader.term, leader.applied, &leader.voters);
+            leader.voters.len() >= 3
+                && !leader.changing
+                && leader.voters.iter().all(|node| group(node).is_some_and(follows))
+        };
+        let mut pause = 100_000;
+        if let Some(leader) = leader.filter(is_intact) {
+            let voters = Vec::from_iter(leader.voters);
+            let node = voters[self.corruption_rng.below(voters.len() as u64) as usize] as usize - 1;
+            self.crash(node);
+            self.machines[node].disk = Disk::default();
+            let back = self.now + self.corruption_rng.between(1_000, 2_000_000);
+            self.at(back, Event::Start { node });
+            pause = self.corruption_rng.between(1_000_000, 8_000_000);
+        }
+        self.at(self.now + pause, Event::Corrupt);
     }
 
     /// Cuts all links between the two sides.

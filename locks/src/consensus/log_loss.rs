@@ -1,11 +1,25 @@
 //! Recovery of a node whose disk was lost or rolled back.
 //!
 //! Such a node no longer has entries that it acknowledged. It stays out of elections until it has them again, and the
-//! leader resends them. The index that it must reach is kept only in memory, so a restart during recovery loses it.
+//! leader resends them. It learns the index that it must reach from a heartbeat or with a snapshot, and stores that
+//! index with its hard state, so that a restart during recovery does not let it vote.
 
-use raft::eraftpb::{Message, MessageType};
+use prost::Message as _;
+use prost::encoding;
+use prost_of_raft as prost;
+use raft::eraftpb::{HardState, Message, MessageType};
 
 use super::Consensus;
+
+/// The protobuf field that follows the stored hard state while entries are missing. The library ignores it.
+const HAD_FIELD: u32 = 15;
+
+/// Reads the index that a node must reach from its stored hard state. Returns 0 if there is none.
+pub fn stored_had(mut hard: &[u8]) -> u64 {
+    // Every field of a hard state is a varint.
+    let field = || Some((encoding::decode_key(&mut hard).ok()?.0, encoding::decode_varint(&mut hard).ok()?));
+    std::iter::from_fn(field).find(|(number, _)| *number == HAD_FIELD).map_or(0, |(_, had)| had)
+}
 
 /// Whether a message type belongs to leader election.
 pub fn elects(kind: MessageType) -> bool {
@@ -23,6 +37,27 @@ impl Consensus {
     /// Whether this node lacks entries that it once had. A node with an empty log is assumed to.
     pub(super) fn has_lost_entries(&self) -> bool {
         self.is_blank() || self.raw.raft.raft_log.last_index() < self.had
+    }
+
+    /// Encodes the hard state for the disk, with the index that this node has yet to reach.
+    pub(super) fn encode_hard_state(&self, hard: &HardState) -> Vec<u8> {
+        let mut bytes = hard.encode_to_vec();
+        if self.raw.raft.raft_log.last_index() < self.had {
+            encoding::uint64::encode(HAD_FIELD, &self.had, &mut bytes);
+        }
+        bytes
+    }
+
+    /// Adds to each snapshot the last index that may be committed. A snapshot is older than that, and its receiver may
+    /// have acknowledged the entries in between to an earlier leader. The library does not use this field of a snapshot.
+    pub(super) fn with_commit_index(&self, mut messages: Vec<Message>) -> Vec<Message> {
+        let (log, term) = (&self.raw.raft.raft_log, self.raw.raft.term);
+        for message in messages.iter_mut().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot) {
+            // A new leader does not know which entries of earlier terms are committed.
+            let is_earlier = |index: &u64| log.term(*index).is_ok_and(|of| of < term);
+            message.commit = (log.committed..=log.last_index()).rev().find(is_earlier).unwrap_or(log.committed);
+        }
+        messages
     }
 
     /// Handles a heartbeat that commits an entry which this node has lost. The library would panic on it. The heartbeat
@@ -49,9 +84,7 @@ impl Consensus {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-    use prost_of_raft as prost;
-    use raft::eraftpb::{Entry, HardState, Snapshot};
+    use raft::eraftpb::{Entry, Snapshot};
 
     use super::*;
     use crate::consensus::{ELECTION_TICKS_MAX, Saved};
@@ -89,6 +122,24 @@ mod tests {
         let agrees = Message { from: 3, term: term + 1, ..Message::default() };
         deliver(node, MessageType::MsgRequestPreVoteResponse, agrees);
         (votes, node.term() > term)
+    }
+
+    #[test]
+    fn a_snapshot_alone_does_not_let_an_emptied_node_vote_even_after_a_restart() {
+        let mut node = Consensus::restore(2, 1, &Saved::default()).unwrap().0;
+        let snapshot = Some(second().raw.store().snapshot.clone());
+        let msg_type = MessageType::MsgSnapshot as i32;
+        let refill = Message { msg_type, from: 1, to: 2, term: 1, commit: 7, snapshot, ..Message::default() };
+        node.message(1, &refill.encode_to_vec());
+        let mut saved = Saved::default();
+        saved.write(&node.step().unwrap().writes.unwrap());
+
+        let mut node = Consensus::restore(2, 1, &saved).unwrap().0;
+        assert_eq!(takes_part(&mut node), (false, false));
+        let entries = (6..=7).map(|index| Entry { term: 1, index, ..Entry::default() }).collect();
+        let rest = Message { from: 1, term: 1, log_term: 1, index: 5, commit: 7, entries, ..Message::default() };
+        deliver(&mut node, MessageType::MsgAppend, rest);
+        assert_eq!(takes_part(&mut node), (true, true));
     }
 
     #[test]
