@@ -1,8 +1,7 @@
 //! Faults of disks and identities: a full, torn, rolled-back or lost disk, and the removal of a machine.
 //!
-//! The store guarantees only that transactions are atomic, so a crash loses whole transactions in flight. A store with
-//! worse damage does not open, which counts as a lost disk: the operator moves the data directory away and rejoins the
-//! machine.
+//! The store guarantees only that transactions are atomic, so a crash loses whole transactions in flight. After the
+//! loss of a whole disk, the operator rejoins the machine. `corruption` models the loss of the ledger alone.
 
 use std::collections::BTreeSet;
 

@@ -76,6 +76,11 @@ pub enum Step {
         machine: usize,
         power: bool,
     },
+    /// Kills a daemon and corrupts its ledger. With `power`, the machine's containers die too.
+    Corrupt {
+        machine: usize,
+        power: bool,
+    },
     /// Starts or stops dropping all frames of this owner.
     Hole {
         owner: usize,

@@ -102,7 +102,7 @@ impl World {
         self.schedule(at_us, SimEvent::Feed { machine, process, event });
     }
 
-    fn send(&mut self, from: usize, to: &PeerId, message: Message) {
+    pub(super) fn send(&mut self, from: usize, to: &PeerId, message: Message) {
         self.counts.messages += 1;
         let Some(to) = self.current(to) else { return };
         self.promises.sent(self.now_us / 1000, from, &message);
@@ -114,7 +114,7 @@ impl World {
         {
             return;
         }
-        if from == to || !self.machines[to].is_up() || !self.network.open(from, to) {
+        if from == to || !(self.machines[to].is_up() || self.is_repairing(to)) || !self.network.open(from, to) {
             return;
         }
         let pair = Network::pair(from, to);
@@ -147,6 +147,9 @@ impl World {
             return;
         }
         let (hostile, from) = (self.machines[from].hostile.is_some(), self.machines[from].id);
+        if self.is_repairing(to) {
+            return self.deliver_to_repair(to, from, &message);
+        }
         let target = &self.machines[to];
         let now = target.now(self.now_us);
         let listening = target.brain.as_ref().filter(|_| hostile && !target.paused);

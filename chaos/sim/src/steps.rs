@@ -42,6 +42,7 @@ impl Run {
             Step::Snapshot { machine } => world.take_snapshot(machine),
             Step::PutBack { machine } => drop(world.put_back(machine)),
             Step::LoseDisk { machine, power } => world.lose_disk(machine, power),
+            Step::Corrupt { machine, power } => world.corrupt(machine, power),
             Step::Hole { owner, on } => {
                 let id = world.machines[owner].id;
                 if on {

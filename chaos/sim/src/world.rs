@@ -12,6 +12,7 @@ use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
+use crate::corruption::Corruption;
 use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
 use crate::invariants::{Invariants, settles};
@@ -51,6 +52,8 @@ pub(super) enum SimEvent {
     Resume { machine: usize, process: u64 },
     /// A daemon exits because its identity is retired.
     Retired { machine: usize, process: u64 },
+    /// A daemon polls the repair of its ledger.
+    Repair { machine: usize, process: u64 },
     /// A hostile machine attacks.
     Attack { machine: usize },
     /// A machine tries to join.
@@ -108,6 +111,8 @@ pub struct World {
     pub forget_after_ms: u64,
     /// The machines that run an older version until their daemon restarts.
     pub earlier: BTreeSet<usize>,
+    /// The machines whose ledger is corrupted.
+    pub(super) corrupted: BTreeMap<usize, Corruption>,
     pub promises: Invariants,
     /// The model of the lock group.
     pub locks: LockGroup,
@@ -140,6 +145,7 @@ impl World {
         Self {
             now_us: 1_000_000,
             queue: Queue::default(),
+            corrupted: BTreeMap::new(),
             promises: Invariants::new(machines.len()),
             locks: LockGroup::default(),
             machines,
@@ -223,6 +229,7 @@ impl World {
             SimEvent::Measure { machine, process } => self.measure(machine, process),
             SimEvent::Resume { machine, process } => self.resume(machine, process),
             SimEvent::Retired { machine, process } => self.retire(machine, process),
+            SimEvent::Repair { machine, process } => self.poll_repair(machine, process),
             SimEvent::Attack { machine } => self.attack_step(machine),
             SimEvent::Hello { newcomer } => self.hello(newcomer),
             SimEvent::Admit { newcomer, introducer, secret_hash, invitation } => {
@@ -316,6 +323,9 @@ impl World {
         if target.full && self.rng.chance(0.5) {
             // Opening the store needs a write.
             return self.schedule(self.now_us + 1_000_000, SimEvent::Start { machine });
+        }
+        if self.start_repair(machine) {
+            return;
         }
         let target = &mut self.machines[machine];
         target.process += 1;

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `context` | identity, time, random numbers, pending effects and this peer's pending writes |
 //! | `state` | the ledger, its index and the app documents |
+//! | `repair` | the sequence numbers that were skipped after a damaged ledger was fetched from other peers |
 //! | `dirty` | flags for derived state that is out of date |
 //! | `gossip` | broadcast of records, anti-entropy and clock reports |
 //! | `cluster` | membership, clock offsets, admission and removal |
@@ -31,6 +32,7 @@ mod dispatch;
 mod gossip;
 mod inspect;
 mod later;
+mod repair;
 mod requests;
 mod resources;
 mod retention;
@@ -48,6 +50,7 @@ use self::cluster::Cluster;
 use self::context::Context;
 use self::dirty::Dirty;
 use self::gossip::Gossip;
+use self::repair::Repaired;
 use self::requests::Requests;
 use self::resources::ResourceState;
 use self::retention::Retention;
@@ -59,6 +62,7 @@ use crate::effect::Effect;
 use crate::event::Event;
 use crate::ledger::record::Stored;
 use crate::membership::{Membership, Tuning};
+pub use repair::{LedgerRepair, RepairError};
 pub use retention::FORGET_AFTER_MS;
 pub(crate) use steward::{PlacementAttempts, revision_of};
 
@@ -93,6 +97,7 @@ pub struct Restored {
 pub struct Brain {
     cx: Context,
     state: State,
+    repaired: Repaired,
     dirty: Dirty,
     gossip: Gossip,
     cluster: Cluster,
@@ -136,6 +141,7 @@ impl Brain {
         let mut brain = Self {
             cx,
             state: State::default(),
+            repaired: Repaired::restore(&local),
             dirty: Dirty::new(),
             gossip,
             cluster: Cluster::new(members),

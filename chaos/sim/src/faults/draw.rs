@@ -67,6 +67,7 @@ impl Plan {
             plan.later = rng.sample(machines, some);
         }
         plan.forgets(seed, machines);
+        plan.corrupts(seed, machines);
         if kinds.solitude && machines > 1 && !kinds.hostile {
             plan.leave_few(machines, &mut rng);
         }
@@ -86,6 +87,25 @@ impl Plan {
         if earlier.chance(0.2) {
             let some = earlier.between(1, (machines as u64 / 3).max(1)) as usize;
             self.earlier = earlier.sample(machines, some);
+        }
+    }
+
+    /// In some runs, corrupts the ledger of one machine. The runs have no hostile machine, and no other disk is lost in
+    /// them: with two losses, an acknowledged change may depend on one that no longer exists.
+    fn corrupts(&mut self, seed: u64, machines: usize) {
+        let mut rng = SimRng::new(seed, "corruption");
+        let loses_data = |(_, step): &(u64, Step)| {
+            matches!(
+                step,
+                Step::Turn { .. } | Step::PutBack { .. } | Step::LoseDisk { .. } | Step::Tear { broken: true, .. }
+            )
+        };
+        let machine = rng.below(machines as u64) as usize;
+        let has_source = machines > self.spoilt.len() + 1 && !self.spoilt.contains(&machine);
+        if rng.chance(0.3) && has_source && !self.steps.iter().any(loses_data) {
+            let at = rng.between(5_000, self.faults_ms);
+            self.steps.push((at, Step::Corrupt { machine, power: rng.chance(0.3) }));
+            self.steps.push((at + rng.between(100, 10_000), Step::Start { machines: vec![machine] }));
         }
     }
 

@@ -217,6 +217,14 @@ impl Invariants {
         self.capacity.put_back(machine, owner, disk);
     }
 
+    /// Records that a machine's ledger was fetched from other peers. It lacks the claims that never left the machine,
+    /// but its owner must still not reuse a sequence number.
+    pub(crate) fn repaired(&mut self, machine: usize, owner: &PeerId, disk: &Disk) {
+        self.volumes.forgot(machine);
+        self.resurrection.forked(*owner);
+        self.capacity.put_back(machine, owner, disk);
+    }
+
     /// Checks a message that a machine sends.
     pub fn sent(&mut self, at_ms: u64, machine: usize, message: &Message) {
         let result = self.owners.sent(machine, message);

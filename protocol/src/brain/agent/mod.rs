@@ -4,6 +4,7 @@
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
 //! - `stop`: stops tasks, after a drain period where one is configured.
+//! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 
@@ -11,6 +12,7 @@ mod claims;
 mod isolation;
 mod leases;
 mod offers;
+mod repair;
 mod stop;
 mod tasks;
 

@@ -111,6 +111,7 @@ impl Brain {
     /// Applies the executor's report about a task.
     pub(in crate::brain) fn reported(&mut self, id: ClaimId, report: TaskReport) {
         let ended = report.is_end();
+        self.rebuild_spec(&id);
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else {
             return self.stray(id, ended);
         };
@@ -268,7 +269,11 @@ impl Brain {
         let own: Vec<Claim> = self.state.index().claims_of(&self.cx.me()).map(|claim| Claim::clone(claim)).collect();
         for claim in own {
             let spec = local.get(&spec_key(&claim.id)).and_then(|bytes| decode::<TaskSpec>(bytes).ok());
+            let (id, has_run) = (claim.id, claim.state > ClaimState::Starting || claim.fence.is_some());
             self.agent.bidder.restore(claim, spec);
+            if has_run {
+                self.rebuild_spec(&id);
+            }
         }
         self.agent.bidder.recount_inherited();
         self.agent.resume_leases(&mut self.cx, &self.state);

@@ -45,7 +45,7 @@ impl Brain {
             // The subnet step of the same tick corrects this if necessary.
             network: held.and_then(|held| held.network).filter(|_| description.network.is_some()),
         };
-        if held == Some(&machine) {
+        if held == Some(&machine) && !self.must_prove_skip() {
             self.take_description(&machine);
         } else {
             self.write_machine(machine);

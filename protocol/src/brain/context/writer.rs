@@ -150,6 +150,12 @@ impl Writer {
         self.hurry(now, urgency);
     }
 
+    /// Whether a write of this key is queued or not durable yet.
+    pub fn is_writing(&self, key: &RecordKey) -> bool {
+        let mut in_flight = self.flight.iter().flat_map(|flight| &flight.drafts).flat_map(|draft| &draft.records);
+        self.pending.contains_key(key) || in_flight.any(|record| record.key == *key)
+    }
+
     /// Queues a value for this peer's disk only.
     pub fn write_local(&mut self, now: Now, local: Local, urgency: Urgency) {
         self.local.retain(|held| held.key != local.key);

@@ -364,6 +364,7 @@ impl Brain {
     /// Checks records of this identity that came from another peer. A record that this run did not write retires the
     /// peer.
     fn check_own_records(&mut self, records: &[Arc<Stored>]) {
+        self.adopt_lost_records(records);
         let other = |one: &&Arc<Stored>| {
             self.cx.writer().wrote_otherwise(Mark { seq: one.record.seq, head: one.proof.signature.head() })
         };

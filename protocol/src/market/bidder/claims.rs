@@ -93,6 +93,15 @@ impl Bidder {
         self.claims.insert(claim.id, LocalClaim { stopping, ..LocalClaim::new(claim, spec.map(Arc::new)) });
     }
 
+    /// Sets the spec of a live claim that was restored without one.
+    pub(crate) fn set_spec(&mut self, id: &ClaimId, spec: Arc<TaskSpec>) {
+        let Some(mine) = self.claims.get_mut(id) else { return };
+        if spec.deadline_ms.is_some() {
+            self.timed.insert(*id);
+        }
+        mine.spec = Some(spec);
+    }
+
     fn allocate(&mut self, claim: &Claim) {
         self.used.add(&claim.need);
         self.addresses.extend(claim.address);

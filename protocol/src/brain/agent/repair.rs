@@ -1,0 +1,62 @@
+//! The agent's part in the repair of a damaged ledger. Task specs are not replicated, so it derives them again.
+
+use std::sync::Arc;
+
+use crate::base::ids::ClaimId;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::brain::steward::revision_of;
+use crate::ledger::record::Kind;
+use crate::model::{Claim, ServiceSpec, TaskSpec};
+
+impl Brain {
+    /// Gives a live claim that has no spec the settings that govern a running task: its grace period, deadline, volumes
+    /// and lease. Call it only for a claim that has had a container, because the result cannot start one.
+    pub(super) fn rebuild_spec(&mut self, id: &ClaimId) {
+        let mine = self.agent.bidder.claims.get(id).filter(|mine| mine.spec.is_none() && !mine.claim.state.has_ended());
+        let Some(claim) = mine.map(|mine| mine.claim.clone()) else { return };
+        let Some(service) = self.service_of(&claim) else { return };
+        let me = self.cx.me();
+        let volume = |(name, _): (String, bool)| {
+            let id = self.state.index().volumes.holder(&name, |peer| *peer != me)?.1.id;
+            Some((name, id))
+        };
+        let spec = TaskSpec {
+            volumes: service.container.mounts.names(&claim.task.app).filter_map(volume).collect(),
+            task: claim.task,
+            attempt: claim.attempt,
+            address: claim.address,
+            grace_ms: service.grace_ms(),
+            drain_ms: service.drain_ms(),
+            stop_when_isolated_ms: service.stop_when_isolated_ms,
+            deadline_ms: service.batch.deadline_ms,
+            guard: service.guard(),
+            container: service.container,
+            ..TaskSpec::default()
+        };
+        self.agent.bidder.set_spec(id, Arc::new(spec));
+    }
+
+    /// The service as it was when a claim was made, or as it is now if that revision is not known.
+    fn service_of(&mut self, claim: &Claim) -> Option<ServiceSpec> {
+        let (app, name) = (&claim.task.app, &claim.task.service);
+        let document = self.state.documents().get(app)?;
+        let current = document.spec.services.get(name).cloned();
+        if current.as_ref().is_some_and(|service| revision_of(document, name, service) == claim.revision) {
+            return current;
+        }
+        self.state.service_at(app, name, claim.revision).or(current)
+    }
+
+    /// Replaces a version of a claim that was lost with the ledger. A claim that is unknown here is deleted once its
+    /// container is gone.
+    pub(in crate::brain) fn restate_claim(&mut self, id: ClaimId) {
+        if !self.agent.found || self.agent.strays.contains(&id) {
+            return;
+        }
+        match self.agent.bidder.claims.get(&id).map(|mine| mine.claim.clone()) {
+            Some(claim) => self.write_claim(&claim, Urgency::Ordinary),
+            None => self.cx.write(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary),
+        }
+    }
+}
