@@ -12,8 +12,8 @@ use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};
 
-const KEY_FILE: &str = "identity.key";
-const CLUSTER_FILE: &str = "cluster.cbor";
+pub(crate) const KEY_FILE: &str = "identity.key";
+pub(crate) const CLUSTER_FILE: &str = "cluster.cbor";
 
 /// The reason why an identity could not be loaded or created.
 #[derive(Debug, thiserror::Error)]

@@ -115,6 +115,7 @@ fn hide_token(args: &[String]) -> io::Result<()> {
 fn needs_operator(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(DataDirError::Retired(..)))
         || error.downcast_ref().is_some_and(RestoreError::is_permanent)
+        || matches!(error.downcast_ref(), Some(PeerError::Integrity(error)) if error.needs_operator())
         || matches!(
             error.downcast_ref(),
             Some(PeerError::Retired(_) | PeerError::Removed(..) | PeerError::OtherCluster(_))
@@ -155,14 +156,14 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
         println!("no peer has ever run in {}; nothing to stop", data.display());
         return Ok(());
     }
-    let is_retired = match DataDir::take(data) {
+    let is_unusable = match DataDir::take(data) {
         Err(DataDirError::Taken(path, pid)) if pid > 0 => {
             signals::stop_with_tasks(pid).with_context(|| format!("cannot signal the peer (process {pid})"))?;
             data_dir::wait_until_free(&path).context("cannot wait for the peer to stop")?;
             println!("stopped the peer and its tasks");
             return Ok(());
         }
-        Ok(_) => false,
+        Ok(dir) => dir.is_damaged(),
         Err(DataDirError::Retired(..)) => true,
         Err(error) => return Err(error.into()),
     };
@@ -171,7 +172,7 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
     if orphans(data).context(failed)?.is_empty() {
         return Ok(());
     }
-    if is_retired {
+    if is_unusable {
         // No peer will start here again to stop them.
         wait_for(end_orphans(data))?.context(failed)?;
         println!("stopped the tasks that an earlier peer left running");

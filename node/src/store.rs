@@ -8,6 +8,8 @@
 //! If the disk is full, jobs stay queued and unacknowledged until there is space. If the queue fills too, the peer
 //! exits; other peers still have the records that it had received from them.
 //!
+//! Opening verifies the whole file, and any later read is verified too; see [`rialto_storage::database`].
+//!
 //! `tables` defines the row formats and `writer` is the thread. No redb type leaves this module.
 
 #[cfg(test)]
@@ -20,10 +22,11 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use redb::{Builder, Database};
+use redb::Builder;
 use rialto_protocol::Restored;
 use rialto_protocol::ledger::record::{Draft, Signature};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
+use rialto_storage::database::{Database, OpenError};
 use tokio::sync::mpsc;
 
 pub use writer::Writer;
@@ -57,6 +60,14 @@ pub enum StoreError {
     Schema { found: u64, known: u64 },
 }
 
+/// The reason why an existing ledger could not be opened.
+#[derive(Debug)]
+pub(crate) enum OpenFailure {
+    /// The file fails verification, for this cause.
+    Damaged(String),
+    Other(StoreError),
+}
+
 /// A unit of work for the writer.
 #[derive(Debug)]
 pub enum Job {
@@ -80,16 +91,17 @@ pub enum Done {
     Failed(StoreError),
 }
 
-/// Creates an empty ledger under a temporary name and renames it, so that a crash never leaves an unreadable ledger.
-fn make(path: &Path) -> Result<(), Box<dyn std::error::Error>> {
+/// Creates a ledger under a temporary name and renames it, so that a crash never leaves an unreadable ledger.
+fn make(path: &Path, contents: &Restored) -> Result<(), Box<dyn std::error::Error>> {
     let making = path.with_extension("making");
     match fs::remove_file(&making) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }
     File::options().write(true).create_new(true).mode(MODE).open(&making)?;
-    let database = Builder::new().set_cache_size(CACHE_BYTES).create(&making)?;
+    let database = Database::from(Builder::new().set_cache_size(CACHE_BYTES).create(&making)?);
     tables::prepare(&database)?;
+    tables::fill(&database, contents)?;
     drop(database);
     File::open(&making)?.sync_all()?;
     fs::rename(&making, path)?;
@@ -99,8 +111,8 @@ fn make(path: &Path) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn reopen(path: &Path) -> Result<Database, redb::DatabaseError> {
-    Builder::new().set_cache_size(CACHE_BYTES).open(path)
+fn reopen(path: &Path) -> Result<Database, OpenError> {
+    Database::open(path, CACHE_BYTES)
 }
 
 /// An open ledger whose writer has not started.
@@ -116,14 +128,36 @@ impl Store {
     pub fn open(path: &Path) -> Result<(Store, Restored), StoreError> {
         let failed = |reason: String| StoreError::Open { path: path.into(), reason };
         if !path.exists() {
-            make(path).map_err(|error| failed(error.to_string()))?;
+            Self::replace(path, &Restored::default())?;
         }
+        Self::open_existing(path).map_err(|failure| match failure {
+            OpenFailure::Damaged(cause) => failed(format!("it is damaged: {cause}")),
+            OpenFailure::Other(error) => error,
+        })
+    }
+
+    /// Like [`Store::open`], but creates no file, and tells damage from other failures.
+    pub(crate) fn open_existing(path: &Path) -> Result<(Store, Restored), OpenFailure> {
+        let database = reopen(path).map_err(|error| match error {
+            OpenError::Damaged(cause) => OpenFailure::Damaged(cause),
+            other => OpenFailure::Other(StoreError::Open { path: path.into(), reason: other.to_string() }),
+        })?;
         // An existing file may be readable by other users.
         if let Err(error) = fs::set_permissions(path, Permissions::from_mode(MODE)) {
             tracing::warn!(path = %path.display(), %error, "cannot restrict the ledger's permissions; other users of this machine may be able to read it");
         }
-        let (store, restored) = Self::of(reopen(path).map_err(|error| failed(error.to_string()))?)?;
+        let (store, restored) = Self::of(database).map_err(OpenFailure::Other)?;
         Ok((Store { path: Some(path.to_owned()), ..store }, restored))
+    }
+
+    /// Atomically creates or replaces a ledger file that is not open.
+    pub(crate) fn replace(path: &Path, contents: &Restored) -> Result<(), StoreError> {
+        make(path, contents).map_err(|error| StoreError::Open { path: path.into(), reason: error.to_string() })
+    }
+
+    /// Whether only release 0.1.0 has written the file. It may then hold damaged records under valid checksums.
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.database.is_legacy()
     }
 
     fn of(database: Database) -> Result<(Store, Restored), StoreError> {

@@ -9,6 +9,7 @@ mod lab_backup;
 mod lab_clients;
 mod lab_commands;
 mod lab_container_access;
+mod lab_corruption;
 mod lab_dns;
 mod lab_examples;
 mod lab_examples_load;

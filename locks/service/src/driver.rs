@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::log::{Log, LogCommand, LogError};
+use crate::log::{Log, LogCommand, LogError, set_aside};
 use crate::{Group, GroupStatus, INBOX_MAX, Job, Settings, Transport};
 
 /// The maximum number of jobs that the replica handles between two flushes.
@@ -59,6 +59,18 @@ fn restore(settings: &Settings) -> Result<(Replica, Sender<LogCommand>, Written)
     let (done, written) = mpsc::unbounded_channel();
     log.start(to_write, done);
     Ok((replica, commands, written))
+}
+
+/// Restores the replica after a failed write. A damaged log is set aside if another replica has a copy.
+fn reopen(settings: &Settings, has_copy: bool) -> Result<(Replica, Sender<LogCommand>, Written), LogError> {
+    match Log::check_writable(&settings.folder) {
+        Err(error @ LogError::Damaged(_)) if has_copy => {
+            let kept = set_aside(&settings.folder)?;
+            tracing::warn!("{error}; it is kept as {}, and the leader supplies its content again", kept.display());
+        }
+        other => other?,
+    }
+    restore(settings)
 }
 
 struct Driver {
@@ -116,6 +128,8 @@ impl Driver {
     async fn recover(&mut self, inbox: &mut mpsc::Receiver<Job>) -> Written {
         self.publish.send_replace(GroupStatus::default());
         self.waiting.clear();
+        let group = self.replica.group();
+        let has_copy = group.voters.union(&group.learners).any(|node| *node != self.settings.node);
         loop {
             let pause = sleep(REOPEN_DELAY);
             tokio::pin!(pause);
@@ -128,7 +142,7 @@ impl Driver {
             }
             self.settings.seed = self.settings.seed.wrapping_add(1);
             let settings = self.settings.clone();
-            let restored = move || Log::check_writable(&settings.folder).and_then(|()| restore(&settings));
+            let restored = move || reopen(&settings, has_copy);
             let restored = tokio::task::spawn_blocking(restored).await;
             if let Ok(Ok((replica, commands, written))) = restored {
                 (self.replica, self.commands) = (replica, commands);

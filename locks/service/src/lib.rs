@@ -25,7 +25,7 @@ use rialto_locks::{Input, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use driver::start;
-pub use log::{FILE, LogError, bootstrap, bootstrap_with};
+pub use log::{FILE, LogError, bootstrap, bootstrap_with, set_aside, verify};
 
 /// The capacity of the replica's job queue.
 const INBOX_MAX: usize = 4096;

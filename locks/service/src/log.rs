@@ -6,9 +6,10 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Builder, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 use rialto_locks::consensus::{Saved, Writes};
-use rialto_locks::{Replica, Store};
+use rialto_locks::{Config, Replica, Store};
+use rialto_storage::database::{Database, OpenError, keep_damaged};
 use tokio::sync::mpsc::UnboundedSender;
 
 /// The name of the log file.
@@ -35,7 +36,7 @@ pub enum LogError {
     Open { path: PathBuf, reason: String },
     #[error("cannot write the lock group's log: {0}")]
     Write(String),
-    #[error("the lock group's log is damaged: {0}")]
+    #[error("the lock group's log {FILE} is damaged: {0}")]
     Damaged(String),
 }
 
@@ -66,6 +67,21 @@ pub fn bootstrap_with(dir: &Path, node: u64, store: &Store) -> Result<(), LogErr
     make(&dir.join(FILE), Some(Replica::founding(node, store)))
 }
 
+/// Checks that the replica of `node` can be restored from the log in `dir`. Damage is [`LogError::Damaged`].
+pub fn verify(dir: &Path, node: u64) -> Result<(), LogError> {
+    let (_, epoch, saved) = Log::open(dir)?;
+    let restored = Replica::restore(Config { node, epoch, seed: 0 }, &saved);
+    restored.map(drop).map_err(|error| LogError::Damaged(error.to_string()))
+}
+
+/// Replaces the damaged log in `dir` with an empty one, and returns the new path of the damaged file. A replica with an
+/// empty log does not vote until a leader has refilled it.
+pub fn set_aside(dir: &Path) -> Result<PathBuf, LogError> {
+    let path = dir.join(FILE);
+    let kept = keep_damaged(&path).map_err(|error| LogError::Open { path: path.clone(), reason: error.to_string() })?;
+    make(&path, None).map(|()| kept)
+}
+
 /// Creates a log under a temporary name and then renames it, so that a crash never leaves a partial log file.
 fn make(path: &Path, saved: Option<Saved>) -> Result<(), LogError> {
     let making = path.with_extension("making");
@@ -75,7 +91,7 @@ fn make(path: &Path, saved: Option<Saved>) -> Result<(), LogError> {
         _ => {}
     }
     File::options().write(true).create_new(true).mode(MODE).open(&making).map_err(open_failed)?;
-    let mut log = Log { database: Builder::new().create(&making).map_err(failed)?, epoch: FIRST_EPOCH };
+    let mut log = Log { database: Builder::new().create(&making).map_err(failed)?.into(), epoch: FIRST_EPOCH };
     log.commit(&[LogCommand::Replace(FIRST_EPOCH, saved.unwrap_or_default())])?;
     drop(log);
     let dir = path.parent().unwrap_or(path);
@@ -94,8 +110,10 @@ impl Log {
         if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(MODE)) {
             tracing::warn!(path = %path.display(), %error, "cannot restrict the permissions of the lock group's log; other local users may be able to read it");
         }
-        let opened = Builder::new().set_cache_size(CACHE_BYTES).open(&path);
-        let database = opened.map_err(|error| LogError::Open { path, reason: error.to_string() })?;
+        let database = Database::open(&path, CACHE_BYTES).map_err(|error| match error {
+            OpenError::Damaged(cause) => LogError::Damaged(cause),
+            other => LogError::Open { path, reason: other.to_string() },
+        })?;
         let (epoch, saved) = read(&database).map_err(|error| LogError::Damaged(error.to_string()))?;
         Ok((Self { database, epoch }, epoch, saved))
     }
@@ -134,7 +152,8 @@ impl Log {
     fn commit(&mut self, group: &[LogCommand]) -> Result<(), LogError> {
         let mut transaction = self.database.begin_write().map_err(failed)?;
         let is_lazy = |command: &LogCommand| matches!(command, LogCommand::Write(writes) if !writes.must_sync && writes.snapshot.is_none());
-        if group.iter().all(is_lazy) {
+        let is_durable = !group.iter().all(is_lazy);
+        if !is_durable {
             // The next durable commit also syncs this one.
             transaction.set_durability(Durability::None).map_err(failed)?;
         }
@@ -175,7 +194,11 @@ impl Log {
                 }
             }
         }
-        transaction.commit().map_err(failed)
+        if is_durable {
+            self.database.commit(transaction).map_err(failed)
+        } else {
+            transaction.commit().map_err(failed)
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The on-disk cache of the addresses at which members were last reached. It is the fallback when the ledger's
 //! addresses are out of date and no other peer can supply new ones.
+//!
+//! The cache lists every member, so that a peer whose ledger is damaged knows where to find a copy.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,8 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use rialto_protocol::base::ids::PeerId;
-
-use crate::identity::write_durably;
+use rialto_storage::state_file;
 
 /// The name of the cache file in the data directory.
 const FILE: &str = "peers.json";
@@ -19,7 +20,7 @@ const PEERS_MAX: usize = 16_384;
 /// Maximum size of the file.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// Confirmed addresses by peer, most recent first.
+/// Addresses by peer: the confirmed ones, most recent first, and then an advertised one.
 pub(super) struct AddressCache {
     path: PathBuf,
     peers: BTreeMap<PeerId, Vec<SocketAddr>>,
@@ -60,6 +61,25 @@ impl AddressCache {
         self.changed = true;
     }
 
+    /// Records the members, each with the first address that it advertises. Returns whether the cache needs writing.
+    pub(super) fn add_members(&mut self, members: &[(PeerId, Vec<String>)]) -> bool {
+        for (peer, advertised) in members {
+            if self.peers.len() < PEERS_MAX && !self.peers.contains_key(peer) {
+                self.peers.insert(*peer, Vec::new());
+                self.changed = true;
+            }
+            let first = advertised.iter().find_map(|address| address.parse::<SocketAddr>().ok());
+            if let Some((known, address)) = self.peers.get_mut(peer).zip(first)
+                && !known.contains(&address)
+            {
+                known.truncate(ADDRESSES_MAX - 1);
+                known.push(address);
+                self.changed = true;
+            }
+        }
+        self.changed
+    }
+
     /// Removes an address at which a different peer responded.
     pub(super) fn refute(&mut self, peer: &PeerId, address: &SocketAddr) {
         if let Some(known) = self.peers.get_mut(peer) {
@@ -88,6 +108,11 @@ impl AddressCache {
     }
 }
 
+/// Lists the peers in the address cache of a data directory.
+pub(crate) fn cached_members(data: &Path) -> Vec<PeerId> {
+    AddressCache::open(data).peers.into_keys().collect()
+}
+
 /// The serialized cache, ready to be written.
 pub(super) struct Serialized {
     path: PathBuf,
@@ -97,7 +122,7 @@ pub(super) struct Serialized {
 impl Serialized {
     /// Writes the file, blocking until it is durable.
     pub(super) fn write(self) {
-        if let Err(error) = write_durably(&self.path, &self.bytes, 0o600) {
+        if let Err(error) = state_file::write(&self.path, &self.bytes) {
             tracing::warn!(path = %self.path.display(), %error, "cannot write the peer address cache");
         }
     }
@@ -107,7 +132,7 @@ fn read(path: &Path) -> io::Result<BTreeMap<PeerId, Vec<SocketAddr>>> {
     if std::fs::metadata(path)?.len() > BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file exceeds the size limit"));
     }
-    let by_name: BTreeMap<String, Vec<SocketAddr>> = serde_json::from_slice(&std::fs::read(path)?)?;
+    let by_name: BTreeMap<String, Vec<SocketAddr>> = serde_json::from_slice(&state_file::read_or_legacy(path)?)?;
     let peers = by_name.into_iter().filter_map(|(name, mut addresses)| {
         addresses.truncate(ADDRESSES_MAX);
         Some((PeerId::from_hex(&name)?, addresses))
@@ -136,6 +161,10 @@ mod tests {
         assert_eq!(address_cache.addresses(&peer)[0], at(20));
         address_cache.keep_only(|_| false);
         assert!(address_cache.addresses(&peer).is_empty());
+        assert!(address_cache.add_members(&[(peer, vec![at(30).to_string()]), (PeerId([8; 32]), Vec::new())]));
+        address_cache.serialized().unwrap().write();
+        assert_eq!(cached_members(data.path()), [peer, PeerId([8; 32])], "members that were never dialled are listed");
+        assert_eq!(AddressCache::open(data.path()).addresses(&peer), [at(30)]);
         std::fs::write(data.path().join(FILE), b"{").unwrap();
         assert!(AddressCache::open(data.path()).addresses(&peer).is_empty(), "a corrupt file yields an empty cache");
     }

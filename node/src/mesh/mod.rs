@@ -49,6 +49,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use address_cache::cached_members;
 pub use counters::{Flow, MeshCounters};
 pub use frames::Packet;
 pub use hello::{HelloError, HelloResponse};
@@ -198,6 +199,9 @@ impl Mesh {
     pub fn set_members(&self, members: Vec<(PeerId, Vec<String>)>) {
         let names: HashSet<PeerId> = members.iter().map(|(peer, _)| *peer).collect();
         let expelled = self.shared.access.admit_only(names);
+        if self.shared.address_cache.lock().expect("the lock is not poisoned").add_members(&members) {
+            self.shared.cache_changed.notify_one();
+        }
         self.shared.directory.lock().expect("the lock is not poisoned").members = members.into_iter().collect();
         if expelled.is_empty() {
             return;

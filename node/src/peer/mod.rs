@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rialto_locks::node_id;
 use rialto_locks_service::LogError;
+use rialto_protocol::Restored;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
 use tokio::sync::{mpsc, oneshot};
@@ -48,10 +49,11 @@ use lifecycle::bootstrap::{LEDGER_FILE, StartMode};
 pub use lifecycle::data_dir;
 use lifecycle::data_dir::{DataDir, DataDirError};
 use lifecycle::executor::{ExecutorDeps, ExecutorSetup};
+pub use lifecycle::integrity::IntegrityError;
 use lifecycle::listeners::Listeners;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
-use lifecycle::{bootstrap, executor, join, shutdown};
+use lifecycle::{bootstrap, executor, integrity, join, shutdown};
 use services::host_monitor::Describe;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
@@ -68,6 +70,8 @@ pub enum PeerError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Integrity(#[from] IntegrityError),
     #[error(transparent)]
     Locks(#[from] LogError),
     #[error("--join: {0}")]
@@ -106,7 +110,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs a peer until it receives a stop signal or fails.
 pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
+    let warnings = Warnings::default();
+    integrity::check_identity(&data_dir, &warnings)?;
     let mode = bootstrap::start_mode(&config, &data_dir)?;
+    let ledger = tokio::select! {
+        opened = integrity::open_databases(&config, &data_dir, &mode, &warnings) => opened?,
+        _ = signals.next() => return Ok(()),
+    };
     let (identity, cluster) = match &mode {
         StartMode::Member { identity, membership, .. } | StartMode::Founder { identity, membership } => {
             (identity.clone(), Some(membership.cluster))
@@ -130,7 +140,6 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
             }
         },
     };
-    let warnings = Warnings::default();
     let listeners = match Listeners::take(&config, &data_dir, &warnings).await {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -145,8 +154,9 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
         rialto_locks_service::bootstrap(data_dir.path(), node_id(&identity.peer().0))?;
         membership.save(data_dir.path())?;
     }
-    let peer =
-        Peer::start(config, data_dir, identity, membership, Sockets { mesh, mesh_events, listeners, warnings }).await?;
+    let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
+    let sockets = Sockets { mesh, mesh_events, listeners, warnings };
+    let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     peer.run_until_stopped(signals).await
 }
@@ -203,10 +213,10 @@ impl Peer {
         data_dir: DataDir,
         identity: Identity,
         membership: ClusterMembership,
+        (store, restored): (Store, Restored),
         Sockets { mesh, mesh_events, mut listeners, warnings }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
-        let (store, restored) = Store::open(&data_dir.file(LEDGER_FILE))?;
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
         let (driver, closing, stop) = (driver::Channels::new(), CancellationToken::new(), CancellationToken::new());
         let (handle, brain_events) = (driver.handle.clone(), driver.events.clone());
@@ -248,6 +258,7 @@ impl Peer {
         let locks = locks
             .map_err(|error| warnings::warn(&warnings, format!("cannot start this peer's lock group replica: {error}")))
             .ok();
+        integrity::record_start(&data_dir);
         let keeping =
             leases.clone().run(leases_wanted, locks.clone(), deadlines, brain_events.clone(), closing.clone());
         tokio::spawn(keeping);

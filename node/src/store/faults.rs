@@ -167,7 +167,7 @@ impl StorageBackend for Disk {
 
 fn open(disk: &Disk) -> Result<(Store, Restored), StoreError> {
     let opened = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(disk.clone());
-    Store::of(opened.map_err(|error| StoreError::Open { path: "memory".into(), reason: error.to_string() })?)
+    Store::of(opened.map_err(|error| StoreError::Open { path: "memory".into(), reason: error.to_string() })?.into())
 }
 
 /// Returns a disk with an empty ledger. Creation uses a temporary name, so crashes during it need no test.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use rialto_protocol::base::ids::{PeerId, hex};
 use rialto_protocol::ledger::record::{Kind, RecordKey, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::{Restored, wire};
+use rialto_storage::database::Database;
 
 use super::StoreError;
 
@@ -69,6 +70,22 @@ pub fn read(database: &Database) -> Result<Restored, StoreError> {
         restored.local.push((key.value().to_owned(), value.value().to_owned()));
     }
     Ok(restored)
+}
+
+/// Writes the contents of a new ledger.
+pub fn fill(database: &Database, contents: &Restored) -> Result<(), redb::Error> {
+    let transaction = database.begin_write()?;
+    {
+        let mut tables = Tables::open(&transaction)?;
+        contents.records.iter().try_for_each(|stored| tables.put(stored))?;
+        for &(owner, complete, floor) in &contents.owners {
+            tables.apply(&StoreOp::Owner { owner, complete, floor })?;
+        }
+        for (key, value) in &contents.local {
+            tables.local(&Local { key: key.clone(), value: Some(value.clone()) })?;
+        }
+    }
+    database.commit(transaction)
 }
 
 /// The tables of one open transaction.

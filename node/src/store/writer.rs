@@ -7,11 +7,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use redb::Builder;
 use redb::backends::InMemoryBackend;
-use redb::{Builder, Database};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
+use rialto_storage::database::Database;
 use tokio::sync::mpsc;
 
 use super::tables::Tables;
@@ -163,7 +164,7 @@ impl Work {
     /// Reopens the database, as redb requires after a failed write, and retries the batch. Retrying is idempotent.
     fn again(&mut self, path: &Path, group: &[Ready]) -> Result<(), redb::Error> {
         // Close the file first, because it is locked while open.
-        self.database = Builder::new().create_with_backend(InMemoryBackend::new())?;
+        self.database = Builder::new().create_with_backend(InMemoryBackend::new())?.into();
         self.database = super::reopen(path)?;
         transact(&self.database, group)
     }
@@ -191,8 +192,7 @@ fn transact(database: &Database, group: &[Ready]) -> Result<(), redb::Error> {
             }
         }
     }
-    transaction.commit()?;
-    Ok(())
+    database.commit(transaction)
 }
 
 impl Ready {

@@ -35,7 +35,7 @@ const REST_READS_MAX: usize = 64;
 /// Runs the command and returns its exit code.
 pub fn run(entered: &Entered, exec: &Exec, connection: &mut Connection) -> Result<i32, Failed> {
     let root = entered.root().map_err(broken("cannot open the container's root directory"))?;
-    let spec = oci::Spec::load(entered.dir.oci_config()).map_err(|error| {
+    let spec: oci::Spec = entered.dir.read_oci_config().map_err(|error| {
         failed(ErrorCode::Internal, format!("cannot read the container's OCI configuration: {error}"))
     })?;
     let mut program = program(entered, exec, &spec)?;

@@ -82,7 +82,7 @@ pub fn create(
     let oci_config = describe(plan, root, prepared, users, process)?;
     oci_config.save(plan.bench.join("config.json"))?;
     // Exec sessions read this copy to apply the same restrictions.
-    oci_config.save(dir.oci_config())?;
+    dir.write_oci_config(&oci_config)?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
         init: plan.has_init(),

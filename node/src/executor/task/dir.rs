@@ -1,7 +1,8 @@
 //! The task directory, which holds all state of a task that must survive a daemon restart.
 //!
 //! The state files are versioned JSON, and readers ignore unknown fields. Daemons and shims of different releases share
-//! these files, so their names and fields must not change.
+//! these files, so their names and fields must not change. Each file ends with a checksum that older readers take
+//! for whitespace; see [`state_file`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,6 +16,7 @@ use nix::sys::signal::Signal;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::health::HealthCheck;
 use rialto_protocol::model::{Container, Health};
+use rialto_storage::state_file::{self, Integrity};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::devices::Unit;
@@ -250,9 +252,13 @@ impl TaskDir {
         &self.0
     }
 
-    /// Returns the path of the container's OCI configuration.
-    pub fn oci_config(&self) -> PathBuf {
-        self.0.join("config.json")
+    /// Reads the container's OCI configuration.
+    pub(crate) fn read_oci_config<T: DeserializeOwned>(&self) -> io::Result<T> {
+        self.read("config.json")
+    }
+
+    pub(crate) fn write_oci_config(&self, config: &impl Serialize) -> io::Result<()> {
+        self.write("config.json", config)
     }
 
     /// Returns the directory of anonymous volumes, which are deleted with the task.
@@ -326,8 +332,10 @@ impl TaskDir {
         // Overwrite the reserved space, if any, and pad the JSON with spaces.
         let mut file = File::options().write(true).create(true).truncate(false).open(&temporary)?;
         let mut bytes = serde_json::to_vec(exit)?;
-        bytes.resize(bytes.len().max(EXIT_BYTES), b' ');
+        bytes.resize(bytes.len().max(EXIT_BYTES - state_file::CHECKSUM_BYTES), b' ');
+        let bytes = state_file::with_checksum(bytes);
         file.write_all(&bytes)?;
+        file.set_len(bytes.len() as u64)?;
         file.sync_all()?;
         fs::rename(&temporary, self.0.join("exit.json"))?;
         File::open(&self.0)?.sync_all()
@@ -359,14 +367,28 @@ impl TaskDir {
         }
     }
 
+    /// Lists the files that have a flipped bit, which each read corrects.
+    pub(crate) fn corrected_files(&self) -> Vec<PathBuf> {
+        let names = ["plan.json", "life.json", "config.json", "lease.json", "health.json", "exit.json"];
+        let is_corrected = |path: &PathBuf| matches!(state_file::inspect(path), Ok((_, Integrity::Corrected)));
+        names.into_iter().map(|name| self.0.join(name)).filter(is_corrected).collect()
+    }
+
+    /// Reads a JSON file. Damage is an error of the kind `InvalidData` that names the file.
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
-        Ok(serde_json::from_slice(&fs::read(self.0.join(name))?)?)
+        let path = self.0.join(name);
+        let (content, integrity) = state_file::inspect(&path)?;
+        serde_json::from_slice(&content).map_err(|error| match integrity {
+            // The library's message may quote a value from the task's environment.
+            Integrity::Unchecked => state_file::damaged(&path, "it cannot be parsed"),
+            _ => io::Error::other(format!("{} is from another version: {error}", path.display())),
+        })
     }
 
     /// Writes a JSON file atomically.
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let temporary = self.0.join(format!("{name}.new"));
-        fs::write(&temporary, serde_json::to_vec(value)?)?;
+        fs::write(&temporary, state_file::with_checksum(serde_json::to_vec(value)?))?;
         fs::rename(&temporary, self.0.join(name))
     }
 }
@@ -374,6 +396,24 @@ impl TaskDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_plain_json_with_a_checksum() {
+        let data = tempfile::tempdir().unwrap();
+        let (dir, path) = (TaskDir::at(data.path()), data.path().join("exit.json"));
+        let exit = Exit { exit_code: Some(0), ..Exit::failed("none") };
+        dir.reserve_exit().unwrap();
+        dir.write_exit(&exit).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        assert_eq!((serde_json::from_str::<Exit>(&text).unwrap(), text.len()), (exit.clone(), EXIT_BYTES));
+
+        fs::write(&path, text.replace(r#""exit_code":0"#, r#""exit_code":1"#)).unwrap();
+        assert_eq!((dir.read_exit().unwrap(), dir.corrected_files()), (exit.clone(), vec![path.clone()]));
+        fs::write(&path, text.replace(r#""exit_code":0"#, r#""exit_code":3"#)).unwrap();
+        assert!(dir.read_exit().unwrap_err().to_string().contains("exit.json is damaged"));
+        fs::write(&path, text.trim_end()).unwrap();
+        assert_eq!(dir.read_exit().unwrap(), exit, "release 0.1.0 writes no checksum");
+    }
 
     #[test]
     fn signals_are_parsed_by_name_and_number() {

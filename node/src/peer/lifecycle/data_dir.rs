@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use super::integrity::{DAMAGED_FILE, FORMAT_FILE};
+
 /// Locked while a peer uses the directory. Contains the peer's process id.
 const LOCK_FILE: &str = "lock";
 /// Exists once the identity is retired. Contains the reason.
@@ -12,8 +14,15 @@ const RETIRED_FILE: &str = "retired";
 /// Exists while a cluster's files are being archived. Contains the archive's name.
 const ARCHIVING_FILE: &str = "giving-up";
 /// The files that belong to one cluster membership. They are archived together.
-const MEMBERSHIP_FILES: [&str; 6] =
-    ["identity.key", "cluster.cbor", "ledger.redb", rialto_locks_service::FILE, "peers.json", "peers.cbor"];
+const MEMBERSHIP_FILES: [&str; 7] = [
+    FORMAT_FILE,
+    "identity.key",
+    "cluster.cbor",
+    "ledger.redb",
+    rialto_locks_service::FILE,
+    "peers.json",
+    "peers.cbor",
+];
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -59,12 +68,13 @@ impl DataDir {
         let pid = format!("{:<10}\n", std::process::id());
         lock.write_all_at(pid.as_bytes(), 0).or_else(|_| lock.set_len(0)).map_err(failed)?;
         let dir = Self { path: path.into(), _lock: lock };
-        if let Ok(name) = fs::read_to_string(dir.file(ARCHIVING_FILE)) {
+        // The existence of these files matters, so a damaged text must not hide one.
+        if let Ok(name) = fs::read(dir.file(ARCHIVING_FILE)) {
             // Finish an archive operation that a crash interrupted.
-            dir.put_aside(&name)?;
+            dir.put_aside(&name.into_iter().filter(u8::is_ascii_alphanumeric).map(char::from).collect::<String>())?;
         }
-        match fs::read_to_string(dir.file(RETIRED_FILE)) {
-            Ok(reason) => Err(DataDirError::Retired(path.into(), reason.trim().into())),
+        match fs::read(dir.file(RETIRED_FILE)) {
+            Ok(reason) => Err(DataDirError::Retired(path.into(), String::from_utf8_lossy(&reason).trim().into())),
             Err(_) => Ok(dir),
         }
     }
@@ -76,6 +86,11 @@ impl DataDir {
     /// Returns the path of a file in the directory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.path.join(name)
+    }
+
+    /// Whether the last start failed because a file is damaged.
+    pub fn is_damaged(&self) -> bool {
+        self.file(DAMAGED_FILE).exists()
     }
 
     /// Removes the lock group's log after a crash that interrupted the creation of a cluster.
@@ -183,5 +198,7 @@ mod tests {
         drop(dir);
         let retired = DataDir::take(&path).unwrap_err();
         assert!(retired.to_string().contains("a later life"), "{retired}");
+        fs::write(path.join(RETIRED_FILE), [0xff]).unwrap();
+        assert!(matches!(DataDir::take(&path), Err(DataDirError::Retired(..))), "a damaged reason retires it too");
     }
 }

@@ -1,6 +1,7 @@
 //! The steps of starting and stopping a peer, in order.
 //!
 //! 1. `data_dir` locks the data directory. `restore` fills it from a backup if that is requested.
+//!    `integrity` verifies and repairs its files.
 //! 2. `bootstrap` decides whether to resume, create or join a cluster, and `join` requests admission.
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
@@ -9,6 +10,7 @@
 pub mod bootstrap;
 pub mod data_dir;
 pub mod executor;
+pub mod integrity;
 pub mod join;
 pub mod listeners;
 pub mod restore;

@@ -473,7 +473,7 @@ on_containers! {
         let life = peer.dir(claim).join("life.json");
         let text = std::fs::read_to_string(&life).unwrap();
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-        std::fs::write(&life, text.replace(boot.trim(), "00000000-0000-0000-0000-000000000000")).unwrap();
+        std::fs::write(&life, text.trim_end().replace(boot.trim(), "00000000-0000-0000-0000-000000000000")).unwrap();
         let written = peer.dir(claim).join("upper");
         std::fs::create_dir(&written).unwrap();
         let found = peer.restart().await;
@@ -482,6 +482,24 @@ on_containers! {
         }
         assert!(matches!(&found[..], [(found, TaskReport::Failed { reason })] if *found == claim && reason.contains("restarted")), "{found:?}");
         assert_eq!(peer.restart().await, found, "a second restart reports the same");
+    }
+}
+
+on_containers! {
+    async fn a_task_with_damaged_files_is_stopped_or_reported_as_failed(peer) {
+        let (running, ended) = (peer.start(host(&["sleep", "60"])), peer.start(host(&["true"])));
+        peer.running(running).await;
+        peer.ended(ended).await;
+        peer.die();
+        peer.shim_gone(ended).await;
+        for file in [peer.dir(running).join("plan.json"), peer.dir(ended).join("exit.json")] {
+            let text = std::fs::read_to_string(&file).unwrap();
+            std::fs::write(&file, text.replace(r#""version":1"#, r#""version":2"#)).unwrap();
+        }
+        let found = peer.restart().await;
+        let is_unknown = |report: &TaskReport| matches!(report, TaskReport::Failed { reason } if reason.contains("exit.json is damaged"));
+        assert!(found.iter().any(|(claim, report)| *claim == ended && is_unknown(report)), "{found:?}");
+        peer.shim_gone(running).await;
     }
 }
 

@@ -3,6 +3,7 @@
 //! The daemon reconnects to each shim that is still running. For a task whose shim is gone, it determines how the task
 //! ended.
 
+mod damage;
 mod orphans;
 
 use std::fs;
@@ -77,6 +78,7 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
 
 fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
     let dir = supervisor.dir(claim);
+    damage::report_corrections(&dir);
     let exit = dir.read_exit().ok();
     let shim_info = dir.read_shim_info().ok();
     // A successful connection shows that the shim is alive, without waiting for a response.
@@ -97,6 +99,7 @@ fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
         }
         (_, Some(_), _) => (Phase::Starting, TaskReport::Starting),
         (None, None, Some(_)) => (Phase::Live, TaskReport::Starting),
+        (None, None, None) if damage::unknown_outcome(&dir).is_some() => (Phase::Live, TaskReport::Starting),
         // The shim never started, so the task can be started again from scratch.
         (None, None, None) => {
             let _ = dir.remove();
@@ -106,6 +109,9 @@ fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
     let ended = phase == Phase::Ended;
     let shim = shim.filter(|_| !ended);
     let stop_requests = supervisor.table.enter(claim, phase, report.clone()).ok()?;
+    if shim.is_some() {
+        damage::stop_if_damaged(supervisor, claim, phase == Phase::Live);
+    }
     Some(Adopted { claim, stop_requests, report, shim, ended })
 }
 
@@ -143,7 +149,12 @@ async fn clear(supervisor: &Supervisor, claim: ClaimId) {
 ///
 /// Files left from an earlier boot are not deleted.
 pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
-    let written = dir.read_exit().ok();
+    let written = dir.read_exit().ok().or_else(|| {
+        let exit = damage::unknown_outcome(dir)?;
+        warn!("{}", exit.reason.as_deref().unwrap_or_default());
+        record_exit(dir, &exit);
+        Some(exit)
+    });
     let shim_info = dir.read_shim_info().ok();
     let same_boot = shim_info.as_ref().is_some_and(|shim_info| boot_id().is_ok_and(|boot| boot == shim_info.boot_id));
     if !same_boot && (shim_info.is_some() || written.is_some()) {
