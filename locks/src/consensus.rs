@@ -8,10 +8,12 @@
 //! - `log`: the in-memory log.
 //! - `members`: membership changes.
 //! - `log_loss`: recovery from a lost or rolled-back disk.
+//! - `repair`: snapshots on request, for a replica whose store has diverged.
 
 mod log;
 mod log_loss;
 mod members;
+mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,6 +166,8 @@ pub struct Consensus {
     snapshot_written: Option<u64>,
     /// For each follower with a snapshot in flight, the ticks since it was sent.
     snapshots: BTreeMap<u64, u32>,
+    /// Whether this node must not become the leader.
+    barred: bool,
     /// The last index that this node is known to have had, if its disk has since lost entries.
     had: u64,
     /// Whether a heartbeat, and with it the leader's commit index, has arrived since this node started.
@@ -193,7 +197,8 @@ impl Consensus {
         let raw = RawNode::new(&config, log, &silent).map_err(|error| Damaged(error.to_string()))?;
         let (drawn, snapshot_written, snapshots) = (None, None, BTreeMap::new());
         let had = saved.hard.as_deref().map_or(0, log_loss::stored_had);
-        let mut this = Self { raw, seed, drawn, snapshot_written, snapshots, had, heartbeat_seen: false };
+        let mut this =
+            Self { raw, seed, drawn, snapshot_written, snapshots, barred: false, had, heartbeat_seen: false };
         this.draw();
         Ok((this, state))
     }
@@ -214,7 +219,7 @@ impl Consensus {
     /// Handles a message from node `from`. A malformed or misaddressed message is dropped.
     pub fn message(&mut self, from: u64, bytes: &[u8]) {
         let Ok(mut message) = Message::decode(bytes) else { return };
-        if message.from != from || message.to != self.raw.raft.id {
+        if message.from != from || message.to != self.raw.raft.id || self.disturbs_repair(&message) {
             return;
         }
         match message.get_msg_type() {
@@ -236,8 +241,10 @@ impl Consensus {
             MessageType::MsgAppendResponse if message.reject => self.rewind_follower(&message),
             _ => {}
         }
+        let term = self.term();
         // An error means that the message does not apply in the current state. It is dropped.
         let _ = self.raw.step(message);
+        self.withdraw_outdated_request(term);
         self.draw();
     }
 

@@ -11,11 +11,21 @@ pub enum InjectedBug {
     BlindRenewal,
     /// A replica sends acknowledgements before the data is on disk.
     HastyPromise,
+    /// A follower acknowledges a write before it has applied the write itself.
+    EarlyAck,
+    /// A replica takes no part in hash checks, like a replica of release 0.1.0.
+    IgnoreHashes,
 }
 
 impl InjectedBug {
-    pub const ALL: [InjectedBug; 4] =
-        [InjectedBug::StaleRead, InjectedBug::DoubleGrant, InjectedBug::BlindRenewal, InjectedBug::HastyPromise];
+    pub const ALL: [InjectedBug; 6] = [
+        InjectedBug::StaleRead,
+        InjectedBug::DoubleGrant,
+        InjectedBug::BlindRenewal,
+        InjectedBug::HastyPromise,
+        InjectedBug::EarlyAck,
+        InjectedBug::IgnoreHashes,
+    ];
 
     /// The bug's name on the command line.
     pub fn name(self) -> &'static str {
@@ -24,6 +34,8 @@ impl InjectedBug {
             InjectedBug::DoubleGrant => "double-grant",
             InjectedBug::BlindRenewal => "blind-renewal",
             InjectedBug::HastyPromise => "hasty-promise",
+            InjectedBug::EarlyAck => "early-ack",
+            InjectedBug::IgnoreHashes => "ignore-hashes",
         }
     }
 }

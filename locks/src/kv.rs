@@ -10,10 +10,13 @@ pub const KEY_BYTES_MAX: usize = 4 << 10;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// The maximum total size of all keys and values, in bytes.
 pub const LIVE_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of operations in a transaction, including nested ones. It equals etcd's limit.
+/// The maximum number of comparisons, and of operations in each branch, of a transaction. It equals etcd's limit. In an
+/// [`Op::Txn`] it also limits all executed operations together, including nested ones.
 pub const TXN_OPS_MAX: usize = 128;
-/// The maximum nesting depth of transactions.
+/// The maximum nesting depth of an [`Op::Txn`].
 pub const TXN_DEPTH_MAX: usize = 4;
+/// The maximum nesting depth of an [`Op::LargeTxn`]. The decoders of requests and log entries limit recursion.
+pub const LARGE_TXN_DEPTH_MAX: usize = 32;
 /// The maximum number of leases.
 pub const LEASES_MAX: usize = 65_536;
 /// The maximum TTL of a lease, in seconds. It equals etcd's limit.
@@ -185,6 +188,24 @@ pub struct Txn {
     pub failure: Vec<Op>,
 }
 
+impl Txn {
+    /// Whether some choice of branches exceeds the limits of [`Op::Txn`], so that it needs an [`Op::LargeTxn`].
+    pub fn is_large(&self) -> bool {
+        let (ops, depth) = self.extent();
+        ops > TXN_OPS_MAX || depth > TXN_DEPTH_MAX
+    }
+
+    /// The highest number of operations that can be executed, and the depth of the deepest operation.
+    fn extent(&self) -> (usize, usize) {
+        let branch = |ops: &[Op]| {
+            let nested = ops.iter().map(|op| if let Op::Txn(txn) = op { txn.extent() } else { (0, 0) });
+            nested.fold((0, 0), |(ops, depth), nested| (ops + 1 + nested.0, usize::max(depth, 1 + nested.1)))
+        };
+        let (success, failure) = (branch(&self.success), branch(&self.failure));
+        (success.0.max(failure.0), success.1.max(failure.1))
+    }
+}
+
 /// An operation on the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
@@ -192,6 +213,9 @@ pub enum Op {
     Put(Put),
     Delete(Delete),
     Txn(Txn),
+    /// An outermost transaction with wider limits. Replicas of release 0.1.0 would skip its whole log entry, so it must
+    /// not be written while the cluster has one.
+    LargeTxn(Txn),
     /// Creates a lease.
     Grant {
         id: i64,
@@ -215,7 +239,7 @@ impl Op {
         FRAME
             + match self {
                 Op::Put(put) => put.key.len() + put.value.len(),
-                Op::Txn(txn) => {
+                Op::Txn(txn) | Op::LargeTxn(txn) => {
                     let compared: usize = txn.compare.iter().map(|compare| FRAME + compare.span.key.len()).sum();
                     let ops = txn.success.iter().chain(&txn.failure);
                     compared + ops.map(Op::weight).sum::<usize>()

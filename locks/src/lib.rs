@@ -8,10 +8,11 @@
 //! [`Replica`] is one member. It takes messages, requests and ticks, and returns messages, disk writes and responses.
 //! Like the brain, it is deterministic and uses no clock, disk or socket, so the simulator runs the same code.
 //!
-//! - Writes are batched into log entries and acknowledged once they are applied.
+//! - Writes are batched into log entries and acknowledged once the replica that received them has applied them.
 //! - Reads are linearizable: the leader confirms its leadership with a quorum before its state is read.
 //! - The leader confirms its leadership before it renews a lease, and expires a lease through a log entry. A new leader
 //!   resets every lease to its full TTL, so a leader change never expires one early.
+//! - Replicas compare hashes of their stores. One that differs from the majority stops serving until it is repaired.
 //! - Without a quorum nothing is granted. Pending requests fail after [`replica::RESPONSE_TIMEOUT_MS`].
 //!
 //! # Modules

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::kv::{Op, Range};
+use crate::kv::{Applied, Op, Range};
 use crate::replica::Ticket;
 use crate::wire::Request;
 
@@ -15,6 +15,8 @@ pub enum Origin {
     There { node: u64, id: u64 },
     /// The leader itself, which is revoking this expired lease.
     Lessor(i64),
+    /// The leader itself, which is starting a hash check.
+    HashCheck,
 }
 
 /// A request that waits for a quorum to confirm the leader.
@@ -74,6 +76,8 @@ pub struct Pending {
     /// Read batches, by the number of their read index request.
     pub reads: BTreeMap<u64, Reads>,
     pub forwarded: BTreeMap<u64, Forwarded>,
+    /// Forwarded writes that the leader has applied and this replica has not, each with its result and deadline.
+    pub unapplied: Vec<(Ticket, Applied, u64)>,
     /// Requests that wait for a leader to be known.
     pub leaderless: VecDeque<(Ticket, Request, u64)>,
 }
@@ -83,6 +87,7 @@ impl Pending {
     pub fn len(&self) -> usize {
         let proposed: usize = self.proposed.values().map(|proposed| proposed.origins.len()).sum();
         let reads: usize = self.reads.values().map(|reads| reads.waits.len()).sum();
-        self.batch.len() + proposed + self.fresh.len() + reads + self.forwarded.len() + self.leaderless.len()
+        let forwarded = self.forwarded.len() + self.unapplied.len();
+        self.batch.len() + proposed + self.fresh.len() + reads + forwarded + self.leaderless.len()
     }
 }

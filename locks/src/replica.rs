@@ -2,9 +2,11 @@
 //!
 //! - `leader`: the leader's duties and leader changes.
 //! - `reads`: linearizable reads and lease renewals.
+//! - `hash_check`: the comparison of stores between replicas, and the repair of one that differs.
 //! - `force_new`: recovery after the loss of a quorum.
 
 mod force_new;
+mod hash_check;
 mod leader;
 mod reads;
 
@@ -20,6 +22,8 @@ use crate::store::Store;
 use crate::unresponsive::Unresponsive;
 use crate::voters::Candidate;
 use crate::wire::{Body, Envelope, Request};
+use hash_check::HashCheck;
+pub use hash_check::{HASH_CHECK_MS, Integrity};
 
 /// Every request gets a response within this many ms. Without a quorum, the response is an error.
 pub const RESPONSE_TIMEOUT_MS: u64 = 4_500;
@@ -99,6 +103,7 @@ pub struct Replica {
     store: Store,
     lessor: Lessor,
     pending: Pending,
+    hashes: HashCheck,
     candidates: Vec<Candidate>,
     unresponsive: Unresponsive,
     /// The term in which this replica took up the leader's duties, while it leads.
@@ -131,12 +136,15 @@ impl Replica {
             Some(state) => Store::decode(&state).map_err(|error| Damaged::of(error.to_string()))?,
             None => Store::default(),
         };
+        // A response to an earlier run of this replica must not match a request of this run.
+        let last_number = config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1;
         Ok(Self {
             config,
             consensus,
             store,
             lessor: Lessor::default(),
             pending: Pending::default(),
+            hashes: HashCheck::default(),
             candidates: Vec::new(),
             unresponsive: Unresponsive::default(),
             leads: None,
@@ -144,7 +152,7 @@ impl Replica {
             held: VecDeque::new(),
             awaited: 0,
             persisted: 0,
-            last_number: 0,
+            last_number,
             applied_bytes: 0,
             voters_changed: false,
             gone: false,
@@ -165,18 +173,28 @@ impl Replica {
         self.plant = Some(plant);
     }
 
-    /// The local store, which may be stale.
+    /// Flips a bit in the value of `key`, outside the log. The simulator uses it to imitate faulty memory.
+    #[doc(hidden)]
+    pub fn corrupt(&mut self, key: &[u8]) {
+        self.store.corrupt(key);
+    }
+
+    /// The local store, which may be stale. It must not be served while [`Replica::has_diverged`].
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The leader and the members, as far as this replica knows.
+    /// The leader and the members, as far as this replica knows. A replica that has diverged lists itself as a
+    /// learner, so that its clients move to other voters.
     pub fn group(&self) -> Group {
         let mut group = self.consensus.group();
         if self.gone || (group.leader == 0 && !self.consensus.knows(self.config.node)) {
             // A removed replica gets no updates, so its member list is unreliable.
             group.voters.clear();
             group.learners.clear();
+        }
+        if self.has_diverged() && group.voters.remove(&self.config.node) {
+            group.learners.insert(self.config.node);
         }
         group
     }
@@ -223,6 +241,7 @@ impl Replica {
             self.follow_leader();
         }
         self.serve_reads();
+        self.acknowledge_applied();
         self.snapshot();
         std::mem::take(&mut self.out)
     }
@@ -231,6 +250,7 @@ impl Replica {
         self.consensus.tick();
         self.follow_leader();
         self.leader_tick();
+        self.hash_check_tick();
         self.retry_reads();
         self.expire_requests();
     }
@@ -255,6 +275,7 @@ impl Replica {
                 self.lead(origin, ask);
             }
             Body::Told { id, answer } => self.told(from, id, answer),
+            Body::Hash { round, hash } => self.receive_hash(from, round, hash),
             // Only the epoch of this message matters.
             Body::Anew => {}
         }
@@ -278,6 +299,9 @@ impl Replica {
     }
 
     fn asked(&mut self, ticket: Ticket, ask: Request) {
+        if self.has_diverged() {
+            return self.answer(Origin::Here(ticket), Err(RequestError::NoLeader));
+        }
         if matches!(&ask, Request::Write(op) if op.weight() > OP_BYTES_MAX) {
             return self.answer(Origin::Here(ticket), Err(RequestError::TooLarge));
         }
@@ -312,8 +336,19 @@ impl Replica {
                 let Forwarded { ticket, ask, until_ms, .. } = forwarded;
                 self.pending.leaderless.push_back((ticket, ask, until_ms));
             }
+            Ok(applied) if matches!(forwarded.ask, Request::Write(_)) && self.plant != Some(InjectedBug::EarlyAck) => {
+                self.pending.unapplied.push((forwarded.ticket, applied, forwarded.until_ms));
+            }
             answer => self.answer(Origin::Here(forwarded.ticket), answer),
         }
+    }
+
+    /// Acknowledges the forwarded writes that the local store now includes. The leader's response can arrive before
+    /// that, and the client's next serializable read or watch would then start from before its own write.
+    fn acknowledge_applied(&mut self) {
+        let revision = self.store.revision();
+        let due = self.pending.unapplied.extract_if(.., |(_, applied, _)| applied.revision <= revision);
+        self.out.extend(due.map(|(ticket, applied, _)| Output::Answer { ticket, answer: Ok(applied) }));
     }
 
     /// Sends the response to the request's origin.
@@ -321,6 +356,7 @@ impl Replica {
         match origin {
             Origin::Here(ticket) => self.out.push(Output::Answer { ticket, answer }),
             Origin::There { node, id } => self.send(node, Body::Told { id, answer }),
+            Origin::HashCheck => {}
             Origin::Lessor(lease) => {
                 // A revocation with an unknown outcome may still commit, so the lease stays expired.
                 if !matches!(answer, Ok(_) | Err(RequestError::LeaseNotFound | RequestError::Unknown)) {
@@ -354,15 +390,36 @@ impl Replica {
         }
         if let Some(state) = step.state {
             match Store::decode(&state) {
-                Ok(store) => self.store = store,
+                Ok(store) => {
+                    self.store = store;
+                    self.store_replaced();
+                }
                 Err(_) => self.damaged = true,
             }
         }
+        let mut entries: Vec<(Vec<u8>, Vec<Op>)> = Vec::new();
         for decided in step.decided {
             match decided {
-                Decided::Data { context, data } => self.apply(&context, &data),
+                // The snapshot that repairs the store will include this entry.
+                Decided::Data { .. } if self.has_diverged() => {}
+                Decided::Data { context, data } => {
+                    self.applied_bytes += data.len();
+                    // All replicas must treat an entry alike, so one that cannot be decoded is a no-op.
+                    entries.push((context, cbor::decode(&data).unwrap_or_default()));
+                }
                 Decided::Voters => self.voters_changed = true,
             }
+        }
+        // A replica that replays its log skips the hash checks that are long over.
+        let last_check = entries.iter().rposition(|(_, ops)| ops.iter().any(hash_check::is_marker));
+        for (at, (context, ops)) in entries.into_iter().enumerate() {
+            self.apply(&context, ops);
+            if last_check == Some(at) {
+                self.report_hash(context);
+            }
+        }
+        if last_check.is_some() {
+            self.compare_hashes();
         }
         self.learn_indexes(step.reads);
     }
@@ -390,10 +447,7 @@ impl Replica {
     }
 
     /// Applies a log entry and responds to the requests that this replica proposed in it.
-    fn apply(&mut self, context: &[u8], data: &[u8]) {
-        self.applied_bytes += data.len();
-        // All replicas must treat an entry alike, so one that cannot be decoded is a no-op.
-        let ops: Vec<Op> = cbor::decode(data).unwrap_or_default();
+    fn apply(&mut self, context: &[u8], ops: Vec<Op>) {
         let mut origins = self.origins(context).into_iter();
         for op in ops {
             let answer = self.store.apply(&op);
@@ -464,12 +518,12 @@ impl Replica {
         }
     }
 
-    /// Takes a snapshot when the log has grown long, or after a membership change, so that new members get a current
-    /// one.
+    /// Takes a snapshot when the log has grown long, or when a new or diverged member needs a current one.
     fn snapshot(&mut self) {
         let bytes_max = SNAPSHOT_BYTES.max(self.store.size().1);
         let is_long = self.consensus.since_snapshot() >= SNAPSHOT_ENTRIES || self.applied_bytes >= bytes_max;
-        if !(is_long || self.voters_changed) || self.damaged {
+        let is_needed = self.voters_changed || self.consensus.owes_snapshot();
+        if !(is_long || is_needed) || self.damaged || self.has_diverged() {
             return;
         }
         if let Some(writes) = self.consensus.compact(self.store.encode()) {

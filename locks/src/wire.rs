@@ -30,6 +30,14 @@ pub enum Body {
     Anew,
     /// The leader's response to a forwarded request.
     Told { id: u64, answer: Result<Applied, RequestError> },
+    /// The hash of the sender's store after the log entry whose context is `round`. Replicas of release 0.1.0 cannot
+    /// decode this message and drop it.
+    Hash {
+        #[serde(with = "serde_bytes")]
+        round: Vec<u8>,
+        #[serde(with = "serde_bytes")]
+        hash: [u8; 32],
+    },
 }
 
 /// A request that only the leader can serve.

@@ -1,10 +1,12 @@
 //! Tests membership changes: forcing a new group after the loss of a quorum, the return of old voters, and the
-//! replacement of voters that are unresponsive, lose their disk or leave.
+//! replacement of voters that are unresponsive, lose their disk or leave. Also tests the repair of a corrupt store.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use rialto_locks::consensus::{Saved, TICK_MS};
+use rialto_locks::injected_bug::InjectedBug;
 use rialto_locks::kv::{Op, Put, RequestError};
+use rialto_locks::replica::HASH_CHECK_MS;
 use rialto_locks::voters::{Candidate, GRACE_MS, PeerStatus};
 use rialto_locks::wire::Request;
 use rialto_locks::{Config, Input, Output, Replica, Store};
@@ -253,4 +255,80 @@ fn the_only_voter_hands_over_before_it_leaves() {
     assert_eq!(group.voters(2), [2]);
     group.replicas.remove(&1);
     assert_eq!(group.put(2, 2), Some(Ok(())));
+}
+
+/// Returns a group of `voters` replicas that hold one key. Replica 1 leads.
+fn with_a_key(voters: u64) -> TestGroup {
+    let settled = (1..=voters).map(|node| (node, PeerStatus::Alive(60_000)));
+    let mut group = TestGroup { gossip: settled.collect(), ..TestGroup::default() };
+    (1..=voters).for_each(|node| group.start(node));
+    group.pass(5_000);
+    assert_eq!((group.voters(1).len() as u64, group.put(1, 1)), (voters, Some(Ok(()))));
+    group
+}
+
+impl TestGroup {
+    fn replica(&mut self, node: u64) -> &mut Replica {
+        self.replicas.get_mut(&node).unwrap()
+    }
+
+    /// Corrupts a replica's store and waits until the replica has noticed.
+    fn diverge(&mut self, node: u64) {
+        self.replica(node).corrupt(b"key");
+        let deadline = self.now_ms + 3 * HASH_CHECK_MS;
+        while !self.replica(node).has_diverged() {
+            assert!(self.now_ms < deadline, "replica {node} did not notice");
+            self.pass(TICK_MS);
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_follower_or_leader_stops_serving_and_is_repaired() {
+    for (node, other) in [(2, 1), (1, 2)] {
+        let mut group = with_a_key(3);
+        group.diverge(node);
+        assert!(!group.voters(node).contains(&node) && !group.replica(node).group().is_leader);
+        group.input(node, Input::Ask { ticket: 9, ask: Request::Renew(1) });
+        assert_eq!(group.answers.remove(&9), Some(Err(RequestError::NoLeader)));
+
+        group.pass(2_000);
+        let integrity = group.replica(node).integrity();
+        assert_eq!((integrity.diverged, integrity.repairs, group.replica(other).integrity().repairs), (false, 1, 0));
+        assert_eq!(group.replicas[&node].store(), group.replicas[&other].store());
+        assert_eq!(group.put(node, 2), Some(Ok(())));
+        group.start(node);
+        group.pass(2_000);
+        assert_eq!(group.replicas[&node].store(), group.replicas[&other].store(), "the disk is repaired too");
+    }
+}
+
+#[test]
+fn a_difference_without_a_majority_is_only_reported() {
+    let mut group = with_a_key(3);
+    group.replica(1).plant(InjectedBug::IgnoreHashes);
+    group.replica(2).corrupt(b"key");
+    group.pass(3 * HASH_CHECK_MS);
+    for node in [2, 3] {
+        let integrity = group.replica(node).integrity();
+        assert!(integrity.disputed && !integrity.diverged, "{node}: {integrity:?}");
+    }
+    // The third voter is upgraded, and its hash decides.
+    group.start(1);
+    group.pass(3 * HASH_CHECK_MS);
+    assert_eq!([1, 2, 3].map(|node| group.replica(node).integrity().repairs), [0, 1, 0]);
+    assert!([1, 2, 3].iter().all(|node| !group.replicas[node].integrity().disputed));
+}
+
+#[test]
+fn a_diverged_replica_takes_no_snapshot_from_a_leader_that_sent_no_hash() {
+    let mut group = with_a_key(5);
+    group.replica(1).plant(InjectedBug::IgnoreHashes);
+    group.diverge(2);
+    assert_eq!(group.put(3, 2), Some(Ok(())));
+    assert!(group.replica(2).has_diverged());
+    group.replicas.remove(&1);
+    group.pass(5_000);
+    assert_eq!(group.replicas[&2].store(), group.replicas[&3].store());
+    assert_eq!(group.put(2, 3), Some(Ok(())));
 }

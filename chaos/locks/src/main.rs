@@ -26,7 +26,8 @@ struct Args {
     /// Duration of the fault phase, in simulated seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Inject a bug that the checks must detect: stale-read, double-grant, blind-renewal or hasty-promise.
+    /// Inject a bug that the checks must detect: stale-read, double-grant, blind-renewal, hasty-promise, early-ack
+    /// or ignore-hashes.
     #[arg(long, value_parser = plant)]
     plant: Option<InjectedBug>,
     /// Inject only this kind of fault.
@@ -87,12 +88,13 @@ fn main() -> ExitCode {
     let (all, failed) = total.into_inner().expect("no thread panics while it holds the mutex");
     let seeds = args.seeds.1 - args.seeds.0 + 1;
     println!(
-        "{seeds} seeds, {failed} failed: {} key operations, {} lock grants, {} terms, up to {} voters, {} keys \
-             undecided, {:.1} s",
+        "{seeds} seeds, {failed} failed: {} key operations, {} lock grants, {} terms, up to {} voters, {} repairs, \
+             {} keys undecided, {:.1} s",
         all.acts,
         all.grants,
         all.terms,
         all.voters,
+        all.repairs,
         all.undecided,
         began.elapsed().as_secs_f64()
     );
@@ -110,6 +112,7 @@ fn count((all, failed): &mut (Outcome, u64), seed: u64, outcome: Outcome, verbos
     all.acts += outcome.acts;
     all.grants += outcome.grants;
     all.terms += outcome.terms;
+    all.repairs += outcome.repairs;
     all.voters = all.voters.max(outcome.voters);
     all.undecided += outcome.undecided;
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use rialto_locks::consensus::{Group, TICK_MS};
 use rialto_locks::injected_bug::InjectedBug;
+use rialto_locks::replica::HASH_CHECK_MS;
 use rialto_locks::voters::{Candidate, PeerStatus};
-use rialto_locks::{Config, Input, Output, Replica, Store};
+use rialto_locks::{Applied, Config, Input, OpResult, Output, Replica};
 use rialto_sim::SimRng;
 
 use crate::clients::{Client, ClientRequest, Handled, KEYS};
+use crate::corruption::{self, Corrupted};
 use crate::disk::Disk;
 use crate::faults::{Fault, FaultKind};
 use crate::history::Op;
@@ -17,6 +19,8 @@ use crate::lock::Lock;
 
 /// The length of the fault-free phases at the start and the end, in µs.
 const CALM: u64 = 6_000_000;
+/// How long a run is extended while a corrupt store awaits its repair, in µs.
+const REPAIR_TIME: u64 = 2 * HASH_CHECK_MS * 1_000;
 /// The interval of membership updates, in µs.
 const GOSSIP_EVERY: u64 = 500_000;
 /// The timeout of a client request, in µs.
@@ -48,6 +52,8 @@ pub struct Outcome {
     pub terms: u64,
     /// The highest number of voters.
     pub voters: usize,
+    /// The number of repairs of a diverged store.
+    pub repairs: u64,
     /// The number of keys whose history was too long to check.
     pub undecided: usize,
 }
@@ -65,6 +71,9 @@ struct Machine {
     departed: bool,
     /// The applied index at which the state was last compared.
     compared: u64,
+    /// The replica's number of repairs when it was last checked, and whether it had diverged then.
+    repairs: u64,
+    diverged: bool,
 }
 
 enum Event {
@@ -75,6 +84,7 @@ enum Event {
     GiveUp { client: usize, request: u64 },
     Strike,
     Corrupt,
+    FlipBit { leader: bool },
     Blackout { side: Vec<bool>, back: u64 },
     Start { node: usize },
     Gossip,
@@ -98,6 +108,7 @@ pub struct World {
     corruption_rng: SimRng,
     histories: Vec<Vec<Op>>,
     lock: Lock,
+    corrupted: Corrupted,
     /// For each applied index, the first machine that reached it and its encoded store.
     states: BTreeMap<u64, (usize, Vec<u8>)>,
     outcome: Outcome,
@@ -109,7 +120,8 @@ pub fn run(settings: Settings) -> Outcome {
     let mut world = World::new(settings);
     let end = 2 * CALM + settings.seconds * 1_000_000;
     while let Some(((at, _), event)) = world.events.pop_first() {
-        if at > end || !world.outcome.broken.is_empty() {
+        let is_over = at > end && (at > end + REPAIR_TIME || world.check_repaired().is_ok());
+        if is_over || !world.outcome.broken.is_empty() {
             break;
         }
         world.now = at;
@@ -131,6 +143,8 @@ impl World {
             since: 0,
             departed: false,
             compared: 0,
+            repairs: 0,
+            diverged: false,
         };
         let machines = (0..settings.nodes).map(machine).collect();
         let mut world = Self {
@@ -149,11 +163,12 @@ impl World {
             corruption_rng: SimRng::new(settings.seed, "corruption"),
             histories: vec![Vec::new(); KEYS],
             lock: Lock::default(),
+            corrupted: Corrupted::default(),
             states: BTreeMap::new(),
             outcome: Outcome::default(),
             served_at_end: vec![false; settings.clients],
         };
-        world.machines[0].disk.safe = Replica::founding(1, &Store::default());
+        world.machines[0].disk.safe = Replica::founding(1, &corruption::first_store());
         for node in 0..settings.nodes {
             world.at(node as u64 * 300_000, Event::Start { node });
         }
@@ -165,6 +180,10 @@ impl World {
             world.at(CALM, Event::Corrupt);
         }
         world.at(0, Event::Gossip);
+        let mut rng = SimRng::new(settings.seed, "bit flips");
+        if settings.only.is_none() && rng.chance(0.5) {
+            world.at(CALM + rng.between(0, settings.seconds * 1_000_000), Event::FlipBit { leader: rng.chance(0.4) });
+        }
         world
     }
 
@@ -214,6 +233,15 @@ impl World {
             }
             Event::Strike => self.strike(end),
             Event::Corrupt => self.corrupt(end),
+            // Corrupts the store of a voter, which is the leader if `leader` is set.
+            Event::FlipBit { leader } => {
+                let running =
+                    self.machines.iter_mut().zip(1..).filter_map(|(one, id)| Some((one.replica.as_mut()?, id)));
+                let voters = running.filter(|(replica, id)| replica.group().voters.contains(id));
+                if let Some((replica, _)) = voters.max_by_key(|(replica, _)| replica.group().is_leader == leader) {
+                    corruption::inject(replica);
+                }
+            }
             Event::Blackout { side, back } => {
                 for node in (0..side.len()).filter(|node| side[*node]) {
                     self.crash(node);
@@ -278,6 +306,9 @@ impl World {
                 self.broken(format!("machine {node} replaced its log although no new group was forced"))
             }
             Output::Answer { ticket, answer } => {
+                if let Ok(applied) = &answer {
+                    self.check_response(node, applied);
+                }
                 if let Some((client, _)) = self.requests.remove(&ticket) {
                     let now = self.now;
                     let served = answer.is_ok();
@@ -486,20 +517,41 @@ impl World {
         self.at(now + GOSSIP_EVERY, Event::Gossip);
     }
 
+    /// Checks that a successful response comes from a replica whose store is in service and includes the result. A watch
+    /// that the client opens next starts from that store.
+    fn check_response(&mut self, node: usize, applied: &Applied) {
+        let Some(replica) = &self.machines[node].replica else { return };
+        let (local, revision) = (replica.store().revision(), applied.revision);
+        if self.machines[node].diverged && replica.has_diverged() {
+            self.broken(format!("machine {node} served a request although its store has diverged"));
+        } else if local < revision && !matches!(applied.answer, OpResult::Lease(_)) {
+            self.broken(format!("machine {node} acknowledged revision {revision} while its store was at {local}"));
+        }
+    }
+
+    fn check_repaired(&self) -> Result<(), String> {
+        corruption::check_repaired(&self.machines.iter().map(|machine| machine.replica.as_ref()).collect::<Vec<_>>())
+    }
+
     /// Checks that replicas with the same applied index hold identical stores.
     fn check_replica(&mut self, node: usize) {
         let Some(replica) = &self.machines[node].replica else { return };
         if replica.is_damaged() {
             return self.broken(format!("machine {node} received a snapshot that it cannot decode"));
         }
-        let group = replica.group();
+        if let Err(violation) = self.corrupted.check(node, replica) {
+            return self.broken(violation);
+        }
+        let (group, integrity) = (replica.group(), replica.integrity());
+        self.outcome.repairs += integrity.repairs.saturating_sub(self.machines[node].repairs);
+        let is_compared = group.applied == self.machines[node].compared;
+        // Comparing every 16th entry is enough, because diverged stores stay diverged.
+        let is_due = !is_compared && group.applied % 16 == 0 && !integrity.diverged;
+        let state = is_due.then(|| corruption::encode_intact(replica.store()));
+        (self.machines[node].repairs, self.machines[node].diverged) = (integrity.repairs, integrity.diverged);
         self.outcome.terms = self.outcome.terms.max(group.term);
         self.outcome.voters = self.outcome.voters.max(group.voters.len());
-        // Comparing every 16th entry is enough, because diverged stores stay diverged.
-        if group.applied == self.machines[node].compared || group.applied % 16 != 0 {
-            return;
-        }
-        let state = replica.store().encode();
+        let Some(state) = state else { return };
         self.machines[node].compared = group.applied;
         let (other, known) = self.states.entry(group.applied).or_insert_with(|| (node, state.clone()));
         if *known != state {
@@ -520,6 +572,7 @@ impl World {
             }
         }
         if self.outcome.broken.is_empty() {
+            self.outcome.broken.extend(self.check_repaired().err());
             for (client, served) in self.served_at_end.clone().into_iter().enumerate() {
                 if !served {
                     let stand = |machine: &Machine| machine.replica.as_ref().map(Replica::group);

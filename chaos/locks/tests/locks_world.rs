@@ -14,19 +14,25 @@ fn settings(seed: u64) -> Settings {
 
 #[test]
 fn sixty_seeds_violate_no_invariant() {
+    let mut repairs = 0;
     for seed in 1..=60 {
         let outcome = run(settings(seed));
+        repairs += outcome.repairs;
         assert!(outcome.broken.is_empty(), "SEED={seed}: {:?}", outcome.broken);
         assert!(outcome.grants > 0 && outcome.acts > 100 && outcome.undecided == 0, "SEED={seed}: {outcome:?}");
         assert!(outcome.voters >= 3 && outcome.terms > 1, "SEED={seed}: {outcome:?}");
     }
+    assert!(repairs >= 5, "only {repairs} corrupt stores were repaired");
 }
 
 #[test]
-fn a_stale_read_and_a_double_grant_are_detected() {
-    for (plant, word) in
-        [(InjectedBug::StaleRead, "not linearizable"), (InjectedBug::DoubleGrant, "the lock was granted")]
-    {
+fn bugs_that_common_faults_expose_are_detected() {
+    for (plant, word) in [
+        (InjectedBug::StaleRead, "not linearizable"),
+        (InjectedBug::DoubleGrant, "the lock was granted"),
+        (InjectedBug::EarlyAck, "acknowledged revision"),
+        (InjectedBug::IgnoreHashes, "was not repaired"),
+    ] {
         let seen = (1..=20).flat_map(|seed| run(Settings { plant: Some(plant), ..settings(seed) }).broken);
         assert!(seen.into_iter().any(|broken| broken.contains(word)), "{plant:?} was not detected");
     }

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Origin, Output, Replica};
+use super::{HashCheck, Origin, Output, Replica};
 use crate::consensus::{Consensus, Saved};
 use crate::kv::RequestError;
 use crate::lessor::Lessor;
@@ -58,6 +58,7 @@ impl Replica {
         self.consensus = consensus;
         self.config.epoch = epoch;
         self.lessor = Lessor::default();
+        self.hashes = HashCheck::default();
         (self.leads, self.leader) = (None, 0);
         self.held.clear();
         (self.awaited, self.persisted, self.applied_bytes) = (0, 0, 0);
@@ -66,12 +67,13 @@ impl Replica {
     }
 
     /// Fails all pending requests, because their outcome can no longer be learned.
-    fn fail_all_pending(&mut self) {
+    pub(super) fn fail_all_pending(&mut self) {
         let pending = std::mem::take(&mut self.pending);
-        let Pending { batch, proposed, fresh, reads, forwarded, leaderless } = pending;
+        let Pending { batch, proposed, fresh, reads, forwarded, unapplied, leaderless } = pending;
         let done = proposed.into_values().flat_map(|proposed| proposed.origins);
         let there = forwarded.into_values().map(|forwarded| Origin::Here(forwarded.ticket));
-        let unknown: Vec<_> = done.chain(there).collect();
+        let unapplied = unapplied.into_iter().map(|(ticket, ..)| Origin::Here(ticket));
+        let unknown: Vec<_> = done.chain(there).chain(unapplied).collect();
         let waits = reads.into_values().flat_map(|reads| reads.waits).chain(fresh);
         let asked = leaderless.into_iter().map(|(ticket, ..)| Origin::Here(ticket));
         let not_done = batch.into_iter().map(|(origin, _)| origin);

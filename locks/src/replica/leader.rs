@@ -141,6 +141,11 @@ impl Replica {
             late.extend((!waits).then_some((Origin::Here(forwarded.ticket), RequestError::Unknown)));
             waits
         });
+        self.pending.unapplied.retain(|(ticket, _, until_ms)| {
+            let waits = *until_ms > now_ms;
+            late.extend((!waits).then_some((Origin::Here(*ticket), RequestError::Unknown)));
+            waits
+        });
         self.pending.proposed.retain(|_, proposed| {
             let waits = proposed.until_ms > now_ms;
             if !waits {

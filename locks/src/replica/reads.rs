@@ -15,6 +15,9 @@ impl Replica {
             let answer = self.store.range(&range);
             return self.answer(Origin::Here(ticket), answer);
         }
+        if self.has_diverged() {
+            return self.answer(Origin::Here(ticket), Err(RequestError::NoLeader));
+        }
         if self.pending.len() >= PENDING_MAX {
             return self.answer(Origin::Here(ticket), Err(RequestError::Busy));
         }

@@ -1,11 +1,12 @@
 //! Validation of operations. All checks run before any change, which makes transactions atomic.
 
 use std::collections::BTreeSet;
+use std::ops::Bound::{Included, Unbounded};
 
 use super::{KEY_OVERHEAD_BYTES, Store, cost};
 use crate::kv::{
-    Compare, Delete, KEY_BYTES_MAX, KeyValue, LIVE_BYTES_MAX, Op, Put, Range, Relation, RequestError, Span,
-    TXN_DEPTH_MAX, TXN_OPS_MAX, Target, Txn, VALUE_BYTES_MAX,
+    Compare, Delete, KEY_BYTES_MAX, KeyValue, LARGE_TXN_DEPTH_MAX, LIVE_BYTES_MAX, Op, Put, Range, Relation,
+    RequestError, Span, TXN_DEPTH_MAX, TXN_OPS_MAX, Target, Txn, VALUE_BYTES_MAX,
 };
 
 /// The state that is collected while an operation is validated.
@@ -17,14 +18,17 @@ struct Seen<'a> {
     deletes: Vec<&'a Span>,
     growth_bytes: i64,
     ops: usize,
+    /// Whether the limits of [`Op::LargeTxn`] apply.
+    is_large: bool,
 }
 
 impl Store {
     /// Validates an operation on keys. Returns the branch that each of its transactions takes.
     pub(super) fn check(&self, op: &Op) -> Result<Vec<bool>, RequestError> {
-        let mut seen = Seen::default();
+        let mut seen = Seen { is_large: matches!(op, Op::LargeTxn(_)), ..Seen::default() };
         self.check_op(op, &mut seen, 0)?;
-        if seen.deletes.iter().any(|span| seen.puts.iter().any(|key| span.contains(key))) {
+        let first_put_from = |span: &'_ Span| seen.puts.range::<[u8], _>((Included(&span.key[..]), Unbounded)).next();
+        if seen.deletes.iter().any(|span| first_put_from(span).is_some_and(|key| span.contains(key))) {
             return Err(RequestError::DuplicateKey);
         }
         if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > LIVE_BYTES_MAX as i64 {
@@ -35,7 +39,11 @@ impl Store {
 
     fn check_op<'a>(&self, op: &'a Op, seen: &mut Seen<'a>, depth: usize) -> Result<(), RequestError> {
         seen.ops += 1;
-        if seen.ops > TXN_OPS_MAX + 1 || depth > TXN_DEPTH_MAX {
+        let is_too_large = match seen.is_large {
+            true => depth > LARGE_TXN_DEPTH_MAX,
+            false => seen.ops > TXN_OPS_MAX + 1 || depth > TXN_DEPTH_MAX,
+        };
+        if is_too_large {
             return Err(RequestError::TooManyOps);
         }
         match op {
@@ -46,7 +54,7 @@ impl Store {
                 seen.deletes.push(span);
                 Ok(())
             }
-            Op::Txn(txn) => self.check_txn(txn, seen, depth),
+            Op::Txn(txn) | Op::LargeTxn(txn) => self.check_txn(txn, seen, depth),
             Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => Err(RequestError::TooManyOps),
         }
     }
@@ -88,12 +96,12 @@ impl Store {
         if put.keep_lease && put.lease != 0 {
             return Err(RequestError::LeaseProvided);
         }
+        if put.lease != 0 && !self.leases.contains_key(&put.lease) {
+            return Err(RequestError::LeaseNotFound);
+        }
         let there = self.keys.get(put.key.as_slice());
         if there.is_none() && (put.keep_value || put.keep_lease) {
             return Err(RequestError::KeyNotFound);
-        }
-        if put.lease != 0 && !self.leases.contains_key(&put.lease) {
-            return Err(RequestError::LeaseNotFound);
         }
         if !seen.puts.insert(&put.key) {
             return Err(RequestError::DuplicateKey);

@@ -40,6 +40,11 @@ impl Lease {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(|key| key.0.as_slice())
     }
+
+    /// Whether a key with this prefix is attached to the lease.
+    pub fn has_key_under(&self, prefix: &[u8]) -> bool {
+        self.keys.range(Bytes(prefix.to_vec())..).next().is_some_and(|key| key.0.starts_with(prefix))
+    }
 }
 
 /// The keys, the leases and the change history.
@@ -98,6 +103,18 @@ impl Store {
         cbor::decode(bytes)
     }
 
+    /// Hashes the whole store. Replicas compare these hashes, so every version must compute the same one.
+    pub(crate) fn hash(&self) -> [u8; 32] {
+        cbor::hash(self)
+    }
+
+    /// Flips the lowest bit of a key's value without recording a change.
+    pub(crate) fn corrupt(&mut self, key: &[u8]) {
+        if let Some(byte) = self.keys.get_mut(key).and_then(|key| Arc::make_mut(key).value.last_mut()) {
+            *byte ^= 1;
+        }
+    }
+
     /// Prepares the store for a forced new group. Discards the history and raises the revision far above any that the
     /// old group can have issued.
     pub fn reborn(mut self) -> Self {
@@ -112,7 +129,7 @@ impl Store {
             Op::Grant { id, ttl_seconds } => self.grant(*id, *ttl_seconds)?,
             Op::Revoke { id, .. } => self.revoke(*id)?,
             Op::Compact { revision } => self.compact(*revision)?,
-            Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Txn(_) => {
+            Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Txn(_) | Op::LargeTxn(_) => {
                 let branches = self.check(op)?;
                 let revision = self.revision + 1;
                 let answer = self.perform(op, &mut branches.into_iter(), revision);
@@ -132,7 +149,7 @@ impl Store {
             Op::Range(range) => OpResult::Range(self.find(range, revision)),
             Op::Put(put) => self.put(put, revision),
             Op::Delete(delete) => self.delete(delete, revision),
-            Op::Txn(Txn { success, failure, .. }) => {
+            Op::Txn(Txn { success, failure, .. }) | Op::LargeTxn(Txn { success, failure, .. }) => {
                 let succeeded = branches.next().unwrap_or(false);
                 let ops = if succeeded { success } else { failure };
                 let answers = ops.iter().map(|op| self.perform(op, branches, revision)).collect();

@@ -70,18 +70,19 @@ impl Store {
     }
 }
 
+/// Sorts keys that are in key order. As in etcd, ties stay in ascending key order in both directions.
 fn sort(keys: &mut [Arc<KeyValue>], by: By, order: Order) {
-    if order == Order::None && by == By::Key {
+    if order != Order::Descending && by == By::Key {
         return;
     }
-    match by {
-        By::Key => {}
-        By::Version => keys.sort_by_key(|key| key.version),
-        By::Created => keys.sort_by_key(|key| key.create_revision),
-        By::Modified => keys.sort_by_key(|key| key.mod_revision),
-        By::Value => keys.sort_by(|one, two| one.value.cmp(&two.value)),
-    }
-    if order == Order::Descending {
-        keys.reverse();
-    }
+    keys.sort_by(|one, two| {
+        let ascending = match by {
+            By::Key => one.key.cmp(&two.key),
+            By::Version => one.version.cmp(&two.version),
+            By::Created => one.create_revision.cmp(&two.create_revision),
+            By::Modified => one.mod_revision.cmp(&two.mod_revision),
+            By::Value => one.value.cmp(&two.value),
+        };
+        if order == Order::Descending { ascending.reverse() } else { ascending }
+    });
 }
