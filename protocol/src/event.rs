@@ -111,6 +111,8 @@ pub enum Request {
     /// Describes this machine. It must be the first request after startup, and is repeated whenever the description
     /// changes.
     Describe(Description),
+    /// Asks whether a feature outside the brain may use `protocol`. If so, older peers can no longer join.
+    RequireProtocol { protocol: u32, feature: String },
     /// Announces a restart that will finish by `until`, in ms since the Unix epoch. The reply follows once the
     /// announcement is durable and sent.
     Restarting { until: u64 },

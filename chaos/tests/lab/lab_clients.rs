@@ -8,7 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use etcd_client::{
-    Client, Compare, CompareOp, EventType, GetOptions, LockOptions, PutOptions, Txn, TxnOp, TxnOpResponse, WatchOptions,
+    Client, Compare, CompareOp, EventType, GetOptions, LockOptions, Member, PutOptions, Txn, TxnOp, TxnOpResponse,
+    WatchOptions,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User};
@@ -97,6 +98,14 @@ async fn by_the_crate() -> Result<(), etcd_client::Error> {
     assert!(client.leader("rs/elect").await.is_err(), "the election has no leader");
     client.lease_revoke(lease).await?;
     assert_eq!(client.member_list().await?.members().len(), 3);
+    // Each member lists its own machine's address, once the responding one has learned it.
+    let is_reachable = |member: &Member| member.client_urls().iter().any(|url| !url.contains("127.0.0.1"));
+    while !client.member_list().await?.members().iter().all(is_reachable) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let deep = (0..8)
+        .fold(Txn::new().and_then([TxnOp::put("rs/deep", "6", None)]), |txn, _| Txn::new().and_then([TxnOp::txn(txn)]));
+    assert!(client.txn(deep).await?.succeeded());
     assert!(client.status().await?.version().starts_with("3."));
     assert!(client.user_list().await.is_err(), "an unsupported call returns an error");
     Ok(())

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rialto_chaos::netns::{Lab, Machine, until};
-use rialto_protocol::api::Locks;
+use rialto_protocol::api::{LockQueue, Locks};
 
 use crate::{Permit, TIMEOUT, app_file, live, permit};
 
@@ -164,6 +164,33 @@ fn timed_a_strict_singleton_never_runs_twice() {
     }
     runs(&lab, &out, 6);
     judge(&out);
+}
+
+#[test]
+fn only_an_administrator_can_take_the_lock_of_a_singleton() {
+    let Some((_permit, lab, out)) = voting(4, &["--etcd", "127.0.0.1:2379"]) else { return };
+    let file = app_file(&lab, "shop", &strict(&out));
+    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    runs(&lab, &out, 1);
+    let name = "_rialto/singleton/default/shop/db";
+    let holder = || lab.machine(0).json::<LockQueue>(&["locks", "show", name]).unwrap().holder.unwrap();
+    let (session, token) = (holder().session, holder().token);
+    // One of the four peers is no voter and forwards the requests.
+    for machine in lab.machines() {
+        for command in [&["del", "--prefix", name][..], &["lease", "revoke", &session]] {
+            let output = machine.inside("etcdctl").env("ETCDCTL_API", "3").args(command).output().unwrap();
+            assert!(String::from_utf8_lossy(&output.stderr).contains("reserved for Rialto"), "{output:?}");
+        }
+        for command in [&["lock", name, "--", "true"][..], &["elect", name, "--value", "x", "--", "true"]] {
+            let output = machine.cli(command).unwrap();
+            assert!(output.code != 0 && output.stderr.contains("reserved for Rialto"), "{output:?}");
+        }
+    }
+    assert_eq!(holder().token, token);
+
+    lab.machine(3).done(&["locks", "break", "--yes", name]).unwrap();
+    runs(&lab, &out, 2);
+    assert!(holder().token > token);
 }
 
 /// The runs of a schedule, each with the machines that started it.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rialto_locks::consensus::TICK_MS;
 use rialto_locks::kv::{Applied, RequestError};
+use rialto_locks::replica::Integrity;
 use rialto_locks::{Config, Input, Output, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -28,7 +29,8 @@ pub fn start(settings: Settings, carry: Arc<dyn Transport>, closing: Cancellatio
     let (jobs, inbox) = mpsc::channel(INBOX_MAX);
     let (publish, told) = watch::channel(GroupStatus::default());
     let (revise, revisions) = watch::channel(0);
-    let group = Group { jobs, told, revisions, carry: carry.clone() };
+    let (report, integrity) = watch::channel(Integrity::default());
+    let group = Group { jobs, told, revisions, integrity, carry: carry.clone() };
     let mut driver = Driver {
         settings,
         replica,
@@ -36,6 +38,7 @@ pub fn start(settings: Settings, carry: Arc<dyn Transport>, closing: Cancellatio
         carry,
         publish,
         revise,
+        report,
         waiting: HashMap::new(),
         last_ticket: 0,
         began: Instant::now(),
@@ -80,6 +83,7 @@ struct Driver {
     carry: Arc<dyn Transport>,
     publish: watch::Sender<GroupStatus>,
     revise: watch::Sender<i64>,
+    report: watch::Sender<Integrity>,
     /// The response channels of pending requests, by ticket.
     waiting: HashMap<u64, Reply>,
     last_ticket: u64,
@@ -177,6 +181,8 @@ impl Driver {
                 let ticket = self.ticket(answer);
                 self.input(Input::Read { ticket, range });
             }
+            // Dropping the function fails the request.
+            Job::Look(_) if self.replica.has_diverged() => {}
             Job::Look(look) => look(&self.replica),
         }
     }
@@ -188,6 +194,7 @@ impl Driver {
     }
 
     fn flush(&mut self) {
+        let mut answers = Vec::new();
         loop {
             let now_ms = self.now_ms();
             for output in self.replica.flush(now_ms) {
@@ -201,9 +208,7 @@ impl Driver {
                     Output::Write(writes) => drop(self.commands.send(LogCommand::Write(writes))),
                     Output::Replace { epoch, saved } => drop(self.commands.send(LogCommand::Replace(epoch, saved))),
                     Output::Answer { ticket, answer } => {
-                        if let Some(waiting) = self.waiting.remove(&ticket) {
-                            let _ = waiting.send(answer);
-                        }
+                        answers.extend(self.waiting.remove(&ticket).map(|waiting| (waiting, answer)));
                     }
                 }
             }
@@ -216,11 +221,17 @@ impl Driver {
                 self.input(Input::Unreachable(node));
             }
         }
+        // A client that has its response must not see an earlier revision in its next request.
         self.publish();
+        for (waiting, answer) in answers {
+            let _ = waiting.send(answer);
+        }
     }
 
-    /// Publishes the revision and the group status, if they changed.
+    /// Publishes the integrity, the revision and the group status, if they changed.
     fn publish(&mut self) {
+        let integrity = self.replica.integrity();
+        self.report.send_if_modified(|known| std::mem::replace(known, integrity) != integrity);
         let revision = self.replica.store().revision();
         self.revise.send_if_modified(|known| std::mem::replace(known, revision) != revision);
         let group = self.replica.group();

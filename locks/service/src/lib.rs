@@ -6,6 +6,7 @@
 //! - [`etcd`]: the gRPC and JSON API.
 //! - [`queue`]: leases, locks and elections.
 //! - [`once`]: claims that succeed for only one holder.
+//! - [`reserved`]: the keys and leases that clients must not change.
 //! - `driver`: the replica's task.
 //! - `log`: the Raft log, stored in redb.
 
@@ -14,11 +15,14 @@ pub mod etcd;
 mod log;
 pub mod once;
 pub mod queue;
+pub mod reserved;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use rialto_locks::kv::{Applied, Range, RequestError, Span};
+use rialto_locks::replica::Integrity;
 use rialto_locks::voters::Candidate;
 use rialto_locks::wire::Request;
 use rialto_locks::{Input, Replica};
@@ -37,6 +41,12 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns a member's name and its client URLs.
     fn directory(&self, node: u64) -> (String, Vec<String>);
+
+    /// Checks that no peer of release 0.1.0 is in the cluster or can join it. The error explains to a user why
+    /// `feature` is not available.
+    fn require_upgraded_peers(&self, feature: &'static str) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { Err(format!("{feature} is not supported by this lock group")) })
+    }
 }
 
 /// A transport that drops everything, for tests of a single replica.
@@ -51,6 +61,15 @@ impl Transport for NullTransport {
 
     fn directory(&self, _: u64) -> (String, Vec<String>) {
         (String::new(), Vec::new())
+    }
+}
+
+#[cfg(test)]
+impl Group {
+    /// Returns a handle to a replica that has stopped.
+    fn stopped(told: watch::Receiver<GroupStatus>) -> Self {
+        let (revisions, integrity) = (watch::channel(0).1, watch::channel(Integrity::default()).1);
+        Self { jobs: mpsc::channel(1).0, told, revisions, integrity, carry: Arc::new(NullTransport) }
     }
 }
 
@@ -103,6 +122,7 @@ pub struct Group {
     jobs: mpsc::Sender<Job>,
     told: watch::Receiver<GroupStatus>,
     revisions: watch::Receiver<i64>,
+    integrity: watch::Receiver<Integrity>,
     carry: Arc<dyn Transport>,
 }
 
@@ -127,7 +147,7 @@ impl Group {
         self.read(nothing).await.map(drop)
     }
 
-    /// Runs a function on the replica's local state, which may be stale.
+    /// Runs a function on the replica's local state, which may be stale. Fails while that state is known to be wrong.
     pub async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Replica) -> T + Send + 'static,
@@ -178,15 +198,20 @@ impl Group {
         self.revisions.clone()
     }
 
+    /// Subscribes to the result of the hash checks between replicas.
+    pub fn integrity(&self) -> watch::Receiver<Integrity> {
+        self.integrity.clone()
+    }
+
     pub(crate) fn directory(&self, node: u64) -> (String, Vec<String>) {
         self.carry.directory(node)
     }
 
-    /// Returns a random positive 63-bit number.
+    /// Returns a random positive lease ID that is not reserved.
     pub(crate) fn random(&self) -> i64 {
         use std::hash::{BuildHasher, RandomState};
-        let bits = RandomState::new().hash_one(self.told().revision);
-        ((bits >> 1) as i64).max(1)
+        let id = ((RandomState::new().hash_one(self.told().revision) >> 1) as i64).max(1);
+        if reserved::LEASES.contains(&id) { id >> 1 } else { id }
     }
 }
 

@@ -259,6 +259,9 @@ impl Peer {
             .map_err(|error| warnings::warn(&warnings, format!("cannot start this peer's lock group replica: {error}")))
             .ok();
         integrity::record_start(&data_dir);
+        if let Some(locks) = &locks {
+            locks.monitor(etcd, warnings.clone());
+        }
         let keeping =
             leases.clone().run(leases_wanted, locks.clone(), deadlines, brain_events.clone(), closing.clone());
         tokio::spawn(keeping);

@@ -13,7 +13,7 @@ use super::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest, LockResponse, OnlyHeader,
     ProclaimRequest, ResignRequest, UnlockRequest,
 };
-use super::{ResponseStream, header, kv, stopped, to_status};
+use super::{ResponseStream, header, kv, rejected, stopped, to_status};
 use crate::Group;
 use crate::queue::QueuePosition;
 
@@ -41,6 +41,7 @@ pub async fn campaign(group: Group, params: CampaignRequest) -> Result<CampaignR
 /// Joins the queue and waits to reach its head. Returns the position, its lease and the revision at which it reached
 /// the head. As in etcd, a client that names no lease gets one, which is renewed only while the client waits.
 async fn wait(group: &Group, name: &[u8], lease: i64, value: Vec<u8>) -> Result<(QueuePosition, i64, i64), Status> {
+    group.permit_enqueue(name, lease).await.map_err(rejected)?;
     if lease != 0 {
         let place = group.enqueue(name, lease, value).await.map_err(to_status)?;
         let revision = group.wait_at(&place, |_| ()).await.map_err(to_status)?;
@@ -124,7 +125,7 @@ async fn while_leading(group: &Group, leader: &LeaderKey, op: Op) -> Result<Only
     let Applied { revision, answer } = kv::write(group, Op::Txn(txn)).await?;
     match answer {
         OpResult::Txn { succeeded: true, .. } => Ok(OnlyHeader { header: header(group, revision) }),
-        _ => Err(Status::failed_precondition("election: session expired")),
+        _ => Err(Status::failed_precondition("election: not leader")),
     }
 }
 

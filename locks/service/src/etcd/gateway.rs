@@ -11,7 +11,9 @@ use tonic::{Code, Status};
 
 use super::json::Json;
 use super::messages::*;
-use super::{Body, REQUEST_BYTES_MAX, ResponseStream, client_url, elect, kv, lease, status, unsupported, watch};
+use super::{
+    Body, REQUEST_BYTES_MAX, ResponseStream, client_url, elect, kv, lease, probes, status, unsupported, watch,
+};
 use crate::Group;
 
 /// The path prefixes that the different versions of etcd clients use.
@@ -30,6 +32,9 @@ pub async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
         }
         "/health" => return health(group).await,
         _ => {}
+    }
+    if let Some(response) = probes::route(&group, &path).await {
+        return response;
     }
     let Some(method) = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)) else {
         return error_response(&Status::not_found("Not Found"));
@@ -59,6 +64,7 @@ pub async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
         "lease/leases" => once(&params, |_: Empty| lease::leases(group)).await,
         "cluster/member/list" => once(&params, |_: Empty| status::members(group, endpoint)).await,
         "maintenance/status" => once(&params, |_: Empty| status::status(group)).await,
+        "maintenance/alarm" => once(&params, |alarm| status::alarms(group, alarm)).await,
         "lock/lock" => once(&params, |lock| elect::lock(group, lock)).await,
         "lock/unlock" => once(&params, |unlock| elect::unlock(group, unlock)).await,
         "election/campaign" => once(&params, |campaign| elect::campaign(group, campaign)).await,
@@ -207,21 +213,16 @@ fn http_of(code: Code) -> StatusCode {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::sync::{mpsc, watch};
+    use tokio::sync::watch;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::{GroupStatus, NullTransport};
+    use crate::GroupStatus;
 
     #[tokio::test]
     async fn requests_from_web_pages_are_rejected() {
-        // The replica has stopped.
-        let (jobs, told, revisions) =
-            (mpsc::channel(1).0, watch::channel(GroupStatus::default()).1, watch::channel(0).1);
-        let group = Group { jobs, told, revisions, carry: Arc::new(NullTransport) };
+        let group = Group::stopped(watch::channel(GroupStatus::default()).1);
         for (kind, origin, status) in [
             ("text/plain", "", 503),
             ("text/plain", "Origin: null\r\n", 403),

@@ -1,5 +1,6 @@
 //! The JSON encoding of etcd's gateway: the proto3 mapping with the original field names. Bytes are base64, 64-bit
-//! numbers are strings, and zero or empty fields are omitted. The parser also accepts lowerCamelCase names.
+//! numbers are strings, and zero or empty fields are omitted. The parser also accepts lowerCamelCase names, and
+//! ignores unknown fields.
 
 use base64::Engine;
 use base64::alphabet::{STANDARD, URL_SAFE};
@@ -56,6 +57,7 @@ fn numbers(name: &str) -> &'static [&'static str] {
         "sort_target" => &["KEY", "VERSION", "CREATE", "MOD", "VALUE"],
         "result" => &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"],
         "target" => &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"],
+        "action" => &["GET", "ACTIVATE", "DEACTIVATE"],
         "filters" => &["NOPUT", "NODELETE"],
         "type" => &["PUT", "DELETE"],
         _ => &[],
@@ -281,7 +283,6 @@ mod tests {
             (json!({"limit": 1e300}), "limit: expected a number"),
             (json!({"sort_order": "UP"}), "sort_order: expected an enum name"),
             (json!({"keys_only": "yes"}), "keys_only: expected true or false"),
-            (json!({"quay": "Zm9v"}), "unknown field \"quay\""),
             (json!([]), "expected an object"),
         ] {
             let error = RangeRequest::of("the request", value.clone()).unwrap_err();

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use rialto_locks::kv::{self, Applied, By, Op, OpResult, Order, Range, Relation, Span, Target};
-use rialto_locks::wire::Request;
 use tonic::Status;
 
 use super::messages::*;
-use super::{header, to_status};
+use super::{header, rejected, to_status, validate};
 use crate::Group;
 
 pub async fn range(group: Group, params: RangeRequest) -> Result<RangeResponse, Status> {
@@ -48,10 +47,22 @@ pub async fn delete(group: Group, params: DeleteRangeRequest) -> Result<DeleteRa
 
 pub async fn txn(group: Group, params: TxnRequest) -> Result<TxnResponse, Status> {
     let txn = txn_of(params, 0)?;
-    let Applied { revision, answer } = write(&group, Op::Txn(txn)).await?;
+    validate::transaction(&txn).map_err(to_status)?;
+    let upgraded = match txn.is_large() {
+        true => Some(group.carry.require_upgraded_peers("a transaction of this size or depth").await),
+        false => None,
+    };
+    // While older peers remain, a large transaction can still succeed if the branches that it takes are small.
+    let op = if upgraded == Some(Ok(())) { Op::LargeTxn(txn) } else { Op::Txn(txn) };
+    group.permit_write(&op).await.map_err(rejected)?;
+    let Applied { revision, answer } = group.write(op).await.map_err(|error| match (error, upgraded) {
+        (error @ kv::RequestError::TooManyOps, Some(Err(why))) => Status::invalid_argument(format!("{error}: {why}")),
+        (error, _) => to_status(error),
+    })?;
     match answer {
         OpResult::Txn { succeeded, answers } => {
-            let responses = answers.into_iter().map(|answer| response_of(answer, revision)).collect();
+            let mut reached = revision - i64::from(answers.iter().any(changes_keys));
+            let responses = answers.into_iter().map(|answer| response_of(answer, &mut reached, revision)).collect();
             Ok(TxnResponse { header: header(&group, revision), succeeded, responses })
         }
         _ => Err(other()),
@@ -63,9 +74,10 @@ pub async fn compact(group: Group, params: CompactionRequest) -> Result<OnlyHead
     Ok(OnlyHeader { header: header(&group, revision) })
 }
 
-/// Commits an operation through the log.
+/// Commits a client's operation through the log, unless it affects a reserved key or lease.
 pub(super) async fn write(group: &Group, op: Op) -> Result<Applied, Status> {
-    group.ask(Request::Write(op)).await.map_err(to_status)
+    group.permit_write(&op).await.map_err(rejected)?;
+    group.write(op).await.map_err(to_status)
 }
 
 pub(super) fn other() -> Status {
@@ -134,7 +146,7 @@ fn delete_of(params: DeleteRangeRequest) -> kv::Delete {
 }
 
 fn txn_of(params: TxnRequest, depth: usize) -> Result<kv::Txn, Status> {
-    if depth > kv::TXN_DEPTH_MAX {
+    if depth >= kv::LARGE_TXN_DEPTH_MAX {
         return Err(to_status(kv::RequestError::TooManyOps));
     }
     let ops = |ops: Vec<RequestOp>| ops.into_iter().map(|op| op_of(op, depth)).collect::<Result<Vec<Op>, Status>>();
@@ -166,26 +178,39 @@ fn compare_of(compare: Compare) -> Result<kv::Compare, Status> {
         3 => Relation::NotEqual,
         _ => return Err(invalid()),
     };
-    // In protobuf, an omitted operand is zero.
+    // As in etcd, an operand that is omitted or belongs to another target counts as zero.
     let target = match (compare.target, compare.with.clone()) {
         (0, Some(CompareWith::Version(version))) => Target::Version(version),
-        (0, None) => Target::Version(0),
+        (0, _) => Target::Version(0),
         (1, Some(CompareWith::CreateRevision(revision))) => Target::Created(revision),
-        (1, None) => Target::Created(0),
+        (1, _) => Target::Created(0),
         (2, Some(CompareWith::ModRevision(revision))) => Target::Modified(revision),
-        (2, None) => Target::Modified(0),
+        (2, _) => Target::Modified(0),
         (3, Some(CompareWith::Value(value))) => Target::Value(value),
-        (3, None) => Target::Value(Vec::new()),
+        (3, _) => Target::Value(Vec::new()),
         (4, Some(CompareWith::Lease(lease))) => Target::Lease(lease),
-        (4, None) => Target::Lease(0),
+        (4, _) => Target::Lease(0),
         _ => return Err(invalid()),
     };
     Ok(kv::Compare { span: Span { key: compare.key, end: compare.range_end }, relation, target })
 }
 
-fn response_of(answer: OpResult, revision: i64) -> ResponseOp {
-    // Inside a transaction, etcd's headers carry only the revision.
-    let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+fn changes_keys(answer: &OpResult) -> bool {
+    match answer {
+        OpResult::Put { .. } => true,
+        OpResult::Delete { deleted, .. } => *deleted > 0,
+        OpResult::Txn { answers, .. } => answers.iter().any(changes_keys),
+        _ => false,
+    }
+}
+
+/// Converts a result inside a transaction. Its header has only the revision that the transaction has `reached`, which
+/// becomes the final `revision` with the first change.
+fn response_of(answer: OpResult, reached: &mut i64, revision: i64) -> ResponseOp {
+    if !matches!(answer, OpResult::Txn { .. }) && changes_keys(&answer) {
+        *reached = revision;
+    }
+    let header = Some(ResponseHeader { revision: *reached, ..ResponseHeader::default() });
     let response = match answer {
         OpResult::Range(found) => AnyResponse::Range(RangeResponse { header, ..found_of(found) }),
         OpResult::Put { previous } => {
@@ -196,8 +221,8 @@ fn response_of(answer: OpResult, revision: i64) -> ResponseOp {
             AnyResponse::DeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
         }
         OpResult::Txn { succeeded, answers } => {
-            let responses = answers.into_iter().map(|answer| response_of(answer, revision)).collect();
-            AnyResponse::Txn(TxnResponse { header, succeeded, responses })
+            let responses = answers.into_iter().map(|answer| response_of(answer, reached, revision)).collect();
+            AnyResponse::Txn(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
         }
         OpResult::Granted { .. } | OpResult::Revoked | OpResult::Compacted | OpResult::Lease(_) => {
             return ResponseOp { response: None };

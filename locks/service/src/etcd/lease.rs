@@ -6,13 +6,17 @@ use rialto_locks::wire::Request;
 use tonic::Status;
 
 use super::messages::*;
-use super::{ResponseStream, header, kv, to_status};
+use super::{ResponseStream, header, kv, rejected, to_status};
 use crate::Group;
+
+/// A shorter TTL is raised to this, as in etcd with its default election timeout.
+const TTL_SECONDS_MIN: i64 = 2;
 
 pub async fn grant(group: Group, params: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // A client that names no ID gets a random 63-bit one.
     let id = if params.id == 0 { group.random() } else { params.id };
-    let Applied { revision, answer } = kv::write(&group, Op::Grant { id, ttl_seconds: params.ttl }).await?;
+    let Applied { revision, answer } =
+        kv::write(&group, Op::Grant { id, ttl_seconds: params.ttl.max(TTL_SECONDS_MIN) }).await?;
     match answer {
         OpResult::Granted { id, ttl_seconds } => {
             Ok(LeaseGrantResponse { header: header(&group, revision), id, ttl: ttl_seconds, error: String::new() })
@@ -35,6 +39,7 @@ where
         let group = group.clone();
         async move {
             let id = params?.id;
+            group.permit_leases(vec![id]).await.map_err(rejected)?;
             match group.ask(Request::Renew(id)).await {
                 Ok(Applied { revision, answer: OpResult::Lease(LeaseState { granted_seconds, .. }) }) => {
                     Ok(LeaseKeepAliveResponse { header: header(&group, revision), id, ttl: granted_seconds })

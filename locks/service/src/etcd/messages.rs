@@ -15,15 +15,12 @@ macro_rules! messages {
             pub struct $name { $($(#[$attribute])* pub $field: $type),* }
 
             impl Json for $name {
-                #[allow(unused_mut)]
+                #[allow(unused_mut, unused_variables)]
                 fn of(name: &str, value: Value) -> Result<Self, String> {
                     let mut object = object_of(name, value)?;
                     let mut message = Self::default();
                     $(message.$field.read_from(name_of(stringify!($name), stringify!($field)), &mut object)?;)*
-                    match object.keys().next() {
-                        Some(unknown) => Err(format!("unknown field {unknown:?} in {}", stringify!($name))),
-                        None => Ok(message),
-                    }
+                    Ok(message)
                 }
 
                 #[allow(unused_mut)]
@@ -122,7 +119,7 @@ messages! {
         #[prost(int64, tag = "1")] revision: i64,
         #[prost(bool, tag = "2")] physical: bool,
     }
-    /// A response with only a header: for compact, revoke, unlock, resign and proclaim.
+    /// A response with only a header: for compact, revoke, unlock, resign, proclaim and an empty list of alarms.
     OnlyHeader {
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
     }
@@ -215,6 +212,10 @@ messages! {
         #[prost(string, repeated, tag = "8")] errors: Vec<String>,
         #[prost(int64, tag = "9")] db_size_in_use: i64,
         #[prost(bool, tag = "10")] is_learner: bool,
+    }
+    #[non_exhaustive]
+    AlarmRequest {
+        #[prost(int32, tag = "1")] action: i32,
     }
     LockRequest {
         #[prost(bytes = "vec", tag = "1")] name: Vec<u8>,

@@ -4,8 +4,12 @@
 //!
 //! - [`messages`]: the protobuf messages.
 //! - `kv`, `lease`, `watch`, `elect`, `status`: the handlers, by service.
+//! - `validate`: the checks of a transaction that do not depend on the store.
 //! - `gateway`, `json`: the JSON gateway and its encoding.
+//! - `probes`: the health and metrics endpoints.
+//! - `authority`: tolerance for clients that send an invalid `:authority`.
 
+mod authority;
 mod elect;
 mod fuzz_entry;
 mod gateway;
@@ -13,7 +17,9 @@ mod json;
 mod kv;
 mod lease;
 pub mod messages;
+mod probes;
 mod status;
+mod validate;
 mod watch;
 
 #[doc(hidden)]
@@ -40,6 +46,7 @@ use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::Group;
+use crate::reserved::Rejection;
 use messages::ResponseHeader;
 
 /// The maximum size of a request, in bytes.
@@ -80,7 +87,7 @@ where
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     http.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     http.http2().keep_alive_interval(Some(Duration::from_secs(20)));
-    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(http.serve_connection(TokioIo::new(authority::tolerant(stream)), service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = closing.cancelled() => {
@@ -124,6 +131,7 @@ async fn route(group: Group, request: Request<Incoming>) -> Response<Body> {
             unary(request, |_: messages::Empty| status::members(group, endpoint)).await
         }
         "/etcdserverpb.Maintenance/Status" => unary(request, |_: messages::Empty| status::status(group)).await,
+        "/etcdserverpb.Maintenance/Alarm" => unary(request, |alarm| status::alarms(group, alarm)).await,
         "/v3lockpb.Lock/Lock" => unary(request, |lock| elect::lock(group, lock)).await,
         "/v3lockpb.Lock/Unlock" => unary(request, |unlock| elect::unlock(group, unlock)).await,
         "/v3electionpb.Election/Campaign" => unary(request, |campaign| elect::campaign(group, campaign)).await,
@@ -274,6 +282,14 @@ fn to_status(error: RequestError) -> Status {
         RequestError::NoLeader | RequestError::Unknown | RequestError::NotLeader => Code::Unavailable,
     };
     Status::new(code, error.to_string())
+}
+
+/// Maps the rejection of a reserved key or lease to the code that etcd uses for a missing permission.
+fn rejected(rejection: Rejection) -> Status {
+    match rejection {
+        Rejection::Failed(error) => to_status(error),
+        denied => Status::permission_denied(denied.to_string()),
+    }
 }
 
 fn header(group: &Group, revision: i64) -> Option<ResponseHeader> {

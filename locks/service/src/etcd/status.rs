@@ -1,16 +1,19 @@
-//! etcd's `MemberList` and `Status` methods.
+//! etcd's `MemberList`, `Status` and `Alarm` methods.
+
+use std::net::SocketAddr;
 
 use tonic::Status;
 
 use super::messages::*;
-use super::{header, to_status};
+use super::{header, to_status, unsupported};
 use crate::Group;
 
-/// The etcd version that is reported to clients.
-pub const VERSION: &str = "3.4.0";
+/// The etcd version that is reported to clients. Clients use it to reject old servers and to enable features: the
+/// Kubernetes API server trusts progress notifications only from 3.5.13 on.
+pub const VERSION: &str = "3.6.0";
 
-/// Lists the voters and learners. `endpoint` is the URL that the client used. It is reported for the responding member,
-/// because no other client URL is known here.
+/// Lists the voters and learners with their client URLs. `endpoint` is the URL that the client used. Unless a member has
+/// that URL, it is added to the responding member's, so that a client that adopts this list keeps a URL that works.
 pub async fn members(group: Group, endpoint: Option<String>) -> Result<MemberListResponse, Status> {
     let (voters, learners) = group
         .look(|replica| {
@@ -20,15 +23,37 @@ pub async fn members(group: Group, endpoint: Option<String>) -> Result<MemberLis
         .await
         .map_err(to_status)?;
     let told = group.told();
+    let is_local = endpoint.as_deref().is_none_or(is_loopback);
     let member = |id: u64, is_learner: bool| {
         let (name, mut client_urls) = group.directory(id);
-        if id == told.node {
-            client_urls.extend(endpoint.clone());
-        }
+        client_urls.retain(|url| is_local || !is_loopback(url));
         Member { id, name, peer_urls: Vec::new(), client_urls, is_learner }
     };
     let members = voters.iter().map(|id| member(*id, false)).chain(learners.iter().map(|id| member(*id, true)));
-    Ok(MemberListResponse { header: header(&group, told.revision), members: members.collect() })
+    let mut members: Vec<Member> = members.collect();
+    // Clients skip the URLs of learners.
+    let is_listed = |url: &String| members.iter().any(|one| !one.is_learner && one.client_urls.contains(url));
+    if let Some(endpoint) = endpoint.filter(|url| !is_listed(url))
+        && let Some(own) = members.iter_mut().find(|member| member.id == told.node)
+    {
+        own.client_urls.insert(0, endpoint);
+    }
+    Ok(MemberListResponse { header: header(&group, told.revision), members })
+}
+
+fn is_loopback(url: &str) -> bool {
+    let address = url.trim_start_matches("http://");
+    address.starts_with("localhost:") || address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+}
+
+/// Lists or clears alarms, of which there are none. A full store rejects only the writes that would grow it, and a
+/// corrupt replica stops serving.
+pub async fn alarms(group: Group, params: AlarmRequest) -> Result<OnlyHeader, Status> {
+    const ACTIVATE: i32 = 1;
+    if params.action == ACTIVATE {
+        return Err(unsupported("/etcdserverpb.Maintenance/Alarm"));
+    }
+    Ok(OnlyHeader { header: header(&group, group.told().revision) })
 }
 
 pub async fn status(group: Group) -> Result<StatusResponse, Status> {

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt, stream};
-use rialto_locks::RequestError;
 use rialto_locks::kv::Span;
 use rialto_locks::store::Change;
+use rialto_locks::{RequestError, Store};
 use tokio::sync::mpsc;
 use tokio::sync::watch::Receiver;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, interval_at, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -24,8 +25,9 @@ use crate::{Group, GroupStatus};
 
 /// The maximum number of changes per response.
 const CHANGES_MAX: usize = 256;
-/// The maximum number of watchers per stream.
-const WATCHERS_MAX: usize = 1024;
+/// The maximum number of watchers per stream. The Go client puts all its watchers on one.
+const WATCHERS_MAX: usize = 65_536;
+const ALL_WATCHERS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 /// The maximum number of responses that are buffered for a client.
 const RESPONSES_MAX: usize = 64;
 /// The interval of progress notifications, for idle watchers that request them.
@@ -41,7 +43,8 @@ struct Watcher {
     wants_deletes: bool,
     wants_previous: bool,
     wants_progress: bool,
-    quiet_until: Instant,
+    /// Whether the watcher has had no event in the current progress interval.
+    is_idle: bool,
 }
 
 /// Serves one stream of watchers. With `ends`, the stream closes as soon as one watcher is cancelled by compaction.
@@ -52,7 +55,8 @@ where
 {
     let (answers, answered) = mpsc::channel(RESPONSES_MAX);
     tokio::spawn(async move {
-        let mut watching = WatchStream { group, watchers: BTreeMap::new(), last_id: 0, answers, ends };
+        let mut watching =
+            WatchStream { group, watchers: BTreeMap::new(), next_id: 0, is_cut_off: false, answers, ends };
         // `None` means that the client disconnected.
         let _ = watching.run(params).await;
     });
@@ -88,7 +92,10 @@ async fn leaderless(mut told: Receiver<GroupStatus>) {
 struct WatchStream {
     group: Group,
     watchers: BTreeMap<i64, Watcher>,
-    last_id: i64,
+    /// The next automatic watch ID. IDs are not reused, because a client may cancel a watcher long after it has ended.
+    next_id: i64,
+    /// Whether the last attempt to learn the group's current revision failed.
+    is_cut_off: bool,
     answers: mpsc::Sender<Result<WatchResponse, Status>>,
     ends: bool,
 }
@@ -99,49 +106,63 @@ impl WatchStream {
         S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin,
     {
         let mut revisions = self.group.revisions();
+        let mut progress = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         loop {
-            let quiet = self.watchers.values().filter(|watcher| watcher.wants_progress);
-            let quiet = quiet.map(|watcher| watcher.quiet_until).min();
             tokio::select! {
                 request = params.next() => self.handle_request(request?.ok()?).await?,
                 changed = revisions.changed() => {
                     if changed.is_err() {
-                        // A client treats a clean end as final. An error makes it reconnect to another endpoint.
-                        let _ = self.answers.send(Err(stopped())).await;
-                        return None;
+                        return self.fail().await;
                     }
-                    revisions.borrow_and_update();
-                    self.catch_up().await?;
+                    self.catch_up(ALL_WATCHERS).await?;
                 }
-                () = sleep_until(quiet.unwrap_or_else(Instant::now)), if quiet.is_some() => self.send_progress().await?,
+                _ = progress.tick() => self.send_progress().await?,
                 () = self.answers.closed() => return None,
             }
         }
     }
 
+    /// Ends the stream with an error, which makes the client reconnect. It would treat a clean end as final.
+    async fn fail<T>(&self) -> Option<T> {
+        let _ = self.answers.send(Err(stopped())).await;
+        None
+    }
+
+    /// Reads the local store, or ends the stream if the replica is out of service.
+    async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Store) -> T + Send + 'static) -> Option<T> {
+        match self.group.look(|replica| look(replica.store())).await {
+            Ok(seen) => Some(seen),
+            Err(_) => self.fail().await,
+        }
+    }
+
     async fn handle_request(&mut self, request: WatchRequest) -> Option<()> {
-        match request.request? {
-            AnyWatch::Create(create) => self.create(create).await,
-            AnyWatch::Cancel(WatchCancelRequest { watch_id }) => {
+        match request.request {
+            Some(AnyWatch::Create(create)) => self.create(create).await,
+            Some(AnyWatch::Cancel(WatchCancelRequest { watch_id })) => {
                 if self.watchers.remove(&watch_id).is_some() {
                     self.send(WatchResponse { watch_id, canceled: true, ..self.plain() }).await?;
                 }
                 Some(())
             }
-            AnyWatch::Progress(_) => {
-                self.catch_up().await?;
+            Some(AnyWatch::Progress(_)) => {
+                self.catch_up(ALL_WATCHERS).await?;
                 // Watch ID -1 addresses the whole stream.
                 self.send(self.progress(-1, self.watchers.values())).await
             }
+            // A later client may send a kind of request that is unknown here.
+            None => Some(()),
         }
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Option<()> {
+        // The empty key stands for the lowest one.
+        let span = Span { key: if create.key.is_empty() { vec![0] } else { create.key }, end: create.range_end };
         let taken = self.watchers.contains_key(&create.watch_id);
         let error = match create.watch_id {
+            _ if !span.contains(&span.key) => Some("mvcc: watcher range is empty"),
+            id if id != 0 && taken => Some("mvcc: duplicate watch ID provided on the WatchStream"),
             _ if self.watchers.len() >= WATCHERS_MAX => Some("too many watchers on one stream"),
-            id if id != 0 && taken => Some("etcdserver: duplicate watch ID"),
-            _ if create.key.is_empty() && create.range_end.is_empty() => Some("etcdserver: key is not provided"),
             _ => None,
         };
         if let Some(reason) = error {
@@ -149,27 +170,33 @@ impl WatchStream {
             return self.send(WatchResponse { cancel_reason: reason.into(), ..answer }).await;
         }
         let watch_id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
-        let now = self.group.look(|replica| replica.store().revision()).await.ok()?;
+        // The local store may lack writes that other members have acknowledged, and the watcher would report them as
+        // new. Without a quorum the watcher starts from the local store, as in etcd.
+        if !self.is_cut_off || self.group.told().leader != 0 {
+            self.is_cut_off = self.group.fresh().await.is_err();
+        }
+        let now = self.look(Store::revision).await?;
         let watcher = Watcher {
-            span: Span { key: create.key, end: create.range_end },
+            span,
             next: if create.start_revision > 0 { create.start_revision } else { now + 1 },
             wants_puts: !create.filters.contains(&0),
             wants_deletes: !create.filters.contains(&1),
             wants_previous: create.prev_kv,
             wants_progress: create.progress_notify,
-            quiet_until: Instant::now() + PROGRESS_EVERY,
+            is_idle: true,
         };
         self.watchers.insert(watch_id, watcher);
         self.send(WatchResponse { watch_id, created: true, header: header(&self.group, now), ..Default::default() })
             .await?;
-        self.catch_up_one(watch_id).await
+        self.catch_up(watch_id..=watch_id).await
     }
 
     fn free_id(&mut self) -> i64 {
-        while self.watchers.contains_key(&self.last_id) {
-            self.last_id += 1;
+        while self.watchers.contains_key(&self.next_id) {
+            self.next_id += 1;
         }
-        self.last_id
+        self.next_id += 1;
+        self.next_id - 1
     }
 
     fn plain(&self) -> WatchResponse {
@@ -187,63 +214,56 @@ impl WatchStream {
         self.answers.send(Ok(answer)).await.ok()
     }
 
+    /// Notifies the idle watchers that want it, and starts the next progress interval.
     async fn send_progress(&mut self) -> Option<()> {
-        let now = Instant::now();
-        let due: Vec<i64> = self
-            .watchers
-            .iter()
-            .filter(|(_, one)| one.wants_progress && one.quiet_until <= now)
-            .map(|(id, _)| *id)
-            .collect();
-        for watch_id in due {
-            self.send(self.progress(watch_id, self.watchers.get(&watch_id))).await?;
-            if let Some(watcher) = self.watchers.get_mut(&watch_id) {
-                watcher.quiet_until = now + PROGRESS_EVERY;
+        for (watch_id, watcher) in self.watchers.iter().filter(|(_, one)| one.wants_progress && one.is_idle) {
+            self.send(self.progress(*watch_id, [watcher])).await?;
+        }
+        self.watchers.values_mut().for_each(|watcher| watcher.is_idle = true);
+        Some(())
+    }
+
+    /// Sends the watchers with these IDs all changes up to the current revision. They share each read of the history.
+    async fn catch_up(&mut self, ids: RangeInclusive<i64>) -> Option<()> {
+        let mut goal = None;
+        while let Some(from) = self.watchers.range(ids.clone()).map(|(_, watcher)| watcher.next).min() {
+            // Stopping at the goal lets the stream handle requests while writes keep arriving.
+            if goal.is_some_and(|goal| from > goal) {
+                break;
             }
-        }
-        Some(())
-    }
-
-    async fn catch_up(&mut self) -> Option<()> {
-        for id in self.watchers.keys().copied().collect::<Vec<_>>() {
-            self.catch_up_one(id).await?;
-        }
-        Some(())
-    }
-
-    /// Sends one watcher all changes after its cursor.
-    async fn catch_up_one(&mut self, watch_id: i64) -> Option<()> {
-        loop {
-            let Some(watcher) = self.watchers.get_mut(&watch_id) else { return Some(()) };
-            let from = watcher.next;
-            let look = self.group.look(move |replica| {
-                let store = replica.store();
-                (store.changes(from, CHANGES_MAX), store.compacted(), store.revision())
-            });
-            let (changes, compacted, revision) = look.await.ok()?;
-            let changes = match changes {
-                Ok(changes) => changes,
-                Err(RequestError::Compacted) => {
-                    self.watchers.remove(&watch_id);
-                    let reason = RequestError::Compacted.to_string();
-                    let answer = WatchResponse { watch_id, canceled: true, ..self.plain() };
-                    let answer = WatchResponse { compact_revision: compacted, cancel_reason: reason, ..answer };
-                    return self.send(answer).await.filter(|()| !self.ends);
+            let look = self.look(move |store| (store.changes(from, CHANGES_MAX), store.compacted(), store.revision()));
+            let (changes, compacted, revision) = look.await?;
+            goal.get_or_insert(revision);
+            let Ok(changes) = changes else {
+                self.cancel_compacted(ids.clone(), compacted).await?;
+                continue;
+            };
+            let last = changes.last().map_or(revision, |change| change.revision);
+            let header = header(&self.group, last);
+            for (&watch_id, watcher) in self.watchers.range_mut(ids.clone()) {
+                let unseen = changes.iter().filter(|change| change.revision >= watcher.next);
+                let events: Vec<Event> = unseen.filter_map(|change| event(watcher, change)).collect();
+                watcher.next = watcher.next.max(last + 1);
+                if !events.is_empty() {
+                    watcher.is_idle = false;
+                    let answer = WatchResponse { header: header.clone(), watch_id, events, ..WatchResponse::default() };
+                    self.answers.send(Ok(answer)).await.ok()?;
                 }
-                Err(_) => return None,
-            };
-            let Some(last) = changes.last().map(|change| change.revision) else {
-                watcher.next = watcher.next.max(revision + 1);
-                return Some(());
-            };
-            watcher.next = last + 1;
-            let events: Vec<Event> = changes.iter().filter_map(|change| event(watcher, change)).collect();
-            if !events.is_empty() {
-                watcher.quiet_until = Instant::now() + PROGRESS_EVERY;
-                let header = header(&self.group, last);
-                self.send(WatchResponse { header, watch_id, events, ..WatchResponse::default() }).await?;
             }
         }
+        Some(())
+    }
+
+    /// Cancels the watchers with these IDs whose next changes have been discarded.
+    async fn cancel_compacted(&mut self, ids: RangeInclusive<i64>, compacted: i64) -> Option<()> {
+        let behind = self.watchers.range(ids).filter(|(_, watcher)| watcher.next < compacted);
+        for watch_id in behind.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.watchers.remove(&watch_id);
+            let answer = WatchResponse { watch_id, canceled: true, compact_revision: compacted, ..self.plain() };
+            let answer = WatchResponse { cancel_reason: RequestError::Compacted.to_string(), ..answer };
+            self.send(answer).await.filter(|()| !self.ends)?;
+        }
+        Some(())
     }
 }
 
@@ -266,12 +286,9 @@ fn event(watcher: &Watcher, change: &Change) -> Option<Event> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::sync::watch::channel;
 
     use super::*;
-    use crate::NullTransport;
 
     #[tokio::test]
     async fn a_stream_that_ends_by_itself_keeps_its_own_error() {
@@ -279,8 +296,7 @@ mod tests {
         for (lives, leader) in [(true, 1), (false, 1), (false, 0)] {
             let (send, told) = channel(GroupStatus { leader, ..GroupStatus::default() });
             let _tell = lives.then_some(send);
-            let group =
-                Group { jobs: mpsc::channel(1).0, told, revisions: channel(0).1, carry: Arc::new(NullTransport) };
+            let group = Group::stopped(told);
             let answers = ResponseStream::of(stream::iter([Ok(1), Err(stopped())]));
             let heartbeat_seen =
                 while_led(&group, answers).collect::<Vec<_>>().now_or_never().expect("the stream has ended");
@@ -291,8 +307,7 @@ mod tests {
 
     #[test]
     fn progress_does_not_run_ahead_of_delivered_events() {
-        let (told, revisions) = (channel(GroupStatus { revision: 9, ..GroupStatus::default() }).1, channel(9).1);
-        let group = Group { jobs: mpsc::channel(1).0, told, revisions, carry: Arc::new(NullTransport) };
+        let group = Group::stopped(channel(GroupStatus { revision: 9, ..GroupStatus::default() }).1);
         let watcher = |next| Watcher {
             span: Span::one("a"),
             next,
@@ -300,10 +315,11 @@ mod tests {
             wants_deletes: true,
             wants_previous: false,
             wants_progress: true,
-            quiet_until: Instant::now(),
+            is_idle: true,
         };
         let watchers = BTreeMap::from([(1, watcher(8)), (2, watcher(10)), (3, watcher(99))]);
-        let watching = WatchStream { group, watchers, last_id: 0, answers: mpsc::channel(1).0, ends: false };
+        let watching =
+            WatchStream { group, watchers, next_id: 0, is_cut_off: false, answers: mpsc::channel(1).0, ends: false };
         let seen = |answer: WatchResponse| answer.header.unwrap().revision;
         assert_eq!(seen(watching.progress(-1, watching.watchers.values())), 7);
         for (id, expected) in [(1, 7), (2, 9), (3, 9)] {

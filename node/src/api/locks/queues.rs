@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::sessions::{group, lease_id, lock_problem};
+use super::sessions::{group, lease_id, lock_problem, rejected};
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, switch};
@@ -99,6 +99,7 @@ pub async fn wait(
     identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let (name, lease) = (named(name)?, lease_id(&body.session)?);
+    group.permit_enqueue(&name, lease).await.map_err(rejected)?;
     let permit = api.follower()?;
     let place = group.enqueue(&name, lease, body.value.clone().into_bytes()).await.map_err(lock_problem)?;
     let (lines, sent) = mpsc::channel(LINES_MAX);
@@ -113,7 +114,8 @@ pub async fn wait(
     Ok(stream_of(sent))
 }
 
-/// Revokes the session of the holder or leader, which also releases everything else that the session holds.
+/// Revokes the session of the holder or leader, which also releases everything else that the session holds. This is
+/// how an administrator breaks a lock, so it accepts reserved names too.
 pub async fn end(
     api: Shared,
     identity: Identity,

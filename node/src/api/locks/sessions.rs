@@ -2,8 +2,9 @@
 //! releases its locks.
 
 use axum::Json;
-use rialto_locks::RequestError;
+use rialto_locks::{Op, RequestError};
 use rialto_locks_service::Group;
+use rialto_locks_service::reserved::Rejection;
 use rialto_protocol::api::{Envelope, ErrorCode, LockSession, LockSessionBody};
 
 use crate::api::Shared;
@@ -35,7 +36,9 @@ pub async fn renew(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<LockSession>>, Problem> {
     identity.may(Permission::Lock)?;
-    let state = group(&api)?.renew(lease_id(&name)?).await.map_err(lock_problem)?;
+    let (group, id) = (group(&api)?, lease_id(&name)?);
+    group.permit_leases(vec![id]).await.map_err(rejected)?;
+    let state = group.renew(id).await.map_err(lock_problem)?;
     api.answer_with(session(state.id, state.granted_seconds)).await
 }
 
@@ -46,7 +49,9 @@ pub async fn end(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<()>>, Problem> {
     identity.may(Permission::Lock)?;
-    match group(&api)?.revoke(lease_id(&name)?).await {
+    let (group, id) = (group(&api)?, lease_id(&name)?);
+    group.permit_write(&Op::Revoke { id, expired: false }).await.map_err(rejected)?;
+    match group.revoke(id).await {
         // Ending a session is idempotent.
         Ok(()) | Err(RequestError::LeaseNotFound) => api.answer_with(()).await,
         Err(error) => Err(lock_problem(error)),
@@ -66,6 +71,14 @@ pub fn lease_id(session: &str) -> Result<i64, Problem> {
 
 fn session(lease: i64, ttl_seconds: i64) -> LockSession {
     LockSession { session: format!("{lease:x}"), ttl_seconds: u32::try_from(ttl_seconds).unwrap_or(u32::MAX) }
+}
+
+/// Converts the rejection of a reserved name or session into an API error.
+pub fn rejected(rejection: Rejection) -> Problem {
+    match rejection {
+        Rejection::Failed(error) => lock_problem(error),
+        denied => Problem::new(ErrorCode::Denied, denied.to_string()),
+    }
 }
 
 /// Converts an error of the lock group into an API error.

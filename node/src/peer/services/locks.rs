@@ -15,12 +15,15 @@ use rialto_locks::node_id;
 use rialto_locks::voters::{Candidate, PeerStatus};
 use rialto_locks_service::{Group, LogError, Settings, Transport, etcd, start};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
+use rialto_protocol::event::Request;
+use rialto_protocol::wire::PROTOCOL_SAFETY;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::lock_monitor::ClientUrls;
 use crate::api::Voters;
 use crate::executor::network::Gateway;
 use crate::handle::Handle;
@@ -49,15 +52,16 @@ const REPLICA: u8 = b'r';
 const CLIENT: u8 = b'c';
 const LIST_VOTERS: u8 = b'w';
 pub(super) const LEASE: u8 = b'k';
+pub(super) const ETCD_ADDRESS: u8 = b'e';
 
 /// This peer's lock group replica and its networking.
 #[derive(Clone)]
 pub struct Locks {
     pub group: Group,
     mesh: Mesh,
-    handle: Handle,
+    pub(super) handle: Handle,
     directory: Arc<Directory>,
-    closing: CancellationToken,
+    pub(super) closing: CancellationToken,
 }
 
 /// Maps replica ids to peers and their links.
@@ -67,6 +71,7 @@ struct Directory {
     links: Mutex<HashMap<u64, mpsc::Sender<Vec<u8>>>>,
     /// The voter list most recently received from another peer.
     cached_voters: Mutex<Vec<u64>>,
+    client_urls: ClientUrls,
     /// Peers that were removed from the cluster.
     removed: watch::Sender<BTreeSet<PeerId>>,
 }
@@ -88,6 +93,7 @@ impl Directory {
 /// Sends replica messages over the mesh.
 struct Wire {
     mesh: Mesh,
+    handle: Handle,
     directory: Arc<Directory>,
     /// Set when the group has started.
     group: OnceLock<Group>,
@@ -111,7 +117,12 @@ impl Transport for Carrier {
 
     fn directory(&self, node: u64) -> (String, Vec<String>) {
         let peers = self.0.directory.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        (peers.get(&node).map(|(_, name)| name.clone()).unwrap_or_default(), Vec::new())
+        (peers.get(&node).map(|(_, name)| name.clone()).unwrap_or_default(), self.0.directory.client_urls.of(node))
+    }
+
+    fn require_upgraded_peers(&self, feature: &'static str) -> BoxFuture<'_, Result<(), String>> {
+        let request = Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: feature.into() };
+        Box::pin(async move { self.0.handle.request(request).await.map(drop).map_err(|error| error.to_string()) })
     }
 }
 
@@ -160,7 +171,12 @@ impl Locks {
     ) -> Result<Self, LogError> {
         let directory = Arc::new(Directory::default());
         directory.learn(me, None);
-        let wire = Arc::new(Wire { mesh: mesh.clone(), directory: directory.clone(), group: OnceLock::new() });
+        let wire = Arc::new(Wire {
+            mesh: mesh.clone(),
+            handle: handle.clone(),
+            directory: directory.clone(),
+            group: OnceLock::new(),
+        });
         let seed = random().map(u64::from_be_bytes).map_err(|error| LogError::Damaged(error.to_string()))?;
         let mut first = [0; 8];
         first.copy_from_slice(&cluster.0[..8]);
@@ -268,6 +284,7 @@ impl Locks {
             }
             Ok(LEASE) => self.serve_lease_request(stream).await,
             Ok(LIST_VOTERS) => self.send_voters(stream).await,
+            Ok(ETCD_ADDRESS) => self.client_urls().send_own(stream).await,
             Ok(_) => Err(io::Error::other("unknown stream type")),
             Err(error) => Err(error),
         };
@@ -352,6 +369,10 @@ impl Locks {
     /// Returns the cached voters, which may be out of date.
     pub(super) fn cached_voter_peers(&self) -> Vec<PeerId> {
         self.cached_voters().into_iter().filter_map(|node| self.directory.peer(node)).collect()
+    }
+
+    pub(super) fn client_urls(&self) -> &ClientUrls {
+        &self.directory.client_urls
     }
 
     pub(super) async fn open(&self, peer: PeerId) -> io::Result<PeerStream> {

@@ -3,12 +3,14 @@
 //! - `host_monitor` reports the machine's description and load to the brain.
 //! - `task_network` reconciles the task network and serves DNS to tasks.
 //! - `secrets` encrypts secrets and distributes their keys.
-//! - `locks` connects the lock group to the mesh.
+//! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
+//!   hash checks.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 
 pub mod host_monitor;
 mod lease_rpc;
 pub mod leases;
+mod lock_monitor;
 pub mod locks;
 pub mod secrets;
 pub mod task_network;

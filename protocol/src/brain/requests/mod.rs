@@ -139,6 +139,9 @@ impl Brain {
             Request::Secret { secret, anew } => self.secret_put(id, secret, anew),
             Request::Seal(seal) => self.seal_put(id, seal),
             Request::Describe(description) => self.describe(id, description),
+            Request::RequireProtocol { protocol, feature } => {
+                self.require_protocol(protocol, &feature).map(|()| self.cx.reply_when_durable(id, Reply::Done))
+            }
             Request::Restarting { until } => {
                 if let Some(mut machine) = self.own_machine() {
                     machine.restarting_until = Some(until);

@@ -1,13 +1,24 @@
 //! Tests etcd compatibility by running Debian's etcdctl and curl against three replicas on loopback.
+//!
+//! `differential` compares the responses with those of a real etcd, `reserved` tests the protection of Rialto's own keys
+//! and leases, and `watches` tests watch streams. They use the client in `gateway`.
+
+mod differential;
+mod gateway;
+mod reserved;
+mod watches;
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::process::{ChildStdout, Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rialto_locks::voters::{Candidate, PeerStatus};
+use rialto_locks::wire::{Body, Envelope};
 use rialto_locks_service::{Group, Settings, Transport, bootstrap, etcd, start};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -15,27 +26,57 @@ use tokio_util::sync::CancellationToken;
 
 type Wires = Arc<Mutex<HashMap<u64, Group>>>;
 
+/// What the transports of a cluster share, apart from the replicas.
+#[derive(Default)]
+struct Conditions {
+    listeners: Mutex<Vec<SocketAddr>>,
+    has_older_peers: AtomicBool,
+    /// The node that receives Raft's messages late, or 0.
+    lagging: AtomicU64,
+    /// The node that receives every value `intact` with a flipped bit, or 0.
+    corrupted: AtomicU64,
+}
+
 struct Wire {
     from: u64,
     wires: Wires,
+    conditions: Arc<Conditions>,
 }
 
 impl Transport for Wire {
-    fn carry(&self, to: u64, bytes: Vec<u8>) -> bool {
+    fn carry(&self, to: u64, mut bytes: Vec<u8>) -> bool {
+        if self.conditions.corrupted.load(SeqCst) == to
+            && let Some(at) = bytes.windows(6).position(|window| window == b"intact")
+        {
+            bytes[at] ^= 1;
+        }
         let Some(group) = self.wires.lock().unwrap().get(&to).cloned() else { return false };
         let from = self.from;
-        tokio::spawn(async move { group.deliver(from, bytes).await });
+        let is_raft = || matches!(Envelope::decode(&bytes), Ok(Envelope { body: Body::Raft(_), .. }));
+        let is_late = self.conditions.lagging.load(SeqCst) == to && is_raft();
+        tokio::spawn(async move {
+            if is_late {
+                tokio::time::sleep(Duration::from_millis(60)).await;
+            }
+            group.deliver(from, bytes).await
+        });
         true
     }
 
     fn directory(&self, node: u64) -> (String, Vec<String>) {
-        (format!("m{node}"), Vec::new())
+        let listener = self.conditions.listeners.lock().unwrap()[node as usize - 1];
+        (format!("m{node}"), vec![format!("http://{listener}")])
+    }
+
+    fn require_upgraded_peers(&self, _: &'static str) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { if self.conditions.has_older_peers.load(SeqCst) { Err("upgrade m4".into()) } else { Ok(()) } })
     }
 }
 
 /// Three voters, each with a client listener.
 struct TestCluster {
     wires: Wires,
+    conditions: Arc<Conditions>,
     listeners: Vec<SocketAddr>,
     stops: Vec<CancellationToken>,
     _dirs: Vec<tempfile::TempDir>,
@@ -43,7 +84,7 @@ struct TestCluster {
 
 impl TestCluster {
     async fn new() -> Self {
-        let wires = Wires::default();
+        let (wires, conditions) = (Wires::default(), Arc::new(Conditions::default()));
         let (mut listeners, mut stops, mut dirs) = (vec![], vec![], vec![]);
         for node in 1..=3u64 {
             let folder = tempfile::tempdir().unwrap();
@@ -52,7 +93,7 @@ impl TestCluster {
                 bootstrap(folder.path(), node).unwrap();
             }
             let settings = Settings { node, cluster: 7, folder: folder.path().into(), seed: 100 + node };
-            let wire = Wire { from: node, wires: wires.clone() };
+            let wire = Wire { from: node, wires: wires.clone(), conditions: conditions.clone() };
             let group = start(settings, Arc::new(wire), stop.clone()).unwrap();
             wires.lock().unwrap().insert(node, group.clone());
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -67,7 +108,8 @@ impl TestCluster {
             stops.push(stop);
             dirs.push(folder);
         }
-        let cluster = Self { wires, listeners, stops, _dirs: dirs };
+        conditions.listeners.lock().unwrap().clone_from(&listeners);
+        let cluster = Self { wires, conditions, listeners, stops, _dirs: dirs };
         let peers =
             (1..=3).map(|node| Candidate { node, standing: PeerStatus::Alive(5_000), since_ms: node, rack: None });
         let peers: Vec<Candidate> = peers.collect();
@@ -183,7 +225,12 @@ async fn keys_leases_transactions_and_watches() {
     let to_status = cluster.run(0, &["member", "remove", "1"]).await;
     assert!(String::from_utf8_lossy(&to_status.stderr).contains("chosen by the group itself"), "{to_status:?}");
     assert_eq!(cluster.stdout_of(0, &["member", "list"]).await.lines().count(), 3);
-    assert!(cluster.stdout_of(0, &["endpoint", "status"]).await.contains("3.4.0"));
+    assert!(cluster.stdout_of(0, &["endpoint", "status"]).await.contains("3.6.0"));
+    // For this command, etcdctl 3.4 sends the whole URL as the authority.
+    let url = format!("--endpoints=http://{}", cluster.listeners[1]);
+    assert_eq!(cluster.stdout_of(0, &[&url, "endpoint", "status"]).await.lines().count(), 2);
+    assert_eq!(cluster.stdout_of(0, &["endpoint", "status", "--cluster"]).await.lines().count(), 3);
+    assert_eq!(cluster.stdout_of(0, &["alarm", "list"]).await, "");
     assert!(cluster.run(0, &["endpoint", "health"]).await.status.success());
 }
 
@@ -317,7 +364,8 @@ async fn json_is_served_on_the_same_port() {
     let to_status = cluster.posts(0, "/v3/kv/range", "{}").await;
     assert_eq!(to_status, (400, vec![json!({"error": words, "message": words, "code": 3})]));
     for (path, asked, status) in [
-        ("/v3/kv/range", r#"{"quay":"Zm9v"}"#, 400),
+        ("/v3/kv/range", r#"{"key":7}"#, 400),
+        ("/v3/maintenance/alarm", r#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#, 501),
         ("/v3/kv/range", "nonsense", 400),
         ("/v3/watch", "", 400),
         ("/v3/lease/revoke", r#"{"ID":"1234"}"#, 404),
@@ -329,12 +377,46 @@ async fn json_is_served_on_the_same_port() {
         let got = cluster.posts(0, path, asked).await;
         assert!(got.0 == status && got.1[0]["error"].is_string(), "{path}: {got:?}");
     }
-    let version = json!({"etcdserver": "3.4.0", "etcdcluster": "3.4.0"});
+    let version = json!({"etcdserver": "3.6.0", "etcdcluster": "3.6.0"});
     assert_eq!(cluster.posts(0, "/version", "").await, (200, vec![version]));
     let (_, members) = cluster.posts(0, "/v3/cluster/member/list", "{}").await;
     let urls: Vec<&Value> =
         members[0]["members"].as_array().unwrap().iter().flat_map(|one| one.get("clientURLs")).collect();
-    assert_eq!(urls, [&json!([format!("http://{}", cluster.listeners[0])])]);
+    let expected: Vec<Value> = cluster.listeners.iter().map(|at| json!([format!("http://{at}")])).collect();
+    assert_eq!(urls, expected.iter().collect::<Vec<_>>());
     let (_, status) = cluster.posts(0, "/v3/maintenance/status", "{}").await;
-    assert!(status[0]["version"] == "3.4.0" && status[0]["raftTerm"].is_string(), "{status:?}");
+    assert!(status[0]["version"] == "3.6.0" && status[0]["raftTerm"].is_string(), "{status:?}");
+
+    for path in ["/livez", "/readyz"] {
+        assert_eq!(gateway::get(cluster.listeners[0], path).await, (200, "ok\n".into()));
+    }
+    let (_, metrics) = gateway::get(cluster.listeners[0], "/metrics").await;
+    assert!(metrics.contains("\netcd_server_has_leader 1\n"), "{metrics}");
+    cluster.kill(1);
+    cluster.kill(2);
+    assert_eq!(gateway::get(cluster.listeners[0], "/livez").await.0, 200);
+    assert_eq!(gateway::get(cluster.listeners[0], "/readyz").await.0, 503);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_a_corrupt_value_stops_serving_until_it_is_repaired() {
+    let cluster = TestCluster::new().await;
+    let at = (cluster.leader() + 1) % 3;
+    let (server, group) = (cluster.listeners[at], cluster.wires.lock().unwrap()[&(at as u64 + 1)].clone());
+    let mut integrity = group.integrity();
+    let read = gateway::with(gateway::span("key", ""), json!({"serializable": true}));
+    // Every copy of the store that the leader sends is corrupted too, until the fault is lifted.
+    cluster.conditions.corrupted.store(at as u64 + 1, SeqCst);
+    gateway::call(server, "kv/put", &gateway::put("key", "intact")).await;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    integrity.mark_unchanged();
+    while gateway::call(server, "kv/range", &read).await["message"] != "etcdserver: no leader" {
+        tokio::time::timeout_at(deadline.into(), integrity.changed()).await.expect("a hash check").unwrap();
+    }
+    cluster.conditions.corrupted.store(0, SeqCst);
+    while gateway::call(server, "kv/range", &read).await["kvs"][0]["value"] != gateway::base64("intact") {
+        assert!(Instant::now() < deadline, "{:?}", *integrity.borrow());
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert!(integrity.borrow().repairs > 0);
 }
