@@ -90,6 +90,8 @@ pub enum Step {
     Depart {
         machine: usize,
     },
+    /// Deletes the lock keys of the running strict singletons.
+    DeleteLockKeys,
     /// An attacker takes over a machine.
     Turn {
         machine: usize,

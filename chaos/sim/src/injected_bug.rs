@@ -16,12 +16,14 @@ pub enum InjectedBug {
     BlindExecutors,
     /// Tasks keep running after their lease expires.
     EndlessLeases,
+    /// A lock's holder renews its lease without checking that its key still exists.
+    IgnoreLostKeys,
     /// A bug in the brain.
     Brain(BrainBug),
 }
 
 /// All injected bugs. Each entry has the name, the bug, the invariant that must detect it, and a description.
-pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 33] = [
+pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 34] = [
     ("boast-room", InjectedBug::BoastRoom, "capacity", "a driver reports twice its machine's capacity"),
     (
         "blind-executors",
@@ -176,6 +178,7 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 33] = [
         "a rollout waits for promotion after its first task, although it has no canary",
     ),
     ("endless-leases", InjectedBug::EndlessLeases, "strict-apart", "tasks keep running after their lease expires"),
+    ("ignore-lost-keys", InjectedBug::IgnoreLostKeys, "strict-apart", "a singleton keeps running without its lock key"),
     (
         "start-unleased",
         InjectedBug::Brain(BrainBug::StartUnleased),

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::lease::{
-    LeaseAction, LeaseRenewer, LeaseReport, LockRequest, LockResponse, Need, kill_at, term_at,
+    LeaseAction, LeaseRenewer, LeaseReport, LockRequest, LockResponse, Need, TTL_SECONDS, kill_at, term_at,
 };
 use rialto_protocol::model::{Guard, TaskSpec};
 
 use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
+use crate::invariants::STRICT;
 use crate::world::{SimEvent, World};
 
 /// The timeout of a request to the group, in µs.
@@ -86,6 +87,10 @@ impl LockGroup {
         self.queues.values_mut().for_each(|queue| queue.retain(|place| place.lease != lease));
     }
 
+    fn is_queued(&self, name: &str, lease: i64) -> bool {
+        self.queues.get(name).is_some_and(|queue| queue.iter().any(|place| place.lease == lease))
+    }
+
     fn answer(&mut self, now_us: u64, rate: f64, ask: &LockRequest) -> LockResponse {
         self.expire(now_us);
         self.revision += 1;
@@ -97,7 +102,8 @@ impl LockGroup {
                 self.leases.insert(*lease, Lease { ends_us: now_us + ttl_us, ttl_us });
                 LockResponse::Lives
             }
-            LockRequest::Renew { lease } => match self.leases.get_mut(lease) {
+            LockRequest::RenewHeld { name, lease } if !self.is_queued(name, *lease) => LockResponse::Gone,
+            LockRequest::Renew { lease } | LockRequest::RenewHeld { lease, .. } => match self.leases.get_mut(lease) {
                 Some(held) => {
                     held.ends_us = now_us + held.ttl_us;
                     LockResponse::Lives
@@ -151,6 +157,22 @@ impl LockGroup {
 }
 
 impl World {
+    /// Deletes the lock key of every running singleton and leaves its lease, as an etcd client of an older peer can.
+    pub fn delete_lock_keys(&mut self) {
+        for queue in self.locks.queues.values_mut() {
+            let now_ms = self.now_us / 1000;
+            queue.retain(|place| !self.promises.strict.key_deleted(place.token as u64, now_ms));
+        }
+        // The holders must stop within one lease lifetime.
+        self.schedule(self.now_us + TTL_SECONDS as u64 * 1_000_000, SimEvent::CheckLostKeys);
+    }
+
+    pub(super) fn check_lost_keys(&mut self) {
+        let now_ms = self.now_us / 1000;
+        let result = self.promises.strict.check_lost_keys(now_ms);
+        self.promises.judge(STRICT, now_ms, result);
+    }
+
     pub(super) fn acquire(&mut self, machine: usize, claim: ClaimId, need: Need) {
         let now_ms = self.machines[machine].now(self.now_us).ms;
         let mut renewer = LeaseRenewer::new(&claim, need);
@@ -229,6 +251,12 @@ impl World {
             return self.schedule(at_us, SimEvent::Answered { machine, process, claim, number, answer });
         };
         let rate = (1_000_000 + self.machines[leader].drift_ppm) as f64 / 1e6;
+        let ask = match ask {
+            LockRequest::RenewHeld { lease, .. } if self.plant == Some(InjectedBug::IgnoreLostKeys) => {
+                LockRequest::Renew { lease }
+            }
+            ask => ask,
+        };
         let answer = self.locks.answer(self.now_us, rate, &ask);
         let waits_us = match (&ask, &answer) {
             (LockRequest::Await { wait_ms, .. }, LockResponse::Behind { .. }) => wait_ms * 1000,

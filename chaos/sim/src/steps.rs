@@ -52,6 +52,7 @@ impl Run {
                 };
             }
             Step::Depart { machine } => world.depart(machine),
+            Step::DeleteLockKeys => world.delete_lock_keys(),
             Step::Turn { machine } => world.turn_hostile(machine),
             Step::Join { machine } => world.join(machine, world.now_ms()),
             Step::Calm => self.calm(),

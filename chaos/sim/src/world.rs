@@ -32,6 +32,8 @@ const SPINS_MAX: u32 = 1_000;
 pub(super) enum SimEvent {
     /// A lease renewer's timer fires.
     Keep { machine: usize, process: u64, claim: ClaimId, due_ms: u64 },
+    /// The singletons whose keys were deleted must have ended.
+    CheckLostKeys,
     /// A lease renewer's request reaches the lock group.
     Asked { machine: usize, process: u64, claim: ClaimId, number: u64, ask: LockRequest },
     /// A lease renewer's request gets a response or times out.
@@ -211,6 +213,7 @@ impl World {
     fn dispatch(&mut self, what: SimEvent) {
         match what {
             SimEvent::Keep { machine, process, claim, due_ms } => self.keep(machine, process, claim, due_ms),
+            SimEvent::CheckLostKeys => self.check_lost_keys(),
             SimEvent::Asked { machine, process, claim, number, ask } => {
                 self.asked(machine, process, claim, number, ask);
             }

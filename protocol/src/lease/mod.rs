@@ -12,6 +12,8 @@ mod renewer;
 
 pub use renewer::{LeaseAction, LeaseRenewer};
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{AppId, ClaimId, TaskId};
@@ -87,7 +89,15 @@ impl Need {
     }
 }
 
+/// The IDs of tasks' leases. The lock group grants none of them to its clients.
+pub const RESERVED_LEASES: Range<i64> = 0x7269_6000_0000_0000..0x7269_7000_0000_0000;
+
 /// The lease ID of a claim. It is derived from the claim's ID, so it need not be stored.
+fn reserved_lease_of(claim: &ClaimId) -> i64 {
+    RESERVED_LEASES.start + lease_of(claim) % (RESERVED_LEASES.end - RESERVED_LEASES.start)
+}
+
+/// The lease ID of a claim whose task was started by release 0.1.0.
 pub fn lease_of(claim: &ClaimId) -> i64 {
     let mut first = [0; 8];
     first.copy_from_slice(&blake3::hash(&claim.0).as_bytes()[..8]);
@@ -116,6 +126,12 @@ pub enum LockRequest {
         ttl_seconds: i64,
     },
     Renew {
+        lease: i64,
+    },
+    /// Renews the lease of a lock's holder. The response is `Gone` also if the lease lives but its key for the lock was
+    /// deleted. Voters of release 0.1.0 do not know this request.
+    RenewHeld {
+        name: String,
         lease: i64,
     },
     /// Joins a lock's queue, or returns the position that the lease already has there.

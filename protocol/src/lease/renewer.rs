@@ -1,6 +1,8 @@
 //! The state machine that acquires, renews and releases one task's lease.
 
-use super::{LeaseReport, LockRequest, LockResponse, Need, RENEW_MS, RETRY_MS, TTL_SECONDS, lease_of, until};
+use super::{
+    LeaseReport, LockRequest, LockResponse, Need, RENEW_MS, RETRY_MS, TTL_SECONDS, lease_of, reserved_lease_of, until,
+};
 use crate::base::ids::ClaimId;
 use crate::model::singleton::Guard;
 
@@ -42,6 +44,8 @@ enum Phase {
 pub struct LeaseRenewer {
     need: Need,
     lease: i64,
+    /// The ID to try if a running task's lease is not found, because release 0.1.0 may have started the task.
+    earlier_lease: Option<i64>,
     phase: Phase,
     /// The request in flight, and when it was sent.
     in_flight: Option<(LockRequest, u64)>,
@@ -60,7 +64,8 @@ impl LeaseRenewer {
     pub fn new(claim: &ClaimId, need: Need) -> Self {
         let phase = if need.fence.is_some() { Phase::Adopted } else { Phase::Fresh };
         Self {
-            lease: lease_of(claim),
+            lease: reserved_lease_of(claim),
+            earlier_lease: Some(lease_of(claim)),
             phase,
             in_flight: None,
             again_ms: 0,
@@ -134,7 +139,11 @@ impl LeaseRenewer {
     ) {
         match (ask, answer) {
             (LockRequest::Revoke { .. }, _) => self.phase = Phase::Over,
-            (LockRequest::Grant { .. } | LockRequest::Renew { .. }, LockResponse::Lives) => {
+            (
+                LockRequest::Grant { .. } | LockRequest::Renew { .. } | LockRequest::RenewHeld { .. },
+                LockResponse::Lives,
+            ) => {
+                self.earlier_lease = None;
                 (self.until_ms, self.renew_ms) = (until(sent_ms), sent_ms + RENEW_MS);
                 match self.phase {
                     Phase::Fresh => self.phase = Phase::Leased,
@@ -144,6 +153,15 @@ impl LeaseRenewer {
             }
             // An earlier request succeeded, but its response was lost.
             (LockRequest::Grant { .. }, LockResponse::Exists) => (self.phase, self.renew_ms) = (Phase::Leased, 0),
+            (LockRequest::RenewHeld { .. }, LockResponse::Gone) => {
+                self.lose(now_ms, "it expired or was revoked, or its key was deleted", acts)
+            }
+            (LockRequest::Renew { .. }, LockResponse::Gone) if self.phase == Phase::Adopted => {
+                match self.earlier_lease.take() {
+                    Some(lease) => self.lease = lease,
+                    None => self.lose(now_ms, "it expired or was revoked", acts),
+                }
+            }
             (
                 LockRequest::Renew { .. } | LockRequest::Enqueue { .. } | LockRequest::Await { .. },
                 LockResponse::Gone,
@@ -213,6 +231,7 @@ impl LeaseRenewer {
             Phase::Fresh => LockRequest::Grant { lease, ttl_seconds: TTL_SECONDS },
             Phase::Leaving => LockRequest::Revoke { lease },
             Phase::Held if !is_due => return,
+            Phase::Held => LockRequest::RenewHeld { name, lease },
             _ if is_due => LockRequest::Renew { lease },
             Phase::Queued => LockRequest::Await { name, lease, token: self.token, wait_ms: self.renew_ms - now_ms },
             _ => LockRequest::Enqueue { name, lease, holder },
@@ -273,7 +292,7 @@ mod tests {
     fn expiry_is_measured_from_when_the_renewal_was_sent() {
         let mut renewer = held();
         assert_eq!(renewer.next_deadline(), Some(2_500));
-        assert!(matches!(asks(&renewer.turn(2_600)), Some(LockRequest::Renew { .. })));
+        assert!(matches!(asks(&renewer.turn(2_600)), Some(LockRequest::RenewHeld { .. })));
         assert_eq!(renewer.answered(5_000, Ok(LockResponse::Lives)), [LeaseAction::Until(until(2_600))]);
         assert_eq!(renewer.next_deadline(), Some(5_100));
         // The lock group is unreachable, and the renewer retries until the lease expires.
@@ -310,10 +329,27 @@ mod tests {
         renewer.turn(0);
         renewer.answered(5_000, Err("too few voters".into()));
         renewer.turn(6_000);
+        renewer.answered(6_000, Ok(LockResponse::Gone));
         assert!(matches!(
             renewer.answered(6_001, Ok(LockResponse::Gone))[..],
             [LeaseAction::Until(6_001), LeaseAction::Say(LeaseReport::Lost(_))]
         ));
+    }
+
+    #[test]
+    fn a_task_that_the_first_release_started_keeps_its_lease() {
+        let mut renewer = renewer(Some(7));
+        let acts = renewer.turn(0);
+        assert!(matches!(asks(&acts), Some(LockRequest::Renew { lease }) if RESERVED_LEASES.contains(lease)));
+        let earlier = lease_of(&ClaimId([1; 16]));
+        assert_eq!(
+            renewer.answered(10, Ok(LockResponse::Gone)),
+            [LeaseAction::Ask(LockRequest::Renew { lease: earlier })]
+        );
+        renewer.answered(20, Ok(LockResponse::Lives));
+        assert_eq!(renewer.answered(30, Ok(LockResponse::Placed { token: 7 })), [LeaseAction::Until(until(10))]);
+        let acts = renewer.turn(2_510);
+        assert!(matches!(asks(&acts), Some(LockRequest::RenewHeld { lease, .. }) if *lease == earlier));
     }
 
     #[test]
@@ -361,5 +397,5 @@ mod tests {
         assert_eq!(lease_of(&ClaimId([1; 16])), lease_of(&ClaimId([1; 16])));
     }
 
-    use super::super::{kill_at, term_at};
+    use super::super::{RESERVED_LEASES, kill_at, term_at};
 }

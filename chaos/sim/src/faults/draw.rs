@@ -68,6 +68,10 @@ impl Plan {
         }
         plan.forgets(seed, machines);
         plan.corrupts(seed, machines);
+        let mut lock_keys = SimRng::new(seed, "lock keys");
+        if lock_keys.chance(0.25) {
+            plan.steps.push((lock_keys.between(faults_ms / 2, faults_ms), Step::DeleteLockKeys));
+        }
         if kinds.solitude && machines > 1 && !kinds.hostile {
             plan.leave_few(machines, &mut rng);
         }

@@ -2,11 +2,12 @@
 //!
 //! The check observes the containers in true time, regardless of the state of brains, lease renewers and the lock
 //! group. A singleton is identified by its service, across app generations. Its fencing token must increase with each
-//! run.
+//! run. A task whose lock key is deleted may overlap with its successor, but must end within one lease lifetime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::{ClaimId, TaskId};
+use rialto_protocol::lease::TTL_SECONDS;
 use rialto_protocol::model::{Guard, TaskSpec};
 
 /// The current and past runs of guarded tasks.
@@ -17,6 +18,8 @@ pub struct Strict {
     tokens: BTreeMap<(String, String), u64>,
     /// The number of starts of each singleton.
     runs: BTreeMap<(String, String), u32>,
+    /// The running tasks whose key was deleted, each with its machine and the time of the deletion in ms.
+    keyless: BTreeMap<ClaimId, (usize, u64)>,
     once: BTreeSet<TaskId>,
     /// The machines whose disks were rolled back. They may not know that they already ran a task.
     forked: BTreeSet<usize>,
@@ -60,8 +63,28 @@ impl Strict {
 
     /// Records that a container is gone.
     pub fn gone(&mut self, claim: &ClaimId) {
+        self.keyless.remove(claim);
         if let Some(name) = self.by_claim.remove(claim) {
             self.live.remove(&name);
+        }
+    }
+
+    /// Records that the key with this token is deleted, if a running task holds it. Returns whether one does.
+    pub(crate) fn key_deleted(&mut self, token: u64, now_ms: u64) -> bool {
+        let name = self.tokens.iter().find(|(_, latest)| **latest == token).map(|(name, _)| name);
+        let Some((claim, machine)) = name.and_then(|name| self.live.remove(name)) else { return false };
+        self.by_claim.remove(&claim);
+        self.keyless.insert(claim, (machine, now_ms));
+        true
+    }
+
+    /// Checks that no task has outlived its key by a lease lifetime.
+    pub(crate) fn check_lost_keys(&self, now_ms: u64) -> Result<(), String> {
+        match self.keyless.values().find(|(_, since_ms)| since_ms + TTL_SECONDS as u64 * 1000 <= now_ms) {
+            Some((machine, since_ms)) => {
+                Err(format!("m{machine} still runs a strict singleton whose key was deleted at {since_ms} ms"))
+            }
+            None => Ok(()),
         }
     }
 

@@ -144,6 +144,27 @@ fn a_singleton_follows_its_lease() {
 }
 
 #[test]
+fn a_singleton_whose_key_is_deleted_stops_and_starts_with_a_new_token() {
+    for seed in 1..=4 {
+        let mut cluster = TestCluster::new(seed, 3, None);
+        cluster.deploy(strict());
+        cluster.wait("its first run", 10_000, |cluster| cluster.place().is_some());
+        cluster.run(seed * 900);
+        cluster.world.delete_lock_keys();
+        cluster.wait("its end", 3_000, |cluster| cluster.place().is_none() || cluster.runs() == 2);
+        cluster.run(15_000);
+        assert!(cluster.place().is_some() && cluster.runs() == 2, "seed {seed}: {:?}", cluster.reported());
+    }
+    let mut cluster = TestCluster::new(1, 3, Some(InjectedBug::IgnoreLostKeys));
+    cluster.deploy(strict());
+    cluster.wait("its first run", 10_000, |cluster| cluster.place().is_some());
+    cluster.world.delete_lock_keys();
+    cluster.world.run_until(cluster.world.now_ms() + 11_000);
+    let broken = cluster.world.promises.violations();
+    assert!(broken.first().is_some_and(|one| one.promise == STRICT), "{broken:?}");
+}
+
+#[test]
 fn a_resumed_steward_catches_up_before_it_acts() {
     for seed in 1..=40 {
         let mut cluster = TestCluster::new(seed, 4, None);

@@ -63,6 +63,16 @@ impl Locks {
     }
 
     async fn lease_request_at(&self, voter: PeerId, ask: &LockRequest) -> io::Result<LeaseResult> {
+        match (ask, self.send_lease_request(voter, ask).await) {
+            // A voter of release 0.1.0 closes the stream on this request. It can only renew without checking the key.
+            (LockRequest::RenewHeld { lease, .. }, Err(error)) if error.kind() != io::ErrorKind::TimedOut => {
+                self.send_lease_request(voter, &LockRequest::Renew { lease: *lease }).await
+            }
+            (_, result) => result,
+        }
+    }
+
+    async fn send_lease_request(&self, voter: PeerId, ask: &LockRequest) -> io::Result<LeaseResult> {
         let waits =
             if let LockRequest::Await { wait_ms, .. } = ask { Duration::from_millis(*wait_ms) } else { Duration::ZERO };
         let exchange = async {
@@ -115,6 +125,11 @@ async fn execute(group: &Group, ask: &LockRequest) -> Result<LockResponse, Reque
             group.grant_as(*lease, *ttl_seconds).await.map(|_| LockResponse::Lives)
         }
         LockRequest::Renew { lease } => group.renew(*lease).await.map(|_| LockResponse::Lives),
+        LockRequest::RenewHeld { name, lease } => {
+            let key = QueuePosition::of(&named(name), *lease, 0).key;
+            let holds = group.renew(*lease).await?.keys.iter().any(|attached| attached.0 == key);
+            Ok(if holds { LockResponse::Lives } else { LockResponse::Gone })
+        }
         LockRequest::Enqueue { name, lease, holder } => {
             let place = group.enqueue(&named(name), *lease, holder.clone().into_bytes()).await?;
             Ok(LockResponse::Placed { token: place.token })
@@ -153,4 +168,17 @@ async fn current_holder(group: &Group, place: QueuePosition) -> Result<LockRespo
 
 fn named(name: &str) -> Vec<u8> {
     [SINGLETONS, name].concat().into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use rialto_locks_service::reserved;
+
+    use super::*;
+
+    #[test]
+    fn the_keys_and_leases_of_tasks_are_reserved() {
+        assert!(SINGLETONS.starts_with(reserved::PREFIX) && ONCE.starts_with(reserved::PREFIX));
+        assert_eq!(rialto_protocol::lease::RESERVED_LEASES, reserved::LEASES);
+    }
 }
