@@ -1,4 +1,4 @@
-//! Deletes conntrack entries that still point to tasks that are gone.
+//! Deletes conntrack entries that still point to tasks that are gone, or that the rules would not have admitted.
 //!
 //! The kernel translates an address once per flow. A UDP sender would therefore reach a dead task forever, and a TCP
 //! client would keep retransmitting its SYN to it. An established connection needs no help, because the client sees it
@@ -7,32 +7,25 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use nix::libc::{self, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, setsockopt, socket, sockopt,
-};
-use nix::sys::time::{TimeVal, TimeValLike};
+use nix::libc::{self, NLM_F_ACK, NLM_F_DUMP};
 use rialto_protocol::model::Range;
 
-/// The receive timeout. The kernel responds at once or not at all.
-const WAIT_SECONDS: i64 = 5;
+use super::access::{Access, Flow};
+use super::nfnetlink::{self, NESTED, attribute, find, kind, request};
+
 /// A live task answers a SYN within this time. A lost SYN is not retransmitted for a second.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
-/// The largest buffer that the kernel fills.
-const BUFFER: usize = 32 << 10;
-/// The sizes of the netlink header (see netlink(7)) and of the netfilter header.
-const HEAD: usize = 16;
-const FAMILY: usize = 4;
 
 /// Message types and attributes from `linux/netfilter/nfnetlink_conntrack.h`.
-const GET: u16 = 1;
-const DELETE: u16 = 2;
+const GET: u16 = kind(libc::NFNL_SUBSYS_CTNETLINK, 1);
+const DELETE: u16 = kind(libc::NFNL_SUBSYS_CTNETLINK, 2);
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const STATUS: u16 = 3;
+const MARK: u16 = 8;
 const FILTER: u16 = 25;
 const STATUS_MASK: u16 = 26;
 const FILTER_REPLY: u16 = 2;
@@ -47,14 +40,11 @@ const NUMBER: u16 = 1;
 const ANSWERED: u32 = 1 << 1;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
-/// Marks an attribute that contains other attributes.
-const NESTED: u16 = 0x8000;
 
 /// Deletes the UDP flows and unanswered TCP flows that were translated to a task that is not in `there`. Returns their
 /// number.
 pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
-    let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)?;
-    setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::seconds(WAIT_SECONDS))?;
+    let socket = nfnetlink::open()?;
     let unanswered = [attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANSWERED.to_be_bytes())].concat();
     let dump = |protocol, status: &[u8]| -> io::Result<Vec<Vec<u8>>> {
         let protocol = attribute(PROTOCOL | NESTED, &attribute(NUMBER, &[protocol]));
@@ -79,6 +69,32 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
     Ok(datagrams.len() + begun.len())
 }
 
+/// Deletes the flows that `access` rejects, so that the rules check their next packet. Returns their number.
+pub fn forget_rejected(access: &Access) -> io::Result<usize> {
+    let socket = nfnetlink::open()?;
+    let mut rejected = Vec::new();
+    request(&socket, GET, NLM_F_DUMP, &[], |entry| {
+        if flow(entry).is_some_and(|flow| access.rejects(flow)) {
+            rejected.extend(find(entry, ORIGINAL).map(<[u8]>::to_vec));
+        }
+    })?;
+    forget(&socket, &rejected)?;
+    Ok(rejected.len())
+}
+
+fn flow(entry: &[u8]) -> Option<Flow> {
+    let (original, reply) = (find(entry, ORIGINAL)?, find(entry, REPLY)?);
+    let from = address(original, SOURCE)?;
+    let mark = find(entry, MARK).and_then(<[u8]>::first_chunk).map_or(0, |mark| u32::from_be_bytes(*mark));
+    Some(Flow { from, to: address(reply, SOURCE)?, masqueraded: address(reply, DESTINATION)? != from, mark })
+}
+
+/// Returns the source or destination address of a tuple.
+fn address(tuple: &[u8], which: u16) -> Option<Ipv4Addr> {
+    let bytes: [u8; 4] = find(find(tuple, ADDRESSES)?, which)?.try_into().ok()?;
+    Some(Ipv4Addr::from(bytes))
+}
+
 /// Deletes the flows with these original tuples.
 fn forget(socket: &OwnedFd, flows: &[Vec<u8>]) -> io::Result<()> {
     for flow in flows {
@@ -100,80 +116,10 @@ fn flow_to_another<'a>(flow: &'a [u8], range: Range, there: &BTreeSet<Ipv4Addr>)
         [TCP] => u32::from_be_bytes(*find(flow, STATUS)?.first_chunk()?) & ANSWERED == 0,
         _ => false,
     };
-    let address = |direction, which| {
-        let bytes: [u8; 4] = find(find(direction, ADDRESSES)?, which)?.try_into().ok()?;
-        Some(Ipv4Addr::from(bytes))
-    };
     let (asked, answers) = (address(original, DESTINATION)?, address(reply, SOURCE)?);
     let is_gone =
         asked != answers && range.contains(answers) && !range.is_service(answers) && !there.contains(&answers);
     (may_move && is_gone).then_some(original)
-}
-
-/// Sends one request and passes each response message to the callback.
-fn request(
-    socket: &OwnedFd,
-    what: u16,
-    flags: i32,
-    attributes: &[u8],
-    mut on_message: impl FnMut(&[u8]),
-) -> io::Result<()> {
-    let kind = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | what;
-    let length = (HEAD + FAMILY + attributes.len()) as u32;
-    let mut message = Vec::with_capacity(length as usize);
-    message.extend(length.to_ne_bytes());
-    message.extend(kind.to_ne_bytes());
-    message.extend(((NLM_F_REQUEST | flags) as u16).to_ne_bytes());
-    message.extend([0; 8]);
-    message.extend([libc::AF_INET as u8, 0, 0, 0]);
-    message.extend(attributes);
-    send(socket.as_raw_fd(), &message, MsgFlags::empty())?;
-    let mut buffer = vec![0; BUFFER];
-    loop {
-        let length = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-        let mut rest = &buffer[..length];
-        while let Some((head, _)) = rest.split_at_checked(HEAD) {
-            let length = u32::from_ne_bytes([head[0], head[1], head[2], head[3]]) as usize;
-            let body = rest.get(HEAD..length).ok_or(io::ErrorKind::InvalidData)?;
-            match i32::from(u16::from_ne_bytes([head[4], head[5]])) {
-                NLMSG_DONE => return Ok(()),
-                NLMSG_ERROR => {
-                    let code = body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
-                    return if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) };
-                }
-                _ => on_message(body.get(FAMILY..).unwrap_or_default()),
-            }
-            rest = rest.get(aligned(length)..).unwrap_or_default();
-        }
-    }
-}
-
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = 4 + value.len();
-    let mut bytes = Vec::with_capacity(aligned(length));
-    bytes.extend((length as u16).to_ne_bytes());
-    bytes.extend(kind.to_ne_bytes());
-    bytes.extend(value);
-    bytes.resize(aligned(length), 0);
-    bytes
-}
-
-/// Returns the value of the first attribute of this type.
-fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
-        let [low, high, kind_low, kind_high] = *attributes.first_chunk()?;
-        let length = usize::from(u16::from_ne_bytes([low, high]));
-        let value = attributes.get(4..length)?;
-        if u16::from_ne_bytes([kind_low, kind_high]) & !NESTED == kind {
-            return Some(value);
-        }
-        attributes = attributes.get(aligned(length)..)?;
-    }
-}
-
-/// Netlink aligns messages and attributes to four bytes.
-fn aligned(length: usize) -> usize {
-    length.next_multiple_of(4)
 }
 
 #[cfg(test)]

@@ -16,20 +16,26 @@
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `reconciler` | Applies the desired state |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
-//! | `netlink`, `conntrack` | Links, addresses and routes; stale flows |
+//! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
+//! | `netlink` | Links, addresses and routes |
+//! | `conntrack`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
 //! | `published_ports`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
 //! | `firewall` | Opens the host's firewall |
 
+mod access;
 mod conntrack;
 mod firewall;
+mod monitor;
 pub mod namespace;
 mod netlink;
+mod nfnetlink;
 mod nft;
 pub mod path;
 mod published_ports;
 mod reconciler;
 mod rules;
 mod ruleset;
+mod tables;
 mod udp_relay;
 
 use std::collections::BTreeSet;
@@ -52,7 +58,9 @@ use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
 pub use reconciler::Reconciler;
 
-/// How long a starting task waits for the machine's subnet and bridge.
+/// How long a starting task waits for the first setup of the network. After a boot, the kernel must load modules for it.
+const SET_UP_WITHIN: Duration = Duration::from_secs(300);
+/// How long a starting task waits for a change of the machine's subnet.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 /// The name prefix of every peer's bridge.
 const BRIDGE: &str = "rialto-";
@@ -176,6 +184,11 @@ impl Network {
         Gateway(self.0.local_net.subscribe())
     }
 
+    /// Waits a limited time until the bridge and the rules exist.
+    pub(super) async fn wait_until_set_up(&self) {
+        set_up(self.0.local_net.subscribe()).await;
+    }
+
     /// Creates a network namespace for a task and connects it to the bridge.
     pub async fn attach(&self, claim: ClaimId, address: Ipv4Addr) -> Result<Namespace, String> {
         let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
@@ -260,6 +273,11 @@ impl Network {
     }
 }
 
+async fn set_up(mut local_net: watch::Receiver<Option<LocalNetwork>>) {
+    // After a timeout, attaching the task reports the failure.
+    let _ = timeout(SET_UP_WITHIN, local_net.wait_for(Option::is_some)).await;
+}
+
 /// Waits until the machine's subnet contains `address`. The subnet may be about to change.
 async fn local_net_for(
     address: Ipv4Addr,
@@ -341,5 +359,20 @@ mod tests {
         let moves = async { local_net.send_replace(Some(after)) };
         let (found, _) = tokio::join!(local_net_for(address, local_net.subscribe()), moves);
         assert_eq!(found, Ok(after));
+    }
+
+    #[tokio::test]
+    async fn a_task_waits_for_a_slow_first_setup() {
+        let ready = LocalNetwork { subnet: Range::DEFAULT.subnet(1), bridge: 7 };
+        let local_net = watch::Sender::new(None);
+        let attach = async {
+            set_up(local_net.subscribe()).await;
+            local_net_for(ready.subnet.tasks_after(None).next().unwrap(), local_net.subscribe()).await
+        };
+        let boot = async {
+            tokio::time::sleep(READY_WITHIN + Duration::from_millis(200)).await;
+            local_net.send_replace(Some(ready));
+        };
+        assert_eq!(tokio::join!(attach, boot).0, Ok(ready));
     }
 }

@@ -16,8 +16,8 @@ use super::netlink::{Address, Route};
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
 use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
-use super::ruleset::Ruleset;
-use super::{LocalNetwork, Network, bridge_is_filtered, conntrack, firewall, nft};
+use super::tables::Tables;
+use super::{LocalNetwork, Network, bridge_is_filtered, conntrack, firewall};
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
@@ -29,8 +29,6 @@ pub struct Reconciler {
     local_net: Option<LocalNetwork>,
     /// The index and source address of this machine's tunnel interface.
     tunnel: Option<(u32, IpAddr)>,
-    /// The loaded table that guards the tunnel, or `None` if unknown.
-    guard: Option<String>,
     /// The installed routes, or `None` if an earlier run may have left some.
     routes: Option<BTreeSet<Route>>,
     /// Whether the bridge ports are configured for `br_netfilter`.
@@ -38,8 +36,7 @@ pub struct Reconciler {
     /// Warnings about the host's firewall.
     firewall_warnings: Vec<String>,
     own: Vec<IpAddr>,
-    /// The loaded rules, or `None` if unknown.
-    rules: Option<Ruleset>,
+    tables: Tables,
     published_ports: PublishedPorts,
     /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
     behind: Option<BTreeSet<Ipv4Addr>>,
@@ -47,17 +44,17 @@ pub struct Reconciler {
 }
 
 impl Reconciler {
+    /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
         Self {
+            tables: Tables::new(network.0.names.clone()),
             network,
             local_net: None,
             tunnel: None,
-            guard: None,
             routes: None,
             filtered: bridge_is_filtered(),
             firewall_warnings: Vec::new(),
             own: Vec::new(),
-            rules: None,
             published_ports: PublishedPorts::default(),
             behind: None,
             machines: None,
@@ -79,7 +76,9 @@ impl Reconciler {
         }
         let desired_ports = rules::published_ports(apps);
         self.published_ports.open(&desired_ports, &self.own);
-        self.load(range, subnet, &machines.others, apps).await?;
+        let held = self.published_ports.held();
+        let desired = Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own };
+        self.tables.load(&desired).await?;
         self.leave(range, rules::behind(apps, &desired_ports)).await;
         self.show();
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
@@ -91,10 +90,7 @@ impl Reconciler {
     /// free.
     pub async fn look_again(&mut self) {
         self.machines = None;
-        if self.rules.is_some() && !nft::has_table(&self.network.0.names.table).await {
-            tracing::warn!("the nftables rules of the task network were removed; reloading them");
-            (self.rules, self.guard) = (None, None);
-        }
+        self.tables.check().await;
         if self.local_net.is_some() {
             self.firewall_warnings = firewall::open(&self.network.0.names.bridge).await;
         }
@@ -107,11 +103,16 @@ impl Reconciler {
         }
     }
 
+    /// Waits until the host's firewall has changed. Cancel-safe.
+    pub(crate) async fn firewall_changed(&self) {
+        self.tables.firewall_changed().await;
+    }
+
     /// Creates the bridge and gives it the gateway address.
     async fn set_up_bridge(&mut self, range: Range, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
         let names = &inner.names;
-        (self.local_net, self.tunnel, self.routes, self.rules, self.machines) = (None, None, None, None, None);
+        (self.local_net, self.tunnel, self.routes, self.machines) = (None, None, None, None);
         let left = inner.netlink.index(&names.bridge).await?;
         let addresses = inner.netlink.addresses().await?;
         let own: Vec<IpAddr> = addresses.iter().filter(|one| Some(one.link) == left).map(|one| one.ip).collect();
@@ -119,7 +120,7 @@ impl Reconciler {
             // Another machine has taken the old subnet, or the range has changed. The tasks in that subnet are about to
             // stop.
             inner.netlink.delete(&names.bridge).await?;
-            self.guard = None;
+            self.tables.release_tunnel().await;
             self.network.remove_tunnel(&names.tunnel).await?;
         }
         let bridge = inner.netlink.bridge(&names.bridge, mac(&inner.settings.me)).await?;
@@ -243,47 +244,7 @@ impl Reconciler {
         if self.tunnel.is_none() {
             return Ok(());
         }
-        let wanted = rules::tunnel(&self.network.0.names.tunnel, others);
-        if self.guard.as_ref() != Some(&wanted) {
-            nft::run(&wanted).await?;
-            self.guard = Some(wanted);
-        }
-        Ok(())
-    }
-
-    /// Loads the changed rules, or the whole table if its current content is unknown.
-    async fn load(
-        &mut self,
-        range: Range,
-        subnet: Subnet,
-        machines: &[MachineNet],
-        apps: &BTreeMap<String, AppNet>,
-    ) -> io::Result<()> {
-        let held = self.published_ports.held();
-        let wanted = rules::rules(&Desired { range, subnet, machines, apps, held: &held, own: &self.own });
-        let names = &self.network.0.names;
-        let table = format!("ip {}", names.table);
-        if let Some(before) = &self.rules {
-            let script = wanted.script(&table, before);
-            if script.is_empty() {
-                return Ok(());
-            }
-            match nft::run(&script).await {
-                Ok(()) => {
-                    self.rules = Some(wanted);
-                    return Ok(());
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot update the nftables rules; reloading the whole table");
-                    // A flush of this table may have removed the tunnel's table too.
-                    (self.rules, self.guard) = (None, None);
-                }
-            }
-        }
-        let whole = rules::table(&names.table, &names.bridge, range, subnet) + &wanted.script(&table, &bare());
-        nft::run(&whole).await?;
-        self.rules = Some(wanted);
-        Ok(())
+        self.tables.guard_tunnel(rules::tunnel(&self.network.0.names.tunnel, others)).await
     }
 
     /// Redirects UDP flows and unanswered TCP connections away from tasks that the rules no longer forward to.
@@ -317,14 +278,6 @@ fn forward() -> io::Result<()> {
 
 fn route_error(whose: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot route to the tasks of {whose}: {error}"))
-}
-
-/// Returns the initial content of a new table.
-fn bare() -> Ruleset {
-    let mut bare = Ruleset::default();
-    bare.sets.insert("machines".into(), ("ipv4_addr", BTreeSet::new()));
-    bare.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", BTreeSet::new()));
-    bare
 }
 
 /// Returns the source address for reaching `at`: one on the same segment, or else the kernel's choice.

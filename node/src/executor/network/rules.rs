@@ -1,7 +1,7 @@
 //! Generates the nftables rules for network isolation, service addresses and published ports.
 //!
 //! The host routes all task traffic, so these rules see every packet. The source machine translates a service address
-//! to a random task of the service. The destination machine decides whether the sender may reach that task.
+//! to a random task of the service. The machines at both ends decide whether the sender may reach that task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,6 +14,8 @@ use super::ruleset::Ruleset;
 
 /// The conntrack mark for connections to a published port. Any client that reaches the machine may make them.
 pub const PUBLISHED_MARK: &str = "0x52000000";
+/// The same mark as a number.
+pub const PUBLISHED_BITS: u32 = 0x5200_0000;
 
 /// The desired state from which the rules are generated.
 pub struct Desired<'a> {
@@ -63,6 +65,9 @@ pub fn behind(apps: &BTreeMap<String, AppNet>, published_ports: &PortMap) -> BTr
 /// The chain `fitting` clamps the TCP MSS in both directions, because an external client may never learn that a packet
 /// was too large for a tunnel. DNS queries to the gateway bypass published ports. The gateway address is restricted to
 /// tasks; by default the kernel would answer it on any interface.
+///
+/// The chain `outward` repeats the destination's check at the source. Tasks on different machines thus stay isolated
+/// while the rules of one machine are missing.
 pub fn table(name: &str, bridge: &str, range: Range, subnet: Subnet) -> String {
     let slash = |(base, prefix): (Ipv4Addr, u8)| format!("{base}/{prefix}");
     let (tasks, services) = (slash(range.tasks()), slash(range.services()));
@@ -109,6 +114,7 @@ table ip {name} {{
     ip daddr {services} jump nobody
     oifname "{bridge}" goto inward
     iifname "{bridge}" ip saddr != {subnet} drop
+    iifname "{bridge}" ip daddr {tasks} goto outward
   }}
   chain own {{
     type filter hook output priority 0; policy accept;
@@ -117,6 +123,12 @@ table ip {name} {{
   chain nobody {{
     meta l4proto tcp reject with tcp reset
     reject with icmp type host-unreachable
+  }}
+  chain outward {{
+    ct state established,related accept
+    ct mark and {PUBLISHED_MARK} == {PUBLISHED_MARK} accept
+    ip daddr @machines accept
+    ip saddr vmap @guarded
   }}
   chain inward {{
     ct state established,related accept
@@ -163,6 +175,24 @@ pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     services(wanted, &mut rules);
     published(wanted, &mut rules);
     guards(wanted, &mut rules);
+    let machines = machines(wanted).iter().map(Ipv4Addr::to_string).collect();
+    rules.sets.insert("machines".into(), ("ipv4_addr", machines));
+    let here = wanted.apps.values().flat_map(|app| &app.here);
+    let itself = here.map(|task| format!("{} . {}", task.address, task.address)).collect();
+    rules.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", itself));
+    rules
+}
+
+/// Returns the initial content of a new table.
+pub fn bare() -> Ruleset {
+    let mut bare = Ruleset::default();
+    bare.sets.insert("machines".into(), ("ipv4_addr", BTreeSet::new()));
+    bare.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", BTreeSet::new()));
+    bare
+}
+
+/// Returns the addresses of all machines, which may reach every task.
+pub fn machines(wanted: &Desired<'_>) -> BTreeSet<Ipv4Addr> {
     let others = wanted.machines.iter().flat_map(|machine| {
         let advertised = machine.addresses.iter().filter_map(|address| ip_of(address));
         let in_range = [machine.subnet.base(), machine.subnet.gateway()];
@@ -170,12 +200,7 @@ pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     });
     let own = wanted.own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
     let own = own.chain([wanted.subnet.base(), wanted.subnet.gateway()]);
-    let machines = others.chain(own).filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string()).collect();
-    rules.sets.insert("machines".into(), ("ipv4_addr", machines));
-    let here = wanted.apps.values().flat_map(|app| &app.here);
-    let itself = here.map(|task| format!("{} . {}", task.address, task.address)).collect();
-    rules.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", itself));
-    rules
+    others.chain(own).filter(|ip| !ip.is_loopback()).collect()
 }
 
 /// Parses the address from `IP:PORT`.
@@ -228,7 +253,7 @@ fn to_one_of(tasks: &[String]) -> String {
     }
 }
 
-/// Adds the isolation rules: a local task accepts traffic only from tasks that share a network with it.
+/// Adds the isolation rules: a local task exchanges traffic only with tasks that share a network with it.
 fn guards(wanted: &Desired<'_>, rules: &mut Ruleset) {
     let mut map = BTreeMap::new();
     let mut members: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -240,7 +265,7 @@ fn guards(wanted: &Desired<'_>, rules: &mut Ruleset) {
         let mut allow = Vec::new();
         for network in &task.networks {
             let set = format!("network_{}", digest(network));
-            allow.push(format!("ip saddr @{set} accept"));
+            allow.push(format!("ip saddr @{set} ip daddr @{set} accept"));
             let addresses = members.get(network.as_str()).cloned().unwrap_or_default();
             rules.sets.entry(set).or_insert(("ipv4_addr", addresses));
         }
@@ -321,7 +346,9 @@ mod tests {
         assert_eq!(rules.maps["services"]["10.216.0.9"], "goto service_0ad80009");
         let guard = rules.maps["guarded"]["10.208.4.2"].strip_prefix("goto ").unwrap();
         let [allow, drop] = &rules.chains[guard][..] else { panic!("{rules:?}") };
-        let set = allow.strip_prefix("ip saddr @").and_then(|rest| rest.strip_suffix(" accept")).unwrap();
+        let set = allow.strip_prefix("ip saddr @").and_then(|rest| rest.split(' ').next()).unwrap();
+        assert_eq!(*allow, format!("ip saddr @{set} ip daddr @{set} accept"));
+        assert_eq!(PUBLISHED_MARK, format!("{PUBLISHED_BITS:#x}"));
         assert_eq!((rules.sets[set].1.len(), drop.as_str()), (2, "drop"));
         assert_eq!(rules.maps["guarded"].len(), 1);
         assert!(rules.sets["machines"].1.contains("192.0.2.2"));

@@ -18,6 +18,8 @@ use crate::updates::Scope;
 
 /// Interval between checks that the kernel's state has not drifted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay between a change of the host's firewall and the next check. A reload consists of many changes.
+const FIREWALL_DELAY: Duration = Duration::from_millis(300);
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,6 +42,7 @@ async fn follow(network: Network, handle: Handle) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // A failure is retried every second but logged only once.
     let mut last_error: Option<String> = None;
+    let mut check_is_near = false;
     loop {
         let only = match &scope {
             Scope::Everything => None,
@@ -65,7 +68,14 @@ async fn follow(network: Network, handle: Handle) {
         last_error.clone_from(&failed);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            _ = ticks.tick() => reconciler.look_again().await,
+            _ = ticks.tick() => {
+                check_is_near = false;
+                reconciler.look_again().await;
+            }
+            () = reconciler.firewall_changed(), if !check_is_near => {
+                check_is_near = true;
+                ticks.reset_after(FIREWALL_DELAY);
+            }
             () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
         }
         let updates = changes.borrow_and_update();

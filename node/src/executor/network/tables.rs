@@ -1,0 +1,225 @@
+//! Loads this peer's nftables tables, and restores them as soon as another program changes them.
+//!
+//! A background job does the restoring from the last loaded state. It therefore waits neither for the brain nor for the
+//! reconciler's slower steps.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Notify};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::sleep;
+
+use super::access::Access;
+use super::monitor::Monitor;
+use super::rules::{self, Desired};
+use super::ruleset::Ruleset;
+use super::{Names, conntrack, nft};
+
+/// The pause after each round of notifications. It bounds the work that another program can cause.
+const PAUSE: Duration = Duration::from_millis(20);
+/// The interval between attempts to restore the tables.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// This peer's tables. Dropping the value leaves them in the kernel.
+pub struct Tables {
+    shared: Arc<Shared>,
+    /// The job that restores the tables. It starts with the first load.
+    job: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    names: Names,
+    monitor: Option<Monitor>,
+    state: Mutex<State>,
+    /// Wakes the job for damage that a load has noticed.
+    damaged: Notify,
+    firewall_changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    main: Option<Main>,
+    /// The script of the table that guards the tunnel.
+    guard: Option<String>,
+    /// Whether the kernel's tables may differ from `main` and `guard`.
+    damaged: bool,
+    /// Whether connections may have begun without the rules.
+    unchecked: bool,
+}
+
+/// The desired content of the main table.
+struct Main {
+    /// The script that replaces the table with its fixed part.
+    frame: String,
+    rules: Ruleset,
+    access: Access,
+}
+
+impl Tables {
+    /// Call it within a Tokio runtime.
+    pub fn new(names: Names) -> Self {
+        let monitor = Monitor::open()
+            .inspect_err(|error| tracing::warn!(%error, "cannot monitor nftables; checking the rules periodically"))
+            .ok();
+        let (damaged, firewall_changed) = (Notify::new(), Notify::new());
+        Self {
+            shared: Arc::new(Shared { names, monitor, state: Mutex::default(), damaged, firewall_changed }),
+            job: None,
+        }
+    }
+
+    /// Loads the changed rules of the main table, or the whole table if its content is unknown.
+    pub async fn load(&mut self, desired: &Desired<'_>) -> io::Result<()> {
+        let shared = &self.shared;
+        self.job.get_or_insert_with(|| tokio::spawn(shared.clone().restore_on_change()));
+        let frame = rules::table(&shared.names.table, &shared.names.bridge, desired.range, desired.subnet);
+        let main = Main { frame, rules: rules::rules(desired), access: Access::of(desired) };
+        let mut state = shared.state.lock().await;
+        let script = match &state.main {
+            Some(before) if before.frame == main.frame => Some(main.rules.script(&shared.table(), &before.rules)),
+            Some(_) => None,
+            None => {
+                // The table may have been removed while no peer was running.
+                state.unchecked = !nft::has_table(&shared.names.table).await;
+                None
+            }
+        };
+        state.main = Some(main);
+        match script.filter(|_| !state.damaged) {
+            Some(script) if script.is_empty() => {}
+            Some(script) => {
+                if let Err(error) = shared.run(&mut state, &script).await {
+                    tracing::warn!(%error, "cannot update the nftables rules; reloading the whole table");
+                    state.damaged = true;
+                }
+            }
+            None => state.damaged = true,
+        }
+        shared.repair(&mut state).await
+    }
+
+    /// Loads the table that guards the tunnel, if `script` has changed.
+    pub async fn guard_tunnel(&self, script: String) -> io::Result<()> {
+        let mut state = self.shared.state.lock().await;
+        if state.guard.as_ref() != Some(&script) {
+            self.shared.run(&mut state, &script).await?;
+            state.guard = Some(script);
+        }
+        Ok(())
+    }
+
+    /// Stops restoring the tunnel's table. Call it before removing the tunnel.
+    pub async fn release_tunnel(&self) {
+        self.shared.state.lock().await.guard = None;
+    }
+
+    /// Checks that the main table exists, if the kernel sends no notifications.
+    pub async fn check(&self) {
+        if self.shared.monitor.is_none() && !nft::has_table(&self.shared.names.table).await {
+            self.shared.mark_damaged(&mut *self.shared.state.lock().await);
+        }
+    }
+
+    /// Waits until the host's firewall has changed. Cancel-safe.
+    pub async fn firewall_changed(&self) {
+        self.shared.firewall_changed.notified().await;
+    }
+}
+
+impl Drop for Tables {
+    fn drop(&mut self) {
+        self.job.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl Shared {
+    fn table(&self) -> String {
+        format!("ip {}", self.names.table)
+    }
+
+    async fn restore_on_change(self: Arc<Self>) {
+        loop {
+            let notified = async { self.monitor.as_ref()?.wait().await.ok() };
+            tokio::select! {
+                Some(()) = notified => {}
+                () = self.damaged.notified() => {}
+            }
+            // The reconciler logs an error that persists.
+            while self.restore().await.is_err() {
+                sleep(RETRY_INTERVAL).await;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn restore(&self) -> io::Result<()> {
+        let mut state = self.state.lock().await;
+        self.read_changes(&mut state);
+        self.repair(&mut state).await
+    }
+
+    /// Reloads damaged tables, and then ends the connections that began without them.
+    async fn repair(&self, state: &mut State) -> io::Result<()> {
+        if state.damaged {
+            // The reload also undoes the changes that are still queued.
+            self.read_changes(state);
+            let Some(main) = &state.main else { return Ok(()) };
+            let content = main.rules.script(&self.table(), &rules::bare());
+            let script = [main.frame.as_str(), &content, state.guard.as_deref().unwrap_or_default()].concat();
+            state.damaged = false;
+            if let Err(error) = self.run(state, &script).await {
+                state.damaged = true;
+                return Err(error);
+            }
+        }
+        let Some(main) = state.main.as_ref().filter(|_| state.unchecked && !state.damaged) else { return Ok(()) };
+        let access = main.access.clone();
+        match spawn_blocking(move || conntrack::forget_rejected(&access)).await.map_err(io::Error::other).flatten() {
+            Ok(0) => {}
+            Ok(count) => tracing::warn!(count, "ended connections that began while the nftables rules were missing"),
+            Err(error) => tracing::warn!(%error, "cannot check the connections that began without the nftables rules"),
+        }
+        state.unchecked = false;
+        Ok(())
+    }
+
+    /// Runs a script as one transaction, and distinguishes its notifications from those of other programs.
+    async fn run(&self, state: &mut State, script: &str) -> io::Result<()> {
+        let Some(monitor) = &self.monitor else { return nft::run(script).await };
+        let before = monitor.generation();
+        self.read_changes(state);
+        let loaded = nft::run(script).await;
+        let changes = monitor.take(&self.names);
+        let own = u32::from(loaded.is_ok());
+        // A large script can overflow the queue by itself. The generation then shows that it was the only transaction.
+        let was_alone = before.is_some() && monitor.generation() == before.map(|before| before.wrapping_add(own));
+        if !was_alone && (changes.incomplete || changes.own_tables > own as usize) {
+            self.mark_damaged(state);
+        }
+        if !was_alone && (changes.incomplete || changes.firewall) {
+            self.firewall_changed.notify_one();
+        }
+        loaded
+    }
+
+    /// Reads the notifications that arrived while this peer was loading nothing.
+    fn read_changes(&self, state: &mut State) {
+        let Some(changes) = self.monitor.as_ref().map(|monitor| monitor.take(&self.names)) else { return };
+        if changes.incomplete || changes.own_tables > 0 {
+            self.mark_damaged(state);
+        }
+        if changes.incomplete || changes.firewall {
+            self.firewall_changed.notify_one();
+        }
+    }
+
+    fn mark_damaged(&self, state: &mut State) {
+        if state.main.is_some() && !state.damaged {
+            tracing::warn!("the nftables rules of the task network were changed or removed; restoring them");
+        }
+        (state.damaged, state.unchecked) = (true, true);
+        self.damaged.notify_one();
+    }
+}
