@@ -217,13 +217,18 @@ Examples:
   rialto logs -f shop.web            # follow all tasks of a service
   rialto logs --tail 20 shop         # the last 20 lines of each task
   rialto logs --since 10m -t shop    # the last ten minutes, with timestamps
+  rialto logs --previous shop.web.1  # the attempt before the last restart
   rialto logs --since 2026-11-22T10:00:00Z --until 2026-11-22T10:05:00Z shop
 
-Past output of several tasks is merged by timestamp. With `-f`, new output is printed as it arrives.")]
+Past output of several tasks is merged by timestamp. With `-f`, new output is printed as it arrives.
+With `--since` or `--until`, the output includes the earlier attempts of each task.")]
 pub struct Logs {
     /// Keep printing new output while the tasks run.
     #[arg(short, long)]
     pub follow: bool,
+    /// Show the attempt before the current one, such as one that crashed.
+    #[arg(short, long, conflicts_with = "follow")]
+    pub previous: bool,
     /// Start this many lines before the end of each task's output.
     #[arg(short = 'n', long, value_name = "LINES")]
     pub tail: Option<u32>,
@@ -375,7 +380,7 @@ pub struct Events {
     pub after: Option<String>,
 }
 
-/// Check the peer's cgroups, ports, privileges and clock.
+/// Check the peer's kernel, cgroups, ports, privileges and clock.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:

@@ -16,6 +16,7 @@ mod peer;
 mod prompt;
 mod table;
 mod terminal;
+mod whole_lines;
 
 use std::process::ExitCode;
 

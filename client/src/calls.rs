@@ -378,8 +378,19 @@ impl Client {
     /// With `follow`, the stream continues while the tasks run, and an output line without data marks the end of each
     /// task's backlog.
     pub async fn logs(&self, name: &str, follow: bool, part: Part) -> Result<Lines<LogLine>, Error> {
+        self.logs_with(name, follow.then_some("follow"), part).await
+    }
+
+    /// Streams the output of the attempt before the current one of each task (`GET /v1/logs/{name}?previous=true`).
+    pub async fn previous_logs(&self, name: &str, part: Part) -> Result<Lines<LogLine>, Error> {
+        self.logs_with(name, Some("previous"), part).await
+    }
+
+    async fn logs_with(&self, name: &str, switch: Option<&str>, part: Part) -> Result<Lines<LogLine>, Error> {
         let mut query = Query::new(format!("/v1/logs/{}", escaped(name)));
-        query.add("follow", follow.then_some("true"));
+        if let Some(switch) = switch {
+            query.add(switch, Some("true"));
+        }
         for (key, value) in [("tail", part.tail.map(u64::from)), ("since", part.since), ("until", part.until)] {
             query.add(key, value.map(|value| value.to_string()).as_deref());
         }

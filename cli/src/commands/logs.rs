@@ -1,6 +1,6 @@
 //! `rialto logs`: prints task output, merging several tasks by timestamp.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base64::Engine;
@@ -14,6 +14,7 @@ use crate::args::{Format, Logs};
 use crate::exit::{self, Exit, Failure};
 use crate::human;
 use crate::output::{Output, pass, report};
+use crate::whole_lines::{IDLE_MAX, WholeLines};
 
 /// When following, the maximum time to buffer lines while a machine has not sent its backlog.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,9 +27,15 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     let part = Part { tail: logs.tail, since: ms(logs.since), until: ms(logs.until) };
     // There is nothing to follow if `--until` is in the past.
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
-    let mut lines = client.logs(&logs.name, follows, part).await?;
-    let mut printer =
-        Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, prefixer: Prefixer::default() };
+    let mut lines = match logs.previous {
+        true => client.previous_logs(&logs.name, part).await?,
+        false => client.logs(&logs.name, follows, part).await?,
+    };
+    let mut printer = Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, width: 0 };
+    let is_json = out.format == Format::Json;
+    // The live output of one task is passed on as it arrives, so that prompts and progress bars show.
+    let joins = !follows || is_json || printer.has_prefix();
+    let mut whole = WholeLines::default();
     let mut merger = match follows {
         true => Merger::until_markers(
             rows.iter().filter(|row| row.started_at.is_some()).map(|row| row.task.clone()).collect(),
@@ -37,29 +44,32 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     };
     let backlog_deadline = Instant::now() + BACKLOG_TIMEOUT;
     let mut worst = Exit::Done;
-    loop {
-        let next = match follows && merger.holds {
-            true => timeout_at(backlog_deadline, lines.next()).await,
-            false => Ok(lines.next().await),
+    let ended = loop {
+        let awaits_backlog = follows && merger.holds;
+        let next = match follows {
+            _ if awaits_backlog => timeout_at(backlog_deadline, lines.next()).await,
+            true if is_json && !whole.is_empty() => timeout_at(Instant::now() + IDLE_MAX, lines.next()).await,
+            _ => Ok(lines.next().await),
         };
         let ready = match next {
-            Err(_) => merger.release(),
-            Ok(line) => match line? {
-                None => break,
-                Some(LogLine::Failed(problem)) => {
-                    worst = exit::of_code(problem.code);
-                    report(format!("rialto: {}", problem.message));
-                    continue;
-                }
-                Some(line) => merger.add(line),
-            },
+            Err(_) if awaits_backlog => merger.release(),
+            Err(_) => whole.flush(),
+            Ok(Err(error)) => break Err(error),
+            Ok(Ok(None)) => break Ok(()),
+            Ok(Ok(Some(LogLine::Failed(problem)))) => {
+                worst = exit::of_code(problem.code);
+                report(format!("rialto: {}", problem.message));
+                continue;
+            }
+            Ok(Ok(Some(line))) if joins => whole.add(line).into_iter().flat_map(|line| merger.add(line)).collect(),
+            Ok(Ok(Some(line))) => merger.add(line),
         };
         ready.iter().try_for_each(|line| printer.show(line))?;
-    }
-    merger.release().iter().try_for_each(|line| printer.show(line))?;
-    for (stream, data) in printer.prefixer.rest() {
-        pass(&stream, &data)?;
-    }
+    };
+    let mut rest: Vec<LogLine> = whole.flush().into_iter().flat_map(|line| merger.add(line)).collect();
+    rest.extend(merger.release());
+    rest.iter().try_for_each(|line| printer.show(line))?;
+    ended?;
     Ok(worst)
 }
 
@@ -74,22 +84,37 @@ struct Printer {
     /// Whether to prefix lines with their task's name. The output of a single task is passed through unchanged.
     many: bool,
     timestamps: bool,
-    prefixer: Prefixer,
+    /// The length of the longest name so far.
+    width: usize,
 }
 
 impl Printer {
+    fn has_prefix(&self) -> bool {
+        self.many || self.timestamps
+    }
+
     fn show(&mut self, line: &LogLine) -> Result<(), Failure> {
         if self.out.format == Format::Json {
             return self.out.json_line(line);
         }
         let LogLine::Output { task, stream, at, data } = line else { return Ok(()) };
         let data = decode(data)?;
-        let stamp = self.timestamps.then(|| human::stamp(*at));
-        let data = match self.many || stamp.is_some() {
-            true => self.prefixer.add(self.many.then_some(task), task, stream, stamp.as_deref(), &data),
-            false => data,
-        };
-        Ok(pass(stream, &data)?)
+        Ok(pass(stream, &if self.has_prefix() { self.prefixed(task, *at, &data) } else { data })?)
+    }
+
+    /// Prefixes each line, and adds a missing final newline.
+    fn prefixed(&mut self, task: &str, at: u64, lines: &[u8]) -> Vec<u8> {
+        self.width = self.width.max(task.len());
+        let name = self.many.then(|| format!("{task:width$} | ", width = self.width));
+        let stamp = self.timestamps.then(|| format!("{} ", human::stamp(at)));
+        let prefix: String = name.into_iter().chain(stamp).collect();
+        let mut out = Vec::new();
+        for line in lines.split_inclusive(|byte| *byte == b'\n') {
+            out.extend_from_slice(prefix.as_bytes());
+            out.extend_from_slice(line.strip_suffix(b"\n").unwrap_or(line));
+            out.push(b'\n');
+        }
+        out
     }
 }
 
@@ -154,74 +179,16 @@ pub fn decode(data: &str) -> Result<Vec<u8>, Failure> {
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot decode the task's output: {error}")))
 }
 
-/// Longer lines are split.
-const LINE_BYTES_MAX: usize = 64 << 10;
-
-/// Prefixes each line with its task's name. Chunks may end mid-line, so incomplete lines are buffered.
-#[derive(Default)]
-struct Prefixer {
-    begun: BTreeMap<(String, String), Vec<u8>>,
-    width: usize,
-}
-
-impl Prefixer {
-    /// Returns the lines that `data` completes, prefixed with `name` and `stamp` if given.
-    fn add(&mut self, name: Option<&String>, task: &str, stream: &str, stamp: Option<&str>, data: &[u8]) -> Vec<u8> {
-        self.width = self.width.max(name.map_or(0, |name| name.len()));
-        let width = self.width;
-        let put = |out: &mut Vec<u8>, line: &[u8]| put(out, name.map(String::as_str), width, stamp, line);
-        let begun = self.begun.entry((task.to_string(), stream.to_string())).or_default();
-        begun.extend_from_slice(data);
-        let mut out = Vec::new();
-        while let Some(at) = begun.iter().position(|byte| *byte == b'\n') {
-            let rest = begun.split_off(at + 1);
-            put(&mut out, begun);
-            *begun = rest;
-        }
-        if begun.len() > LINE_BYTES_MAX {
-            begun.push(b'\n');
-            put(&mut out, begun);
-            begun.clear();
-        }
-        out
-    }
-
-    /// Returns the remaining lines that have no newline.
-    fn rest(self) -> Vec<(String, Vec<u8>)> {
-        let unended = self.begun.into_iter().filter(|(_, line)| !line.is_empty());
-        let whole = unended.map(|((task, stream), mut line)| {
-            line.push(b'\n');
-            let mut out = Vec::new();
-            put(&mut out, (self.width > 0).then_some(task.as_str()), self.width, None, &line);
-            (stream, out)
-        });
-        whole.collect()
-    }
-}
-
-fn put(out: &mut Vec<u8>, name: Option<&str>, width: usize, stamp: Option<&str>, line: &[u8]) {
-    if let Some(name) = name {
-        out.extend_from_slice(format!("{name:width$} | ").as_bytes());
-    }
-    if let Some(stamp) = stamp {
-        out.extend_from_slice(format!("{stamp} ").as_bytes());
-    }
-    out.extend_from_slice(line);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_prefixed_across_chunk_boundaries() {
-        let mut prefixer = Prefixer::default();
-        let mut add = |task: &str, data: &[u8]| prefixer.add(Some(&task.to_string()), task, "stdout", None, data);
-        let mut out = add("a.b.1", b"one\ntw");
-        out.extend(add("a.b.10", b"x\n\ny"));
-        out.extend(add("a.b.1", b"o\nthree"));
-        out.extend(prefixer.rest().into_iter().flat_map(|(_, line)| line));
-        let want = "a.b.1 | one\na.b.10 | x\na.b.10 | \na.b.1  | two\na.b.1  | three\na.b.10 | y\n";
+    fn each_line_is_prefixed_and_ended() {
+        let mut printer = Printer { out: Output { format: Format::Table }, many: true, timestamps: false, width: 0 };
+        let chunks = [("a.b.1", "one\n"), ("a.b.10", "x\n\n"), ("a.b.1", "two\nthree")];
+        let out = chunks.map(|(task, lines)| printer.prefixed(task, 0, lines.as_bytes())).concat();
+        let want = "a.b.1 | one\na.b.10 | x\na.b.10 | \na.b.1  | two\na.b.1  | three\n";
         assert_eq!(String::from_utf8(out).unwrap(), want);
     }
 
@@ -247,14 +214,5 @@ mod tests {
         assert_eq!(merger.add(line("b", 4)), [line("b", 4)]);
         let mut alone = Merger::until_markers(["a".to_string()].into());
         assert_eq!(alone.add(line("a", 1)), [line("a", 1)]);
-    }
-
-    #[test]
-    fn an_unterminated_line_is_bounded() {
-        let mut prefixer = Prefixer::default();
-        for _ in 0..100 {
-            prefixer.add(None, "a.b.1", "stdout", Some("now"), &[b'x'; 4096]);
-        }
-        assert!(prefixer.begun.values().all(|line| line.len() <= LINE_BYTES_MAX));
     }
 }

@@ -25,6 +25,7 @@ use super::wait::retry;
 use crate::args::{Format, Run};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, pass, report};
+use crate::whole_lines::{IDLE_MAX, WholeLines};
 use cursor::Cursor;
 use outcome::{Stopped, exit_status, has_ended};
 use signals::Signals;
@@ -57,9 +58,20 @@ pub async fn run(client: &Client, out: Output, run: Run) -> Result<Exit, Failure
     let rest = async {
         match lines {
             Ok(lines) => {
-                let following =
-                    Following { client, out, app: &app, task, printed: BTreeMap::new(), row: None, unread: None };
-                following.follow(lines, Stopping::new(client, &app, signals, deadline)).await
+                let mut following = Following {
+                    client,
+                    out,
+                    app: &app,
+                    task,
+                    printed: BTreeMap::new(),
+                    row: None,
+                    unread: None,
+                    json: WholeLines::default(),
+                };
+                let ended = following.follow(lines, Stopping::new(client, &app, signals, deadline)).await;
+                // A closed stdout has already determined the result.
+                let _ = following.flush_json();
+                ended
             }
             // Interrupted before the response. The run may or may not have started.
             Err(why) => tokio::select! {
@@ -119,10 +131,12 @@ struct Following<'a> {
     row: Option<TaskRow>,
     /// The reason why some output could not be read.
     unread: Option<String>,
+    /// The incomplete lines of JSON output.
+    json: WholeLines,
 }
 
 impl Following<'_> {
-    async fn follow(mut self, mut lines: Lines<LogLine>, mut stopping: Stopping<'_>) -> Result<Exit, Failure> {
+    async fn follow(&mut self, mut lines: Lines<LogLine>, mut stopping: Stopping<'_>) -> Result<Exit, Failure> {
         loop {
             tokio::select! {
                 line = lines.next() => match line {
@@ -139,6 +153,9 @@ impl Following<'_> {
                         report(format!("rialto: {error}"));
                         break;
                     }
+                },
+                () = tokio::time::sleep(IDLE_MAX), if !self.json.is_empty() => if self.flush_json().is_err() {
+                    stopping.begin(Stopped::Signal(signals::PIPE));
                 },
                 left = stopping.leaves() => return left,
             }
@@ -170,7 +187,7 @@ impl Following<'_> {
             return Ok(());
         }
         if self.out.format == Format::Json {
-            self.out.json_line(&line).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            self.print_json(line.clone()).map_err(|_| io::ErrorKind::BrokenPipe)?;
         }
         match line {
             LogLine::Output { stream, at, data, .. } => {
@@ -184,6 +201,18 @@ impl Following<'_> {
             LogLine::Failed(problem) => self.unread = Some(one_line(&problem.message)),
         }
         Ok(())
+    }
+
+    /// Prints a line as JSON. Output is printed in whole lines, and before the state that ends it.
+    fn print_json(&mut self, line: LogLine) -> Result<(), Failure> {
+        if matches!(&line, LogLine::State(row) if row.state != "running") {
+            self.flush_json()?;
+        }
+        self.json.add(line).iter().try_for_each(|line| self.out.json_line(line))
+    }
+
+    fn flush_json(&mut self) -> Result<(), Failure> {
+        self.json.flush().iter().try_for_each(|line| self.out.json_line(line))
     }
 
     fn see(&mut self, row: TaskRow) {
@@ -235,7 +264,7 @@ impl Following<'_> {
             let old = printed.entry(stream.clone()).or_default().known(*at, data.len());
             match self.out.format {
                 Format::Table => pass(stream, &data[old..])?,
-                Format::Json if old == 0 => self.out.json_line(&line)?,
+                Format::Json if old == 0 => self.print_json(line)?,
                 Format::Json => {}
             }
         }

@@ -155,30 +155,34 @@ fn frames(mut bytes: &[u8], outputs: &mut Vec<Output>) -> io::Result<u64> {
     Ok((all - bytes.len()) as u64)
 }
 
-/// Returns the last `lines` lines of the output.
-pub fn tail(mut outputs: Vec<Output>, lines: usize) -> Vec<Output> {
-    if lines == 0 {
-        return Vec::new();
-    }
-    let mut wanted = lines;
-    for at in (0..outputs.len()).rev() {
-        let bytes = &outputs[at].bytes;
-        // A final newline ends the last line and does not start a new one.
-        let looked_at = if at + 1 == outputs.len() { bytes.len().saturating_sub(1) } else { bytes.len() };
-        for index in (0..looked_at).rev() {
-            if bytes[index] == b'\n' {
-                wanted = wanted.saturating_sub(1);
-                if wanted == 0 {
-                    let kept = bytes[index + 1..].to_vec();
-                    outputs[at].bytes = kept;
-                    outputs.drain(..at);
-                    outputs.retain(|output| !output.bytes.is_empty());
-                    return outputs;
-                }
+/// Returns the last `lines` lines of the output. Each stream has its own lines, which the other stream may interrupt.
+pub fn tail(outputs: Vec<Output>, lines: usize) -> Vec<Output> {
+    let (mut remaining, mut kept) = (lines, Vec::new());
+    // For each stream: whether its last line is counted, and whether the start of its oldest kept line is found.
+    let (mut begun, mut complete) = ([false; 2], [false; 2]);
+    for mut output in outputs.into_iter().rev() {
+        let stream = output.stream as usize;
+        if complete[stream] {
+            continue;
+        }
+        for index in (0..output.bytes.len()).rev() {
+            // The last byte of a stream ends a line, even if it is not a newline.
+            if std::mem::replace(&mut begun[stream], true) && output.bytes[index] != b'\n' {
+                continue;
             }
+            if remaining == 0 {
+                complete[stream] = true;
+                output.bytes.drain(..=index);
+                break;
+            }
+            remaining -= 1;
+        }
+        if !output.bytes.is_empty() {
+            kept.push(output);
         }
     }
-    outputs
+    kept.reverse();
+    kept
 }
 
 #[cfg(test)]
@@ -249,5 +253,14 @@ mod tests {
         bytes.truncate(20);
         fs::write(dir.path().join("log"), &bytes).unwrap();
         assert_eq!(read(dir.path(), 0, 1000).unwrap(), (vec![], 0));
+    }
+
+    #[test]
+    fn a_tail_keeps_a_line_that_the_other_stream_interrupts() {
+        let output = |stream, text: &str| Output { stream, bytes: text.into(), at: 0 };
+        let all =
+            vec![output(Stream::Stdout, "a\nlo"), output(Stream::Stderr, "x\ny\n"), output(Stream::Stdout, "ng\n")];
+        assert_eq!(text(&tail(all.clone(), 1)), "long\n");
+        assert_eq!(text(&tail(all, 2)), "loy\nng\n");
     }
 }

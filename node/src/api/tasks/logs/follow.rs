@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::cursor::LogCursor;
+use super::earlier::{EarlierAttempts, print_earlier};
 use super::reader::{SuspendedLog, print};
 use super::store::LogRange;
 use crate::api::Api;
@@ -51,17 +52,23 @@ pub async fn follow(api: Arc<Api>, what: Follow, mut watcher: Watcher, lines: Li
     let mut suspended: Vec<SuspendedLog> = Vec::new();
     let mut unfinished: BTreeSet<String> = BTreeSet::new();
     let mut over = pin!(sleep_until_wall(&api, part.until));
+    let mut earlier: Option<EarlierAttempts> = None;
     loop {
-        let fresh = selector.fresh(&watcher.seen).into_iter();
-        let fresh = fresh.map(|(claim, part)| (claim, LogCursor::start_of(part)));
+        let fresh = selector.fresh(&watcher.seen);
+        let earlier = earlier.get_or_insert_with(|| EarlierAttempts::select(&target, &watcher.seen, part, &fresh));
+        let fresh = fresh.into_iter().map(|(claim, part)| (claim, LogCursor::start_of(part)));
         for (claim, cursor) in fresh.chain(take_resumable(&mut suspended, &watcher.seen)) {
             let name = claim.claim.hex();
             unfinished.insert(name.clone());
             let (api, watcher, lines) = (api.clone(), watcher.clone(), lines.clone());
             // There may be a thousand ended logs. Reading all at once would exhaust follower slots and memory.
-            let slot = has_ended(&claim.row).then(|| slots.clone().acquire_owned());
+            let (slots, earlier) = (slots.clone(), earlier.take(&claim));
             printing.spawn(async move {
-                let _slot = OptionFuture::from(slot).await;
+                if !earlier.is_empty() {
+                    let _slot = slots.acquire().await;
+                    print_earlier(&api, &earlier, &claim, part, &lines).await;
+                }
+                let _slot = OptionFuture::from(has_ended(&claim.row).then(|| slots.acquire())).await;
                 let suspended = print(&api, &claim, cursor, Some(watcher), &lines).await;
                 (name, suspended)
             });

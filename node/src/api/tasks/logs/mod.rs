@@ -1,9 +1,10 @@
 //! `GET /v1/logs/{name}`: reads or follows task output, locally or from the task's machine.
 //!
 //! `store` is the interface to local logs. `reader` reads one claim's log and uses `cursor` to resume it. `follow`
-//! merges the logs and states of many claims.
+//! merges the logs and states of many claims. `earlier` adds the earlier attempts of tasks.
 
 mod cursor;
+mod earlier;
 pub mod follow;
 mod reader;
 pub mod store;
@@ -19,6 +20,7 @@ use crate::api::http::principal::{Identity, Permission};
 use crate::api::tasks::progress::Target;
 use crate::api::{Api, Shared};
 use cursor::LogCursor;
+use earlier::{EarlierAttempts, print_earlier};
 use follow::{ClaimSelector, Follow, follow};
 use reader::{RelayEnd, check_reachable, open, print, relay};
 use store::LogRange;
@@ -37,6 +39,9 @@ pub struct ReadOptions {
     /// Includes state changes when following.
     #[serde(default, deserialize_with = "switch")]
     states: bool,
+    /// Reads the previous attempt of each task instead of the current one.
+    #[serde(default, deserialize_with = "switch")]
+    previous: bool,
 }
 
 pub async fn read(
@@ -46,18 +51,29 @@ pub async fn read(
     Options(options): Options<ReadOptions>,
 ) -> Result<Response, Problem> {
     identity.may(Permission::ReadLogs)?;
-    let ReadOptions { follow: following, tail, since, until, states } = options;
+    let ReadOptions { follow: following, tail, since, until, states, previous } = options;
     let part = LogRange { tail: tail.map(|tail| tail.min(TAIL_MAX)), since, until };
-    // A range that ends in the past cannot be followed.
+    // An earlier attempt and a range that ends in the past cannot be followed.
     let wall = api.handle.read(|_, now| now.wall).await.ok_or_else(Problem::going_down)?;
-    let following = following && until.is_none_or(|until| until > wall);
+    let following = following && !previous && until.is_none_or(|until| until > wall);
     let permit = api.follower()?;
     let target = find(&api, &name).await?;
     let watcher = api.watches.watch(target.app()).await.ok_or_else(Problem::going_down)?;
-    let fresh = ClaimSelector::new(target.clone(), part).fresh(&watcher.seen);
+    let (fresh, mut earlier) = if previous {
+        let claims = earlier::previous(&target, &watcher.seen);
+        if claims.is_empty() {
+            let hint = "name an app, service or task that has restarted within the last hour";
+            return Err(Problem::not_found(format!("previous attempt of {name}")).hint(hint));
+        }
+        (claims.into_iter().map(|claim| (claim, part)).collect(), EarlierAttempts::default())
+    } else {
+        let fresh = ClaimSelector::new(target.clone(), part).fresh(&watcher.seen);
+        let earlier = EarlierAttempts::select(&target, &watcher.seen, part, &fresh);
+        (fresh, earlier)
+    };
     if let Identity::Peer(_) = identity {
         // A peer may only request local logs. Its request is never forwarded again.
-        if fresh.iter().any(|(claim, _)| claim.owner != api.me) {
+        if fresh.iter().map(|(claim, _)| claim).chain(earlier.all()).any(|claim| claim.owner != api.me) {
             return Err(Problem::not_found(format!("log of {name}")).at(&api.machine));
         }
     }
@@ -71,7 +87,7 @@ pub async fn read(
         tokio::spawn(follow(api, Follow { target, part, states, deployed: None }, watcher, lines, permit));
         return Ok(stream_of(body));
     }
-    if let [(claim, part)] = &fresh[..] {
+    if let ([(claim, part)], None) = (&fresh[..], earlier.all().next()) {
         let source = open(&api, claim, *part, false).await?;
         let claim = claim.clone();
         let mut cursor = LogCursor::start_of(*part);
@@ -85,6 +101,7 @@ pub async fn read(
     }
     tokio::spawn(async move {
         for (claim, part) in fresh {
+            print_earlier(&api, &earlier.take(&claim), &claim, part, &lines).await;
             print(&api, &claim, LogCursor::start_of(part), None, &lines).await;
         }
         drop(permit);
