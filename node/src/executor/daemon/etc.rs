@@ -106,14 +106,17 @@ fn copy(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize
 }
 
 fn copy_dir(from: &Path, found: &Metadata, to: &Path, depth: usize, left: &mut usize) -> io::Result<()> {
-    // A directory's mtime changes with its entries. Files rewritten in place are rare in directories of links and
-    // certificates, and are picked up at the next daemon start.
-    if is_same(found, to) {
-        return Ok(());
-    }
+    // A directory's mtime changes with its entries, which covers symlinks. It does not change with the content of a
+    // file or a subdirectory.
+    let has_same_entries = is_same(found, to);
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)?.flatten() {
-        copy(&entry.path(), &entry.metadata()?, &to.join(entry.file_name()), depth - 1, left)?;
+        if !has_same_entries || !entry.file_type()?.is_symlink() {
+            copy(&entry.path(), &entry.metadata()?, &to.join(entry.file_name()), depth - 1, left)?;
+        }
+    }
+    if has_same_entries {
+        return Ok(());
     }
     for entry in fs::read_dir(to)?.flatten() {
         if fs::symlink_metadata(from.join(entry.file_name())).is_err() {
@@ -153,6 +156,22 @@ mod tests {
             for secret in ["shadow", "gshadow", "ssh", "ssl/private"] {
                 assert!(!dir.path().join(secret).exists(), "{secret}");
             }
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_rewritten_in_place_is_copied_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        fs::create_dir_all(from.join("certs")).unwrap();
+        for content in ["one", "one and two"] {
+            fs::write(from.join("certs/bundle"), content).unwrap();
+            for path in ["", "certs", "certs/bundle"] {
+                fs::set_permissions(from.join(path), fs::Permissions::from_mode(0o755)).unwrap();
+            }
+            let mut left = ENTRIES_MAX;
+            copy(&from, &fs::metadata(&from).unwrap(), &to, DEPTH_MAX, &mut left).unwrap();
+            assert_eq!(fs::read_to_string(to.join("certs/bundle")).unwrap(), content);
         }
     }
 }
