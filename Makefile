@@ -42,6 +42,7 @@ install:
 	install -D -m 755 $(TARGET)/rialtod $(DESTDIR)/usr/local/bin/rialtod
 	install -D -m 755 $(TARGET)/rialto $(DESTDIR)/usr/local/bin/rialto
 	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
+	install -D -m 644 packaging/rialtod-tasks.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod-tasks.service
 
 demo: setup-demo
 	cargo build --profile demo --no-default-features -p rialto-node -p rialto-cli -p rialto-chaos \

@@ -27,7 +27,7 @@
 //! | `task` | all | The task directory, control protocol, log format, mounts and users |
 //! | [`images`] | daemon | The image store; `enter` shares its tar reader |
 //! | [`network`] | daemon | Namespaces, routes, firewall rules and published ports |
-//! | `oci` | shim | Creates the container; `enter` shares its resource limits |
+//! | `oci` | shim | Creates the container; `enter` shares its limits, filters and init loop |
 //! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`] |
 //! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
 //! | `daemon` | daemon | Supervises shims; implements [`Executor`] |
@@ -57,6 +57,8 @@ pub use daemon::stats::Usage;
 pub use daemon::{Executor, deadlines, logs};
 pub use enter::enter_main;
 pub use shim::shim_main;
+pub(crate) use sys::delegation::parent_cgroup;
+pub(crate) use sys::kernel::check_kernel;
 pub use sys::probe::probe;
 pub(crate) use sys::process;
 pub use task::{devices, userns};

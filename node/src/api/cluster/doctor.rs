@@ -36,7 +36,7 @@ const CLOCK_EARLIEST: u64 = 1_735_689_600_000;
 pub async fn examine(api: Shared, identity: Identity) -> Result<Json<Envelope<Doctor>>, Problem> {
     identity.may(Permission::Look)?;
     let data = api.here.data.clone();
-    let local = tokio::task::spawn_blocking(move || vec![privileges(), cgroups(), disk(&data)]);
+    let local = tokio::task::spawn_blocking(move || vec![privileges(), kernel(), cgroups(), disk(&data)]);
     let mut checks = local.await.unwrap_or_default();
     let (me, listen) = (api.me.hex(), api.here.listen);
     let seen = api.handle.read(move |brain, now| {
@@ -103,6 +103,13 @@ fn privileges() -> Check {
             check("rights", Finding::Failed, format!("root without {}", missing.join(", ")))
         }
         missing => check("rights", Finding::Warning, format!("root without {}", missing.join(", "))),
+    }
+}
+
+fn kernel() -> Check {
+    match crate::executor::check_kernel() {
+        Ok(text) => check("kernel", Finding::Ok, text),
+        Err(text) => check("kernel", Finding::Failed, text),
     }
 }
 

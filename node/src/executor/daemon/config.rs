@@ -17,7 +17,8 @@ use crate::executor::task::userns::Remap;
 pub struct Config {
     /// The data directory. The executor owns `executor/` in it.
     pub data: PathBuf,
-    /// The prefix of all task cgroups: `rialto/` and 12 digits of the peer ID. It must be unique on this kernel.
+    /// The prefix of all task cgroups: a path that ends with `rialto/` and 12 digits of the peer ID. It must be
+    /// unique on this kernel.
     pub prefix: String,
     /// Paths that tasks must never see. The data directory is always added.
     pub hide: Vec<PathBuf>,

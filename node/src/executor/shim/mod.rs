@@ -36,6 +36,7 @@ use nix::unistd::{Pid, pipe2, setsid};
 use crate::executor::oci::container::{self, Created, Process as FirstProcess, Streams};
 use crate::executor::oci::rootfs;
 use crate::executor::sys::cgroup::Hierarchies;
+use crate::executor::sys::delegation;
 use crate::executor::sys::process::{OOM_SCORE, Pidfd, Process, boot_id, wall_ms};
 use crate::executor::task::control::State;
 use crate::executor::task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
@@ -70,6 +71,8 @@ pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
 
 fn run(dir: &TaskDir) -> io::Result<()> {
     let _ = setsid();
+    // The kernel names the process after the descriptor from which it was executed.
+    let _ = nix::sys::prctl::set_name(c"rialto-shim");
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
     // SAFETY: the call takes only an integer.
@@ -150,6 +153,8 @@ fn start(
     shim_info: &mut ShimInfo,
     hierarchies: &Hierarchies,
 ) -> Result<Task, String> {
+    delegation::enter(hierarchies, &plan.cgroup)
+        .map_err(|error| format!("cannot join the systemd unit for tasks: {error}"))?;
     let users = plan
         .remap
         .map(Users::make)

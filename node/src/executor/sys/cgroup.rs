@@ -56,7 +56,14 @@ impl Hierarchies {
         self.v2.as_ref().filter(|_| !held).map(|at| at.join(cgroup.trim_start_matches('/')))
     }
 
-    fn paths<'a>(&'a self, cgroup: &'a str) -> impl Iterator<Item = PathBuf> + 'a {
+    /// Returns a cgroup v2 hierarchy at any directory.
+    #[cfg(test)]
+    pub fn unified_at(root: &Path) -> Self {
+        Self { v1: Vec::new(), v2: Some(root.to_owned()) }
+    }
+
+    /// Returns the directory of `cgroup` in each hierarchy, whether or not it exists.
+    pub fn paths<'a>(&'a self, cgroup: &'a str) -> impl Iterator<Item = PathBuf> + 'a {
         let cgroup = cgroup.trim_start_matches('/');
         self.v1.iter().map(|(at, _)| at).chain(&self.v2).map(move |at| at.join(cgroup))
     }

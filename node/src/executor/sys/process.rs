@@ -81,6 +81,12 @@ impl Pidfd {
     }
 }
 
+/// Returns the PID of a process's parent.
+pub fn parent(pid: i32) -> Option<i32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+}
+
 /// Parses a bit mask, such as `CapEff` or `SigCgt`, from the text of `/proc/PID/status`.
 pub fn mask(status: &str, name: &str) -> Option<u64> {
     let digits = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;

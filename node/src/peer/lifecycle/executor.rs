@@ -102,6 +102,9 @@ fn containers(
     deps: ExecutorDeps,
 ) -> Result<(Executor, Option<Network>), String> {
     executor::probe()?;
+    if let Err(message) = executor::check_kernel() {
+        tracing::warn!("{message}");
+    }
     let logins: Arc<dyn Logins> = secrets.clone();
     let settings = Settings { registries: config.registries.clone(), logins: Some(logins), ..Default::default() };
     let images =
@@ -111,7 +114,7 @@ fn containers(
     let provisions = HostResources { allows, devices, secrets: Some(secrets) };
     let config = executor::Config {
         data: data_dir.path().into(),
-        prefix: format!("rialto/{}", &me.hex()[..12]),
+        prefix: format!("{}/{}", executor::parent_cgroup(), &me.hex()[..12]),
         hide: Vec::new(),
         network: network.clone(),
         provisions,

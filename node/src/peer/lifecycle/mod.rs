@@ -5,7 +5,7 @@
 //! 2. `bootstrap` decides whether to resume, create or join a cluster, and `join` requests admission.
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
-//! 5. `shutdown` announces a restart or stops the tasks.
+//! 5. `shutdown` announces a restart or stops the tasks. `service_manager` gets the time for that from systemd.
 
 pub mod bootstrap;
 pub mod data_dir;
@@ -14,4 +14,5 @@ pub mod integrity;
 pub mod join;
 pub mod listeners;
 pub mod restore;
+mod service_manager;
 pub mod shutdown;

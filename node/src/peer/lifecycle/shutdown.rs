@@ -12,6 +12,7 @@ use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::service_manager::extend_stop_timeout;
 use crate::driver::clock;
 use crate::executor::deadlines::Deadlines;
 use crate::executor::images::Images;
@@ -41,7 +42,7 @@ pub async fn announce_restart(handle: &Handle) {
 /// recorded before this returns, so other machines replace them immediately.
 pub async fn end_tasks(me: PeerId, handle: &Handle) {
     let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
-    let mut time_limit = KILL_MAX;
+    let mut time_limit = Duration::ZERO;
     let started = tokio::time::Instant::now();
     let mut changes = handle.changes();
     loop {
@@ -53,7 +54,11 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
             return;
         }
         let longest = live.into_iter().max().unwrap_or_default();
-        time_limit = time_limit.max(Duration::from_millis(longest) + KILL_MAX);
+        let needed = Duration::from_millis(longest) + KILL_MAX;
+        if needed > time_limit {
+            time_limit = needed;
+            extend_stop_timeout(time_limit.saturating_sub(started.elapsed()));
+        }
         match timeout(time_limit.saturating_sub(started.elapsed()), changes.changed()).await {
             Ok(Ok(())) => (),
             Ok(Err(_)) => return,

@@ -56,7 +56,7 @@ async fn every_response_has_freshness_fields() {
     let (_, doctor) = server.get("/v1/doctor").await;
     let names: Vec<&str> =
         doctor["checks"].as_array().unwrap().iter().map(|check| check["name"].as_str().unwrap()).collect();
-    for name in ["rights", "cgroups", "disk", "clock", "executor", "peers", "dns", "warning"] {
+    for name in ["rights", "kernel", "cgroups", "disk", "clock", "executor", "peers", "dns", "warning"] {
         assert!(names.contains(&name), "{name} in {names:?}");
     }
 }

@@ -21,7 +21,8 @@ use super::clear_cgroup;
 use crate::executor::daemon::supervisor::Supervisor;
 use crate::executor::network::{Network, Overlay, Settings};
 use crate::executor::sys::cgroup::Hierarchies;
-use crate::executor::sys::process::{Pidfd, Process};
+use crate::executor::sys::delegation::PEERS;
+use crate::executor::sys::process::{Pidfd, Process, parent};
 
 /// The time between SIGTERM and SIGKILL. The task's own stop signal was recorded in the deleted directory.
 const GRACE: Duration = Duration::from_secs(10);
@@ -45,7 +46,13 @@ enum DirState {
 pub(super) async fn end(supervisor: &Supervisor) {
     let Some((peers, own)) = supervisor.config.prefix.rsplit_once('/') else { return };
     let (hierarchies, peers, tasks) = (supervisor.hierarchies.clone(), peers.to_owned(), supervisor.tasks());
-    let ended = supervisor.runtime.spawn_blocking(move || end_tasks(&hierarchies, &peers, &tasks)).await;
+    let ended = supervisor.runtime.spawn_blocking(move || {
+        // Tasks that started before the machine had the systemd unit for tasks are below the root.
+        let outside = peers.ends_with(&format!("/{PEERS}")).then_some(PEERS);
+        let parents = [peers.as_str()].into_iter().chain(outside);
+        parents.flat_map(|peers| end_tasks(&hierarchies, peers, &tasks)).collect::<BTreeSet<String>>()
+    });
+    let ended = ended.await;
     for peer in ended.unwrap_or_default() {
         if let Some(network) = &supervisor.config.network
             && peer != own
@@ -116,11 +123,6 @@ fn inspect(hierarchies: &Hierarchies, cgroup: String, dir: &Path) -> Option<(Tas
 
 fn is_gone(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-}
-
-fn parent(pid: i32) -> Option<i32> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }
 
 fn is_shim_of(pid: i32, dir: &Path) -> bool {

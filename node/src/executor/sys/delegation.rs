@@ -1,0 +1,91 @@
+//! Places tasks in the cgroup subtree that systemd delegates for them.
+//!
+//! The subtree belongs to a companion unit: `NAME-tasks.service` for a peer that runs as `NAME.service`. The peer's own
+//! unit cannot hold it. Under cgroup v2, systemd cannot start a process in a cgroup whose children use controllers, so
+//! the peer could not restart while tasks run.
+//!
+//! | Cgroup | Content |
+//! |---|---|
+//! | `UNIT/shims` | The shims and the unit's own process |
+//! | `UNIT/rialto/PEER/CLAIM` | One task |
+
+use std::fs;
+use std::io;
+
+use super::cgroup::Hierarchies;
+
+/// The cgroup that holds the tasks of all peers, below the companion unit or the root.
+pub const PEERS: &str = "rialto";
+const SUFFIX: &str = "-tasks.service";
+const SHIMS: &str = "shims";
+
+/// Returns the cgroup below which this process creates the cgroups of tasks.
+pub fn parent_cgroup() -> String {
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let unit = Hierarchies::find().ok().and_then(|hierarchies| companion(&own, &hierarchies));
+    unit.map_or_else(|| PEERS.to_owned(), |unit| format!("{unit}/{PEERS}"))
+}
+
+/// Returns the cgroup of the companion unit, if it exists. `own` is the content of `/proc/self/cgroup`.
+fn companion(own: &str, hierarchies: &Hierarchies) -> Option<String> {
+    own.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        let unit = format!("{}{SUFFIX}", path.strip_suffix(".service")?);
+        let is_systemds = matches!(controllers, "" | "name=systemd");
+        (is_systemds && hierarchies.paths(&unit).any(|path| path.is_dir())).then_some(unit)
+    })
+}
+
+/// Moves the calling shim into the companion unit, if the task's `cgroup` is below one.
+pub fn enter(hierarchies: &Hierarchies, cgroup: &str) -> io::Result<()> {
+    let Some((name, _)) = cgroup.split_once(&format!("{SUFFIX}/{PEERS}/")) else { return Ok(()) };
+    for unit in hierarchies.paths(&format!("{name}{SUFFIX}")) {
+        let shims = unit.join(SHIMS);
+        // Under cgroup v2, the unit's cgroup must have no process of its own before its children can use controllers.
+        for pid in fs::read_to_string(unit.join("cgroup.procs")).unwrap_or_default().lines() {
+            fs::create_dir_all(&shims)?;
+            fs::write(shims.join("cgroup.procs"), pid)?;
+        }
+        // The directory is missing in the v1 hierarchies that systemd does not manage.
+        if shims.is_dir() {
+            fs::write(shims.join("cgroup.procs"), "0")?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNIT: &str = "system.slice/rialtod-tasks.service";
+
+    #[test]
+    fn only_a_service_with_a_running_companion_uses_it() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join(UNIT)).unwrap();
+        for (own, expected) in [
+            ("0::/system.slice/rialtod.service\n", Some(UNIT)),
+            ("4:cpu,cpuacct:/\n1:name=systemd:/system.slice/rialtod.service\n0::/\n", Some(UNIT)),
+            ("0::/system.slice/other.service\n", None),
+            ("0::/user.slice/user-0.slice/session-3.scope\n", None),
+            ("0::/\n", None),
+            ("", None),
+        ] {
+            assert_eq!(companion(own, &Hierarchies::unified_at(root.path())).as_deref(), expected, "{own}");
+        }
+    }
+
+    /// Plain files stand in for the kernel's, so each shows the last write.
+    #[test]
+    fn a_shim_joins_the_unit_only_for_a_task_below_it() {
+        let root = tempfile::tempdir().unwrap();
+        let (unit, hierarchies) = (root.path().join(UNIT), Hierarchies::unified_at(root.path()));
+        fs::create_dir_all(&unit).unwrap();
+        fs::write(unit.join("cgroup.procs"), "4711\n").unwrap();
+        enter(&hierarchies, "/rialto/peer/task").unwrap();
+        assert!(!unit.join(SHIMS).exists());
+        enter(&hierarchies, &format!("/{UNIT}/rialto/peer/task")).unwrap();
+        assert_eq!(fs::read_to_string(unit.join("shims/cgroup.procs")).unwrap(), "0");
+    }
+}
