@@ -157,6 +157,9 @@ pub struct TaskSpec {
     pub environment: BTreeMap<String, String>,
     #[serde(default)]
     pub limits: Resources,
+    /// The reserved CPU, in thousandths of a core. It sets the task's share of a busy machine. 0 means unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reserved_cpu_millis: u64,
     /// Container options.
     #[serde(default, skip_serializing_if = "Container::is_usual")]
     pub container: Container,

@@ -199,12 +199,12 @@ async fn succeeds(supervisor: &Supervisor, claim: ClaimId, command: Vec<String>)
     }
 }
 
-/// Runs a command in the container and returns its exit code. Dropping the future closes the session, which ends the
-/// command.
+/// Runs a command in the container and returns its exit code. Dropping the future closes the session, which kills the
+/// command and its descendants.
 pub(super) async fn run(supervisor: &Supervisor, claim: ClaimId, command: Vec<String>) -> Result<i32, String> {
     const CUT: &str = "the session closed before the command finished; the task may be exiting";
     let cut = |_| CUT.to_string();
-    let mut session = sessions::enter(supervisor, claim).map_err(|error| error.to_string())?;
+    let mut session = sessions::enter_for_check(supervisor, claim).map_err(|error| error.to_string())?;
     let exec = Exec { command, ..Exec::default() };
     session.write_all(&Frame::Open(Open::Exec(exec)).encode()).await.map_err(cut)?;
     let (mut decoder, mut buffer) = (Decoder::default(), vec![0; 8192]);

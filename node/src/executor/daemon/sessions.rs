@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::stats::{self, Usage};
 use super::supervisor::Supervisor;
 use super::task_table::Phase;
+use crate::executor::task::control::CHECK_FLAG;
 use crate::executor::task::volumes::VOLUME_FLAG;
 
 /// Opens sessions with the tasks of this machine.
@@ -128,10 +129,16 @@ pub(super) fn enter(supervisor: &Supervisor, claim: ClaimId) -> io::Result<UnixS
     spawn(supervisor, &[supervisor.dir(claim).path().as_os_str()])
 }
 
+/// Like [`enter`], but closing the connection kills the command and all its descendants.
+pub(super) fn enter_for_check(supervisor: &Supervisor, claim: ClaimId) -> io::Result<UnixStream> {
+    spawn(supervisor, &[supervisor.dir(claim).path().as_os_str(), CHECK_FLAG.as_ref()])
+}
+
 fn spawn(supervisor: &Supervisor, arguments: &[&OsStr]) -> io::Result<UnixStream> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     let mut process = tokio::process::Command::new(&supervisor.config.shim)
+        .arg0("rialto-enter")
         .arg("enter")
         .args(arguments)
         .env_clear()

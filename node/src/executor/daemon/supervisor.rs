@@ -251,6 +251,9 @@ impl Supervisor {
                 (image, Some(lease))
             }
         };
+        if let Some(network) = self.config.network.as_ref().filter(|_| spec.address.is_some()) {
+            network.wait_until_set_up().await;
+        }
         let permit = self.starts.acquire().await.map_err(|error| error.to_string())?;
         Ok((image, lease, secrets, permit))
     }
@@ -329,6 +332,7 @@ impl Supervisor {
         let listener = dir.listen()?;
         let connection = dir.connect()?;
         let mut shim = tokio::process::Command::new(&self.config.shim)
+            .arg0("rialto-shim")
             .arg("shim")
             .arg(dir.path())
             .env_clear()
@@ -371,6 +375,7 @@ impl Supervisor {
                 cpu_millis: limit(CPU_MILLIS),
                 memory_bytes: limit(MEMORY_BYTES),
                 pids: limit("pids").unwrap_or(PIDS_DEFAULT),
+                reserved_cpu_millis: Some(spec.reserved_cpu_millis).filter(|millis| *millis > 0),
             },
             container: spec.container.clone(),
             mounts: Vec::new(),

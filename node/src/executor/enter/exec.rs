@@ -16,6 +16,7 @@ use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 
 use super::frames::{Connection, Received};
 use super::join::{self, Program};
+use super::reaper::Check;
 use super::terminal::{self, Terminal};
 use super::{Entered, broken, failed};
 use crate::executor::sys::process::Pidfd;
@@ -32,13 +33,13 @@ const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
 /// The most reads of output after the process has exited. Other processes may still hold its streams.
 const REST_READS_MAX: usize = 64;
 
-/// Runs the command and returns its exit code.
-pub fn run(entered: &Entered, exec: &Exec, connection: &mut Connection) -> Result<i32, Failed> {
+/// Runs the command and returns its exit code. With `is_check`, a disconnect kills the command and its descendants.
+pub fn run(entered: &Entered, exec: &Exec, is_check: bool, connection: &mut Connection) -> Result<i32, Failed> {
     let root = entered.root().map_err(broken("cannot open the container's root directory"))?;
     let spec: oci::Spec = entered.dir.read_oci_config().map_err(|error| {
         failed(ErrorCode::Internal, format!("cannot read the container's OCI configuration: {error}"))
     })?;
-    let mut program = program(entered, exec, &spec)?;
+    let mut program = Program { has_reaper: is_check, ..program(entered, exec, &spec)? };
     let stream_error = broken("cannot create the standard streams");
     let owner = entered.owner(&program.user)?;
     let mut ends = ends(&root, exec, owner, &mut program).map_err(stream_error)?;
@@ -51,7 +52,8 @@ pub fn run(entered: &Entered, exec: &Exec, connection: &mut Connection) -> Resul
     // Close the ends that belong to the child.
     drop((program, error_pipe));
     let pidfd = Pidfd::of(pid.as_raw()).map_err(broken("cannot open the new process"))?;
-    ends.relay(connection, &pidfd);
+    let check = is_check.then(|| Check { reaper: pid.as_raw(), cgroup: entered.plan.cgroup.clone() });
+    ends.relay(connection, &pidfd, check.as_ref());
     let code = wait(pid);
     let startup_error = startup_error(&error_reader);
     if !startup_error.is_empty() {
@@ -95,7 +97,15 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
     let none = || File::open("/dev/null").map(OwnedFd::from).map_err(broken("/dev/null"));
     let streams = [none()?, none()?, none()?];
     let terminal = exec.terminal.is_some();
-    Ok(Program { arguments: exec.command.clone(), environment, working_dir, user, streams, terminal })
+    Ok(Program {
+        arguments: exec.command.clone(),
+        environment,
+        working_dir,
+        user,
+        streams,
+        terminal,
+        has_reaper: false,
+    })
 }
 
 /// This process's ends of the command's standard streams.
@@ -141,7 +151,7 @@ fn ends(root: &File, exec: &Exec, owner: u32, program: &mut Program) -> io::Resu
 
 impl Ends {
     /// Relays data in both directions until the process has exited and its output is sent.
-    fn relay(&mut self, connection: &mut Connection, pidfd: &Pidfd) {
+    fn relay(&mut self, connection: &mut Connection, pidfd: &Pidfd, check: Option<&Check>) {
         let mut client_gone: Option<Instant> = None;
         // Frames that arrived with the first one are already buffered and will not wake `poll`.
         let held = connection.held().map(|frame| frame.map_or(Received::Nothing, Received::Frame));
@@ -172,6 +182,10 @@ impl Ends {
                 (false, _) => {}
             }
             if !stays && client_gone.is_none() {
+                // Do this before closing the streams, which could end the first process and release the others.
+                if let Some(check) = check {
+                    return check.kill(pidfd);
+                }
                 client_gone = Some(Instant::now());
                 // Closing a terminal hangs up its processes. Without a terminal, SIGHUP does the same.
                 (self.input, self.master) = (None, None);
@@ -268,7 +282,9 @@ impl Ends {
                 any = true;
                 let bytes = buffer[..count].to_vec();
                 let frame = if *is_error { Frame::ErrorOutput(bytes) } else { Frame::Output(bytes) };
-                client_gone || connection.send(&frame).is_ok()
+                // Keep the stream open after a failure: the next poll reports the disconnect.
+                let _ = (!client_gone).then(|| connection.send(&frame));
+                true
             }
             Err(error) => matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted),
         });
@@ -316,7 +332,7 @@ mod tests {
         client.write_all(&Frame::Input(vec![0]).encode()).unwrap();
         // Like the proxy, leave the other direction open.
         client.shutdown(std::net::Shutdown::Write).unwrap();
-        ends.relay(&mut Connection::new(connection), &pidfd);
+        ends.relay(&mut Connection::new(connection), &pidfd, None);
         assert!(!process.wait().unwrap().success(), "the process received SIGHUP");
     }
 }

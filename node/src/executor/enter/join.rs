@@ -13,12 +13,13 @@ use libcontainer::syscall::syscall::create_syscall;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
-use nix::sys::prctl::{set_dumpable, set_no_new_privs, set_pdeathsig};
+use nix::sys::prctl::{set_child_subreaper, set_dumpable, set_no_new_privs, set_pdeathsig};
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::unistd::{Pid, execvpe};
 
-use super::Entered;
+use super::{Entered, reaper};
 use crate::executor::oci::spec;
+use crate::executor::oci::unknown_calls::Filter;
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::OOM_SCORE;
 use crate::executor::task::passwd::User;
@@ -33,6 +34,8 @@ pub struct Program {
     pub streams: [OwnedFd; 3],
     /// Whether the streams are a terminal.
     pub terminal: bool,
+    /// Whether the program runs below a [`reaper`].
+    pub has_reaper: bool,
 }
 
 /// Starts a child in the container that dies with this process.
@@ -107,6 +110,9 @@ fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd) -> 
     let (code, why) = match bind(program, spec) {
         Err(error) => (126, format!("{}: {error}", program.arguments[0])),
         Ok(()) => {
+            if program.has_reaper {
+                reaper::fork_reaper();
+            }
             let as_c = |words: &[String]| {
                 words.iter().map(|word| CString::new(word.as_str())).collect::<Result<Vec<_>, _>>().unwrap_or_default()
             };
@@ -189,9 +195,14 @@ fn bind(program: &Program, spec: &oci::Spec) -> io::Result<()> {
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None).map_err(failed("signal mask"))?;
     // SAFETY: the call only marks descriptors as close-on-exec.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+    if program.has_reaper {
+        set_child_subreaper(true).map_err(failed("subreaper"))?;
+    }
     if let Some(profile) = profile {
         libcontainer::seccomp::initialize_seccomp(profile)
             .map_err(|error| io::Error::other(format!("cannot load the seccomp filter: {error}")))?;
+        // A custom profile may forbid further filters. Unknown calls then fail with the profile's own error.
+        let _ = Filter::for_profile(profile).map(|filter| filter.load());
     }
     Ok(())
 }

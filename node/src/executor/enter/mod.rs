@@ -9,6 +9,7 @@
 //! | `frames` | The session connection |
 //! | `exec` | Runs a command and relays its streams |
 //! | `join` | Joins the container's cgroups and namespaces and drops privileges |
+//! | `reaper` | Kills all processes of a health check that has timed out |
 //! | `terminal` | Allocates a pseudo-terminal in the container |
 //! | `copy` | Copies files as tar archives |
 //! | `volume` | Backs up and restores a whole volume |
@@ -17,6 +18,7 @@ mod copy;
 mod exec;
 mod frames;
 mod join;
+mod reaper;
 mod terminal;
 mod volume;
 
@@ -32,6 +34,7 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Failed, Frame, Open};
 
 use crate::executor::sys::process::{Pidfd, boot_id};
+use crate::executor::task::control::CHECK_FLAG;
 use crate::executor::task::dir::{Plan, ShimInfo, TaskDir};
 use crate::executor::task::passwd::User;
 use crate::executor::task::userns;
@@ -56,6 +59,7 @@ pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
         exit(2);
     };
     let _ = setsid();
+    let _ = nix::sys::prctl::set_name(c"rialto-enter");
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
     let Ok(mut connection) = take_connection() else { exit(1) };
@@ -64,7 +68,7 @@ pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
             let user = args.next().unwrap_or_default();
             volume::serve(dir.as_ref(), &user.to_string_lossy(), &mut connection)
         }
-        _ => serve(&TaskDir::at(dir), &mut connection),
+        (_, flag) => serve(&TaskDir::at(dir), flag.is_some_and(|flag| flag == CHECK_FLAG), &mut connection),
     };
     let last = match served {
         Ok(code) => Frame::Ended(code),
@@ -84,7 +88,7 @@ fn take_connection() -> io::Result<Connection> {
     Ok(Connection::new(connection))
 }
 
-fn serve(dir: &TaskDir, connection: &mut Connection) -> Result<i32, Failed> {
+fn serve(dir: &TaskDir, is_check: bool, connection: &mut Connection) -> Result<i32, Failed> {
     let open = match connection.receive_first() {
         Ok(Frame::Open(open)) => open,
         Ok(_) => return Err(failed(ErrorCode::Invalid, "the first frame of a session must be an open frame")),
@@ -92,7 +96,7 @@ fn serve(dir: &TaskDir, connection: &mut Connection) -> Result<i32, Failed> {
     };
     let entered = Entered::find(dir)?;
     match open {
-        Open::Exec(exec) => exec::run(&entered, &exec, connection),
+        Open::Exec(exec) => exec::run(&entered, &exec, is_check, connection),
         Open::Read { path } => copy::read(&entered.files()?, &path, connection).map(|()| 0),
         Open::Write { path, kept } => {
             let owners = if kept { Owners::Kept } else { Owners::Root };

@@ -19,6 +19,7 @@ use nix::libc;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::unistd::execvp;
 
+use super::unknown_calls::Filter;
 use super::{device_bpf, init, prepared_mounts, spec};
 use crate::executor::sys::cgroup::Hierarchies;
 use crate::executor::sys::process::Pidfd;
@@ -79,14 +80,20 @@ pub fn create(
     streams: Streams,
 ) -> Result<Created, ContainerError> {
     set_network(plan)?;
-    let oci_config = describe(plan, root, prepared, users, process)?;
-    oci_config.save(plan.bench.join("config.json"))?;
+    let mut oci_config = describe(plan, root, prepared, users, process)?;
     // Exec sessions read this copy to apply the same restrictions.
     dir.write_oci_config(&oci_config)?;
+    let unknown_calls = oci_config.linux().as_ref().and_then(|linux| Filter::for_profile(linux.seccomp().as_ref()?));
+    // Without `no_new_privs`, loading a filter needs a capability.
+    let borrows_sys_admin =
+        unknown_calls.is_some() && plan.container.gains_privileges && lend_sys_admin(&mut oci_config);
+    oci_config.save(plan.bench.join("config.json"))?;
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
         init: plan.has_init(),
         terminal: plan.container.tty,
+        unknown_calls,
+        borrows_sys_admin,
     };
     let built = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
         .with_root_path(plan.bench.join("state"))
@@ -99,6 +106,33 @@ pub fn create(
         .with_systemd(false)
         .build();
     built.map(Created).map_err(flatten_error)
+}
+
+/// Adds `CAP_SYS_ADMIN` to the effective and permitted sets of the first process. Returns whether it was missing.
+///
+/// The bounding set stays unchanged, so no program can keep the capability across `execve`.
+fn lend_sys_admin(config: &mut oci::Spec) -> bool {
+    let Some(process) = config.process_mut() else { return false };
+    let Some(mut capabilities) = process.capabilities().clone() else { return false };
+    let mut held = capabilities.permitted().clone().unwrap_or_default();
+    let was_missing = held.insert(oci::Capability::SysAdmin);
+    capabilities.set_effective(Some(held.clone())).set_permitted(Some(held));
+    process.set_capabilities(Some(capabilities));
+    was_missing
+}
+
+/// Removes `CAP_SYS_ADMIN` from this process's effective and permitted sets.
+fn drop_sys_admin() -> Result<(), Errno> {
+    /// From `linux/capability.h`.
+    const VERSION_3: u32 = 0x2008_0522;
+    const SYS_ADMIN: u32 = 1 << 21;
+    // The header is the version and a PID. The data is the effective, permitted and inheritable set, in two halves.
+    let (mut header, mut sets) = ([VERSION_3, 0], [0_u32; 6]);
+    // SAFETY: both arrays have the layout and size that this version requires.
+    Errno::result(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) })?;
+    sets[..2].iter_mut().for_each(|set| *set &= !SYS_ADMIN);
+    // SAFETY: as above.
+    Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) }).map(drop)
 }
 
 /// Restricts device access on cgroup v2, where the library does not. Call it before the container starts.
@@ -247,16 +281,18 @@ fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
     let mut resources = oci::LinuxResourcesBuilder::default()
         .devices(spec::device_rules(&plan.container)?)
         .pids(oci::LinuxPidsBuilder::default().limit(limits.pids.min(i64::MAX as u64) as i64).build()?);
+    let hierarchies = Hierarchies::find()?;
+    // The cgroup v2 files to write directly.
+    let mut files = HashMap::new();
     if let Some(bytes) = limits.memory_bytes {
         let bytes = bytes.min(i64::MAX as u64) as i64;
         let mut memory = oci::LinuxMemoryBuilder::default().limit(bytes);
         // Allow no swap beyond the limit. Setting a swap limit fails on a kernel without swap accounting.
-        let hierarchies = Hierarchies::find()?;
         match hierarchies.counts_swap(&plan.cgroup) {
             // cgroup v2 limits swap separately. The library treats a swap limit of zero as unset, so write the file
             // directly.
             true if hierarchies.is_unified() => {
-                resources = resources.unified(HashMap::from([("memory.swap.max".to_owned(), "0".to_owned())]));
+                files.insert("memory.swap.max".to_owned(), "0".to_owned());
             }
             // cgroup v1 limits memory and swap together.
             true => memory = memory.swap(bytes),
@@ -264,11 +300,33 @@ fn resources(plan: &Plan) -> Result<oci::LinuxResources, ContainerError> {
         }
         resources = resources.memory(memory.build()?);
     }
+    let mut cpu = oci::LinuxCpuBuilder::default();
     if let Some(millis) = limits.cpu_millis {
         let quota = millis.saturating_mul(PERIOD_US / 1000).clamp(QUOTA_US_MIN, i64::MAX as u64) as i64;
-        resources = resources.cpu(oci::LinuxCpuBuilder::default().period(PERIOD_US).quota(quota).build()?);
+        cpu = cpu.period(PERIOD_US).quota(quota);
     }
-    Ok(resources.build()?)
+    match limits.reserved_cpu_millis {
+        // The library's conversion from shares to a weight is not linear, so it would distort the proportions.
+        Some(millis) if hierarchies.is_unified() => {
+            files.insert("cpu.weight".to_owned(), cpu_weight(millis).to_string());
+        }
+        Some(millis) => cpu = cpu.shares(cpu_shares(millis)),
+        None => {}
+    }
+    if !files.is_empty() {
+        resources = resources.unified(files);
+    }
+    Ok(resources.cpu(cpu.build()?).build()?)
+}
+
+/// Converts a reservation to `cpu.weight` of cgroup v2. One core has the kernel's default weight.
+fn cpu_weight(millis: u64) -> u64 {
+    (millis / 10).clamp(1, 10_000)
+}
+
+/// Converts a reservation to `cpu.shares` of cgroup v1. One core has the kernel's default shares.
+fn cpu_shares(millis: u64) -> u64 {
+    (millis.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
 }
 
 fn mounts(plan: &Plan, prepared: &PreparedMounts, users: Option<&Users>) -> Result<Vec<oci::Mount>, ContainerError> {
@@ -341,6 +399,10 @@ struct Program {
     init: bool,
     /// Whether to make the standard streams the controlling terminal.
     terminal: bool,
+    /// The filter to load after the seccomp profile.
+    unknown_calls: Option<Filter>,
+    /// Whether the process has `CAP_SYS_ADMIN` only to load that filter.
+    borrows_sys_admin: bool,
 }
 
 impl workload::Executor for Program {
@@ -348,6 +410,11 @@ impl workload::Executor for Program {
         let fail = |what: &str, errno: Errno| {
             workload::ExecutorValidationError::ArgValidationError(format!("{what}: {errno}"))
         };
+        // A custom profile may forbid further filters. Unknown calls then fail with the profile's own error.
+        let _ = self.unknown_calls.as_ref().map(Filter::load);
+        if self.borrows_sys_admin {
+            drop_sys_admin().map_err(|errno| fail("capabilities", errno))?;
+        }
         // Set it after changing the user, which would clear it.
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|errno| fail("parent-death signal", errno))?;
         if is_readable(self.shim.as_raw_fd()) {
@@ -398,4 +465,16 @@ fn is_readable(fd: RawFd) -> bool {
     let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
     let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
     matches!(poll(&mut fds, PollTimeout::ZERO), Ok(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_weights_are_proportional_within_the_kernels_range() {
+        let millis = [1, 500, 1_000, 1_400, u64::MAX];
+        assert_eq!(millis.map(cpu_weight), [1, 50, 100, 140, 10_000]);
+        assert_eq!(millis.map(cpu_shares), [2, 512, 1_024, 1_433, 262_144]);
+    }
 }

@@ -3,6 +3,7 @@
 //! It stays the container's first process and runs the task's program as its child. It forwards signals, reaps orphans
 //! and exits with the child's code. It is a fork of the shim, so it needs no file in the container.
 
+use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
 use nix::errno::Errno;
@@ -28,17 +29,19 @@ pub fn fork_init() {
             let _ = set_pdeathsig(None);
             let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
         }
-        Ok(ForkResult::Parent { child }) => stay(child.as_raw(), &all),
+        Ok(ForkResult::Parent { child }) => stay(c"init", child.as_raw(), &all),
         // If the fork fails, the program runs without an init.
         Err(_) => drop(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)),
     }
 }
 
-/// Runs the init loop. It uses raw signal numbers, because real-time signals have no names.
-fn stay(child: i32, all: &SigSet) -> ! {
+/// Runs the init loop under the process name `name`, until `child` exits. The signals in `all` must be blocked.
+///
+/// It uses raw signal numbers, because real-time signals have no names.
+pub fn stay(name: &CStr, child: i32, all: &SigSet) -> ! {
     // The container must not inspect this copy of a host program.
     let _ = set_dumpable(false);
-    let _ = set_name(c"init");
+    let _ = set_name(name);
     // Close the standard streams, so that they end when the task closes them.
     // SAFETY: nothing in this process uses them any more.
     unsafe {

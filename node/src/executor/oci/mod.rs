@@ -1,4 +1,5 @@
-//! Creates OCI containers with libcontainer. This code runs in the shim; `rialtod enter` also uses `spec`.
+//! Creates OCI containers with libcontainer. This code runs in the shim; `rialtod enter` also uses `spec`,
+//! `init` and `unknown_calls`.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -7,14 +8,16 @@
 //! | `rootfs` | Mounts the root file system |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
 //! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
+//! | `unknown_calls` | The filter that returns ENOSYS for calls that a profile cannot know |
 //! | `device_bpf` | The device filter for cgroup v2 |
 //! | `init` | A minimal init process |
 
 pub(super) mod container;
 mod device_bpf;
 mod docker_seccomp;
-mod init;
+pub(super) mod init;
 mod prepared_mounts;
 pub(super) mod rootfs;
 mod seccomp;
 pub(super) mod spec;
+pub(super) mod unknown_calls;

@@ -1,8 +1,7 @@
 //! The default seccomp profile.
 //!
-//! It allows the system calls of ordinary programs. Calls that reach kernel modules, mounts, keys, clocks or other
-//! processes' memory are denied unless a capability of the task allows them. Unlisted calls fail with EPERM, including
-//! those that later kernels add.
+//! It allows the system calls of ordinary programs. Calls that reach kernel modules, mounts or keys, or that set clocks,
+//! fail with EPERM unless a capability of the task allows them. [`super::unknown_calls`] handles newer calls.
 
 use libcontainer::oci_spec::runtime::{
     Arch, Capabilities, Capability, LinuxSeccomp, LinuxSeccompAction as Action, LinuxSeccompArgBuilder,
@@ -12,69 +11,72 @@ use libcontainer::oci_spec::{OciSpecError, Result};
 use nix::libc;
 
 const ALLOWED: &str = "
-    accept accept4 access alarm arch_prctl bind brk cachestat capget capset chdir chmod chown chroot
-    clock_getres clock_gettime clock_nanosleep close close_range connect copy_file_range creat dup
-    dup2 dup3 epoll_create epoll_create1 epoll_ctl epoll_ctl_old epoll_pwait epoll_pwait2 epoll_wait
-    epoll_wait_old eventfd eventfd2 execve execveat exit exit_group faccessat faccessat2 fadvise64
-    fallocate fanotify_mark fchdir fchmod fchmodat fchmodat2 fchown fchownat fcntl fdatasync
-    fgetxattr flistxattr flock fork fremovexattr fsetxattr fstat fstatfs fsync ftruncate futex
-    futex_requeue futex_wait futex_waitv futex_wake futimesat get_mempolicy get_robust_list
-    get_thread_area getcpu getcwd getdents getdents64 getegid geteuid getgid getgroups getitimer
-    getpeername getpgid getpgrp getpid getppid getpriority getrandom getresgid getresuid getrlimit
-    getrusage getsid getsockname getsockopt gettid gettimeofday getuid getxattr inotify_add_watch
-    inotify_init inotify_init1 inotify_rm_watch io_cancel io_destroy io_getevents io_pgetevents
-    io_setup io_submit ioctl ioprio_get ioprio_set kill landlock_add_rule landlock_create_ruleset
-    landlock_restrict_self lchown lgetxattr link linkat listen listxattr llistxattr lremovexattr
-    lseek lsetxattr lstat madvise map_shadow_stack mbind membarrier memfd_create memfd_secret
-    mincore mkdir mkdirat mknod mknodat mlock mlock2 mlockall mmap modify_ldt mprotect mq_getsetattr
-    mq_notify mq_open mq_timedreceive mq_timedsend mq_unlink mremap mseal msgctl msgget msgrcv
-    msgsnd msync munlock munlockall munmap name_to_handle_at nanosleep newfstatat open openat
-    openat2 pause pidfd_open pidfd_send_signal pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll
-    ppoll prctl pread64 preadv preadv2 prlimit64 process_mrelease pselect6 pwrite64 pwritev pwritev2
+    accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod
+    chown chroot clock_adjtime clock_getres clock_gettime clock_nanosleep close close_range connect
+    copy_file_range creat dup dup2 dup3 epoll_create epoll_create1 epoll_ctl epoll_ctl_old
+    epoll_pwait epoll_pwait2 epoll_wait epoll_wait_old eventfd eventfd2 execve execveat exit
+    exit_group faccessat faccessat2 fadvise64 fallocate fanotify_mark fchdir fchmod fchmodat
+    fchmodat2 fchown fchownat fcntl fdatasync fgetxattr flistxattr flock fork fremovexattr fsetxattr
+    fstat fstatfs fsync ftruncate futex futex_requeue futex_wait futex_waitv futex_wake futimesat
+    get_mempolicy get_robust_list get_thread_area getcpu getcwd getdents getdents64 getegid geteuid
+    getgid getgroups getitimer getpeername getpgid getpgrp getpid getppid getpriority getrandom
+    getresgid getresuid getrlimit getrusage getsid getsockname getsockopt gettid gettimeofday getuid
+    getxattr getxattrat inotify_add_watch inotify_init inotify_init1 inotify_rm_watch io_cancel
+    io_destroy io_getevents io_pgetevents io_setup io_submit ioctl ioprio_get ioprio_set kill
+    landlock_add_rule landlock_create_ruleset landlock_restrict_self lchown lgetxattr link linkat
+    listen listmount listxattr listxattrat llistxattr lremovexattr lseek lsetxattr lstat madvise
+    map_shadow_stack mbind membarrier memfd_create memfd_secret mincore mkdir mkdirat mknod mknodat
+    mlock mlock2 mlockall mmap modify_ldt mprotect mq_getsetattr mq_notify mq_open mq_timedreceive
+    mq_timedsend mq_unlink mremap mseal msgctl msgget msgrcv msgsnd msync munlock munlockall munmap
+    name_to_handle_at nanosleep newfstatat open openat openat2 pause pidfd_open pidfd_send_signal
+    pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll ppoll prctl pread64 preadv preadv2 prlimit64
+    process_mrelease process_vm_readv process_vm_writev pselect6 ptrace pwrite64 pwritev pwritev2
     read readahead readlink readlinkat readv recvfrom recvmmsg recvmsg remap_file_pages removexattr
-    rename renameat renameat2 restart_syscall riscv_flush_icache rmdir rseq rt_sigaction
-    rt_sigpending rt_sigprocmask rt_sigqueueinfo rt_sigreturn rt_sigsuspend rt_sigtimedwait
-    rt_tgsigqueueinfo sched_get_priority_max sched_get_priority_min sched_getaffinity sched_getattr
-    sched_getparam sched_getscheduler sched_rr_get_interval sched_setaffinity sched_setattr
-    sched_setparam sched_setscheduler sched_yield seccomp select semctl semget semop semtimedop
-    sendfile sendmmsg sendmsg sendto set_mempolicy set_robust_list set_thread_area set_tid_address
-    setfsgid setfsuid setgid setgroups setitimer setpgid setpriority setregid setresgid setresuid
-    setreuid setrlimit setsid setsockopt setuid setxattr shmat shmctl shmdt shmget shutdown
-    sigaltstack signalfd signalfd4 socketpair splice stat statfs statx symlink symlinkat sync
-    sync_file_range syncfs sysinfo tee tgkill time timer_create timer_delete timer_getoverrun
-    timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times tkill truncate
-    umask uname unlink unlinkat utime utimensat utimes vfork vmsplice wait4 waitid write writev
+    removexattrat rename renameat renameat2 restart_syscall riscv_flush_icache riscv_hwprobe rmdir
+    rseq rt_sigaction rt_sigpending rt_sigprocmask rt_sigqueueinfo rt_sigreturn rt_sigsuspend
+    rt_sigtimedwait rt_tgsigqueueinfo sched_get_priority_max sched_get_priority_min
+    sched_getaffinity sched_getattr sched_getparam sched_getscheduler sched_rr_get_interval
+    sched_setaffinity sched_setattr sched_setparam sched_setscheduler sched_yield seccomp select
+    semctl semget semop semtimedop sendfile sendmmsg sendmsg sendto set_mempolicy
+    set_mempolicy_home_node set_robust_list set_thread_area set_tid_address setfsgid setfsuid setgid
+    setgroups setitimer setpgid setpriority setregid setresgid setresuid setreuid setrlimit setsid
+    setsockopt setuid setxattr setxattrat shmat shmctl shmdt shmget shutdown sigaltstack signalfd
+    signalfd4 socketpair splice stat statfs statmount statx symlink symlinkat sync sync_file_range
+    syncfs sysinfo tee tgkill time timer_create timer_delete timer_getoverrun timer_gettime
+    timer_settime timerfd_create timerfd_gettime timerfd_settime times tkill truncate umask uname
+    unlink unlinkat uretprobe utime utimensat utimes vfork vmsplice wait4 waitid write writev
 ";
 
 /// The equivalent calls of 32-bit programs. The native architecture ignores these names.
 const ALLOWED_32_BIT: &str = "
     _llseek _newselect arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush chown32
-    clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64 fchown32 fcntl64 fstat64
-    fstatat64 fstatfs64 ftruncate64 futex_time64 getegid32 geteuid32 getgid32 getgroups32
-    getresgid32 getresuid32 getuid32 io_pgetevents_time64 ipc lchown32 lstat64 mmap2
+    clock_adjtime64 clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64 fchown32
+    fcntl64 fstat64 fstatat64 fstatfs64 ftruncate64 futex_time64 getegid32 geteuid32 getgid32
+    getgroups32 getresgid32 getresuid32 getuid32 io_pgetevents_time64 ipc lchown32 lstat64 mmap2
     mq_timedreceive_time64 mq_timedsend_time64 ppoll_time64 pselect6_time64 recv recvmmsg_time64
     rt_sigtimedwait_time64 sched_rr_get_interval_time64 semtimedop_time64 send sendfile64 set_tls
     setfsgid32 setfsuid32 setgid32 setgroups32 setregid32 setresgid32 setresuid32 setreuid32
-    setuid32 sigprocmask sigreturn stat64 statfs64 timer_gettime64 timer_settime64 timerfd_gettime64
-    timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid
+    setuid32 sigprocmask sigreturn stat64 statfs64 sync_file_range2 timer_gettime64 timer_settime64
+    timerfd_gettime64 timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid
 ";
 
-/// The additional calls that each capability allows, as in Docker's profile.
+/// The additional calls that each capability allows.
 const BY_CAPABILITY: [(Capability, &str); 12] = [
     (Capability::Bpf, "bpf"),
     (Capability::DacReadSearch, "open_by_handle_at"),
     (Capability::Perfmon, "perf_event_open"),
     (
         Capability::SysAdmin,
-        "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie mount mount_setattr move_mount
-         open_tree perf_event_open quotactl quotactl_fd setdomainname sethostname setns syslog umount umount2 unshare",
+        "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie lsm_get_self_attr lsm_list_modules
+         lsm_set_self_attr mount mount_setattr move_mount open_tree perf_event_open quotactl quotactl_fd setdomainname
+         sethostname setns syslog umount umount2 unshare",
     ),
     (Capability::SysBoot, "reboot"),
     (Capability::SysModule, "delete_module finit_module init_module"),
     (Capability::SysPacct, "acct"),
-    (Capability::SysPtrace, "kcmp pidfd_getfd process_madvise process_vm_readv process_vm_writev ptrace"),
+    (Capability::SysPtrace, "kcmp pidfd_getfd process_madvise"),
     (Capability::SysRawio, "ioperm iopl"),
-    (Capability::SysTime, "adjtimex clock_adjtime clock_adjtime64 clock_settime clock_settime64 settimeofday stime"),
+    (Capability::SysTime, "clock_settime clock_settime64 settimeofday stime"),
     (Capability::SysTtyConfig, "vhangup"),
     (Capability::Syslog, "syslog"),
 ];
@@ -164,7 +166,7 @@ mod tests {
             (Capability::SysAdmin, "mount"),
             (Capability::SysAdmin, "clone"),
             (Capability::SysAdmin, "clone3"),
-            (Capability::SysPtrace, "ptrace"),
+            (Capability::SysPtrace, "pidfd_getfd"),
             (Capability::SysTime, "clock_settime"),
         ] {
             assert!(allows(capability, call) && !allows(Capability::Chown, call), "{capability:?} {call}");

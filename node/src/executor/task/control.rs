@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::dir::Exit;
 
+/// The argument after the task's directory that makes `rialtod enter` kill all of a command's processes when its session
+/// closes.
+pub const CHECK_FLAG: &str = "--check";
+
 /// The maximum line length in either direction.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
 

@@ -127,6 +127,9 @@ pub struct Limits {
     pub cpu_millis: Option<u64>,
     pub memory_bytes: Option<u64>,
     pub pids: u64,
+    /// The CPU reservation, which sets the task's weight. `None` keeps the kernel's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserved_cpu_millis: Option<u64>,
 }
 
 /// The processes of a task and its start time (`life.json`). The shim writes it.

@@ -357,6 +357,42 @@ for call in ((56, 0x10000000 | 17, 0, 0, 0, 0), (41, 1 << 32 | socket.AF_ALG, 5,
 
 #[cfg(target_arch = "x86_64")]
 on_containers! {
+    async fn unknown_system_calls_fail_with_enosys_and_denied_ones_with_eperm(peer) {
+        // Two calls that do not exist, `file_getattr`, `add_key`, `PTRACE_TRACEME`, and a read of the clock's status.
+        let program = "\
+import ctypes, errno
+libc = ctypes.CDLL(None, use_errno=True)
+for call in ((400,), (9999,), (468,), (248,), (101, 0, 0, 0, 0), (159, ctypes.create_string_buffer(256))):
+    print(errno.errorcode[ctypes.get_errno()] if libc.syscall(*call) < 0 else 'ok', end=' ')
+";
+        let wanted = "ENOSYS ENOSYS ENOSYS EPERM ok ok ";
+        let command = ["python3", "-c", program];
+        assert_eq!(peer.run(host(&command)).await, (0, wanted.into()));
+        assert_eq!(peer.run(with(host(&command), |c| c.gains_privileges = true)).await, (0, wanted.into()));
+        // The capability that loads the filter does not stay, not even in an init that executes no program.
+        let status = host(&["grep", "-hE", "^Cap(Prm|Eff)", "/proc/1/status", "/proc/self/status"]);
+        let status = with(status, |c| (c.gains_privileges, c.init) = (true, true));
+        assert_eq!(peer.run(status).await.1, "CapPrm:\t00000000000404fb\nCapEff:\t00000000000404fb\n".repeat(2));
+        let claim = peer.start(host(&["sleep", "60"]));
+        peer.running(claim).await;
+        assert_eq!(super::support::session::exec(&peer, claim, &command).await.output, wanted);
+    }
+}
+
+on_containers! {
+    async fn a_cpu_reservation_sets_the_weight_and_the_shim_has_a_name(peer) {
+        let mut spec = host(&["sleep", "60"]);
+        spec.reserved_cpu_millis = 500;
+        let claim = peer.start(spec);
+        peer.running(claim).await;
+        let (file, wanted) = if is_unified() { ("cpu.weight", "50\n") } else { ("cpu.shares", "512\n") };
+        assert_eq!(std::fs::read_to_string(peer.cgroup_file(claim, "cpu", file)).unwrap(), wanted);
+        assert_eq!(std::fs::read_to_string(format!("/proc/{}/comm", peer.shim(claim))).unwrap(), "rialto-shim\n");
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+on_containers! {
     /// 32-bit programs have their own system call table, and the same calls are denied in it.
     async fn programs_of_32_bits_run_and_may_do_no_more(peer) {
         // Each makes one call, and exits with its error.

@@ -334,6 +334,34 @@ async fn health_is_reported_and_survives_a_daemon_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_health_check_that_times_out_leaves_no_process() {
+    if !containers_run() {
+        return;
+    }
+    let mut peer = Peer::new().await;
+    // The first check hangs with a child, an orphan in its own session and a process that ignores signals.
+    let hangs = "test -e /tmp/hung && exit; (setsid sleep 301 &); (trap '' HUP TERM; sleep 302) & \
+                 touch /tmp/hung; sleep 303 || exit 1";
+    let hangs = HealthCheck {
+        interval_ms: Some(600_000),
+        start_interval_ms: Some(50),
+        ..check(HealthTest::Shell(hangs.into()))
+    };
+    // The task's first process reaps no orphans, and its other process must survive.
+    let claim = peer.start(with(script("sleep 601 & exec sleep 600"), |c| c.health = Some(hangs)));
+    health(&mut peer, claim, Health::Healthy).await;
+    // The count includes zombies.
+    let count = || std::fs::read_to_string(peer.cgroup_file(claim, "pids", "pids.current")).unwrap();
+    let settled = async {
+        while count() != "2\n" {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    assert!(timeout(Duration::from_secs(20), settled).await.is_ok(), "the task has {} processes", count());
+    peer.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_without_a_check_is_starting_until_it_listens() {
     if !containers_run() {
         return;

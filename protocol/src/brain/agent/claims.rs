@@ -361,6 +361,7 @@ impl Brain {
             command: award.command.clone(),
             environment,
             limits: award.limits.clone(),
+            reserved_cpu_millis: claim.need.get(CPU_MILLIS),
             container: award.container.clone(),
             grace_ms: award.grace_ms,
             stop_when_isolated_ms: award.stop_when_isolated_ms,

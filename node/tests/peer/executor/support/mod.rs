@@ -365,7 +365,7 @@ pub fn of_image(image: &str, command: &[&str]) -> TaskSpec {
 }
 
 /// Returns whether the host uses only cgroup v2.
-fn is_unified() -> bool {
+pub fn is_unified() -> bool {
     Path::new(CGROUPS).join("cgroup.controllers").exists()
 }
 
