@@ -27,6 +27,7 @@ mod lab_locks;
 mod lab_logs;
 mod lab_market;
 mod lab_network;
+mod lab_overload;
 mod lab_partition;
 mod lab_phases;
 mod lab_programs;

@@ -279,6 +279,11 @@ impl Bidder {
         self.reservations.get(bid)
     }
 
+    /// The reservations of all open bids.
+    pub(crate) fn reservations(&self) -> impl Iterator<Item = &Reservation> {
+        self.reservations.values()
+    }
+
     /// The claims that were created from a bid.
     pub fn claims_of(&self, bid: &BidId) -> Option<&Vec<(String, ClaimId)>> {
         self.by_bid.get(bid)

@@ -61,7 +61,7 @@ pub struct RequestedRun {
 }
 
 /// The state that a dependency must reach before a dependent task starts for the first time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// All its tasks have been started.

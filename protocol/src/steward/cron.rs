@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
+use crate::model::limits::REPLICAS_MAX;
 use crate::model::schedule::slot_of;
 use crate::model::{CatchUp, Overlap, Schedule, ServiceSpec};
 
@@ -152,7 +153,9 @@ pub fn due(
     }
     due.next = due.next.or_else(|| instants.after(wall));
     let through = if fresh.len() < DUE_MAX { wall } else { from };
-    apply_policies(wall, schedule, &earlier, &begun, fresh, &mut due);
+    // The open runs together stay within the limit on the tasks of an app.
+    let runs_max = RUNS_MAX.min((REPLICAS_MAX / spec.run_size()).max(1) as usize);
+    apply_policies(wall, runs_max, schedule, &earlier, &begun, fresh, &mut due);
     let first_open = due.run.iter().chain(&due.replaced).chain(&due.waits).min().map(|first| first - 1);
     due.settled = first_open.unwrap_or(through).min(through).max(cursor);
     // Write the cursor only if it passes a scheduled time.
@@ -166,6 +169,7 @@ pub fn due(
 /// Applies the overlap and deadline policies, oldest scheduled time first.
 fn apply_policies(
     wall: u64,
+    runs_max: usize,
     schedule: &Schedule,
     earlier: &BTreeMap<u64, Run>,
     begun: &BTreeMap<u64, Run>,
@@ -212,7 +216,7 @@ fn apply_policies(
             due.passed.push((instant, "it could not be started before its deadline"));
         } else if was_passed || schedule.overlap == Overlap::Forbid && busy_until > instant {
             due.passed.push((instant, "the previous run was still active"));
-        } else if open < RUNS_MAX && !undecided {
+        } else if open < runs_max && !undecided {
             due.run.push(instant);
             open += 1;
             // Later scheduled times cannot be decided until this run has started.

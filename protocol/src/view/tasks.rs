@@ -13,7 +13,7 @@ use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::app::NAMESPACE;
-use crate::model::{ClaimState, Outcome};
+use crate::model::{ClaimState, Mode, Outcome};
 use crate::steward::array;
 
 /// The number of finished tasks that are listed by default.
@@ -339,17 +339,37 @@ impl View<'_> {
         let shown = self.brain.shown_slots(&document.app, document, service, spec);
         shown.into_iter().filter_map(move |slot| {
             let claims = slots.and_then(|slots| slots.get(&slot)).map(Vec::as_slice).unwrap_or_default();
-            let has = |entry: &ClaimEntry| {
-                !entry.claim.state.has_ended() && self.brain.members().state(&entry.owner) <= State::Suspect
-            };
-            let waits = !claims.iter().any(has) && !self.is_finished(document, service, revision, &slot);
-            waits.then_some(claims)
+            self.is_waiting(document, service, revision, &slot, claims).then_some(claims)
         })
+    }
+
+    fn is_waiting(&self, document: &Document, service: &str, revision: u64, slot: &str, claims: &[ClaimEntry]) -> bool {
+        let has = |entry: &ClaimEntry| {
+            !entry.claim.state.has_ended() && self.brain.members().state(&entry.owner) <= State::Suspect
+        };
+        !claims.iter().any(has) && !self.is_finished(document, service, revision, slot)
     }
 
     /// The number of pending tasks.
     pub(super) fn pending(&self) -> u32 {
-        self.services().map(|(document, name)| self.waiting(document, name).count() as u32).sum()
+        self.services().map(|(document, name)| self.pending_of(document, name)).fold(0, u32::saturating_add)
+    }
+
+    /// The number of a service's pending tasks. Replicas that never had a claim are counted without visiting them.
+    fn pending_of(&self, document: &Document, service: &str) -> u32 {
+        let spec = &document.spec.services[service];
+        if spec.mode == Mode::Global || spec.schedule.is_some() || document.runs.contains_key(service) {
+            return self.waiting(document, service).count() as u32;
+        }
+        let revision = revision_of(document, service, spec);
+        let slots = self.brain.index().slots(&document.app, service);
+        let claimed = slots.into_iter().flatten().map(|(slot, claims)| (slot, claims.as_slice()));
+        let recorded = document.outcomes.get(service).into_iter().flat_map(BTreeMap::keys);
+        let recorded = recorded.filter(|slot| slots.is_none_or(|slots| !slots.contains_key(*slot)));
+        let settled = claimed.chain(recorded.map(|slot| (slot, &[][..]))).filter(|(slot, claims)| {
+            array::is_own(slot, spec.replicas) && !self.is_waiting(document, service, revision, slot, claims)
+        });
+        spec.replicas.saturating_sub(settled.count() as u32)
     }
 }
 

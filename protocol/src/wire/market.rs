@@ -130,6 +130,8 @@ pub(crate) mod full {
     pub const DISK: &str = "disk";
     /// All task addresses of the machine are in use.
     pub const ADDRESSES: &str = "addresses";
+    /// The machine has accepted too many tasks recently.
+    pub const START_RATE: &str = "start rate";
     /// Open bids have reserved the free capacity.
     pub const RESERVED: &str = "reserved for others";
 }

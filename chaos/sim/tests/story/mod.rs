@@ -12,6 +12,7 @@ mod kinds;
 mod losses;
 mod market;
 mod membership;
+mod overload;
 mod rebalance;
 mod rollouts;
 mod schedules;

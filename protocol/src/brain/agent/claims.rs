@@ -77,6 +77,10 @@ impl Brain {
         if let Some(reason) = astray.or_else(|| self.has_too_many_volumes(solicit)) {
             return BidResponse::Decline(Decline { auction: solicit.auction, reason });
         }
+        let solicit = &match self.within_start_rate(solicit) {
+            Ok(solicit) => solicit,
+            Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
+        };
         let (known, present) = self.agent.images_of(&self.state, &solicit.image);
         let bid = BidId(self.cx.draw16());
         if self.agent.bidder.capacity.has_gpus() {
@@ -149,6 +153,7 @@ impl Brain {
         let records: Vec<(Claim, TaskSpec)> = claims.clone();
         let waits = award.gang && !self.cx.has(InjectedBug::StartHalfGangs);
         let hold_until_ms = waits.then_some(self.cx.now().ms + GANG_HOLD_MS);
+        self.agent.start_rate.accepted(self.cx.now().ms, (&award.app, &award.service, award.revision), claims.len());
         self.agent.bidder.accept(award, claims, hold_until_ms);
         // The offer was accepted, so further capacity may be offered immediately.
         self.agent.offered.remove(&(award.app.clone(), award.service.clone()));

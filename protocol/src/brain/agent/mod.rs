@@ -1,6 +1,7 @@
 //! The agent: this machine's side of scheduling. It bids for tasks, claims them and follows them to their end.
 //!
 //! - `claims`: bids, and turns awards into durable claims.
+//! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
 //! - `stop`: stops tasks, after a drain period where one is configured.
@@ -13,6 +14,7 @@ mod isolation;
 mod leases;
 mod offers;
 mod repair;
+mod start_rate;
 mod stop;
 mod tasks;
 
@@ -32,6 +34,7 @@ const GANG_HOLD_MS: u64 = 30_000;
 pub(super) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
+    start_rate: start_rate::StartRate,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The disk is full, so new tasks would fail.

@@ -189,6 +189,7 @@ impl Brain {
         if claim == before {
             return;
         }
+        self.count_start(before.state, &claim);
         if claim.health != before.health {
             self.note_health(&claim, before.health);
         }

@@ -4,7 +4,7 @@
 //! is older than 50 ms, so batching happens only under load. While one flush is in flight the next accumulates, and
 //! writes to the same key are coalesced.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::ids::PeerId;
@@ -158,7 +158,6 @@ impl Writer {
 
     /// Queues a value for this peer's disk only.
     pub fn write_local(&mut self, now: Now, local: Local, urgency: Urgency) {
-        self.local.retain(|held| held.key != local.key);
         self.local.push(local);
         self.hurry(now, urgency);
     }
@@ -208,7 +207,15 @@ impl Writer {
         self.due_ms = None;
         self.last_flush_ms = Some(now.ms);
         (self.tokens, self.tokens_at_ms) = (self.tokens_at(now).saturating_sub(1000), now.ms);
-        Some(Effect::Commit { commit: self.commit, drafts, local: std::mem::take(&mut self.local) })
+        Some(Effect::Commit { commit: self.commit, drafts, local: self.take_local() })
+    }
+
+    /// Takes the last queued value of each local key, in the order of those writes.
+    fn take_local(&mut self) -> Vec<Local> {
+        let mut keys = BTreeSet::new();
+        let mut last: Vec<Local> = self.local.drain(..).rev().filter(|one| keys.insert(one.key.clone())).collect();
+        last.reverse();
+        last
     }
 
     /// Completes a flush. Returns `None` if it is not the one in flight.

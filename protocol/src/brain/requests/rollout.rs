@@ -4,9 +4,10 @@ use crate::base::ids::{AppId, ChangeId};
 use crate::brain::Brain;
 use crate::effect::RequestError;
 use crate::ledger::Edit;
+use crate::model::limits::REPLICAS_MAX;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{RequestedRun, RolloutCommand, RolloutRequest};
-use crate::steward::array::run_name;
+use crate::steward::array::{parts, run_name};
 
 impl Brain {
     /// Runs a batch service once now, in addition to its regular runs.
@@ -30,9 +31,28 @@ impl Brain {
                 app.name
             )));
         }
+        let unfinished = self.unfinished_runs(&app);
+        if unfinished + u64::from(spec.run_size()) > u64::from(REPLICAS_MAX) && !self.state.is_made(&app, &change) {
+            return Err(RequestError::Denied(format!(
+                "earlier runs of {} have {unfinished} unfinished tasks, and the limit is {REPLICAS_MAX}; wait until \
+                 they finish",
+                app.name
+            )));
+        }
         let asked = RequestedRun { at: self.cx.now().wall, size: spec.run_size() };
         let edit = Edit::Run { service: service.into(), id: run_name(&change), asked };
         self.change(request, change, author, app, &edit, "dispatched")
+    }
+
+    /// The number of tasks of an app's requested runs that have no outcome yet.
+    fn unfinished_runs(&self, app: &AppId) -> u64 {
+        let document = &self.state.documents()[app];
+        let unfinished = document.runs.iter().map(|(service, runs)| {
+            let recorded = document.outcomes.get(service).into_iter().flat_map(|outcomes| outcomes.keys());
+            let finished = recorded.filter(|slot| parts(slot).0.is_some_and(|run| runs.contains_key(run)));
+            runs.values().map(|run| u64::from(run.size)).sum::<u64>().saturating_sub(finished.count() as u64)
+        });
+        unfinished.sum()
     }
 
     /// Restarts the tasks of one service, or of all services of an app.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::pacing::UNPACED_SIZE_MAX;
 use super::{Steward, Waiting};
 use crate::base::ids::{AppId, BidId, PeerId};
 use crate::brain::Brain;
@@ -625,6 +626,9 @@ impl Brain {
             // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked
             // work.
             self.steward.add_offer_as_bid(&mut self.cx, id, from, bid);
+        } else if self.size_of(&app) > UNPACED_SIZE_MAX {
+            // The app's next reconciliation solicits the machine.
+            self.cx.send(from, release);
         } else {
             let mut slots = self.plan(&app, spec, &service).missing;
             slots.truncate(bid.count as usize);

@@ -2,6 +2,7 @@
 //!
 //! - `assignment`: computes which peer stewards each app.
 //! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
+//! - `pacing`: limits the time that reconciliation takes.
 //! - `auctions`: solicits bids and sends awards.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
@@ -12,6 +13,7 @@ mod assignment;
 mod auctions;
 mod explain;
 mod migration;
+mod pacing;
 mod plan;
 mod status;
 mod timers;
@@ -22,6 +24,7 @@ use std::sync::Arc;
 
 use self::assignment::{Assignment, DOUBT_MS};
 use self::migration::Migration;
+use self::pacing::{Lanes, Place, StopQuota, UNPACED_SIZE_MAX};
 use self::plan::ServiceState;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
@@ -53,6 +56,8 @@ pub(super) const SETTLE_MS: u64 = 4_000;
 const SWEEP_MS: u64 = 30_000;
 /// Delay before a stop or start command is repeated, in ms.
 const RESEND_MS: u64 = 2_000;
+/// Delay before the stop commands that exceeded the quota are sent, in ms.
+const STOP_MORE_MS: u64 = 250;
 /// Maximum number of slots in one auction.
 const SLOTS_MAX: usize = 2_048;
 /// An app with more claims and services than this is reconciled at most every [`RECONCILE_MS`]. Each task reports
@@ -65,6 +70,7 @@ const RECONCILE_MS: u64 = 25;
 pub(super) struct Steward {
     stewarded: BTreeMap<AppId, StewardedApp>,
     timers: Timers,
+    lanes: Lanes,
     auctions: BTreeMap<u64, Auction>,
     next_auction: u64,
     outstanding: BTreeMap<BidId, Outstanding>,
@@ -85,6 +91,12 @@ pub(super) struct Steward {
 struct StewardedApp {
     settle_until: Option<u64>,
     reconciled_ms: u64,
+    /// The app's place in the queue for reconciliation.
+    place: Option<Place>,
+    /// The stop commands of the current reconciliation.
+    stops: StopQuota,
+    /// For a large app, the state of its dependencies at the last reconciliation.
+    conditions: plan::Conditions,
     /// The wall-clock time since which each service was pending under previous stewards, in ms.
     waited: BTreeMap<String, u64>,
     /// The tasks that did not fit, by service.
@@ -129,6 +141,7 @@ impl Steward {
         Self {
             stewarded: BTreeMap::new(),
             timers: Timers::default(),
+            lanes: Lanes::default(),
             auctions: BTreeMap::new(),
             next_auction: 0,
             outstanding: BTreeMap::new(),
@@ -262,6 +275,9 @@ impl Steward {
         let key = (claim, matches!(message, Message::Go { .. }));
         if stewarded.sent.get(&key).is_some_and(|again| *again > now) {
             return;
+        }
+        if !key.1 && !stewarded.stops.take(owner) {
+            return self.timers.schedule(app, now + STOP_MORE_MS);
         }
         stewarded.sent.insert(key, again);
         // This machine's own claims, on which the command may be based, may not be durable yet.
@@ -406,6 +422,7 @@ impl Brain {
         {
             return;
         }
+        let size = self.size_of(app);
         let Some(document) = self.state.documents().get(app) else { return };
         let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
         if let Some(until) = stewarded.settle_until {
@@ -420,10 +437,15 @@ impl Brain {
             self.steward.timers.schedule(app, stewarded.reconciled_ms + RECONCILE_MS);
             return;
         }
+        if let Err(turn_ms) = self.steward.lanes.admit(now.ms, size, &mut stewarded.place) {
+            return self.steward.timers.schedule(app, turn_ms);
+        }
+        stewarded.stops = StopQuota::default();
         stewarded.reconciled_ms = now.ms;
         stewarded.sent.retain(|_, again| *again > now.ms);
         let spec = if document.deleted { Arc::default() } else { document.spec.clone() };
         self.drop_settled_awards(app);
+        self.evaluate_conditions(app, &spec, size > UNPACED_SIZE_MAX);
         let mut services: BTreeSet<String> = spec.services.keys().cloned().collect();
         services.extend(self.state.index().claims.get(app).into_iter().flat_map(|held| held.keys().cloned()));
         let mut overlaps = 0;

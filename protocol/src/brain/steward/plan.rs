@@ -15,7 +15,7 @@ use crate::ledger::{Document, Edit};
 use crate::market::reasons::FilterReason;
 use crate::membership::Loss;
 use crate::model::rollout::{Phase, Progress};
-use crate::model::{AppSpec, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
+use crate::model::{AppSpec, Condition, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
 use crate::steward::reconcile::{Plan, Work, reconcile};
 use crate::steward::rollout::RolloutTimers;
 use crate::steward::{array, cron, global, graph};
@@ -25,6 +25,9 @@ static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 
 /// By service, the slots in an open auction or an outstanding award.
 pub(super) type SlotsInFlight = BTreeMap<String, BTreeSet<String>>;
+
+/// By service and condition, the reason why the condition is not met.
+pub(super) type Conditions = BTreeMap<(String, Condition), Option<String>>;
 
 /// The steward's in-memory state for one service.
 #[derive(Debug, Default)]
@@ -128,22 +131,39 @@ impl Brain {
         {
             return None;
         }
+        let known = self.steward.stewarded.get(app).map(|stewarded| &stewarded.conditions);
+        service.depends_on.iter().find_map(|(name, condition)| {
+            let known = known.and_then(|known| known.get(&(name.clone(), *condition)));
+            known.cloned().unwrap_or_else(|| self.unmet(app, spec, name, *condition))
+        })
+    }
+
+    /// Evaluates each dependency of a large app once, because hundreds of services may wait for one with many slots.
+    pub(super) fn evaluate_conditions(&mut self, app: &AppId, spec: &AppSpec, is_large: bool) {
+        let mut conditions = Conditions::new();
+        for (name, condition) in spec.services.values().filter(|_| is_large).flat_map(|service| &service.depends_on) {
+            conditions.entry((name.clone(), *condition)).or_insert_with(|| self.unmet(app, spec, name, *condition));
+        }
+        if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
+            stewarded.conditions = conditions;
+        }
+    }
+
+    /// Describes why a service does not meet a condition. `None` if it does.
+    fn unmet(&self, app: &AppId, spec: &AppSpec, name: &str, condition: Condition) -> Option<String> {
         let document = self.state.documents().get(app)?;
         let is_away = |machine: &PeerId| self.cluster.members().loss(self.cx.now(), machine, 0) != Loss::No;
-        service.depends_on.iter().find_map(|(name, condition)| {
-            let Some(other) = spec.services.get(name) else { return Some(format!("waiting for {name}")) };
-            let slots = self.wanted_slots(app, name, other);
-            let other = graph::Dependency {
-                name,
-                spec: other,
-                revision: revision_of(document, name, other),
-                claims: self.state.index().slots(app, name).unwrap_or(&NO_SLOTS),
-                outcomes: document.outcomes.get(name),
-                slots,
-                is_away: &is_away,
-            };
-            graph::unmet(*condition, &other)
-        })
+        let Some(other) = spec.services.get(name) else { return Some(format!("waiting for {name}")) };
+        let other = graph::Dependency {
+            name,
+            spec: other,
+            revision: revision_of(document, name, other),
+            claims: self.state.index().slots(app, name).unwrap_or(&NO_SLOTS),
+            outcomes: document.outcomes.get(name),
+            slots: self.wanted_slots(app, name, other),
+            is_away: &is_away,
+        };
+        graph::unmet(condition, &other)
     }
 
     /// A service's regular slots, without those of scheduled or on-demand runs.

@@ -170,6 +170,9 @@ fn declined(reason: DeclineReason) -> Why {
         DeclineReason::Full(dimension) if dimension == full::ADDRESSES => {
             say("full", "all its task addresses are in use".into())
         }
+        DeclineReason::Full(dimension) if dimension == full::START_RATE => {
+            say("start-rate", "it limits the rate at which tasks start".into())
+        }
         DeclineReason::Full(dimension) => Why::Full(dimension),
         DeclineReason::TooSmall(dimension) => Why::TooSmall(dimension),
         DeclineReason::Constraint(constraint) => say("constraint", format!("the constraint {constraint} is not met")),

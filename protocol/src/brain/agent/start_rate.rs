@@ -1,0 +1,129 @@
+//! Limits the rate at which this machine accepts tasks.
+//!
+//! Every task causes several records on every peer. Without a limit, tasks that end at once would exhaust this peer's
+//! write budget and fill the queues that also carry heartbeats. Three token buckets apply:
+//!
+//! | Bucket | Limits |
+//! |---|---|
+//! | `sustained` | All starts, to a rate within the write budget |
+//! | `prompt` | Starts while the peer is slow. A task that starts promptly returns its token |
+//! | `crashing` | Starts of services whose tasks have recently failed soon after their start |
+//!
+//! Large requests leave a part of each bucket to small ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::ids::AppId;
+use crate::brain::Brain;
+use crate::model::{Claim, ClaimState};
+use crate::wire::market::{DeclineReason, Solicit, full};
+
+/// The size of each bucket in tasks, and its refill rate in tasks per second.
+const SUSTAINED: (u64, u64) = (10_000, 250);
+const PROMPT: (u64, u64) = (2_560, 250);
+const CRASHING: (u64, u64) = (200, 50);
+/// A request for more tasks than this leaves the fraction `1 / RESERVE_SHARE` of each bucket.
+const SMALL_MAX: u32 = 32;
+const RESERVE_SHARE: u64 = 5;
+/// A task that runs this soon after its award has started promptly, in ms.
+const PROMPT_MS: u64 = 250;
+/// A task that fails sooner than this after its award has crashed, in ms.
+const CRASH_MS: u64 = 10_000;
+/// How long a service counts as crashing after a crash, in ms.
+const CRASHING_MS: u64 = 30_000;
+
+/// A token bucket, represented by the monotonic time in µs at which it is full again.
+#[derive(Clone, Copy, Debug, Default)]
+struct Bucket(u64);
+
+impl Bucket {
+    /// The number of tokens that a request for `count` tasks may take.
+    fn available(self, (size, per_second): (u64, u64), now_ms: u64, count: u32) -> u64 {
+        let missing = self.0.saturating_sub(now_ms * 1_000).div_ceil(1_000_000 / per_second);
+        size.saturating_sub(missing).saturating_sub(if count > SMALL_MAX { size / RESERVE_SHARE } else { 0 })
+    }
+
+    fn take(&mut self, (_, per_second): (u64, u64), now_ms: u64, count: u64) {
+        self.0 = self.0.max(now_ms * 1_000) + count * (1_000_000 / per_second);
+    }
+}
+
+/// This machine's allowance of task starts.
+#[derive(Debug, Default)]
+pub(super) struct StartRate {
+    sustained: Bucket,
+    prompt: Bucket,
+    crashing: Bucket,
+    /// By app and service, the revision that crashed last and the monotonic time of that crash in ms.
+    crashes: BTreeMap<(AppId, String), (u64, u64)>,
+    /// The monotonic time at which old crashes are next removed, in ms.
+    prune_ms: u64,
+}
+
+impl StartRate {
+    fn is_crashing(&self, now_ms: u64, app: &AppId, service: &str, revision: u64) -> bool {
+        let last = self.crashes.get(&(app.clone(), service.to_string()));
+        last.is_some_and(|(crashed, at_ms)| *crashed == revision && now_ms < at_ms + CRASHING_MS)
+    }
+
+    /// Counts accepted tasks of one revision of a service.
+    pub(super) fn accepted(&mut self, now_ms: u64, (app, service, revision): (&AppId, &str, u64), count: usize) {
+        self.sustained.take(SUSTAINED, now_ms, count as u64);
+        self.prompt.take(PROMPT, now_ms, count as u64);
+        if self.is_crashing(now_ms, app, service, revision) {
+            self.crashing.take(CRASHING, now_ms, count as u64);
+        }
+    }
+
+    fn crashed(&mut self, now_ms: u64, claim: &Claim) {
+        if self.prune_ms <= now_ms {
+            self.prune_ms = now_ms + CRASHING_MS;
+            self.crashes.retain(|_, (_, at_ms)| now_ms < *at_ms + CRASHING_MS);
+        }
+        self.crashes.insert((claim.task.app.clone(), claim.task.service.clone()), (claim.revision, now_ms));
+    }
+}
+
+impl Brain {
+    /// Reduces a solicitation to the number of tasks that may start now. A gang cannot be divided, so it gets all that
+    /// it requests or nothing.
+    pub(super) fn within_start_rate(&self, solicit: &Arc<Solicit>) -> Result<Arc<Solicit>, DeclineReason> {
+        let (rate, now_ms, count) = (&self.agent.start_rate, self.cx.now().ms, solicit.count);
+        let revision_of = |app: &AppId, service: &str| self.state.documents().get(app)?.revisions.get(service).copied();
+        let is_crashing = |app: &AppId, service: &str| {
+            revision_of(app, service).is_some_and(|revision| rate.is_crashing(now_ms, app, service, revision))
+        };
+        // Open bids may all be awarded. This auction's own bid is repeated, and does not count.
+        let bids = || self.agent.bidder.reservations().filter(|bid| bid.auction != solicit.auction);
+        let general =
+            rate.sustained.available(SUSTAINED, now_ms, count).min(rate.prompt.available(PROMPT, now_ms, count));
+        let mut most = general.saturating_sub(bids().map(|bid| u64::from(bid.count)).sum());
+        if is_crashing(&solicit.app, &solicit.service) {
+            let open = bids().filter(|bid| is_crashing(&bid.app, &bid.service)).map(|bid| u64::from(bid.count));
+            most = most.min(rate.crashing.available(CRASHING, now_ms, count).saturating_sub(open.sum()));
+        }
+        match u32::try_from(most).unwrap_or(u32::MAX) {
+            0 => Err(DeclineReason::Full(full::START_RATE.into())),
+            most if most >= count || solicit.gang => Ok(solicit.clone()),
+            most => Ok(Arc::new(Solicit { count: most, ..Solicit::clone(solicit) })),
+        }
+    }
+
+    /// Updates the allowance after the executor has reported a new state of a task.
+    pub(super) fn count_start(&mut self, before: ClaimState, claim: &Claim) {
+        let now = self.cx.now();
+        let age_ms = now.wall.saturating_sub(claim.accepted_at);
+        if before < ClaimState::Running && claim.state >= ClaimState::Running && age_ms <= PROMPT_MS {
+            let prompt = &mut self.agent.start_rate.prompt;
+            prompt.0 = prompt.0.saturating_sub(1_000_000 / PROMPT.1);
+        }
+        if matches!(claim.state, ClaimState::Exited | ClaimState::Failed) && age_ms < CRASH_MS {
+            let document = self.state.documents().get(&claim.task.app);
+            let service = document.and_then(|document| document.spec.services.get(&claim.task.service));
+            if service.is_some_and(|service| !service.finishes(claim.exit_code)) {
+                self.agent.start_rate.crashed(now.ms, claim);
+            }
+        }
+    }
+}
