@@ -364,7 +364,7 @@ fn explain_foresee_and_rebalance_map_errors_to_exit_codes() {
     });
     let (code, out, err) = invoke(&peer, "explain shop.web");
     assert_eq!((code, err.as_str()), (0, "m2, which looks after shop, cannot be asked\n"));
-    assert_eq!(out, "shop: steward is m2; reported by m1 from its own ledger\n");
+    assert_eq!(out, "shop: steward m2 looks after it; reported by m1 from its own ledger\n");
     assert_eq!(invoke(&peer, "explain nosuch").0, 3);
     let (code, out, err) = invoke(&peer, "foresee --lose m1");
     assert_eq!((code, out.as_str()), (1, ""));

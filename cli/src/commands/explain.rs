@@ -20,8 +20,10 @@ pub async fn explain(client: &Client, out: Output, explain: Explain) -> Result<(
 /// Formats the whole explanation.
 pub fn shown(explained: &Explanation) -> String {
     let steward = match &explained.steward {
-        Some(steward) if explained.by_steward => format!("steward is {steward}"),
-        Some(steward) => format!("steward is {steward}; reported by {} from its own ledger", explained.told_by),
+        Some(steward) if explained.by_steward => format!("steward {steward} looks after it"),
+        Some(steward) => {
+            format!("steward {steward} looks after it; reported by {} from its own ledger", explained.told_by)
+        }
         None => "no steward yet".into(),
     };
     let services = explained.services.iter().map(|service| self::service(&explained.app, service));
