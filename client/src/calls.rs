@@ -161,6 +161,12 @@ impl Client {
         Ok(())
     }
 
+    /// Confirms that a machine with changed hardware replaces the original (`POST /v1/machines/{machine}/confirm`).
+    /// The field `changed` of the response is false if there was nothing to confirm.
+    pub async fn confirm_machine(&self, machine: &str) -> Result<serde_json::Value, Error> {
+        self.call_json(Call::bare(Method::POST, format!("/v1/machines/{}/confirm", escaped(machine)))).await
+    }
+
     /// Removes a machine from the cluster (`DELETE /v1/machines/{machine}`).
     ///
     /// `force` removes it even if it is up. `last` is for a stolen key: peers ignore the machine's records with a

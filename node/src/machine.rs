@@ -119,7 +119,7 @@ fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
         .collect()
 }
 
-fn is_private_bridge(interface: &str) -> bool {
+pub(crate) fn is_private_bridge(interface: &str) -> bool {
     // Docker names its bridges after network ids. Names such as `br-lan` belong to the host.
     let is_id = |rest: &str| rest.len() == 12 && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
     PRIVATE_BRIDGES.iter().any(|name| interface.starts_with(name)) || interface.strip_prefix("br-").is_some_and(is_id)

@@ -17,6 +17,8 @@ pub fn verify(message: &Message) -> bool {
         Message::Keep { records, .. } | Message::Told(records) => proved(records),
         Message::Vitals(all) => all.iter().all(|one| Identity::verify(&one.owner, &one.signed(), &one.signature)),
         Message::Heartbeat { .. }
+        | Message::CheckIn(_)
+        | Message::Sightings(_)
         | Message::Compare { .. }
         | Message::Digest { .. }
         | Message::Pull { .. }

@@ -36,6 +36,8 @@ pub enum Effect {
     Acquire { claim: ClaimId, need: Need },
     /// Release a task's lease.
     Release { claim: ClaimId },
+    /// Allow or refuse new connections between this peer and the lock group. They are allowed until this is emitted.
+    LockTraffic { allowed: bool },
     /// The claim is no longer in the ledger, so its logs can be deleted.
     Forget { claim: ClaimId },
     /// Respond to a request.
@@ -46,7 +48,7 @@ pub enum Effect {
     Changed { apps: Vec<AppId>, machines: bool },
     /// Log an event for users.
     Note { note: Note },
-    /// Stop writing with this identity, because a later incarnation of it has written records.
+    /// Stop writing with this identity, because another daemon uses it or has used it since.
     Retire { reason: String },
 }
 

@@ -3,6 +3,7 @@
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
+use crate::model::hardware::Host;
 use crate::model::secret::{Seal, Secret};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::wire::Message;
@@ -108,7 +109,12 @@ pub enum Request {
     Secret { secret: Secret, anew: bool },
     /// Stores a key, encrypted for some peers. A new key has no timestamp yet.
     Seal(Seal),
-    /// Describes this machine. It must be the first request after startup, and is repeated whenever the description
+    /// Identifies the host, which enables the protection against clones. It precedes the first [`Request::Describe`],
+    /// and is repeated whenever the host changes.
+    Identify(Host),
+    /// States that this machine, whose hardware has changed, replaces the one on record.
+    ConfirmHardware,
+    /// Describes this machine. It must precede all other input after startup, and is repeated whenever the description
     /// changes.
     Describe(Description),
     /// Asks whether a feature outside the brain may use `protocol`. If so, older peers can no longer join.

@@ -71,6 +71,13 @@ pub enum Step {
     PutBack {
         machine: usize,
     },
+    /// Copies a machine's disk to a machine that has never run. The copy gets other hardware unless `same_hardware` is
+    /// set.
+    Clone {
+        original: usize,
+        copy: usize,
+        same_hardware: bool,
+    },
     /// Destroys a disk. With `power`, the machine's containers die too.
     LoseDisk {
         machine: usize,

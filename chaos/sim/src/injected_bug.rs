@@ -23,7 +23,7 @@ pub enum InjectedBug {
 }
 
 /// All injected bugs. Each entry has the name, the bug, the invariant that must detect it, and a description.
-pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 34] = [
+pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 36] = [
     ("boast-room", InjectedBug::BoastRoom, "capacity", "a driver reports twice its machine's capacity"),
     (
         "blind-executors",
@@ -62,6 +62,18 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 34] = [
         InjectedBug::Brain(BrainBug::KeepDuplicates),
         "settles",
         "duplicate copies of a task both keep running",
+    ),
+    (
+        "keep-clones",
+        InjectedBug::Brain(BrainBug::KeepClones),
+        "one-identity",
+        "a machine and its clone both keep running",
+    ),
+    (
+        "keep-forks",
+        InjectedBug::Brain(BrainBug::KeepForks),
+        "convergence",
+        "a machine ignores the records that its clone wrote",
     ),
     (
         "revive-ended",

@@ -242,7 +242,7 @@ impl World {
 
     /// Delivers a request to the group, unless it is lost or there is no quorum.
     pub(super) fn asked(&mut self, machine: usize, process: u64, claim: ClaimId, number: u64, ask: LockRequest) {
-        let sent = self.machines[machine].process == process;
+        let sent = self.machines[machine].process == process && self.machines[machine].lock_traffic;
         let lost = self.network.dice.chance(self.network.weather.loss);
         let leader = self.leader_for(machine).filter(|_| sent && !lost);
         let Some(leader) = leader else {

@@ -11,11 +11,12 @@
 //! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `contention`; [`parallel`] runs many seeds |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`network`], [`signing`], [`rng`] |
-//! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `corruption`, `hostile`, `restore` |
+//! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
 //! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
 
+mod clones;
 mod contention;
 mod corruption;
 pub mod disk;

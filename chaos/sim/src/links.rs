@@ -15,7 +15,7 @@ const LINK_TIMEOUT_US: (u64, u64) = (5_000_000, 10_000_000);
 
 impl World {
     pub(super) fn wants(&mut self, machine: usize, peers: impl Iterator<Item = PeerId>) {
-        let wanted = peers.filter_map(|peer| self.current(&peer)).filter(|at| *at != machine).collect();
+        let wanted = peers.flat_map(|peer| self.holders_of(&peer)).filter(|at| *at != machine).collect();
         let before = std::mem::replace(&mut self.machines[machine].wants, wanted);
         for other in 0..self.machines.len() {
             let wants = self.machines[machine].wants.contains(&other);
@@ -28,7 +28,7 @@ impl World {
     }
 
     pub(super) fn members(&mut self, machine: usize, peers: impl Iterator<Item = PeerId>) {
-        let members = peers.filter_map(|peer| self.current(&peer)).collect();
+        let members = peers.flat_map(|peer| self.holders_of(&peer)).collect();
         let before = std::mem::replace(&mut self.machines[machine].members, members);
         for other in 0..self.machines.len() {
             if self.machines[machine].members.contains(&other) && !before.contains(&other) {
@@ -167,8 +167,18 @@ impl World {
             return;
         }
         let (machine, other) = if side == 0 { pair } else { (pair.1, pair.0) };
+        // The mesh has one link per identity, which is up while either twin is connected.
+        if self.twin_of(other).is_some_and(|twin| self.is_told_of_link(machine, twin)) {
+            return;
+        }
         let peer = self.machines[other].id;
         self.feed(machine, Event::Link { peer, up });
+    }
+
+    /// Whether `machine` was last told that its link to `other` is up.
+    pub(super) fn is_told_of_link(&self, machine: usize, other: usize) -> bool {
+        let pair = Network::pair(machine, other);
+        self.network.links.get(&pair).is_some_and(|link| link.told[usize::from(machine == pair.1)])
     }
 
     pub(super) fn is_wanted(&self, (a, b): (usize, usize)) -> bool {

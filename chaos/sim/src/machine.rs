@@ -77,6 +77,10 @@ pub struct Machine {
     pub members: BTreeSet<usize>,
     /// The machines to which this one wants links.
     pub wants: BTreeSet<usize>,
+    /// The machine's hardware. If it is `None`, the driver does not identify the host.
+    pub hardware: Option<u64>,
+    /// Whether the brain allows traffic with the lock group.
+    pub(crate) lock_traffic: bool,
     pub capacity: Resources,
     pub labels: BTreeMap<String, String>,
     /// The description that the driver reports, if it differs from the default.
@@ -126,6 +130,8 @@ impl Machine {
             keepers: LeaseRenewers::default(),
             members: BTreeSet::new(),
             wants: BTreeSet::new(),
+            hardware: None,
+            lock_traffic: true,
             capacity: Resources::of(4_000, 8 * gib),
             labels: BTreeMap::from([("rack".into(), format!("r{}", at % 3))]),
             own: None,

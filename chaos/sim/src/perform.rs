@@ -46,6 +46,7 @@ impl World {
                 }
                 Effect::Acquire { claim, need } => self.acquire(machine, claim, need),
                 Effect::Release { claim } => self.release(machine, claim),
+                Effect::LockTraffic { allowed } => self.machines[machine].lock_traffic = allowed,
                 Effect::Forget { claim } => self.machines[machine].executor.forget(claim),
                 Effect::Reply { request, reply } => match self.machines[machine].asked.remove(&request) {
                     Some(Requester::Outside { ticket, change }) => {
@@ -70,6 +71,7 @@ impl World {
                 }
                 Effect::Changed { .. } | Effect::Note { .. } => {}
                 Effect::Retire { reason } => {
+                    self.check_retirement(machine, &reason);
                     if !self.promises.owners.is_forked(&self.machines[machine].id) {
                         let text = format!(
                             "m{machine} retired its identity although its disk was never rolled back: {reason}"
@@ -105,6 +107,16 @@ impl World {
     pub(super) fn send(&mut self, from: usize, to: &PeerId, message: Message) {
         self.counts.messages += 1;
         let Some(to) = self.current(to) else { return };
+        let Some(twin) = self.twin_of(to) else { return self.send_to(from, to, message) };
+        if matches!(message, Message::Sightings(_)) {
+            self.send_to(from, twin, message.clone());
+            return self.send_to(from, to, message);
+        }
+        let to = self.connected_twin(from, [to, twin]);
+        self.send_to(from, to, message);
+    }
+
+    fn send_to(&mut self, from: usize, to: usize, message: Message) {
         self.promises.sent(self.now_us / 1000, from, &message);
         if self.machines[to].hostile.is_some() && self.network.open_both(from, to) {
             return self.hostile_receives(to, from, &message);
@@ -261,6 +273,7 @@ impl World {
             self.counts.containers += 1;
             let now_ms = self.now_us / 1000;
             self.promises.made(now_ms, machine, claim, task, attempt);
+            self.check_start(machine, &spec);
             let (me, disk) = (self.machines[machine].id, &self.machines[machine].disk);
             let result = self.promises.volumes.made(now_ms, machine, me, disk, &spec);
             self.promises.judge(VOLUMES, now_ms, result);

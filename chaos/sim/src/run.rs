@@ -117,6 +117,9 @@ pub fn run(settings: &Settings) -> Outcome {
     for (machine, drift_ppm) in world.machines.iter_mut().zip(&plan.drifts_ppm) {
         machine.drift_ppm = *drift_ppm;
     }
+    if plan.steps.iter().any(|(_, step)| matches!(step, Step::Clone { .. })) {
+        world.identify_hardware();
+    }
     for later in &plan.later {
         world.machines[*later].later = true;
     }

@@ -41,6 +41,7 @@ impl Run {
             Step::Tear { machine, broken } => world.tear(machine, broken),
             Step::Snapshot { machine } => world.take_snapshot(machine),
             Step::PutBack { machine } => drop(world.put_back(machine)),
+            Step::Clone { original, copy, same_hardware } => world.clone_machine(original, copy, same_hardware),
             Step::LoseDisk { machine, power } => world.lose_disk(machine, power),
             Step::Corrupt { machine, power } => world.corrupt(machine, power),
             Step::Hole { owner, on } => {

@@ -26,8 +26,20 @@ pub struct TestCluster {
 impl TestCluster {
     pub fn new(seed: u64, machines: usize) -> Self {
         let mut world = World::new(seed, machines);
-        world.network.weather = NetworkConditions::FAIR;
         world.gather();
+        Self::of(world)
+    }
+
+    /// Like [`TestCluster::new`], with identified hardware and `spare` further machines that have never run.
+    pub fn with_spares(seed: u64, machines: usize, spare: usize) -> Self {
+        let mut world = World::new(seed, machines + spare);
+        world.identify_hardware();
+        world.gather_first(machines);
+        Self::of(world)
+    }
+
+    fn of(mut world: World) -> Self {
+        world.network.weather = NetworkConditions::FAIR;
         let mut cluster = Self { world, at: 0, asked: 0 };
         // Wait until every peer has scanned its executor and bids.
         cluster.run(5_000);

@@ -12,6 +12,7 @@ use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::wire::Message;
 use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
 
+use crate::clones::Clones;
 use crate::corruption::Corruption;
 use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
@@ -56,6 +57,8 @@ pub(super) enum SimEvent {
     Retired { machine: usize, process: u64 },
     /// A daemon polls the repair of its ledger.
     Repair { machine: usize, process: u64 },
+    /// The invariant for a machine and its clone is checked.
+    Twins { original: usize },
     /// A hostile machine attacks.
     Attack { machine: usize },
     /// A machine tries to join.
@@ -103,6 +106,7 @@ pub struct World {
     queue: Queue<SimEvent>,
     pub machines: Vec<Machine>,
     pub(super) at: BTreeMap<PeerId, usize>,
+    pub(super) clones: Clones,
     pub network: Network,
     pub(super) signer: Signer,
     pub(super) rng: SimRng,
@@ -152,6 +156,7 @@ impl World {
             locks: LockGroup::default(),
             machines,
             at,
+            clones: Clones::default(),
             network: Network::new(seed),
             signer: Signer::new(rng.bytes()),
             rng,
@@ -233,6 +238,7 @@ impl World {
             SimEvent::Resume { machine, process } => self.resume(machine, process),
             SimEvent::Retired { machine, process } => self.retire(machine, process),
             SimEvent::Repair { machine, process } => self.poll_repair(machine, process),
+            SimEvent::Twins { original } => self.check_twins(original),
             SimEvent::Attack { machine } => self.attack_step(machine),
             SimEvent::Hello { newcomer } => self.hello(newcomer),
             SimEvent::Admit { newcomer, introducer, secret_hash, invitation } => {
@@ -297,7 +303,11 @@ impl World {
     ///
     /// Panics if that takes more than a simulated minute or an invariant is violated.
     pub fn gather(&mut self) {
-        let all = self.machines.len();
+        self.gather_first(self.machines.len());
+    }
+
+    /// Like [`World::gather`], with only the first `all` machines.
+    pub(super) fn gather_first(&mut self, all: usize) {
         self.start(0);
         (1..all).for_each(|at| self.join(at, 1_500 + 100 * at as u64));
         let until_ms = self.now_ms() + 60_000;
@@ -334,6 +344,7 @@ impl World {
         target.process += 1;
         target.armed = None;
         target.commit = None;
+        target.lock_traffic = true;
         target.asked.clear();
         let now = target.now(self.now_us);
         let config = target.config(self.cluster, self.minority_hold_ms, self.forget_after_ms);
@@ -360,6 +371,7 @@ impl World {
         if self.plant == Some(InjectedBug::BoastRoom) {
             description.capacity.add(&self.machines[machine].capacity.clone());
         }
+        self.identify(machine, &description);
         self.request(machine, Requester::Driver, Request::Describe(description));
         let mut at_us = self.now_us;
         for (claim, report) in self.machines[machine].executor.found() {

@@ -210,6 +210,7 @@ impl Lab {
         )?;
         in_namespace(bridge, &format!("link set {port} master br0\nlink set {port} up\n"))?;
         let address = self.allocation.address(index);
+        in_namespace(&netns, &format!("link set eth0 address {}\n", self.machines[index].mac()))?;
         in_namespace(&netns, &format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         self.machines[index].power_on(netns)
     }

@@ -32,6 +32,8 @@ pub struct Machine {
     pub(crate) binaries: Binaries,
     /// Flags for every start of the peer.
     pub(crate) flags: Vec<String>,
+    /// The number that the machine's MAC address is derived from.
+    pub(crate) serial: u32,
     /// A process that keeps the mount and UTS namespaces alive while no peer runs.
     holder: Option<Child>,
     peer: Option<Child>,
@@ -43,7 +45,7 @@ impl Machine {
         // An empty file keeps the peer from reading the host's configuration.
         std::fs::write(folder.join("rialtod.toml"), "").map_err(LabError::io("writing the configuration file"))?;
         let (flags, netns, holder, peer) = (Vec::new(), None, None, None);
-        Ok(Self { name, address, folder, netns, binaries, flags, holder, peer })
+        Ok(Self { name, address, folder, netns, binaries, flags, serial: address.to_bits(), holder, peer })
     }
 
     /// The machine's name: `m1`, `m2` and so on.
@@ -249,6 +251,12 @@ impl Machine {
                 Err(late)
             }
         }
+    }
+
+    /// Returns the peer's exit code if it has exited by itself.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        let status = self.peer.as_mut()?.try_wait().ok()??;
+        Some(super::command::exit_code(status))
     }
 
     /// Sets the peer's wall clock ahead of the true time. To change the clock of a running peer, call this once before

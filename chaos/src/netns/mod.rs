@@ -24,6 +24,7 @@ mod allocation;
 mod binaries;
 mod cleanup;
 mod clock;
+mod clones;
 mod command;
 mod example;
 mod exits;
@@ -39,6 +40,7 @@ use std::time::Duration;
 
 pub use allocation::sweep;
 pub use binaries::Binaries;
+pub use clones::Hardware;
 pub use command::{Output, run, run_within};
 pub use example::{Failover, REPLICAS, WEB, example};
 pub use exits::Exit;

@@ -7,6 +7,7 @@ mod faulty_registry;
 mod images;
 mod lab_backup;
 mod lab_clients;
+mod lab_clones;
 mod lab_commands;
 mod lab_container_access;
 mod lab_corruption;

@@ -39,6 +39,17 @@ Removed machines are listed only with `-o json`, in the state `left`."
         /// Name or ID of the machine.
         machine: String,
     },
+    /// Confirm that a machine with changed hardware is not a clone.
+    #[command(after_help = "\
+Example:
+  rialto machine confirm m2
+
+Run this after you move a machine's disk or replace its network card. Until then the machine starts no task with a
+volume. Make sure that the original is off: it loses the identity to the confirmed machine.")]
+    Confirm {
+        /// Name or ID of the machine.
+        machine: String,
+    },
     /// Remove a machine from the cluster permanently.
     #[command(after_help = "\
 Examples:

@@ -48,6 +48,14 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             report(format!("removed {machine} from the cluster"));
             out.data(&removed, String::new)
         }
+        Machine::Confirm { machine } => {
+            let confirmed = client.confirm_machine(&machine).await?;
+            report(match confirmed["changed"].as_bool() {
+                Some(true) => format!("confirmed the new hardware of {machine}"),
+                _ => format!("the hardware of {machine} needs no confirmation"),
+            });
+            out.data(&confirmed, String::new)
+        }
         Machine::Unfreeze => {
             let unfrozen = client.unfreeze().await?;
             match unfrozen["released"].as_u64().unwrap_or_default() {

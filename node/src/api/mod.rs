@@ -196,6 +196,7 @@ pub fn router(state: State) -> Router {
         .route("/v1/machines/unfreeze", post(cluster::machines::unfreeze))
         .route("/v1/machines/{machine}", delete(cluster::machines::remove))
         .route("/v1/machines/{machine}/drain", post(cluster::machines::drain))
+        .route("/v1/machines/{machine}/confirm", post(cluster::hardware::confirm))
         .route("/v1/machines/{machine}/undrain", post(cluster::machines::undrain))
         .route("/v1/invitations", post(cluster::machines::invite))
         .route("/v1/tasks", get(tasks::list))

@@ -16,6 +16,8 @@ pub trait Network: Send {
     fn send(&self, to: PeerId, message: Message);
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>);
     fn members(&self, peers: Vec<(PeerId, Vec<String>)>);
+    /// Allows or refuses new connections of the lock group.
+    fn lock_traffic(&self, _allowed: bool) {}
 }
 
 /// Starts and stops tasks. Calls never block; results arrive as events.

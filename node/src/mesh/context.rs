@@ -3,11 +3,13 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
 use libp2p::Stream;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -20,6 +22,8 @@ use super::{MeshEvent, OpenError};
 
 /// Maximum number of addresses tried per peer.
 const ADDRESSES_MAX: usize = 16;
+/// How long a lock group stream waits to be allowed. After a restart, that takes one round trip to a neighbour.
+const LOCKS_WAIT: Duration = Duration::from_secs(1);
 
 /// A command to open a stream to a peer, dialling it first if necessary.
 pub(super) struct Open {
@@ -39,6 +43,8 @@ pub(super) struct Shared {
     /// Removed members whose connections must be closed.
     pub expelled: Mutex<Vec<PeerId>>,
     pub expulsion: Notify,
+    /// Whether new lock group streams are allowed.
+    pub locks_allowed: watch::Sender<bool>,
     pub outboxes: Mutex<HashMap<PeerId, Arc<Outbox>>>,
     /// The highest protocol version of each machine whose join request is being decided.
     pub joining: Mutex<HashMap<PeerId, u32>>,
@@ -91,6 +97,12 @@ impl Shared {
         self.opens.send(open).await.map_err(|_| OpenError::Stopped)?;
         // Dialling and negotiation have their own timeouts. The reply is dropped if the connection closes meanwhile.
         answer.await.unwrap_or_else(|_| Err(OpenError::Unreachable("the connection was lost".into())))
+    }
+
+    /// Whether lock group streams are allowed now or shortly.
+    pub(super) async fn may_use_locks(&self) -> bool {
+        let mut allowed = self.locks_allowed.subscribe();
+        timeout(LOCKS_WAIT, allowed.wait_for(|allowed| *allowed)).await.is_ok()
     }
 
     /// Sends an event to the driver, waiting while its queue is full.

@@ -33,6 +33,11 @@ impl Packet {
         self.kind
     }
 
+    /// Returns the message without the length prefix.
+    pub(super) fn bytes(&self) -> Bytes {
+        self.bytes.clone()
+    }
+
     /// Appends the framed message to a send buffer.
     pub(super) fn write_to(&self, buffer: &mut BytesMut) {
         buffer.reserve(self.size() + HEADER_BYTES);
@@ -60,6 +65,9 @@ impl From<Message> for Packet {
 
 /// Splits a stream into frames. An oversized frame is an error before its body is read.
 pub(super) fn framed(stream: Stream) -> Framed<Compat<Stream>, LengthDelimitedCodec> {
-    let codec = LengthDelimitedCodec::builder().max_frame_length(MESSAGE_BYTES_MAX).new_codec();
-    Framed::with_capacity(stream.compat(), codec, 4096)
+    Framed::with_capacity(stream.compat(), codec(), 4096)
+}
+
+pub(super) fn codec() -> LengthDelimitedCodec {
+    LengthDelimitedCodec::builder().max_frame_length(MESSAGE_BYTES_MAX).new_codec()
 }

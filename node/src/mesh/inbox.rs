@@ -1,18 +1,19 @@
-//! Reads the messages of inbound link streams.
+//! Reads the messages of inbound link streams, and writes the responses to check-ins on them.
 
 use std::sync::Arc;
 
-use futures::StreamExt;
+use futures::{SinkExt, StreamExt};
 use libp2p::Stream;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::wire::{self, Incoming};
+use tokio::time::timeout;
 use tokio_util::codec::LengthDelimitedCodecError;
 
 use super::MeshEvent;
 use super::access::StreamPermit;
 use super::context::Shared;
 use super::frames::{HEADER_BYTES, framed};
-use super::outbox::Outbox;
+use super::outbox::{Outbox, STALL_MAX};
 
 /// Reads messages until the stream ends. Messages from a newer version are counted and ignored. A malformed message
 /// closes the stream, because the data after it cannot be trusted.
@@ -34,7 +35,21 @@ pub(super) async fn read(shared: Arc<Shared>, from: PeerId, stream: Stream, perm
 
 async fn messages(shared: &Shared, from: PeerId, stream: Stream, outbox: &Outbox) -> Result<(), String> {
     let mut frames = framed(stream);
-    while let Some(frame) = frames.next().await {
+    let mut responses = outbox.responses();
+    loop {
+        let frame = tokio::select! {
+            frame = frames.next() => frame,
+            response = responses.recv() => {
+                // An error means that responses were skipped. Each one replaces the earlier ones.
+                let Ok(packet) = response else { continue };
+                if !matches!(timeout(STALL_MAX, frames.send(packet.bytes())).await, Ok(Ok(()))) {
+                    break;
+                }
+                shared.outgoing.add(packet.kind(), packet.size() + HEADER_BYTES);
+                continue;
+            }
+        };
+        let Some(frame) = frame else { break };
         let bytes = match frame {
             Ok(bytes) => bytes,
             Err(error) if error.get_ref().is_some_and(|inner| inner.is::<LengthDelimitedCodecError>()) => {

@@ -5,7 +5,7 @@
 //!
 //! - `/rialto/hello/1` lets a joining machine present its invitation. It is open to all peers; the other protocols are
 //!   for members only, see [`Mesh::set_members`].
-//! - `/rialto/link/1` carries messages in one direction. A *persistent link* ([`Mesh::set_links`]) has one stream each
+//! - `/rialto/link/1` carries messages in one direction, except for the responses to check-ins. A *persistent link* ([`Mesh::set_links`]) has one stream each
 //!   way, and both peers get an event when it comes up or goes down. A message to any other peer opens a stream on
 //!   demand, which closes when idle.
 //! - `/rialto/api/1` carries HTTP between peers, see [`Mesh::open`].
@@ -44,7 +44,7 @@ use std::time::Duration;
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::wire::Message;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -153,6 +153,7 @@ impl Mesh {
             cache_changed: Notify::new(),
             expelled: Mutex::default(),
             expulsion: Notify::new(),
+            locks_allowed: watch::Sender::new(true),
             outboxes: Mutex::default(),
             joining: Mutex::default(),
             counters: counters::Counters::default(),
@@ -248,6 +249,19 @@ impl Mesh {
         sent
     }
 
+    /// Sends a message back on every link stream that a member has opened. Unlike [`Mesh::send`], this reaches each
+    /// daemon that uses the member's identity. A peer of release 0.1.0 closes the stream in response.
+    pub(crate) fn respond(&self, to: PeerId, packet: Packet) {
+        if !self.outbox(&to).is_some_and(|outbox| outbox.respond(packet)) {
+            self.shared.counters.dropped.add(1);
+        }
+    }
+
+    /// Allows or refuses new lock group streams in both directions.
+    pub(crate) fn allow_locks(&self, allowed: bool) {
+        self.shared.locks_allowed.send_replace(allowed);
+    }
+
     /// Opens an API stream to a member. `addresses` are tried before the known ones. Waits while the member's stream
     /// limit is reached.
     pub async fn open(&self, peer: PeerId, addresses: &[String]) -> Result<PeerStream, OpenError> {
@@ -256,6 +270,9 @@ impl Mesh {
 
     /// Opens a lock group stream to a member.
     pub async fn open_locks(&self, peer: PeerId) -> Result<PeerStream, OpenError> {
+        if !self.shared.may_use_locks().await {
+            return Err(OpenError::Unreachable("this machine's identity is not confirmed".into()));
+        }
         self.open_at(StreamKind::Locks, peer, &[]).await
     }
 

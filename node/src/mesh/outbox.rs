@@ -9,29 +9,33 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::StreamExt;
 use libp2p::Stream;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::wire::STREAM_IDLE_MS;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::{Notify, mpsc};
+use rialto_protocol::wire::{self, Incoming, Message, STREAM_IDLE_MS};
+use tokio::io::{AsyncWriteExt, WriteHalf};
+use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::codec::FramedRead;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use super::access::StreamKind;
 use super::backoff::Backoff;
 use super::context::Shared;
-use super::frames::{HEADER_BYTES, Packet};
+use super::frames::{HEADER_BYTES, Packet, codec};
 use super::{MeshEvent, OpenError};
 
 /// Maximum number and total size of the messages queued for one peer.
 const QUEUE_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of responses queued for one inbound stream.
+const RESPONSES_MAX: usize = 4;
 /// Target size of one write.
 const WRITE_BYTES: usize = 64 << 10;
 /// A buffer that has grown beyond this size is freed after the write.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// A stream that accepts no data for this long is considered dead.
-const STALL_MAX: Duration = Duration::from_secs(5);
+pub(super) const STALL_MAX: Duration = Duration::from_secs(5);
 /// A stream that is not part of a persistent link closes after this long without traffic in either direction.
 const IDLE: Duration = Duration::from_millis(STREAM_IDLE_MS);
 /// When both peers want a link, the one with the higher key waits this long for the other to dial.
@@ -48,6 +52,8 @@ const UNSUPPORTED_LOG_ATTEMPT: u32 = 4;
 pub(super) struct Outbox {
     queue: mpsc::Sender<Packet>,
     queued_bytes: AtomicUsize,
+    /// Messages to write back on all inbound streams.
+    responses: broadcast::Sender<Packet>,
     state: Mutex<LinkState>,
     /// Wakes the task after a state change.
     wake: Notify,
@@ -94,6 +100,7 @@ impl Outbox {
         Self {
             queue,
             queued_bytes: AtomicUsize::new(0),
+            responses: broadcast::Sender::new(RESPONSES_MAX),
             state: Mutex::default(),
             wake: Notify::new(),
             last_message: AtomicU64::new(0),
@@ -113,6 +120,16 @@ impl Outbox {
             return false;
         }
         true
+    }
+
+    /// Queues a message for all inbound streams. Returns `false` if there is none.
+    pub(super) fn respond(&self, packet: Packet) -> bool {
+        self.responses.send(packet).is_ok()
+    }
+
+    /// Subscribes an inbound stream to the messages of [`Outbox::respond`].
+    pub(super) fn responses(&self) -> broadcast::Receiver<Packet> {
+        self.responses.subscribe()
     }
 
     pub(super) fn want(&self, wanted: bool) {
@@ -250,7 +267,8 @@ impl Sender {
 
     /// Sends messages until the stream fails or is no longer needed.
     async fn carry(&mut self, stream: Stream) {
-        let (mut reader, mut writer) = tokio::io::split(stream.compat());
+        let (reader, mut writer) = tokio::io::split(stream.compat());
+        let mut responses = FramedRead::with_capacity(reader, codec(), 0);
         let mut buffer = BytesMut::new();
         self.outbox.touch();
         self.outbox.state.lock().expect("the lock is not poisoned").called = false;
@@ -270,7 +288,10 @@ impl Sender {
                         return;
                     }
                 }
-                () = ended(&mut reader) => return,
+                response = responses.next() => {
+                    let Some(Ok(bytes)) = response else { return };
+                    self.take_response(&bytes).await;
+                }
                 () = self.outbox.wake.notified() => self.report_link().await,
                 () = sleep_until(idle_at), if !self.wanted() => {
                     if self.outbox.close_if_idle() {
@@ -291,6 +312,18 @@ impl Sender {
                     return;
                 }
             }
+        }
+    }
+
+    /// Passes on a message that the peer wrote back on the outbound stream.
+    async fn take_response(&self, bytes: &[u8]) {
+        match wire::receive(bytes) {
+            Ok(Incoming::Message(message @ Message::Sightings(_))) => {
+                self.shared.incoming.add(message.kind(), bytes.len() + HEADER_BYTES);
+                self.shared.emit(MeshEvent::Message { from: self.peer, message }).await;
+            }
+            Ok(_) => self.shared.counters.unknown.add(1),
+            Err(_) => self.shared.counters.malformed.add(1),
         }
     }
 
@@ -377,11 +410,6 @@ impl Sender {
     fn wanted(&self) -> bool {
         self.outbox.state.lock().expect("the lock is not poisoned").wanted
     }
-}
-
-/// Completes when the peer closes the stream. The peer never sends data on it.
-async fn ended(reader: &mut ReadHalf<Compat<Stream>>) {
-    let _ = reader.read(&mut [0]).await;
 }
 
 /// Writes all bytes. The timeout applies to each step, so a slow peer is fine as long as it makes progress.

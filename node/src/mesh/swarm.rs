@@ -274,7 +274,11 @@ impl Task {
             }
             (StreamKind::Locks, Some(permit)) => {
                 let event = MeshEvent::LocksStream { from, stream: PeerStream::new(stream, permit) };
-                self.shared.spawn(async move { shared.emit(event).await });
+                self.shared.spawn(async move {
+                    if shared.may_use_locks().await {
+                        shared.emit(event).await;
+                    }
+                });
             }
             (_, None) => {
                 shared.counters.streams_refused.add(1);

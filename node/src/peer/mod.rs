@@ -246,7 +246,9 @@ impl Peer {
         let listen = mesh.listening().first().copied().unwrap_or(config.listen);
         let describe =
             Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
+        handle.tell(Request::Identify(describe.host())).await;
         handle.tell(Request::Describe(describe.now())).await;
+        bootstrap::log_changed_hardware(me, &config.name, &handle).await;
         tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
         let kept =
             network.clone().map(|network| task_network::keep(network, handle.clone(), closing.clone(), &config.name));
@@ -394,7 +396,7 @@ impl Peer {
                     }
                 }
                 self.data_dir.retire(&reason);
-                Err(PeerError::Retired(reason))
+                Err(PeerError::Retired(format!("{reason}. {}", bootstrap::how_to_rejoin(self.data_dir.path()))))
             }
             Some(Ended::StoreFailed(error)) => Err(error.into()),
             None => Err(PeerError::Panicked),

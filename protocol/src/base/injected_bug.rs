@@ -20,6 +20,10 @@ pub enum InjectedBug {
     EndEarly,
     /// Two live claims for one task are both kept.
     KeepDuplicates,
+    /// Two daemons with one identity both keep running.
+    KeepClones,
+    /// A machine ignores the records that its clone wrote.
+    KeepForks,
     /// A restarted peer reports ended claims as running.
     ReviveEnded,
     /// Finished claims are dropped immediately, and outcomes are ignored.

@@ -18,8 +18,13 @@ impl Brain {
         if !verified && !self.cx.has(InjectedBug::TrustUnverified) {
             return self.cx.report(Some(from), BadInput::Signature);
         }
+        if self.identity.ignores(&message) {
+            return;
+        }
         match message {
             Message::Heartbeat { life, clock } => self.cluster.record_heartbeat(self.cx.now(), from, life, &clock),
+            Message::CheckIn(check_in) => self.take_check_in(from, *check_in),
+            Message::Sightings(sightings) => self.take_sightings(from, &sightings),
             Message::Frame(frame) => self.take_frame(from, &frame),
             Message::Vitals(vitals) => self.take_reports(from, vitals),
             Message::Prune => self.gossip.pruned(&mut self.cx, from),

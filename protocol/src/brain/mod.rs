@@ -15,6 +15,7 @@
 //! | `dirty` | flags for derived state that is out of date |
 //! | `gossip` | broadcast of records, anti-entropy and clock reports |
 //! | `cluster` | membership, clock offsets, admission and removal |
+//! | `identity` | the hardware identity, and the choice between a machine and its clones |
 //! | `agent` | this machine's bids, claims and tasks |
 //! | `steward` | reconciliation and auctions for the apps that this peer stewards |
 //! | `resources` | volumes, secrets and subnets |
@@ -30,6 +31,7 @@ mod context;
 mod dirty;
 mod dispatch;
 mod gossip;
+mod identity;
 mod inspect;
 mod later;
 mod repair;
@@ -50,6 +52,7 @@ use self::cluster::Cluster;
 use self::context::Context;
 use self::dirty::Dirty;
 use self::gossip::Gossip;
+use self::identity::Identity;
 use self::repair::Repaired;
 use self::requests::Requests;
 use self::resources::ResourceState;
@@ -101,6 +104,7 @@ pub struct Brain {
     dirty: Dirty,
     gossip: Gossip,
     cluster: Cluster,
+    identity: Identity,
     agent: Agent,
     steward: Steward,
     resources: ResourceState,
@@ -145,6 +149,7 @@ impl Brain {
             dirty: Dirty::new(),
             gossip,
             cluster: Cluster::new(members),
+            identity: Identity::default(),
             agent: Agent::default(),
             steward: Steward::new(now),
             resources: ResourceState::default(),
@@ -206,6 +211,7 @@ impl Brain {
             self.cx.writer().deadline(),
             Some(self.cluster.members().next_deadline()),
             Some(self.gossip.deadline()),
+            self.identity.deadline(),
             self.agent.deadline(),
             self.agent.isolation_deadline(),
             self.steward.deadline(),
@@ -217,6 +223,7 @@ impl Brain {
 
     fn tick(&mut self) {
         self.members_tick();
+        self.identity_tick();
         self.gossip_tick();
         self.subnets_tick();
         self.volumes_tick();

@@ -2,7 +2,7 @@
 //!
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
-//! - Actual state: [`machine`], [`task`] and [`event_log`].
+//! - Actual state: [`machine`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
 //! - Queue order: [`rank`].
 
@@ -11,6 +11,7 @@ pub mod change;
 pub mod constraint;
 pub mod container;
 pub mod event_log;
+pub mod hardware;
 pub mod health;
 pub mod kind;
 pub mod limits;

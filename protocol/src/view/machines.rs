@@ -25,6 +25,7 @@ impl View<'_> {
         }
         remarks.extend(self.brain.shared_ports());
         remarks.extend(self.full_disks());
+        remarks.extend(self.hardware_warnings());
         remarks
     }
 

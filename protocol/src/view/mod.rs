@@ -9,6 +9,7 @@ mod disks;
 mod endpoints;
 mod events;
 pub mod explain;
+mod hardware;
 pub mod history;
 mod images;
 mod machines;

@@ -1,7 +1,9 @@
 //! The messages that peers exchange. They are encoded as CBOR by [`crate::base::codec`].
 //!
-//! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages.
+//! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages,
+//! and [`check_in`] those that detect cloned machines.
 
+pub mod check_in;
 pub mod market;
 
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use std::sync::Arc;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use self::check_in::{CheckIn, Sightings};
 use self::market::{Award, AwardResult, Bid, Decline, Offer, Release, Solicit};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::clock_report::SignedClockReport;
@@ -40,6 +43,10 @@ pub enum Message {
         life: u64,
         clock: Stamp,
     },
+    /// A daemon's claim to its identity. Sent only to peers that support [`PROTOCOL_SAFETY`].
+    CheckIn(Box<CheckIn>),
+    /// The response to a check-in.
+    Sightings(Box<Sightings>),
     /// New records of one owner, pushed once over each persistent link.
     Frame(Arc<Frame>),
     /// New clock reports.
@@ -159,6 +166,7 @@ kinds! {
     Move => "move",
     Unfreeze => "unfreeze",
     Told => "told",
+    CheckIn => "check_in", Sightings => "sightings",
 }
 
 /// The sender's clocks at the time of a heartbeat.

@@ -7,6 +7,8 @@ use crate::rng::SimRng;
 
 /// The maximum clock drift in either direction, in parts per million.
 const DRIFT_PPM_MAX: u64 = 10_000;
+/// One seed in this many has a clone. A fixed rule leaves the regression seeds as they are.
+const CLONE_SEEDS: u64 = 7;
 /// The maximum wall clock offset in either direction, in ms.
 const CLOCK_MS_MAX: u64 = 3_600_000;
 
@@ -72,6 +74,7 @@ impl Plan {
         if lock_keys.chance(0.25) {
             plan.steps.push((lock_keys.between(faults_ms / 2, faults_ms), Step::DeleteLockKeys));
         }
+        plan.clone_one(seed, machines);
         if kinds.solitude && machines > 1 && !kinds.hostile {
             plan.leave_few(machines, &mut rng);
         }
@@ -111,6 +114,35 @@ impl Plan {
             self.steps.push((at, Step::Corrupt { machine, power: rng.chance(0.3) }));
             self.steps.push((at + rng.between(100, 10_000), Step::Start { machines: vec![machine] }));
         }
+    }
+
+    /// In some runs, a machine is cloned while it runs or while it is off, and the two start in any order. The original
+    /// and one other machine keep their disks, so that the two meet at a common peer.
+    fn clone_one(&mut self, seed: u64, machines: usize) {
+        let loses_disk = |at: usize| {
+            self.steps.iter().any(|(_, step)| match step {
+                Step::PutBack { machine }
+                | Step::LoseDisk { machine, .. }
+                | Step::Corrupt { machine, .. }
+                | Step::Tear { machine, broken: true } => *machine == at,
+                _ => false,
+            })
+        };
+        let able: Vec<usize> = (0..machines).filter(|at| !self.spoilt.contains(at) && !loses_disk(*at)).collect();
+        if seed % CLONE_SEEDS != 1 || able.len() < 2 || !self.earlier.is_empty() {
+            return;
+        }
+        let mut rng = SimRng::new(seed, "clones");
+        let (original, copy) = (able[rng.below(able.len() as u64) as usize], machines + self.late);
+        self.late += 1;
+        self.clocks_ms.push(self.clocks_ms[original]);
+        let at = rng.between(5_000, self.faults_ms - 25_000);
+        if rng.chance(0.7) {
+            self.steps.push((at, Step::Crash { machines: vec![original], power: true }));
+            self.steps.push((at + rng.between(2, 24_000), Step::Start { machines: vec![original] }));
+        }
+        self.steps.push((at + 1, Step::Clone { original, copy, same_hardware: rng.chance(0.3) }));
+        self.steps.push((at + rng.between(2, 12_000), Step::Start { machines: vec![copy] }));
     }
 
     /// Schedules permanent faults: death, removal, disk loss or rollback, and hostile takeover. They hit at most two in

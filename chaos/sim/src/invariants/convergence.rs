@@ -44,10 +44,11 @@ pub fn forged(world: &World) -> Vec<String> {
 }
 
 /// Whether an owner's records must converge. A rolled-back identity has no single history, and a hostile machine may
-/// send each peer different records.
+/// send each peer different records. The two histories of a cloned identity must be joined.
 pub(super) fn is_honest(world: &World, owner: &PeerId) -> bool {
     let machine = world.machine_of(owner).map(|at| &world.machines[at]);
-    !world.promises.owners.is_forked(owner) && machine.is_some_and(|machine| machine.hostile.is_none())
+    let has_one_history = !world.promises.owners.is_forked(owner) || world.clones.has_copied(owner);
+    has_one_history && machine.is_some_and(|machine| machine.hostile.is_none())
 }
 
 /// Compares the peers' views of the desired state and the live tasks.
@@ -119,6 +120,7 @@ fn ledgers(world: &World, up: &[usize]) -> Vec<String> {
 /// Lists the records on one disk that their owner never wrote.
 fn forgeries(world: &World, at: usize) -> Vec<String> {
     let records = world.machines[at].disk.records.iter().filter(|((owner, _), _)| is_honest(world, owner));
+    let records = records.filter(|((owner, _), _)| !world.clones.has_copied(owner));
     let forged = records.filter(|(_, stored)| !world.promises.owners.wrote(stored));
     forged.map(|((_, key), _)| format!("m{at} holds {key:?}, which its owner never wrote")).take(3).collect()
 }

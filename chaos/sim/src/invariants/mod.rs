@@ -11,7 +11,7 @@
 //! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], [`addresses`] |
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
 //!
-//! [`history`] records the container runs on which several checks rely.
+//! The module `clones` checks [`ONE_IDENTITY`]. [`history`] records the container runs on which several checks rely.
 
 pub mod acknowledged;
 pub mod addresses;
@@ -67,6 +67,8 @@ pub const ACKNOWLEDGED: &str = "acknowledged-kept";
 pub const OWNERS: &str = "owners-only";
 /// A backup restores the apps and their history.
 pub const BACKUPS: &str = "backup-restores";
+/// Of a machine and its clone, only one keeps the identity and the volumes.
+pub const ONE_IDENTITY: &str = "one-identity";
 /// No peer accepts more data from an owner than the owner's budget.
 pub const BUDGET: &str = "budget-held";
 /// P4: after the faults end, exactly the desired tasks run.

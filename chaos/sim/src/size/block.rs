@@ -247,6 +247,7 @@ impl Block {
                 Effect::Retire { .. } => self.outgoing.retired.push(peer as usize),
                 Effect::Store { token: None, .. }
                 | Effect::Members { .. }
+                | Effect::LockTraffic { .. }
                 | Effect::Forget { .. }
                 | Effect::Reply { .. }
                 | Effect::Changed { .. }

@@ -2,6 +2,7 @@
 
 mod awards;
 mod backup;
+mod clones;
 mod corruption;
 mod disks;
 mod foresee;

@@ -2,11 +2,13 @@
 //!
 //! `machines` serves status, membership changes and invitations, and `rebalance` moves tasks between machines.
 //! `events`, `doctor` and `metrics` report on this peer, and `disk` checks its disks. `backup` writes backups.
+//! `hardware` confirms a machine's new hardware.
 
 pub mod backup;
 mod disk;
 pub mod doctor;
 pub mod events;
+pub(crate) mod hardware;
 pub mod machines;
 pub mod metrics;
 pub mod rebalance;

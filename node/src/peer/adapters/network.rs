@@ -61,6 +61,7 @@ impl Network for Net {
     fn send(&self, to: PeerId, message: Message) {
         let packet = match message {
             Message::Frame(frame) => self.packet(frame),
+            sightings @ Message::Sightings(_) => return self.mesh.respond(to, Packet::of(&sightings)),
             other => Packet::of(&other),
         };
         // The mesh counts dropped messages, and anti-entropy repairs the loss.
@@ -73,6 +74,10 @@ impl Network for Net {
 
     fn members(&self, peers: Vec<(PeerId, Vec<String>)>) {
         self.mesh.set_members(peers);
+    }
+
+    fn lock_traffic(&self, allowed: bool) {
+        self.mesh.allow_locks(allowed);
     }
 }
 

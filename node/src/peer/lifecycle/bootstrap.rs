@@ -1,6 +1,6 @@
 //! Decides at startup whether the peer resumes its cluster, creates a new one, or joins one with a token.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rialto_protocol::api::{App, has_ended};
 use rialto_protocol::base::ids::PeerId;
@@ -103,6 +103,25 @@ fn is_alone(view: &View<'_>) -> bool {
 fn is_over(view: &View<'_>, app: &App) -> bool {
     let its_own = TaskFilter { app: Some(app.app.clone()), all: true, ..TaskFilter::default() };
     app.spec.single_run && view.tasks(&its_own).iter().all(has_ended)
+}
+
+/// Logs that the hardware is not the one on record. `rialto status` reports it for as long as that is unconfirmed.
+pub async fn log_changed_hardware(me: PeerId, name: &str, handle: &Handle) {
+    if let Some(Some(changed)) = handle.read(move |brain, now| brain.view(now).unconfirmed_hardware(&me)).await {
+        tracing::warn!(
+            "the {changed} changed, so this machine may be a clone; it starts no task with a volume until its peers \
+             or `rialto machine confirm {name}` confirm that it replaces the original"
+        );
+    }
+}
+
+/// The instructions for a machine whose identity is retired.
+pub fn how_to_rejoin(data: &Path) -> String {
+    format!(
+        "It runs no more tasks. To join as a new machine, move {} away, run `rialto invite` on a member, and start \
+         `rialtod --join TOKEN` here with a name of its own",
+        data.display()
+    )
 }
 
 /// Adds a warning when this machine is removed from the cluster. Nothing else would report it, and the old token no

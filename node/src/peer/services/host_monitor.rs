@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rialto_protocol::Event;
 use rialto_protocol::event::{Description, Request};
+use rialto_protocol::model::hardware::Host;
 use rialto_protocol::model::{Executor, Range, Resources};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -41,6 +42,11 @@ impl Describe {
         Self { config: config.clone(), listen, capacity, executor, network }
     }
 
+    /// Identifies the host, so that the brain can tell it from a clone.
+    pub fn host(&self) -> Host {
+        super::hardware::host(&self.config.data, &self.now())
+    }
+
     /// Returns the current description. Addresses can change while the peer runs.
     pub fn now(&self) -> Description {
         Description {
@@ -66,6 +72,8 @@ pub async fn measure(
 ) {
     let mut load = Load::default();
     let mut reported = describe.now();
+    // The first tick repeats the host, which may have changed since the start.
+    let mut identified = None;
     let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut disk_full = false;
@@ -79,6 +87,10 @@ pub async fn measure(
         let measured = Event::Measured { load_millis: load.look(), images: images(), disk_full };
         if events.send(measured).await.is_err() {
             return;
+        }
+        let host = describe.host();
+        if identified.replace(host.clone()).as_ref() != Some(&host) {
+            handle.tell(Request::Identify(host)).await;
         }
         let description = describe.now();
         if description != reported {

@@ -1,12 +1,13 @@
 //! Background tasks that run for as long as the peer does.
 //!
-//! - `host_monitor` reports the machine's description and load to the brain.
+//! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `task_network` reconciles the task network and serves DNS to tasks.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
 //!   hash checks.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 
+mod hardware;
 pub mod host_monitor;
 mod lease_rpc;
 pub mod leases;

@@ -74,7 +74,9 @@ impl Brain {
     /// Computes this machine's bid or decline for a solicitation.
     pub(super) fn compute_bid(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
         let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
-        if let Some(reason) = astray.or_else(|| self.has_too_many_volumes(solicit)) {
+        if let Some(reason) =
+            astray.or_else(|| self.decline_unconfirmed(solicit)).or_else(|| self.has_too_many_volumes(solicit))
+        {
             return BidResponse::Decline(Decline { auction: solicit.auction, reason });
         }
         let solicit = &match self.within_start_rate(solicit) {

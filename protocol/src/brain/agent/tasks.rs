@@ -285,11 +285,15 @@ impl Brain {
     /// Handles the end of the executor's startup scan. A claim that the scan did not report has no container. It is
     /// started if it never ran, and ends otherwise.
     pub(in crate::brain) fn tasks_found(&mut self) {
+        if self.identity.defers_tasks() {
+            return;
+        }
         self.agent.found = true;
         self.inject_revival();
         self.update_availability(self.drains());
         let open: Vec<ClaimId> =
             self.agent.bidder.claims.values().filter(|m| !m.claim.state.has_ended()).map(|m| m.claim.id).collect();
+        let is_confirmed = self.changed_hardware().is_none();
         for id in open {
             let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { continue };
             let state = mine.claim.state;
@@ -301,7 +305,8 @@ impl Brain {
                 continue;
             }
             // A task that held its lease may have run, and must not run again under the same lease.
-            if state <= ClaimState::Starting && mine.spec.is_some() && mine.claim.fence.is_none() {
+            let may_start = mine.spec.as_ref().is_some_and(|spec| is_confirmed || spec.volumes.is_empty());
+            if state <= ClaimState::Starting && may_start && mine.claim.fence.is_none() {
                 // The gang's start command may have been lost in the restart. Its steward will repeat it.
                 if state == ClaimState::Accepted && mine.claim.gang {
                     self.agent.bidder.hold(&id, self.cx.now().ms + GANG_HOLD_MS);

@@ -47,6 +47,11 @@ impl Cluster {
         }
     }
 
+    /// The peers that membership wants persistent connections to.
+    pub(in crate::brain) fn wanted_links(&self) -> impl Iterator<Item = PeerId> {
+        self.links.wanted.iter().copied()
+    }
+
     /// Marks the desired connections as out of date.
     pub(in crate::brain) fn links_stale(&mut self) {
         self.links.stale = true;
@@ -103,6 +108,9 @@ impl Brain {
     }
 
     fn member_changed(&mut self, peer: PeerId, state: membership::State) {
+        if state >= membership::State::Down {
+            self.identity.machine_down(self.cx.now().ms, &peer);
+        }
         self.stop_awaiting(&peer);
         self.dirty.notify_machines();
         self.steward.members_changed();

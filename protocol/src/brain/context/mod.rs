@@ -173,6 +173,16 @@ impl Context {
         self.writer.doubt(until_ms);
     }
 
+    /// Stops or resumes flushing own writes, independently of [`Context::suspend_writes`].
+    pub(super) fn pause_writes(&mut self, paused: bool) {
+        self.writer.pause(paused);
+    }
+
+    /// Continues own writes above a sequence number that another daemon of this identity has used.
+    pub(super) fn skip_past(&mut self, seq: u64) {
+        self.writer.skip_past(seq);
+    }
+
     /// Resumes own writes: another peer has confirmed this peer's last sequence number.
     pub(super) fn resume_writes(&mut self) {
         self.writer.trust();

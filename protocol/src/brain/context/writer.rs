@@ -59,6 +59,8 @@ pub struct Writer {
     per_second: u64,
     /// No flush starts before this time, because other peers may hold sequence numbers that this disk has lost.
     doubt_until_ms: u64,
+    /// No flush starts, because another daemon may be using this identity.
+    paused: bool,
     /// The sequence number of the first entry in `heads`, which holds the signature prefixes of this run's writes.
     first: u64,
     heads: VecDeque<u64>,
@@ -97,6 +99,7 @@ impl Writer {
             tokens_at_ms: now.ms,
             per_second: FLUSHES,
             doubt_until_ms: 0,
+            paused: false,
             first: last + 1,
             heads: VecDeque::new(),
         }
@@ -115,6 +118,28 @@ impl Writer {
     /// Resumes flushes: another peer holds no sequence number that is unknown here.
     pub fn trust(&mut self) {
         self.doubt_until_ms = 0;
+    }
+
+    /// Stops or resumes flushes.
+    pub fn pause(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    /// Continues above `seq`, and stops checking the earlier writes of this run. No flush may be in flight.
+    pub fn skip_past(&mut self, seq: u64) {
+        self.last = self.last.max(seq);
+        self.first = self.last + 1;
+        self.heads.clear();
+    }
+
+    /// Whether a flush is in flight.
+    pub fn is_flushing(&self) -> bool {
+        self.flight.is_some()
+    }
+
+    /// Whether a write of this key waits for the next flush.
+    pub fn is_pending(&self, key: &RecordKey) -> bool {
+        self.pending.contains_key(key)
     }
 
     /// Whether this run wrote a different record under the mark's sequence number. Writes of earlier runs are not
@@ -187,12 +212,12 @@ impl Writer {
 
     /// The time of the next flush, if one is pending and none is in flight.
     pub fn deadline(&self) -> Option<u64> {
-        if self.flight.is_none() { self.due_ms.map(|due| due.max(self.doubt_until_ms)) } else { None }
+        if self.flight.is_none() && !self.paused { self.due_ms.map(|due| due.max(self.doubt_until_ms)) } else { None }
     }
 
     /// Starts the next flush if it is due.
     pub fn flush(&mut self, now: Now) -> Option<Effect> {
-        if self.flight.is_some() || self.due_ms.is_none_or(|due| due > now.ms) || now.ms < self.doubt_until_ms {
+        if self.deadline().is_none_or(|due| due > now.ms) {
             return None;
         }
         let records = std::mem::take(&mut self.pending).into_iter().map(|(key, (stamp, value))| {

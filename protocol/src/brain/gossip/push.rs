@@ -178,6 +178,7 @@ impl Gossip {
 impl Brain {
     pub(in crate::brain) fn linked(&mut self, peer: PeerId, up: bool) {
         self.cluster.link_changed(self.cx.now(), &peer, up);
+        self.identity.link_changed(&peer, up);
         if !up {
             if let Some(spare) = self.gossip.tree.down(self.cx.now().ms, &peer) {
                 self.cx.send(spare, Message::Graft { after: Vec::new() });
@@ -232,6 +233,7 @@ impl Brain {
 
     pub(in crate::brain) fn take_records(&mut self, from: PeerId, mut answer: Records) {
         if answer.owner == self.cx.me() {
+            self.pull_foreign(from, &answer);
             return self.check_own_records(&answer.records);
         }
         let unfit = |one: &Arc<Stored>| one.record.owner != answer.owner || one.record.size() > VALUE_BYTES_MAX;
@@ -343,7 +345,7 @@ impl Brain {
 
     /// Checks another peer's latest mark for this identity. A mark proves nothing, so a conflicting one triggers a
     /// request for the signed record.
-    pub(super) fn check_mark(&mut self, from: PeerId, yours: Mark) {
+    pub(in crate::brain) fn check_mark(&mut self, from: PeerId, yours: Mark) {
         if yours.seq > self.cx.writer().last() || self.cx.writer().wrote_otherwise(yours) {
             self.cx.send(from, Message::Pull { after: vec![(self.cx.me(), yours.seq - 1)], on: false });
         } else if yours.seq > 0 {
@@ -365,6 +367,9 @@ impl Brain {
     /// peer.
     fn check_own_records(&mut self, records: &[Arc<Stored>]) {
         self.adopt_lost_records(records);
+        if self.take_foreign(records) {
+            return;
+        }
         let other = |one: &&Arc<Stored>| {
             self.cx.writer().wrote_otherwise(Mark { seq: one.record.seq, head: one.proof.signature.head() })
         };

@@ -138,6 +138,8 @@ impl Brain {
             Request::VolumeRelease { name } => self.volume_release(id, &name),
             Request::Secret { secret, anew } => self.secret_put(id, secret, anew),
             Request::Seal(seal) => self.seal_put(id, seal),
+            Request::Identify(host) => self.identify(id, host),
+            Request::ConfirmHardware => self.confirm_hardware(id),
             Request::Describe(description) => self.describe(id, description),
             Request::RequireProtocol { protocol, feature } => {
                 self.require_protocol(protocol, &feature).map(|()| self.cx.reply_when_durable(id, Reply::Done))

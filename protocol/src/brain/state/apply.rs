@@ -201,6 +201,7 @@ impl Brain {
                 DecodedValue::Gone => {}
                 _ => self.cx.report(Some(owner), BadInput::Unreadable),
             },
+            Kind::HARDWARE => self.read_hardware(owner),
             Kind::CLAIM => self.read_claim(owner, &key.id, value),
             Kind::VERDICT => {
                 if let Some(verdict) = self.typed::<SuspicionRecord>(owner, value.bytes()) {

@@ -600,6 +600,17 @@ impl Brain {
         }
     }
 
+    /// Drops the awards that a machine has accepted. If its clone accepted them, their claims will never arrive.
+    pub(in crate::brain) fn drop_accepted_awards(&mut self, machine: &PeerId) {
+        self.steward.outstanding.retain(|_, out| {
+            let is_accepted = out.machine == *machine && out.claims.is_some();
+            if is_accepted {
+                self.dirty.touch(out.app.clone());
+            }
+            !is_accepted
+        });
+    }
+
     /// Handles a machine's offer of capacity for a pending service.
     pub(in crate::brain) fn offered(&mut self, from: PeerId, offer: Offer) {
         let Offer { app, service, revision, bid } = offer;

@@ -6,8 +6,12 @@
 mod damage;
 mod orphans;
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use rialto_protocol::base::ids::ClaimId;
@@ -23,7 +27,7 @@ use super::shim_client::ShimClient;
 use super::supervisor::Supervisor;
 use super::task_table::{Phase, StopRequest};
 use crate::executor::sys::cgroup::Hierarchies;
-use crate::executor::sys::process::{Pidfd, boot_id, wall_ms};
+use crate::executor::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use crate::executor::sys::remove_tree::remove_tree;
 use crate::executor::task::dir::{Exit, TaskDir, VERSION};
 
@@ -164,6 +168,13 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
             exit
         });
     }
+    if shim_info.as_ref().is_some_and(|shim_info| serves_another_dir(shim_info.shim, dir)) {
+        return written.unwrap_or_else(|| {
+            let exit = Exit::failed("the data directory was copied while the task was running");
+            record_exit(dir, &exit);
+            exit
+        });
+    }
     if let Some(shim_info) = &shim_info {
         // Killing the shim kills the container's first process, which in turn kills all others.
         let processes = [Some(shim_info.shim), shim_info.init];
@@ -198,6 +209,19 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
     record_exit(dir, &exit);
     dir.clear();
     exit
+}
+
+/// Whether a live shim has its own task directory, of which `dir` is only a copy. Its task must be left alone.
+fn serves_another_dir(shim: Process, dir: &TaskDir) -> bool {
+    let inode = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    let own_dir = || {
+        let line = fs::read(format!("/proc/{}/cmdline", shim.pid)).ok()?;
+        let path = line.strip_suffix(b"\0")?.rsplit(|byte| *byte == 0).next()?;
+        // The shim may see other mounts than this process.
+        let root = format!("/proc/{}/{}/", shim.pid, if path.starts_with(b"/") { "root" } else { "cwd" });
+        inode(Path::new(OsStr::from_bytes(&[root.as_bytes(), path].concat())))
+    };
+    Process::of(shim.pid) == Some(shim) && own_dir().is_some_and(|own| Some(own) != inode(dir.path()))
 }
 
 /// Kills every process left in a task's cgroup and removes the cgroup.

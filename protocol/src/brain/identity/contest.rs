@@ -1,0 +1,105 @@
+//! Checks in with the neighbours, and decides between this daemon and a rival with the same identity.
+//!
+//! A witness cannot tell a rival from a daemon's predecessor, which has ended. Each daemon therefore names the others in
+//! its next check-in. Two daemons that name each other are both alive, and the one with the lower rank retires.
+
+use std::collections::BTreeSet;
+
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::effect::BadInput;
+use crate::wire::check_in::{CheckIn, InstanceId, SIGHTINGS_MAX, Sighting, Sightings};
+use crate::wire::{Message, PROTOCOL_SAFETY};
+
+/// How long a daemon waits for a rival with a higher rank to prove that it is alive, in ms.
+pub(super) const RIVAL_MS: u64 = 2_000;
+/// The penalty for a daemon that starts without its identity's latest records, in ms. It is below the penalty for one
+/// sign of a copy, because a copy that started first has written those records.
+const BEHIND_MS: u64 = 15_000;
+
+impl Brain {
+    /// Sends the check-in to the neighbours that do not have it. That includes links that are not up, because a
+    /// neighbour's half of the link may lead to the rival.
+    pub(super) fn check_in(&mut self) {
+        let Some(own) = &self.identity.own else { return };
+        let neighbours: BTreeSet<PeerId> = self.gossip.links().chain(self.cluster.wanted_links()).collect();
+        for peer in neighbours.difference(&own.informed) {
+            if self.state.supports(peer, PROTOCOL_SAFETY) {
+                self.cx.send(*peer, Message::CheckIn(Box::new(own.check_in.clone())));
+            }
+        }
+    }
+
+    /// Handles a witness's list of the daemons with this identity.
+    pub(in crate::brain) fn take_sightings(&mut self, from: PeerId, sightings: &Sightings) {
+        if sightings.all.len() > SIGHTINGS_MAX || !sightings.all.iter().all(|one| one.check_in.is_within_limits()) {
+            return self.cx.report(Some(from), BadInput::Malformed);
+        }
+        let now = self.cx.now().ms;
+        let Some(own) = &mut self.identity.own else { return };
+        let (mine, rivals): (Vec<&Sighting>, Vec<&Sighting>) =
+            sightings.all.iter().partition(|one| one.check_in.id == own.check_in.id);
+        let Some(mine) = mine.first().map(|one| &one.check_in) else {
+            own.informed.remove(&from);
+            return;
+        };
+        if mine.version >= own.check_in.version {
+            own.informed.insert(from);
+            own.fork.witnessed(sightings);
+        }
+        if own.witnessed_ms.is_none() {
+            let is_behind = sightings.yours.seq > self.cx.writer().last();
+            let penalty_ms = own.penalty_ms + if is_behind { BEHIND_MS } else { 0 };
+            own.check_in.since = Some(sightings.wall.saturating_add(penalty_ms));
+            (own.witnessed_ms, own.awaits_witness_ms) = (Some(now), None);
+            if is_behind {
+                // The signed record that proves this is requested below.
+                own.await_rival(now + RIVAL_MS);
+            }
+            own.announce();
+        }
+        let keeps_both = self.cx.has(InjectedBug::KeepClones);
+        for Sighting { check_in: rival, ended } in rivals.into_iter().filter(|_| !keeps_both) {
+            let is_new = !own.check_in.seen.contains(&rival.id);
+            if is_new {
+                if own.check_in.seen.len() == SIGHTINGS_MAX {
+                    own.check_in.seen.remove(0);
+                }
+                own.check_in.seen.push(rival.id);
+                own.announce();
+            }
+            // The rival may know this daemon from before it took a branch.
+            let unbranched = InstanceId { branch: 0, ..own.check_in.id };
+            let is_alive = rival.seen.contains(&own.check_in.id) || rival.seen.contains(&unbranched);
+            if !rival.outranks(&own.check_in) {
+                if is_alive && !std::mem::replace(&mut own.has_won, true) {
+                    let text = format!("{} is a copy of this machine and is being stopped", rival.label);
+                    self.cx.note_here("cloned", own.host.name.clone(), text);
+                }
+            } else if mine.has_met(rival) {
+                // The witness has this daemon's response too, so the rival can learn that it has won.
+                let reason = yield_reason(&own.check_in, rival);
+                return self.cx.retire(reason);
+            } else if (is_alive || is_new) && !ended {
+                own.await_rival(now + RIVAL_MS);
+            }
+        }
+        self.check_mark(from, sightings.yours);
+    }
+}
+
+/// Explains why `own` yields to `rival`.
+fn yield_reason(own: &CheckIn, rival: &CheckIn) -> String {
+    let why = if rival.generation > own.generation {
+        "the identity was moved there and confirmed"
+    } else if own.unconfirmed && !rival.unconfirmed {
+        "it has the original hardware"
+    } else {
+        "it was in the cluster first, or still has the original name, address and files"
+    };
+    format!(
+        "this machine is a clone: {} uses the same identity, and keeps it because {why}",
+        rival.label.escape_debug()
+    )
+}

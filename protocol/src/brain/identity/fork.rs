@@ -1,0 +1,212 @@
+//! Handles records of this identity that another daemon wrote.
+//!
+//! Either this data directory is an old copy, and the daemon retires, or the other daemon was a clone. In that case
+//! this daemon joins the two histories. It continues above the clone's highest sequence number, keeps the clone's records
+//! that users asked for, and overwrites those that describe the clone's machine. Every peer keeps the latest version of
+//! each key, so all peers converge although both daemons used the same numbers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::contest::RIVAL_MS;
+use crate::base::codec::decode;
+use crate::base::ids::PeerId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::brain::state::Value;
+use crate::ledger::record::{Kind, RecordKey, Stored};
+use crate::ledger::store_op::StoreOp;
+use crate::ledger::sync::{Mark, Records};
+use crate::model::{Claim, Machine};
+use crate::wire::Message;
+use crate::wire::check_in::Sightings;
+
+/// How long a dispute waits for a response from a witness, in ms.
+const UNWITNESSED_MS: u64 = 30_000;
+/// Maximum number of records that wait to be merged. Anti-entropy delivers the others again.
+const QUEUED_MAX: usize = 16_384;
+/// A higher sequence number leaves too few for this daemon.
+const SEQ_MAX: u64 = u64::MAX / 2;
+/// The kinds of record that describe the machine that wrote them.
+const OF_THE_MACHINE: [Kind; 8] = [
+    Kind::MACHINE,
+    Kind::HARDWARE,
+    Kind::CLAIM,
+    Kind::VERDICT,
+    Kind::STEWARDSHIP,
+    Kind::VOLUME,
+    Kind::IMAGE,
+    Kind::EVENT,
+];
+
+/// The other daemon's records that are not merged yet.
+#[derive(Debug, Default)]
+pub(super) struct Fork {
+    queued: BTreeMap<RecordKey, Arc<Stored>>,
+    /// The highest sequence number that both daemons may have used.
+    highest: Option<u64>,
+    dispute: Option<Dispute>,
+}
+
+/// The open question whether this daemon keeps the identity.
+#[derive(Debug)]
+struct Dispute {
+    began_ms: u64,
+    /// Some of the records were written before this daemon started.
+    has_older: bool,
+    /// The first response of a witness: the recorded number of confirmed hardware changes, and whether a further change
+    /// is unconfirmed.
+    recorded: Option<(u32, bool)>,
+}
+
+impl Fork {
+    pub(super) fn is_disputed(&self) -> bool {
+        self.dispute.is_some()
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.highest.is_some() || !self.queued.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let Dispute { began_ms, recorded, .. } = self.dispute.as_ref()?;
+        Some(began_ms + if recorded.is_some() { RIVAL_MS } else { UNWITNESSED_MS })
+    }
+
+    /// Notes a witness's response. Of several, the one with the most recent hardware record counts.
+    pub(super) fn witnessed(&mut self, sightings: &Sightings) {
+        if let Some(dispute) = &mut self.dispute {
+            dispute.recorded = dispute.recorded.max(Some((sightings.generation, sightings.unconfirmed)));
+        }
+    }
+}
+
+impl Brain {
+    /// Examines records of this identity that came from another peer. Returns `false` if no witness can help to decide
+    /// about them, in which case any record from another daemon retires this one.
+    pub(in crate::brain) fn take_foreign(&mut self, records: &[Arc<Stored>]) -> bool {
+        let has_witnesses = self.has_witnesses();
+        let (Some(own), Some(held)) = (&mut self.identity.own, self.state.ledger().owner(&self.cx.me())) else {
+            return false;
+        };
+        if !has_witnesses || records.iter().any(|one| one.record.seq > SEQ_MAX) {
+            return false;
+        }
+        let (writer, now_ms) = (self.cx.writer(), self.cx.now().ms);
+        for one in records.iter().filter(|one| one.record.owner == held.id) {
+            let mark = Mark { seq: one.record.seq, head: one.proof.signature.head() };
+            if held.wants(one, false) && own.fork.queued.len() < QUEUED_MAX {
+                let queued = own.fork.queued.entry(one.record.key.clone()).or_insert_with(|| one.clone());
+                if (queued.record.seq, queued.proof.signature.head()) < (mark.seq, mark.head) {
+                    *queued = one.clone();
+                }
+            }
+            if mark.seq <= writer.last() && !writer.wrote_otherwise(mark) {
+                continue;
+            }
+            own.fork.highest = own.fork.highest.max(Some(mark.seq));
+            if own.has_won || one.record.stamp <= own.record.prevailed_at {
+                continue;
+            }
+            if own.fork.dispute.is_none() {
+                if own.check_in.id.branch == 0 {
+                    own.check_in.id.branch = mark.head.max(1);
+                }
+                own.announce();
+            }
+            let dispute =
+                own.fork.dispute.get_or_insert(Dispute { began_ms: now_ms, has_older: false, recorded: None });
+            dispute.has_older |= one.record.stamp < own.started_at;
+        }
+        true
+    }
+
+    /// Requests the rest of a long response with this identity's records, if a clone may have written some.
+    pub(in crate::brain) fn pull_foreign(&mut self, from: PeerId, answer: &Records) {
+        let was_cloned = self.identity.own.as_ref().is_some_and(|own| own.record.prevailed_at > 0);
+        if was_cloned && answer.cut && answer.through > answer.after && !answer.records.is_empty() {
+            let (after, on) = (vec![(answer.owner, answer.through)], answer.replaces_below > 0);
+            self.cx.send(from, Message::Pull { after, on });
+        }
+    }
+
+    /// Decides a dispute that is ripe, and merges the queued records.
+    pub(super) fn fork_tick(&mut self) {
+        let Some(own) = self.identity.own.as_mut().filter(|own| own.fork.has_work()) else { return };
+        if let Some(Dispute { has_older, recorded, .. }) = own.fork.dispute {
+            // A rival that is still alive has either won or lost by the deadline.
+            let is_over = own.fork.deadline().is_some_and(|ms| ms <= self.cx.now().ms);
+            let is_original = |(generation, by_clone): (u32, bool)| {
+                !own.check_in.unconfirmed
+                    && generation <= own.check_in.generation
+                    && (by_clone || is_over && !has_older)
+            };
+            if own.has_won || recorded.is_some_and(is_original) {
+                own.fork.dispute = None;
+            } else if is_over {
+                let highest = own.fork.highest.unwrap_or_default();
+                return self.cx.retire(format!(
+                    "other peers hold record {highest} of this peer, which it did not write: the data directory is an \
+                     old copy, or this machine is a clone"
+                ));
+            } else {
+                return;
+            }
+        }
+        // A commit in flight would replace this peer's versions after they were read.
+        if self.cx.writer().is_flushing() {
+            return;
+        }
+        let (queued, highest) = (std::mem::take(&mut own.fork.queued), own.fork.highest.take());
+        if let Some(highest) = highest {
+            own.record.prevailed_at = own.record.prevailed_at.max(self.cx.now().wall);
+            self.continue_after(highest);
+        }
+        if !self.cx.has(InjectedBug::KeepForks) {
+            queued.into_values().for_each(|one| self.merge_foreign(&one));
+        }
+    }
+
+    /// Continues above a sequence number. Rewrites the records that other peers need first, because they skip this
+    /// daemon's versions under numbers that the clone used. Anti-entropy exchanges the rest.
+    fn continue_after(&mut self, highest: u64) {
+        let me = self.cx.me();
+        self.cx.skip_past(highest);
+        self.cx.resume_writes();
+        self.write_hardware();
+        self.own_machine().into_iter().for_each(|machine| self.write_machine(machine));
+        let claims = self.agent.bidder().claims.values().map(|mine| &mine.claim);
+        let live: Vec<Claim> = claims.filter(|claim| !claim.state.has_ended()).cloned().collect();
+        live.iter().for_each(|claim| self.write_claim(claim, Urgency::Now));
+        for peer in self.gossip.links().take(2).collect::<Vec<_>>() {
+            self.cx.send(peer, Message::Pull { after: vec![(me, 0)], on: false });
+        }
+    }
+
+    fn merge_foreign(&mut self, one: &Arc<Stored>) {
+        let (me, key) = (self.cx.me(), &one.record.key);
+        if key.kind == Kind::MACHINE {
+            // Other peers ignore an incarnation below the highest that they know.
+            let life = one.record.value.as_deref().and_then(|value| decode::<Machine>(value).ok()).map(|m| m.life);
+            if let Some(machine) = self.own_machine() {
+                self.write_machine(Machine { life: machine.life.max(life.unwrap_or(0)), ..machine });
+            }
+        }
+        let is_latest = self.state.ledger().owner(&me).is_some_and(|held| held.wants(one, false));
+        if !is_latest || self.cx.writer().is_pending(key) {
+            return;
+        }
+        if OF_THE_MACHINE.contains(&key.kind) {
+            let own = self.state.ledger().get(&me, key).and_then(|own| own.record.value.clone());
+            return self.cx.write(key.kind, &key.id, own, Urgency::Now);
+        }
+        if self.preserves_admissions(&one.record) {
+            let purged = self.state.insert_own(std::slice::from_ref(one));
+            self.cx.store(StoreOp::Put(one.clone()));
+            self.drop_collected(&purged);
+            self.gossip.track_tombstones(&self.cx, std::slice::from_ref(one));
+            self.read(me, key, Value::Stored(one), None);
+        }
+    }
+}
