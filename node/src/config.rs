@@ -88,6 +88,8 @@ pub struct Config {
     pub userns_remap: Option<Remap>,
     /// How long to keep unused images that can be pulled again. `None` keeps them forever.
     pub keep_images_ms: Option<u64>,
+    /// The size limit of one image. `None` selects the image store's default.
+    pub image_bytes_max: Option<u64>,
     /// How long a minority partition delays replacing tasks. `None` delays forever.
     pub minority_hold_ms: Option<u64>,
     /// Whether to stop the tasks when the peer stops.
@@ -218,6 +220,7 @@ impl Layer {
             registries: registries(self.registries.unwrap_or_default(), environment),
             userns_remap,
             keep_images_ms: self.keep_images.map_or(Some(KEEP_IMAGES_MS), |keep| keep.0),
+            image_bytes_max: self.max_image_size.map(|size| size.0),
             minority_hold_ms: self.minority_hold.map_or(Some(60_000), |hold| hold.0),
             stop_tasks: self.stop_tasks.unwrap_or(false),
             stop_other: false,

@@ -60,6 +60,7 @@ pub use http::forward::{CallError, Duplex, Forward, Open, Peers};
 pub use http::listeners::{bind_socket, serve_socket, serve_stream, serve_tcp};
 pub use http::principal::{Identity, Permission};
 pub use http::token::{TOKEN_FILE, Token};
+pub(crate) use images::gate::query_gate;
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
@@ -228,6 +229,7 @@ pub fn router(state: State) -> Router {
         .route("/v1/blobs/gc", post(images::pulls::collect))
         .route("/v1/blobs/{digest}", get(images::blob))
         .route("/v1/blobs/{digest}/turn", post(images::turn))
+        .route("/v1/registries/gate", post(images::gate::decide))
         .route("/v1/volumes", get(volumes::list).post(volumes::make))
         .route("/v1/volumes/{name}", get(volumes::one).delete(volumes::remove))
         .route("/v1/volumes/{name}/release", post(volumes::release))

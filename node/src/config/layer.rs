@@ -96,6 +96,9 @@ pub struct Layer {
     /// How long to keep unused images that a registry can supply again: 7d, 12h or `forever` [default: 32d]
     #[arg(long, value_name = "TIME")]
     pub keep_images: Option<TimeLimit>,
+    /// Size limit of one image, compressed or unpacked [default: 32GiB]
+    #[arg(long, value_name = "SIZE")]
+    pub max_image_size: Option<Size>,
     /// How long to delay replacing lost tasks while only a minority of machines is reachable: 60s, 5m or `forever`
     /// [default: 60s]
     #[arg(long, value_name = "TIME")]
@@ -133,6 +136,7 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("ALLOW", "allow", true),
     ("USERNS_REMAP", "userns-remap", false),
     ("KEEP_IMAGES", "keep-images", false),
+    ("MAX_IMAGE_SIZE", "max-image-size", false),
     ("MINORITY_HOLD", "minority-hold", false),
     ("CONFIG", "config", false),
 ];
@@ -193,6 +197,7 @@ impl Layer {
             registries: self.registries.or(lower.registries),
             userns_remap: self.userns_remap.or(lower.userns_remap),
             keep_images: self.keep_images.or(lower.keep_images),
+            max_image_size: self.max_image_size.or(lower.max_image_size),
             minority_hold: self.minority_hold.or(lower.minority_hold),
             stop_tasks: self.stop_tasks.or(lower.stop_tasks),
             config: self.config.or(lower.config),

@@ -222,13 +222,15 @@ impl Peer {
         let (handle, brain_events) = (driver.handle.clone(), driver.events.clone());
         let (events, counters) = (EventLog::default(), Counters::default());
         let turns = Arc::new(PullElection::default());
-        let fetch: Arc<dyn Fetch> = Arc::new(FetchByMesh::new(me, Opener(mesh.clone()), handle.clone(), turns.clone()));
+        let by_mesh = Arc::new(FetchByMesh::new(me, Opener(mesh.clone()), handle.clone(), turns.clone()));
+        let fetch: Arc<dyn Fetch> = by_mesh.clone();
         let secrets = Arc::new(SecretManager::new(identity.clone(), handle.clone()));
         let (deadlines, etcd) = (Deadlines::default(), listeners.etcd());
         let deps = ExecutorDeps { deadlines: deadlines.clone(), etcd };
         let setup = executor::start(&config, &data_dir, me, &fetch, secrets.clone(), &warnings, deps);
         let (leases, leases_wanted) = LeaseManager::new();
         let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
+        images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
         let ports = Ports {
             me,
             sign: Arc::new(move |bytes| identity.sign(bytes)),
@@ -314,6 +316,8 @@ impl Peer {
         let count = move || counters.set(counted.counters().refused());
         if let Some(images) = &images {
             tokio::spawn(adapters::images::announce(images.clone(), config.name.clone(), handle.clone()));
+            let name = config.name.clone();
+            tokio::spawn(services::image_repair::run(images.clone(), name, handle.clone(), by_mesh, closing.clone()));
             tokio::spawn(adapters::images::relieve(images.clone(), closing.clone()));
             if let Some(keep_ms) = config.keep_images_ms {
                 tokio::spawn(adapters::images::collect(

@@ -59,10 +59,16 @@ fn lists_and_addresses() {
     assert_eq!(config.advertise, [Advertise { ip: "192.0.2.1".parse().unwrap(), port: None }, second]);
     assert_eq!(config.labels["disk"], "ssd=fast");
     assert_eq!(config.executor, ExecutorKind::Null);
-    let config =
-        read("--config {file} --minority-hold forever", &[], "stop-tasks = true\nkeep-images = \"7d\"", true).unwrap();
+    let config = read(
+        "--config {file} --minority-hold forever",
+        &[],
+        "stop-tasks = true\nkeep-images = \"7d\"\nmax-image-size = \"64g\"",
+        true,
+    )
+    .unwrap();
     assert_eq!((config.minority_hold_ms, config.stop_tasks), (None, true));
     assert_eq!(config.keep_images_ms, Some(7 * 86_400_000));
+    assert_eq!(config.image_bytes_max, Some(64 << 30));
 }
 
 #[test]

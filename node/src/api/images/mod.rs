@@ -3,8 +3,10 @@
 //! - `pulls` pulls, removes and garbage-collects images, and `pull_progress` reports pulls in progress.
 //! - `inspect` shows an image's configuration.
 //! - `logins` stores registry credentials.
+//! - `gate` coordinates the cluster's registry requests.
 //! - `peer_fetch` is the client side of the manifest and blob endpoints.
 
+pub mod gate;
 pub mod inspect;
 pub mod logins;
 pub mod peer_fetch;
@@ -35,7 +37,7 @@ use crate::api::http::extract::{Options, Segment};
 use crate::api::http::principal::{Identity, Permission};
 use crate::api::http::upload::Upload;
 use crate::api::{Api, Shared};
-use crate::executor::images::Digest;
+use crate::executor::images::{Digest, LookupError};
 
 /// The API's interface to the local image store.
 pub trait Images: Send + Sync + 'static {
@@ -58,6 +60,10 @@ pub trait Images: Send + Sync + 'static {
     fn whole_name(&self, name: &str) -> Option<String>;
     /// Resolves a name to its current digest at the registry.
     fn resolve(&self, name: String) -> BoxFuture<'_, Result<String, ImageError>>;
+    /// Like [`Images::resolve`], but classifies the failure. By default, it counts as an unreachable registry.
+    fn look_up(&self, name: String) -> BoxFuture<'_, Result<String, LookupError>> {
+        Box::pin(async move { self.resolve(name).await.map_err(|error| LookupError::Unreachable(error.to_string())) })
+    }
     /// Lists the pulls in progress as (name, bytes received, total bytes).
     fn pulls(&self) -> Vec<(String, u64, u64)>;
     /// Checks that a registry accepts the credentials.

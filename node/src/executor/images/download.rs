@@ -16,7 +16,7 @@ use super::blob::{Digest, Hashing, check};
 use super::fetch::{Bytes, Source, Sources};
 use super::manifest::BlobRef;
 use super::progress::Progress;
-use super::registry::RegistryError;
+use super::registry::{Kind, RegistryError};
 use super::{ImageError, Images, blocking};
 
 /// The most consecutive attempts without progress.
@@ -38,28 +38,6 @@ pub struct Download {
     pub at: watch::Sender<u64>,
     /// Set while this peer receives the blob from the peer that was elected to pull it.
     pub waits_for_peer: AtomicBool,
-}
-
-/// The reason why an attempt failed.
-enum Failure {
-    /// A retry may succeed.
-    Transient(String),
-    Permanent(ImageError),
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Failure::Permanent(error.into())
-    }
-}
-
-impl From<RegistryError> for Failure {
-    fn from(error: RegistryError) -> Self {
-        match error {
-            RegistryError::Unreachable(reason) => Failure::Transient(reason),
-            other => Failure::Permanent(other.into()),
-        }
-    }
 }
 
 impl Images {
@@ -98,7 +76,11 @@ impl Images {
             download.waits_for_peer.store(waits, Ordering::SeqCst);
             // Waiting for another peer takes no download slot. Otherwise peers could deadlock.
             let _place = if waits { None } else { Some(self.0.at_once.acquire().await.map_err(io::Error::other)?) };
-            let taken = self.take(blob, &source, sources, &download, progress).await;
+            let take = || self.take(blob, &source, sources, &download, progress);
+            let taken = match &source {
+                Source::Registry(throttled) => throttled.download(&blob.digest, take).await,
+                Source::Holder(_) | Source::Fetcher(_) => take().await,
+            };
             download.waits_for_peer.store(false, Ordering::SeqCst);
             match taken {
                 Ok(()) => return Ok(()),
@@ -115,7 +97,7 @@ impl Images {
         sources: &Sources<'_>,
         download: &Download,
         progress: &Progress,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), RegistryError> {
         let mut tries = 0;
         loop {
             let before = *download.at.borrow();
@@ -125,16 +107,11 @@ impl Images {
             };
             let gained = download.at.borrow().saturating_sub(before) >= GAIN_BYTES_MIN;
             tries = if gained { 1 } else { tries + 1 };
-            match failure {
-                Failure::Permanent(error) => return Err(error),
-                Failure::Transient(reason) if tries >= source.tries_max(TRIES_MAX) => {
-                    return Err(ImageError::Missing(reason));
-                }
-                Failure::Transient(reason) => {
-                    tracing::debug!(digest = ?blob.digest, reason, tries, "retrying a blob download");
-                    tokio::time::sleep((PAUSE_MIN * (1 << tries.min(10))).min(PAUSE_MAX)).await;
-                }
+            if !failure.kind.is_transient() || tries >= source.tries_max(TRIES_MAX) {
+                return Err(failure);
             }
+            tracing::debug!(digest = ?blob.digest, reason = failure.reason, tries, "retrying a blob download");
+            tokio::time::sleep((PAUSE_MIN * (1 << tries.min(10))).min(PAUSE_MAX)).await;
         }
     }
 
@@ -146,13 +123,13 @@ impl Images {
         sources: &Sources<'_>,
         download: &Download,
         progress: &Progress,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), RegistryError> {
         let partial = self.partial_file(&blob.digest);
         let (mut seen, resumed) = self.so_far(blob, &partial, source).await?;
         let mut file = tokio::fs::OpenOptions::new().create(true).truncate(false).write(true).open(&partial).await?;
         if seen.bytes < blob.bytes || blob.bytes == 0 {
             let opened = sources.open(source, blob, seen.bytes).await;
-            if resumed && matches!(opened, Err(RegistryError::Refused(_))) {
+            if resumed && opened.as_ref().is_err_and(|error| error.kind == Kind::Refused) {
                 // The partial file may be the reason for the rejection, so make the next pull start from the beginning.
                 tokio::fs::remove_file(&partial).await?;
             }
@@ -168,7 +145,7 @@ impl Images {
             tokio::fs::remove_file(&partial).await?;
             download.at.send_replace(0);
             // After a resume, the earlier part may be the corrupt one, so a retry can help.
-            return Err(if resumed { Failure::Transient(error.to_string()) } else { Failure::Permanent(error) });
+            return Err(if resumed { Kind::Interrupted } else { Kind::Refused }.because(error.to_string()));
         }
         file.sync_all().await?;
         drop(file);
@@ -184,7 +161,7 @@ impl Images {
         blob: &BlobRef,
         partial: &Path,
         source: &Source<'_>,
-    ) -> Result<(Hashing<io::Sink>, bool), Failure> {
+    ) -> Result<(Hashing<io::Sink>, bool), RegistryError> {
         let fresh = (Hashing::new(io::sink()), false);
         if !source.resumes() {
             return Ok(fresh);
@@ -199,7 +176,7 @@ impl Images {
             }
             Ok(seen)
         });
-        let seen = read.await.map_err(Failure::Permanent)?;
+        let seen = read.await.map_err(|error| Kind::Local.because(error.to_string()))?;
         let resumed = seen.bytes > 0;
         Ok((seen, resumed))
     }
@@ -214,7 +191,7 @@ impl Images {
         file: &mut tokio::fs::File,
         download: &Download,
         progress: &Progress,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), RegistryError> {
         let mut held = Vec::with_capacity(WRITE_BYTES);
         let mut broken = None;
         loop {
@@ -239,7 +216,7 @@ impl Images {
                 download.at.send_replace(seen.bytes);
             }
             if is_over {
-                return broken.map_or(Ok(()), |reason| Err(Failure::Transient(reason)));
+                return broken.map_or(Ok(()), |reason| Err(Kind::Interrupted.because(reason)));
             }
         }
     }

@@ -13,8 +13,10 @@ use rialto_protocol::base::ids::PeerId;
 use super::blob::Digest;
 use super::logins::log_in;
 use super::manifest::BlobRef;
-use super::name::Reference;
-use super::registry::{Registry, RegistryError};
+use super::name::{DOCKER_HUB, Reference};
+use super::registry::{Kind, Registry, RegistryError};
+use super::registry_config::Endpoint;
+use super::throttle::{Purpose, Throttled};
 use super::{DOCUMENT_BYTES_MAX, ImageError, Images};
 
 /// The content of a blob, as a stream.
@@ -65,12 +67,13 @@ impl Fetch for () {
 
 /// The peers and registries that may have an image's blobs.
 pub(super) struct Sources<'a> {
+    images: Images,
     pub image: &'a str,
     pub fetch: &'a dyn Fetch,
     /// Peers that have the image.
     pub holders: Vec<PeerId>,
     /// The registries to try, mirrors first.
-    pub registries: Vec<Registry>,
+    pub registries: Vec<Throttled>,
     /// The digest in the image reference, if any.
     named: Option<Digest>,
 }
@@ -80,14 +83,14 @@ pub(super) enum Source<'a> {
     Holder(PeerId),
     /// The peer elected to pull from the registry.
     Fetcher(PeerId),
-    Registry(&'a Registry),
+    Registry(&'a Throttled),
 }
 
 impl Source<'_> {
     pub fn name(&self) -> String {
         match self {
             Source::Holder(peer) | Source::Fetcher(peer) => format!("peer {peer}"),
-            Source::Registry(registry) => registry.host().to_owned(),
+            Source::Registry(throttled) => throttled.registry.host().to_owned(),
         }
     }
 
@@ -102,6 +105,18 @@ impl Source<'_> {
     }
 }
 
+impl Images {
+    /// Returns the registries to try for an image. With `is_last_resort`, a short name may come from Docker Hub.
+    pub(super) fn endpoints(&self, reference: &Reference, is_last_resort: bool) -> Result<Vec<Endpoint>, ImageError> {
+        let registries = &self.0.registries;
+        let has_none = reference.registry.is_none() && registries.default.is_none();
+        match has_none && is_last_resort && self.0.uses_docker_hub {
+            true => registries.endpoints_at(DOCKER_HUB, reference),
+            false => registries.endpoints(reference),
+        }
+    }
+}
+
 impl<'a> Sources<'a> {
     /// Collects the sources of an image: `holders` and the image's registries, if any.
     pub async fn new(
@@ -109,13 +124,16 @@ impl<'a> Sources<'a> {
         image: &'a str,
         holders: &[PeerId],
         fetch: &'a dyn Fetch,
+        purpose: Purpose,
     ) -> Result<Self, ImageError> {
         let reference = Reference::parse(image)?;
-        let mut endpoints = images.0.registries.endpoints(&reference)?;
+        // A deploy leaves a name short if Docker Hub was unreachable. Its tasks must still be able to pull it later.
+        let mut endpoints = images.endpoints(&reference, purpose == Purpose::Task && holders.is_empty())?;
         log_in(&mut endpoints, &*images.0.logins).await;
-        let opened = endpoints.into_iter().map(|endpoint| Registry::new(&images.0.connections, endpoint));
-        let registries = opened.collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { image, fetch, holders: holders.to_vec(), registries, named: reference.digest })
+        let open = |endpoint| Throttled::new(images, Registry::new(images, endpoint), purpose);
+        let registries = endpoints.into_iter().map(open).collect();
+        let (images, holders) = (images.clone(), holders.to_vec());
+        Ok(Self { images, image, fetch, holders, registries, named: reference.digest })
     }
 
     /// Returns the sources to try for the manifest.
@@ -140,12 +158,24 @@ impl<'a> Sources<'a> {
 
     /// Fetches a manifest or an index.
     pub async fn manifest(&self, source: &Source<'_>, digest: Option<&Digest>) -> Result<Vec<u8>, ImageError> {
+        let digest = digest.or(self.named.as_ref());
+        if let Some(stored) = digest.and_then(|digest| self.images.document(digest)) {
+            return Ok(stored);
+        }
         match source {
-            Source::Registry(registry) => Ok(registry.manifest(digest).await?),
+            Source::Registry(throttled) => match digest {
+                Some(digest) => Ok(throttled.manifest(digest).await?),
+                None => {
+                    let digest = throttled.resolve().await?;
+                    match self.images.document(&digest) {
+                        Some(stored) => Ok(stored),
+                        None => Ok(throttled.manifest(&digest).await?),
+                    }
+                }
+            },
             Source::Holder(peer) | Source::Fetcher(peer) => {
                 let mut bytes = Vec::new();
                 // A peer decides which image a name refers to, but a digest can be verified.
-                let digest = digest.or(self.named.as_ref());
                 let stream = match digest {
                     Some(digest) => self.fetch.blob(*peer, &digest.to_string()).await?,
                     None => self.fetch.manifest(*peer, self.image).await?,
@@ -171,13 +201,13 @@ impl<'a> Sources<'a> {
     pub async fn open(&self, source: &Source<'_>, blob: &BlobRef, from: u64) -> Result<(u64, Bytes), RegistryError> {
         let digest = blob.digest.to_string();
         let stream = match source {
-            Source::Registry(registry) => return registry.blob(&blob.digest, from).await,
+            Source::Registry(throttled) => return throttled.registry.blob(&blob.digest, from).await,
             Source::Holder(peer) => self.fetch.blob(*peer, &digest).await,
             Source::Fetcher(peer) => self.fetch.blob_of(*peer, self.image, &digest, blob.bytes).await,
         };
         stream
             .map(|stream| (0, with_idle_timeout(stream)))
-            .map_err(|error| RegistryError::Unreachable(error.to_string()))
+            .map_err(|error| Kind::Unreachable.because(error.to_string()))
     }
 }
 
@@ -190,7 +220,7 @@ pub(super) struct Search<'s> {
     /// The number of elected peers tried so far. `failed` is the last of them.
     fetchers: usize,
     failed: Option<PeerId>,
-    registries: std::slice::Iter<'s, Registry>,
+    registries: std::slice::Iter<'s, Throttled>,
 }
 
 impl<'s> Search<'s> {

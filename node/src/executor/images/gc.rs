@@ -10,6 +10,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use super::blob::Digest;
+use super::layer_sums::DAMAGED;
+use super::layers::possible_names;
 use super::manifest::{Config, Manifest};
 use super::name::check_name;
 use super::resolve::Resolved;
@@ -73,7 +75,7 @@ impl Images {
     /// Leases an image's blobs, and also its unpacked layers if `config` is given.
     pub(super) fn lease(&self, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) -> Lease {
         let mut needed = Needed::default();
-        needed.add(self, documents, manifest, config);
+        needed.add(documents, manifest, config);
         self.lease_of(needed)
     }
 
@@ -97,7 +99,7 @@ impl Images {
     pub fn remove(&self, name: &str) -> Result<Option<Freed>, ImageError> {
         check_name(name)?;
         let Some(info) = self.get(name) else { return Ok(None) };
-        self.drop_name(&info)?;
+        self.drop_name(&info.name)?;
         let swept = self.sweep(PARTIAL_FOR)?;
         Ok(Some(Freed { images: vec![info], bytes: 0 }.and(swept)))
     }
@@ -112,7 +114,7 @@ impl Images {
             self.note_use(now);
             for (used, info) in self.droppable() {
                 if now.duration_since(used).unwrap_or_default() >= unused_for {
-                    self.drop_name(&info)?;
+                    self.drop_name(&info.name)?;
                     freed.images.push(info);
                 }
             }
@@ -133,7 +135,7 @@ impl Images {
             if !self.is_short_of(bytes)? {
                 break;
             }
-            self.drop_name(&info)?;
+            self.drop_name(&info.name)?;
             freed.images.push(info);
             freed = freed.and(self.sweep(Duration::ZERO)?);
         }
@@ -173,8 +175,8 @@ impl Images {
         Ok((disk.blocks_available() * unit, disk.blocks() * unit))
     }
 
-    fn drop_name(&self, info: &ImageInfo) -> io::Result<()> {
-        match fs::remove_file(self.name_file(&info.name)) {
+    pub(super) fn drop_name(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.name_file(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -186,10 +188,8 @@ impl Images {
     /// Returns the images that no task is using and that can be pulled again, least recently used first.
     fn droppable(&self) -> Vec<(SystemTime, ImageInfo)> {
         let running: BTreeSet<String> = self.running().into_iter().map(|(digest, _)| digest).collect();
-        let entries = fs::read_dir(self.path("names")).into_iter().flatten().flatten();
-        let droppable = entries.filter_map(|file| {
-            let used = file.metadata().ok()?.modified().ok()?;
-            let Entry { info, origin } = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
+        let droppable = self.names().into_iter().filter_map(|name| {
+            let (used, Entry { info, origin }) = (self.last_use(&name)?, self.entry(&name)?);
             let comes_again = match origin {
                 Origin::Import => false,
                 Origin::Registry(_) => true,
@@ -236,8 +236,11 @@ impl Images {
             // While the lock is held, no new lease can be taken and every existing one is visible.
             let leases = self.leases();
             let needed = self.needed(&leases);
-            self.set_aside("blobs/sha256", &needed.blobs, &incoming)?;
-            self.set_aside("layers", &needed.layers, &incoming)?;
+            // Until a damaged name is restored, any blob or layer may belong to its image.
+            if self.damaged_names().is_empty() {
+                self.set_aside("blobs/sha256", &needed.blobs, &incoming)?;
+                self.set_aside("layers", &needed.layers, &incoming)?;
+            }
             self.delete_partials(partial_for, &leases)?;
         }
         Ok(Freed { images: Vec::new(), bytes: bytes_below(incoming.path()) })
@@ -254,12 +257,19 @@ impl Images {
             // The task may have to restart after its image has lost its name.
             let resolved = Digest::parse(&digest).and_then(|digest| self.resolved(&digest));
             if let Some(Resolved { digests, manifest }) = resolved {
-                needed.add(self, &digests, &manifest, None);
+                needed.add(&digests, &manifest, None);
+            }
+        }
+        // A running task may have mounted a layer before it was found to be damaged.
+        let layers = fs::read_dir(self.path("layers")).into_iter().flatten().flatten();
+        for name in layers.filter_map(|layer| layer.file_name().into_string().ok()) {
+            if name.split_once(DAMAGED).is_some_and(|(original, _)| needed.layers.contains(original)) {
+                needed.layers.insert(name);
             }
         }
         for digest in self.list().iter().filter_map(|info| Digest::parse(&info.digest)) {
             let Some(Resolved { digests, manifest }) = self.resolved(&digest) else { continue };
-            needed.add(self, &digests, &manifest, self.config_of(&manifest).ok().as_ref());
+            needed.add(&digests, &manifest, self.config_of(&manifest).ok().as_ref());
         }
         needed
     }
@@ -273,6 +283,7 @@ impl Images {
             if !name.to_str().is_some_and(|name| needed.contains(name)) {
                 fs::rename(entry.path(), aside.join(&name))?;
                 let _ = fs::remove_file(self.path("unsettled").join(&name));
+                self.forget_sum(&name.to_string_lossy());
             }
         }
         Ok(())
@@ -298,10 +309,10 @@ impl Images {
 
 impl Needed {
     /// Adds an image. `documents` are the digests of the manifest and of the indexes that lead to it.
-    fn add(&mut self, images: &Images, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) {
+    fn add(&mut self, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) {
         self.blobs.extend(documents.iter().map(Digest::hex));
         self.blobs.extend(manifest.blobs().map(|blob| blob.digest.hex()));
-        self.layers.extend(config.iter().flat_map(|config| &config.layers).map(|id| images.layer_name(id)));
+        self.layers.extend(config.iter().flat_map(|config| possible_names(&config.layers)).flatten());
     }
 }
 

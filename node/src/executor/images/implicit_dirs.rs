@@ -21,13 +21,14 @@ pub fn inherit(layer: &Path, implied: &[PathBuf], below: &[PathBuf]) -> io::Resu
         return Ok(());
     }
     let own = File::open(layer)?;
-    let below = below.iter().rev().map(File::open).collect::<io::Result<Vec<_>>>()?;
-    for path in implied {
-        let Some(dir) = open(&own, path)? else { continue };
-        for lower in &below {
-            if let Some(like) = open(lower, path)? {
-                set_metadata(&dir, &like)?;
-                break;
+    let mut left: Vec<&PathBuf> = implied.iter().collect();
+    for lower in below.iter().rev() {
+        let lower = File::open(lower)?;
+        for path in std::mem::take(&mut left) {
+            match (open(&own, path)?, open(&lower, path)?) {
+                (Some(dir), Some(like)) => set_metadata(&dir, &like)?,
+                (Some(_), None) => left.push(path),
+                (None, _) => {}
             }
         }
     }
@@ -43,7 +44,7 @@ fn set_metadata(dir: &File, like: &File) -> io::Result<()> {
 }
 
 /// Opens a directory below `root` without following symlinks. Returns `None` if there is no such directory.
-fn open(root: &File, path: &Path) -> io::Result<Option<File>> {
+pub fn open(root: &File, path: &Path) -> io::Result<Option<File>> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC).resolve(resolve);
     match openat2(root, path, how) {

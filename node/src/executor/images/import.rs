@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::Instant;
 
 use nix::libc;
 
@@ -17,7 +18,9 @@ use super::manifest::{BlobRef, Choice, Manifest, choices, is_index};
 use super::name::{Reference, check_name, familiar};
 use super::tar_entries;
 use super::unpack::decompressed;
-use super::{DOCUMENT_BYTES_MAX, IMAGE_BYTES_MAX, ImageError, ImageInfo, Images, Incoming, Origin, read_document};
+use super::{
+    DOCUMENT_BYTES_MAX, IMAGE_BYTES_MAX, ImageError, ImageInfo, Images, Incoming, Origin, read_document, too_large,
+};
 
 const ENTRIES_MAX: usize = 10_000;
 /// The maximum nesting of indexes.
@@ -53,7 +56,7 @@ impl<'a> Naming<'a> {
 /// Imports a tar stream.
 pub fn archive(images: &Images, name: Naming<'_>, archive: impl Read) -> Result<ImageInfo, ImageError> {
     let mut importer = Importer::new(images)?;
-    let mut archive = decompressed(archive)?.take(IMAGE_BYTES_MAX);
+    let mut archive = decompressed(archive)?.take(importer.bytes_max);
     let mut count = 0;
     tar_entries::read(&mut archive, |member, content| {
         count += 1;
@@ -95,6 +98,8 @@ fn open(path: &Path) -> io::Result<File> {
 
 struct Importer {
     incoming: Incoming,
+    /// The size limit of the archive, which may hold several images.
+    bytes_max: u64,
     bytes_left: u64,
     has_layout: bool,
     index: Option<Vec<u8>>,
@@ -108,9 +113,11 @@ struct Importer {
 
 impl Importer {
     fn new(images: &Images) -> io::Result<Self> {
+        let bytes_max = images.0.bounds.0.max(IMAGE_BYTES_MAX);
         Ok(Self {
             incoming: images.incoming()?,
-            bytes_left: IMAGE_BYTES_MAX,
+            bytes_max,
+            bytes_left: bytes_max,
             has_layout: false,
             index: None,
             blobs: BTreeSet::new(),
@@ -163,7 +170,7 @@ impl Importer {
         let mut file = Hashing::new(File::create(&temporary)?);
         io::copy(&mut from.take(self.bytes_left.saturating_add(1)), &mut file)?;
         if file.bytes > self.bytes_left {
-            return Err(ImageError::Invalid(format!("the image is larger than {IMAGE_BYTES_MAX} bytes")));
+            return Err(too_large(self.bytes_max));
         }
         self.bytes_left -= file.bytes;
         let named = BlobRef { digest: file.digest(), bytes: file.bytes };
@@ -208,6 +215,7 @@ impl Importer {
             _ => return Err(ImageError::Invalid("the archive has no name for the image; specify one".into())),
         };
         let manifest = Manifest::read(&bytes)?;
+        images.check_size(&manifest)?;
         for blob in manifest.blobs() {
             if !self.blobs.contains(&blob.digest) {
                 return Err(ImageError::Invalid(format!("the layout lacks blob {}", blob.digest)));
@@ -226,6 +234,10 @@ impl Importer {
         let lease = images.lease(&[Digest::of(&bytes)], &manifest, Some(&config));
         for digest in manifest.blobs().map(|blob| &blob.digest).collect::<BTreeSet<_>>() {
             fs::rename(self.place(digest), images.blob_file(digest))?;
+        }
+        // Importing an image again replaces its damaged layers.
+        for layer in images.layer_names(&config.layers) {
+            images.verify_layer(&layer, Instant::now())?;
         }
         let installed = images.install(&name, &[], &bytes, Origin::Import, false);
         drop(lease);

@@ -1,4 +1,4 @@
-//! Cluster-wide registry logins. A machine's own credentials file takes precedence over them.
+//! Cluster-wide registry logins. They are used if a machine has no credentials of its own, or if those are denied.
 
 use futures::future::BoxFuture;
 
@@ -31,12 +31,15 @@ impl From<Login> for Credentials {
     }
 }
 
-/// Adds the cluster's logins to endpoints that have no credentials. If a login cannot be decrypted, the endpoint stays
-/// anonymous, which the registry may allow.
+/// Adds the cluster's logins to endpoints. A login that cannot be decrypted is skipped, because the registry may allow
+/// anonymous access.
 pub async fn log_in(endpoints: &mut [Endpoint], logins: &dyn Logins) {
-    for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.credentials.is_none()) {
+    for endpoint in endpoints {
         match logins.login(&endpoint.host).await {
-            Ok(login) => endpoint.credentials = login.map(Credentials::from),
+            Ok(login) => {
+                endpoint.login =
+                    login.map(Credentials::from).filter(|login| endpoint.credentials.as_ref() != Some(login))
+            }
             Err(reason) => tracing::warn!(
                 registry = endpoint.host,
                 reason,

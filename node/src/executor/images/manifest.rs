@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::blob::Digest;
-use super::{IMAGE_BYTES_MAX, ImageError, LAYERS_MAX};
+use super::platform::{architecture, rank};
+use super::{DOCUMENT_BYTES_MAX, ImageError, LAYERS_MAX};
 
 /// A reference to a blob: its digest and size.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +69,9 @@ impl Manifest {
             let count = manifest.layers.len();
             return Err(ImageError::Invalid(format!("the image has {count} layers; 1 to {LAYERS_MAX} are supported")));
         }
-        if manifest.bytes() > IMAGE_BYTES_MAX {
-            return Err(ImageError::Invalid(format!("the image is larger than {IMAGE_BYTES_MAX} bytes")));
+        if manifest.config.bytes > DOCUMENT_BYTES_MAX {
+            let reason = format!("the image's configuration is larger than {DOCUMENT_BYTES_MAX} bytes");
+            return Err(ImageError::Invalid(reason));
         }
         Ok(manifest)
     }
@@ -139,17 +141,21 @@ pub struct Choice {
 /// Returns the index entries for this machine's platform, best match first. An entry may be another index.
 pub fn choices(bytes: &[u8]) -> Result<Vec<Choice>, ImageError> {
     let index: ImageIndex = document("index", bytes)?;
-    let fits = |descriptor: &&Descriptor| {
-        descriptor.platform().as_ref().is_none_or(|platform| {
-            platform.os().to_string() == "linux" && platform.architecture().to_string() == architecture()
-        })
+    let rank_of = |descriptor: &Descriptor| match descriptor.platform() {
+        None => rank(None),
+        Some(platform) => {
+            let fits = platform.os().to_string() == "linux" && platform.architecture().to_string() == architecture();
+            rank(platform.variant().as_deref()).filter(|_| fits)
+        }
     };
     let choice = |descriptor: &Descriptor| {
         let annotated = |key: &str| descriptor.annotations().as_ref()?.get(key).cloned();
         let name = annotated("io.containerd.image.name").or_else(|| annotated("org.opencontainers.image.ref.name"));
         Ok(Choice { named: named(descriptor)?, name })
     };
-    index.manifests().iter().filter(fits).map(choice).collect()
+    let mut fitting: Vec<&Descriptor> = index.manifests().iter().filter(|entry| rank_of(entry).is_some()).collect();
+    fitting.sort_by_key(|entry| rank_of(entry));
+    fitting.into_iter().map(choice).collect()
 }
 
 /// Detects an index by its fields, because the media type is often omitted.
@@ -171,16 +177,6 @@ fn named(descriptor: &Descriptor) -> Result<BlobRef, ImageError> {
 fn document<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ImageError> {
     serde_json::from_slice(bytes)
         .map_err(|error| ImageError::Invalid(format!("cannot parse the image's {what}: {error}")))
-}
-
-/// Returns the OCI name of this machine's architecture.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        other => other,
-    }
 }
 
 impl From<Healthcheck> for HealthCheck {

@@ -1,9 +1,10 @@
 //! This machine's image store: names, content-addressed blobs and unpacked layers.
 //!
 //! ```text
-//! images/names/NAME.json      the digest, size and origin of a named image
+//! images/names/NAME.json      the digest, size and origin of a named image, with a checksum
 //! images/blobs/sha256/HEX     manifests, configurations and compressed layers, as received
-//! images/layers/ID/           a layer unpacked for overlayfs; ID is a prefix of its diff ID
+//! images/layers/ID/           a layer unpacked for overlayfs; ID is a prefix of its diff ID or chain ID
+//! images/sums/ID              the checksum of an unpacked layer
 //! images/unsettled/ID         marks a layer that is not yet synced; it is deleted at the next start
 //! images/partial/HEX          partly downloaded blobs
 //! images/incoming/            temporary files; emptied at each start
@@ -13,34 +14,47 @@
 //!
 //! | Modules | Purpose |
 //! |---|---|
-//! | `name`, `manifest`, `blob`, `resolve` | References, manifests, digests, and lookup in the store |
+//! | `name`, `manifest`, `platform`, `blob` | References, manifests, CPU variants and digests |
+//! | `names`, `resolve`, `lookup` | Resolving names in the store and at registries |
 //! | `pull`, `fetch`, `download`, `progress` | Pulling an image from peers and registries |
 //! | `pull_election`, `follow` | Pulling each blob from the registry only once per cluster |
-//! | `registry`, `registry_config`, `logins` | The registry client, its settings and credentials |
+//! | `registry`, `registry_config`, `logins`, `credential_helper` | The registry client, its settings and credentials |
+//! | `gate`, `throttle` | Caching, back-off and rate limits of registry requests, across the cluster |
 //! | `import`, `docker_archive` | Importing archives |
-//! | `layers`, `unpack`, `tar_entries`, `implicit_dirs` | Unpacking layers |
+//! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
+//! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
 //! | `gc` | Leases, garbage collection and eviction |
 
 mod blob;
+mod credential_helper;
 mod docker_archive;
 mod download;
 mod fetch;
 mod follow;
 mod fuzz_entry;
+pub(crate) mod gate;
 mod gc;
 mod implicit_dirs;
 mod import;
+mod integrity;
+mod layer_sums;
 mod layers;
 mod logins;
+mod lookup;
+mod lower_links;
 mod manifest;
 mod name;
+mod names;
+mod platform;
 mod progress;
 mod pull;
 mod pull_election;
 mod registry;
 mod registry_config;
+mod repair;
 mod resolve;
 pub(in crate::executor) mod tar_entries;
+mod throttle;
 mod unpack;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,11 +62,11 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::executor::sys::remove_tree::remove_tree;
 use crate::executor::task::dir::{Image, Layers};
@@ -61,29 +75,33 @@ use download::Download;
 pub use fetch::{Bytes, Fetch};
 #[doc(hidden)]
 pub use fuzz_entry::unpack_small_layer;
+use gate::Gate;
 use gc::Leases;
 pub use gc::{Freed, Lease};
 pub use import::Naming;
 use logins::NoLogins;
 pub use logins::{Login, Logins};
+pub use lookup::LookupError;
 use manifest::Manifest;
 pub use manifest::{Config, Healthcheck};
 pub use name::{DOCKER_HUB, Reference};
 use name::{check_name, with_digest};
+use names::Entry;
 pub use progress::{LayerAt, LayerState, Progress, Pulling};
 use pull::Pull;
 pub use pull_election::PullElection;
 use registry::Connections;
 pub use registry_config::{Host, Registries};
+pub(crate) use throttle::Coordinator;
 
-/// The size limit of one image, compressed or unpacked.
+/// The default size limit of one image, compressed or unpacked.
 pub const IMAGE_BYTES_MAX: u64 = 32 << 30;
 /// The size limit of a manifest, an index or a configuration.
 pub const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 /// The most files, directories and links in one unpacked image.
 const ENTRIES_MAX: u64 = 2_000_000;
 /// The most layers in one image, limited by overlayfs.
-const LAYERS_MAX: usize = 120;
+const LAYERS_MAX: usize = 500;
 /// The most concurrent blob downloads across all images.
 const BLOBS_AT_ONCE_MAX: usize = 8;
 
@@ -122,26 +140,13 @@ pub enum Origin {
     Registry(String),
 }
 
-/// The content of a file in `names/`.
-#[derive(Serialize, Deserialize)]
-struct Entry {
-    #[serde(flatten)]
-    info: ImageInfo,
-    #[serde(default = "imported")]
-    origin: Origin,
-}
-
-fn imported() -> Origin {
-    Origin::Import
-}
-
 /// The settings of an image store.
 #[derive(Clone, Default)]
 pub struct Settings {
     pub registries: Registries,
     /// The cluster's registry logins, if any.
     pub logins: Option<Arc<dyn Logins>>,
-    /// Overrides the limit on an image's unpacked size. Tests lower it.
+    /// The size limit of one image, compressed or unpacked. The default is [`IMAGE_BYTES_MAX`].
     pub bytes_max: Option<u64>,
     pub entries_max: Option<u64>,
     /// The disk space to leave free. The default is a tenth of the disk, up to 10 GiB.
@@ -159,11 +164,20 @@ struct Store {
     free_bytes_min: Option<u64>,
     registries: Registries,
     logins: Arc<dyn Logins>,
+    /// Whether tasks pull a short name that no machine has from Docker Hub, if no default registry is set.
+    uses_docker_hub: bool,
     connections: Connections,
+    /// This machine's record of registry requests, and the way to the cluster's.
+    gate: Gate,
+    coordinator: OnceLock<Arc<dyn Coordinator>>,
     /// The most bytes and entries in one unpacked image.
     bounds: (u64, u64),
     /// One lock for each layer that is being unpacked.
     unpacking: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    /// The start of the last successful verification of each unpacked layer.
+    verified: Mutex<BTreeMap<String, Instant>>,
+    /// Notified when a read finds a damaged file.
+    damage: Notify,
     /// The pulls in progress, by image name. A second pull of a name waits for the first.
     pulling: Mutex<BTreeMap<String, Arc<Pull>>>,
     /// The blob downloads in progress.
@@ -182,32 +196,49 @@ impl Images {
 
     /// Opens the store in a data directory.
     pub fn with(data: &Path, settings: Settings) -> io::Result<Self> {
+        Self::open_store(data, settings, false)
+    }
+
+    /// Opens a peer's store, in which the default registry is Docker Hub unless the settings name another.
+    pub(crate) fn of_peer(data: &Path, settings: Settings) -> io::Result<Self> {
+        Self::open_store(data, settings, true)
+    }
+
+    fn open_store(data: &Path, settings: Settings, uses_docker_hub: bool) -> io::Result<Self> {
         let dir = std::path::absolute(data)?.join("executor/images");
         let _ = remove_tree(&dir.join("incoming"));
-        for name in ["names", "blobs/sha256", "layers", "unsettled", "partial", "incoming"] {
+        for name in ["names", "blobs/sha256", "layers", "sums", "unsettled", "partial", "incoming"] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(name))?;
         }
         // A crash may have left these layers incomplete. They are unpacked again when needed.
         for marker in fs::read_dir(dir.join("unsettled"))?.flatten() {
             let _ = remove_tree(&dir.join("layers").join(marker.file_name()));
+            let _ = fs::remove_file(dir.join("sums").join(marker.file_name()));
             fs::remove_file(marker.path())?;
         }
         let Settings { registries, logins, bytes_max, entries_max, free_bytes_min } = settings;
-        Ok(Self(Arc::new(Store {
+        let images = Self(Arc::new(Store {
             tasks: dir.with_file_name("tasks"),
             free_bytes_min,
             dir,
             registries,
             logins: logins.unwrap_or_else(|| Arc::new(NoLogins)),
+            uses_docker_hub,
             connections: Connections::default(),
-            bounds: (bytes_max.unwrap_or(IMAGE_BYTES_MAX), entries_max.unwrap_or(ENTRIES_MAX)),
+            gate: Gate::default(),
+            coordinator: OnceLock::new(),
+            bounds: (bytes_max.unwrap_or(IMAGE_BYTES_MAX).min(u64::MAX / 2), entries_max.unwrap_or(ENTRIES_MAX)),
             unpacking: Mutex::default(),
+            verified: Mutex::default(),
+            damage: Notify::new(),
             pulling: Mutex::default(),
             downloads: Mutex::default(),
             at_once: Semaphore::new(BLOBS_AT_ONCE_MAX),
             leases: Mutex::default(),
             changes: watch::Sender::default(),
-        })))
+        }));
+        images.refresh_names();
+        Ok(images)
     }
 
     /// Imports an OCI image layout or a `docker save` archive from a tar stream, compressed or not. Blocks.
@@ -231,38 +262,6 @@ impl Images {
         self.0.changes.send_modify(|count| *count += 1);
     }
 
-    /// Returns all images, sorted by name.
-    pub fn list(&self) -> Vec<ImageInfo> {
-        let entries = fs::read_dir(self.path("names")).into_iter().flatten().flatten();
-        let mut all: Vec<ImageInfo> =
-            entries.filter_map(|entry| serde_json::from_slice(&fs::read(entry.path()).ok()?).ok()).collect();
-        all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        all
-    }
-
-    /// Returns the image with this name.
-    pub fn get(&self, name: &str) -> Option<ImageInfo> {
-        Some(self.entry(name)?.info)
-    }
-
-    fn entry(&self, name: &str) -> Option<Entry> {
-        check_name(name).ok()?;
-        serde_json::from_slice(&fs::read(self.name_file(name)).ok()?).ok()
-    }
-
-    /// Returns the exact bytes of the manifest or index that a name refers to.
-    pub fn manifest(&self, name: &str) -> Option<Vec<u8>> {
-        let digest = Digest::parse(&self.get(name)?.digest)?;
-        fs::read(self.blob_file(&digest)).ok()
-    }
-
-    /// Returns the path of a blob, to serve it to another peer. Returns `None` if the blob is missing or `digest` is
-    /// invalid.
-    pub fn blob(&self, digest: &str) -> Option<PathBuf> {
-        let path = self.blob_file(&Digest::parse(digest)?);
-        path.is_file().then_some(path)
-    }
-
     /// Returns an image's configuration.
     pub fn configuration(&self, name: &str) -> Option<Config> {
         self.config_of(&self.held(name, None)?.manifest).ok()
@@ -279,8 +278,9 @@ impl Images {
         }
         let config = self.config_of(&resolved.manifest)?;
         let lease = self.lease(&resolved.digests, &resolved.manifest, Some(&config));
+        self.verify_for_start(&self.stack(&config.layers))?;
         if !self.has_layers(&config.layers) {
-            // After a crash, a layer may have to be unpacked again.
+            // After a crash or damage, a layer may have to be unpacked again.
             self.unpack_all(&resolved.manifest, &config)?;
         }
         for name in [name, &with_digest(name, resolved.digest())] {
@@ -308,7 +308,7 @@ impl Images {
     /// The topmost copy hides the others anyway.
     fn stack(&self, layers: &[Digest]) -> Vec<String> {
         let mut seen = BTreeSet::new();
-        let names = layers.iter().rev().map(|id| self.layer_name(id));
+        let names = self.layer_names(layers).into_iter().rev();
         names.filter(|name| seen.insert(name.clone())).collect()
     }
 
@@ -345,10 +345,17 @@ impl Images {
         let entry = Entry { info, origin };
         // With the digest, the name may be too long for a file. Then only running tasks keep the image.
         if check_name(&entry.info.name).is_ok() {
-            self.keep(&self.name_file(&entry.info.name), &serde_json::to_vec(&entry).map_err(io::Error::from)?)?;
-            self.notify_change();
+            self.write_name(&entry)?;
         }
         Ok(entry.info)
+    }
+
+    /// Rejects an image whose compressed size exceeds the limit.
+    fn check_size(&self, manifest: &Manifest) -> Result<(), ImageError> {
+        match self.0.bounds.0 {
+            limit if manifest.bytes() > limit => Err(too_large(limit)),
+            _ => Ok(()),
+        }
     }
 
     fn has_blob(&self, digest: &Digest) -> bool {
@@ -379,16 +386,6 @@ impl Images {
     fn blob_file(&self, digest: &Digest) -> PathBuf {
         self.path("blobs/sha256").join(digest.hex())
     }
-
-    /// Records an image's last use in the mtime of its name file.
-    fn date(&self, name: &str, used: SystemTime) {
-        let _ = File::options().write(true).open(self.name_file(name)).and_then(|file| file.set_modified(used));
-    }
-
-    fn name_file(&self, name: &str) -> PathBuf {
-        // A valid name never contains a plus sign.
-        self.path("names").join(format!("{}.json", name.replace('/', "+")))
-    }
 }
 
 /// A temporary directory that is deleted with its contents when dropped.
@@ -404,6 +401,10 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         let _ = remove_tree(&self.0);
     }
+}
+
+fn too_large(limit: u64) -> ImageError {
+    ImageError::Invalid(format!("the image is larger than {limit} bytes; raise the limit with --max-image-size"))
 }
 
 fn read_document(path: &Path) -> Result<Vec<u8>, ImageError> {

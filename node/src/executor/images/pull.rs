@@ -1,10 +1,10 @@
 //! Pulls an image: fetches its manifest and blobs, and unpacks each layer while others are still downloading.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use futures::FutureExt;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, StreamExt};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::{PullPolicy, TaskSpec};
 
@@ -17,18 +17,21 @@ use super::progress::{LayerState, Progress, Pulling};
 use super::registry::Registry;
 use super::registry_config::Endpoint;
 use super::resolve::DEPTH_MAX;
-use super::{IMAGE_BYTES_MAX, ImageError, ImageInfo, Images, Lease, Origin, blocking};
+use super::throttle::Purpose;
+use super::{ImageError, ImageInfo, Images, Lease, Origin, blocking};
 use crate::executor::task::dir::Image;
 
 /// The most layers of one image to process concurrently.
 pub(super) const LAYERS_AT_ONCE_MAX: usize = 4;
+/// The most attempts to prepare an image. An attempt fails if it finds a damaged file or the image was just evicted.
+const ATTEMPTS_MAX: usize = 4;
 
 /// The shared state of one image pull.
 #[derive(Default)]
 pub(super) struct Pull {
     /// Held while pulling. Other callers wait for it and then find the image in the store.
-    mutex: tokio::sync::Mutex<()>,
-    progress: Progress,
+    pub mutex: tokio::sync::Mutex<()>,
+    pub progress: Progress,
 }
 
 impl Images {
@@ -45,42 +48,44 @@ impl Images {
         let wrong = |digest| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest"));
         let digest = task.image_digest.as_deref();
         let digest = digest.map(|digest| Digest::parse(digest).ok_or_else(|| wrong(digest))).transpose()?;
-        for last in [false, true] {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
             if self.held(name, digest.as_ref()).is_none() {
                 let pull = self.pulling(name);
                 let _guard = pull.mutex.lock().await;
                 if self.held(name, digest.as_ref()).is_none() {
-                    let mut sources = Sources::new(self, name, &task.image_at, fetch).await?;
+                    let mut sources = Sources::new(self, name, &task.image_at, fetch, Purpose::Task).await?;
                     if task.pull == PullPolicy::Never {
                         sources.registries.clear();
                     }
-                    self.pull_from_any(digest.as_ref(), &sources, &pull.progress).await.map_err(
-                        |error| match error {
+                    self.pull_from_any(digest.as_ref(), &sources, &pull.progress)
+                        .await
+                        .map_err(|error| match error {
                             ImageError::Missing(reason) if task.pull == PullPolicy::Never => ImageError::Missing(
                                 format!("registries are not used because pull_policy is never: {reason}"),
                             ),
                             error => error,
-                        },
-                    )?;
+                        })
+                        .map_err(|error| self.with_damage(name, error))?;
                 }
             }
             let (images, own, digest) = (self.clone(), name.to_owned(), digest.clone());
             match blocking(move || images.ready(&own, digest.as_ref())).await {
-                // The image may have just been evicted.
-                Err(ImageError::Missing(_)) if !last => {}
+                Err(ImageError::Missing(_)) if attempts < ATTEMPTS_MAX => {}
                 ready => return ready,
             }
         }
-        Err(ImageError::Missing(
-            "the image was evicted repeatedly before the task could start; free some disk space".into(),
-        ))
     }
 
-    /// Pulls the current image from its registry. If no registry provides it, pulls it from the peers `from`.
+    /// Pulls the current image from its registry. If no registry provides it, pulls it from the peers `from`. Damaged
+    /// files of the local copy are replaced.
     pub async fn pull(&self, name: &str, from: &[PeerId], fetch: &dyn Fetch) -> Result<ImageInfo, ImageError> {
         let pull = self.pulling(name);
         let _guard = pull.mutex.lock().await;
-        let sources = Sources::new(self, name, from, fetch).await?;
+        let sources = Sources::new(self, name, from, fetch, Purpose::Pull).await?;
+        let (images, own) = (self.clone(), name.to_owned());
+        blocking(move || images.verify(&own)).await?;
         let registries = sources.registries.iter().map(Source::Registry);
         let mut reasons = Vec::new();
         for source in registries.chain(sources.holders.iter().map(|peer| Source::Holder(*peer))) {
@@ -97,23 +102,10 @@ impl Images {
         self.0.registries.whole_name(name)
     }
 
-    /// Returns the digest that a name currently has at its registry.
-    pub async fn resolve(&self, name: &str) -> Result<String, ImageError> {
-        let sources = Sources::new(self, name, &[], &()).await?;
-        let mut reasons = Vec::new();
-        for source in sources.of_manifest() {
-            match sources.manifest(&source, None).await {
-                Ok(bytes) => return Ok(Digest::of(&bytes).to_string()),
-                Err(error) => reasons.push(format!("{}: {error}", source.name())),
-            }
-        }
-        Err(nowhere(reasons))
-    }
-
     /// Checks that a registry accepts a login. `registry` is `HOST[:PORT]`.
     pub async fn enter(&self, registry: &str, login: Login) -> Result<(), ImageError> {
-        let endpoint = Endpoint { credentials: Some(login.into()), ..self.0.registries.door(registry)? };
-        Ok(Registry::new(&self.0.connections, endpoint)?.enter().await?)
+        let endpoint = Endpoint { credentials: Some(login.into()), helper: None, ..self.0.registries.door(registry)? };
+        Ok(Registry::new(self, endpoint).enter().await?)
     }
 
     /// Returns the progress handle of an image, even if its pull has not started.
@@ -133,11 +125,11 @@ impl Images {
         let digest =
             Digest::parse(digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest")))?;
         let blob = BlobRef { digest, bytes };
-        if bytes > IMAGE_BYTES_MAX {
-            return Err(ImageError::Invalid("the requested blob size exceeds the image size limit".into()));
+        if bytes > self.0.bounds.0 {
+            return Err(super::too_large(self.0.bounds.0));
         }
         if !self.has_blob(&blob.digest) {
-            if self.0.registries.endpoints(&Reference::parse(name)?)?.is_empty() {
+            if self.endpoints(&Reference::parse(name)?, true)?.is_empty() {
                 return Err(ImageError::Missing(
                     "the blob is not on this machine, and the image has no registry".into(),
                 ));
@@ -152,20 +144,20 @@ impl Images {
         let (images, name, wanted) = (self.clone(), name.to_owned(), blob.clone());
         let fetching = tokio::spawn(async move {
             // The download continues if the requester disconnects, because other peers will need the blob too.
-            let sources = Sources::new(&images, &name, &[], &()).await?;
+            let sources = Sources::new(&images, &name, &[], &(), Purpose::Task).await?;
             images.obtain(&wanted, &sources, &Progress::default()).await
         });
-        Ok(super::follow::follow(self.clone(), blob, fetching))
+        Ok(self.verifying(blob.digest.clone(), super::follow::follow(self.clone(), blob, fetching)))
     }
 
-    fn pulling(&self, name: &str) -> Arc<Pull> {
+    pub(super) fn pulling(&self, name: &str) -> Arc<Pull> {
         let mut pulling = self.0.pulling.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop the entries that are no longer in use.
         pulling.retain(|_, pull| Arc::strong_count(pull) > 1 || pull.progress.is_watched());
         pulling.entry(name.to_owned()).or_default().clone()
     }
 
-    async fn pull_from_any(
+    pub(super) async fn pull_from_any(
         &self,
         digest: Option<&Digest>,
         sources: &Sources<'_>,
@@ -199,17 +191,22 @@ impl Images {
             bytes = sources.manifest(source, Some(&here.named.digest)).await?;
         }
         let manifest = Manifest::read(&bytes)?;
+        self.check_size(&manifest)?;
         let documents: Vec<Digest> = indexes.iter().chain([&bytes]).map(|document| Digest::of(document)).collect();
         let _blobs = self.lease(&documents, &manifest, None);
         let (images, wanted) = (self.clone(), manifest.clone());
-        blocking(move || images.free_space_for(&wanted)).await?;
+        blocking(move || {
+            images.verify_blob(&wanted.config.digest)?;
+            images.free_space_for(&wanted)
+        })
+        .await?;
         self.obtain(&manifest.config, sources, progress).await?;
         let config = self.config_of(&manifest)?;
         let _layers = self.lease(&documents, &manifest, Some(&config));
         progress.begin(&manifest.layers);
         self.pull_layers(&manifest, &config, sources, progress).await?;
         let origin = match source {
-            Source::Registry(registry) => Origin::Registry(registry.host().to_owned()),
+            Source::Registry(throttled) => Origin::Registry(throttled.registry.host().to_owned()),
             Source::Holder(_) | Source::Fetcher(_) => Origin::Peer,
         };
         let (images, name, is_pinned) = (self.clone(), sources.image.to_owned(), digest.is_some());
@@ -217,6 +214,8 @@ impl Images {
     }
 
     /// Downloads the layers and unpacks each as soon as it is complete.
+    ///
+    /// After a failure, the downloads in progress finish. Otherwise each retry would request them again.
     async fn pull_layers(
         &self,
         manifest: &Manifest,
@@ -224,25 +223,45 @@ impl Images {
         sources: &Sources<'_>,
         progress: &Progress,
     ) -> Result<(), ImageError> {
-        let budget = self.budget();
-        let layers = manifest.layers.iter().zip(&config.layers);
-        let pulls = layers.map(|(layer, id)| {
+        let (budget, has_failed) = (self.budget(), &AtomicBool::new(false));
+        let layers = manifest.layers.iter().zip(&config.layers).zip(self.layer_names(&config.layers));
+        let pulls = layers.map(|((layer, id), name)| {
             let budget = budget.clone();
+            let unpack = move || {
+                let (images, packed, id) = (self.clone(), layer.digest.clone(), id.clone());
+                let (name, budget) = (name.clone(), budget.clone());
+                blocking(move || images.unpack(&packed, &id, &name, None, &budget))
+            };
             let pull = async move {
+                if has_failed.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
                 self.obtain(layer, sources, progress).await?;
                 progress.is(layer, LayerState::Unpacking);
-                let (images, packed, id) = (self.clone(), layer.digest.clone(), id.clone());
-                blocking(move || images.unpack(&packed, &id, &budget)).await?;
+                match unpack().await {
+                    // The store already had the blob, but it was damaged.
+                    Err(ImageError::Missing(_)) => {
+                        self.obtain(layer, sources, progress).await?;
+                        unpack().await?;
+                    }
+                    unpacked => unpacked?,
+                }
                 progress.is(layer, LayerState::Ready);
                 Ok::<(), ImageError>(())
             };
             pull.boxed()
         });
-        stream::iter(pulls.collect::<Vec<_>>()).buffer_unordered(LAYERS_AT_ONCE_MAX).try_collect().await
+        let mut pulls = stream::iter(pulls.collect::<Vec<_>>()).buffer_unordered(LAYERS_AT_ONCE_MAX);
+        let mut all = Ok(());
+        while let Some(pulled) = pulls.next().await {
+            has_failed.fetch_or(pulled.is_err(), Ordering::Relaxed);
+            all = all.and(pulled);
+        }
+        all
     }
 }
 
-fn nowhere(reasons: Vec<String>) -> ImageError {
+pub(super) fn nowhere(reasons: Vec<String>) -> ImageError {
     ImageError::Missing(match reasons.is_empty() {
         true => {
             "no machine is known to have the image, and its name includes no registry; import it with `rialto image \

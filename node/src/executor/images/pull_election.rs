@@ -11,21 +11,27 @@ use std::time::{Duration, Instant};
 use rialto_protocol::base::ids::PeerId;
 
 use super::blob::Digest;
+use super::gate::Gate;
 
 /// An election expires after this long without a request for the blob.
 const KEPT: Duration = Duration::from_secs(600);
 /// The most blobs to track. Beyond that, the least recently requested one is dropped.
 const ELECTIONS_MAX: usize = 10_000;
 
-/// The elections that this machine runs: for each blob, the elected peer and the time of the last request.
+/// The pulls that this machine coordinates for the cluster.
 #[derive(Default)]
-pub struct PullElection(Mutex<BTreeMap<Digest, (PeerId, Instant)>>);
+pub struct PullElection {
+    /// For each blob, the elected peer and the time of the last request.
+    elections: Mutex<BTreeMap<Digest, (PeerId, Instant)>>,
+    /// The cluster's gate for the registries that are assigned to this machine.
+    pub(crate) gate: Gate,
+}
 
 impl PullElection {
     /// Returns the peer that pulls a blob for `asker`. It elects `asker` if no peer is elected or if the elected peer
     /// is `failed`.
     pub fn take(&self, digest: &Digest, asker: PeerId, failed: Option<PeerId>) -> PeerId {
-        let mut elections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut elections = self.elections.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let held = elections.get(digest).filter(|(_, at)| now.duration_since(*at) < KEPT);
         let fetcher = held.map(|(peer, _)| *peer).filter(|peer| Some(*peer) != failed).unwrap_or(asker);
@@ -61,7 +67,7 @@ mod tests {
         for n in 0..=ELECTIONS_MAX {
             elections.take(&Digest::of(&n.to_le_bytes()), PeerId([1; 32]), None);
         }
-        assert_eq!(elections.0.lock().unwrap().len(), ELECTIONS_MAX);
+        assert_eq!(elections.elections.lock().unwrap().len(), ELECTIONS_MAX);
         let first = Digest::of(&0_usize.to_le_bytes());
         assert_eq!(elections.take(&first, PeerId([2; 32]), None), PeerId([2; 32]), "the oldest entry was dropped");
     }

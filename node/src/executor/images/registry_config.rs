@@ -10,15 +10,18 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rialto_protocol::model::app::registry_of;
+use rialto_protocol::model::secret::canonical_registry;
 use serde::Deserialize;
 
 use super::ImageError;
+use super::blob::Digest;
+use super::credential_helper::Helper;
 use super::name::{DOCKER_HUB, Reference};
 
 /// The host that serves Docker Hub.
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
-/// The keys for Docker Hub in a credentials file.
-const DOCKER_HUB_KEYS: [&str; 3] = ["index.docker.io", "docker.io", DOCKER_HUB_HOST];
+/// The name of Docker Hub in requests to a credential helper.
+const DOCKER_HUB_SERVER: &str = "https://index.docker.io/v1/";
 /// The size limit of a credentials file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -40,12 +43,15 @@ pub struct Registries {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Host {
-    /// Mirrors to try first, in order, each as `HOST[:PORT]`.
+    /// Mirrors to try first, in order, each as `[SCHEME://]HOST[:PORT][/PATH]`.
     pub mirrors: Vec<String>,
     /// Whether to use HTTP without TLS. By default, only loopback registries do.
     pub plain_http: Option<bool>,
-    /// A PEM file with the CA certificates to trust for this registry, instead of the system's.
+    /// A PEM file with the CA certificates to trust for this registry, instead of the system's. It may hold the
+    /// registry's own self-signed certificate.
     pub ca: Option<PathBuf>,
+    /// Whether to accept any TLS certificate from this registry.
+    pub skip_verify: bool,
     /// A credentials file that replaces the general one for this registry.
     pub credentials: Option<PathBuf>,
 }
@@ -55,13 +61,43 @@ pub struct Host {
 pub struct Endpoint {
     /// `HOST[:PORT]`, for messages.
     pub host: String,
-    /// `https://HOST[:PORT]`.
+    /// `https://HOST[:PORT][/PATH]`, the URL above `/v2/`.
     pub base: String,
     pub ca: Option<PathBuf>,
     pub repository: String,
     /// A tag or a digest.
     pub version: String,
+    /// The credentials in the machine's file.
     pub credentials: Option<Credentials>,
+    /// The machine's credential helper, which is tried before `credentials`.
+    pub(super) helper: Option<Helper>,
+    /// The cluster's login, which is tried last.
+    pub(super) login: Option<Credentials>,
+    pub(super) skip_verify: bool,
+    /// For a mirror, the registry that it mirrors.
+    pub(super) upstream: Option<String>,
+}
+
+impl Endpoint {
+    /// Identifies the registry and the credentials. Machines with the same scope get the same responses and share a
+    /// quota, and new credentials start without a back-off.
+    pub(super) fn scope(&self) -> String {
+        let mut scope = format!("{} {:?}", self.base, self.helper);
+        for credentials in [&self.credentials, &self.login].into_iter().flatten() {
+            let (user, secret) = match credentials {
+                Credentials::Password { user, password } => (user.as_str(), password),
+                Credentials::Identity(token) | Credentials::Token(token) => ("", token),
+            };
+            // Other peers see the scope. Sixteen bits tell secrets apart, but are too few to confirm a guess.
+            scope += &format!(" {user} {}", &Digest::of(secret.as_bytes()).hex()[..4]);
+        }
+        if is_loopback(&self.host) {
+            // Each network namespace has its own loopback interface.
+            let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+            scope += &format!(" {boot:?} {:?}", fs::read_link("/proc/self/ns/net").ok());
+        }
+        Digest::of(scope.as_bytes()).hex()
+    }
 }
 
 /// Credentials for a registry. Never log them.
@@ -98,24 +134,67 @@ impl Registries {
     pub fn endpoints(&self, reference: &Reference) -> Result<Vec<Endpoint>, ImageError> {
         let default = self.default.as_ref().filter(|registry| !registry.is_empty());
         let Some(registry) = reference.registry.as_ref().or(default) else { return Ok(Vec::new()) };
-        let there = reference.at(registry);
-        let mirrors = self.host.get(registry).map(|host| host.mirrors.as_slice()).unwrap_or_default();
-        mirrors.iter().chain([registry]).map(|host| self.endpoint(host, &there)).collect()
+        self.endpoints_at(registry, reference)
+    }
+
+    /// Returns the mirrors of `registry`, followed by the registry itself.
+    pub(super) fn endpoints_at(&self, registry: &str, reference: &Reference) -> Result<Vec<Endpoint>, ImageError> {
+        let upstream = canonical_registry(registry);
+        let there = reference.at(upstream);
+        let mut endpoints = Vec::new();
+        for mirror in self.settings(registry).iter().flat_map(|host| &host.mirrors) {
+            for endpoint in self.mirror(mirror, &there)? {
+                endpoints.push(Endpoint { upstream: Some(upstream.to_owned()), ..endpoint });
+            }
+        }
+        endpoints.push(self.endpoint(registry, self.settings(registry), &there)?);
+        Ok(endpoints)
+    }
+
+    fn settings(&self, registry: &str) -> Option<&Host> {
+        self.host.get(registry).or_else(|| self.host.get(canonical_registry(registry)))
+    }
+
+    /// Returns the endpoints of a mirror. Its path can be a repository prefix (`/v2/PATH/NAME`) or the root of the API
+    /// (`/PATH/v2/NAME`). Both are tried, unless the path contains `v2` itself.
+    fn mirror(&self, mirror: &str, there: &Reference) -> Result<Vec<Endpoint>, ImageError> {
+        let (scheme, address) = mirror.split_once("://").map_or((None, mirror), |(scheme, rest)| (Some(scheme), rest));
+        let (host, path) = address.split_once('/').unwrap_or((address, ""));
+        if !matches!(scheme, None | Some("http" | "https")) || host.is_empty() || address.contains(['@', '?', '#']) {
+            return Err(ImageError::Invalid(
+                "a mirror in the [registries] settings is invalid; use the form [SCHEME://]HOST[:PORT][/PATH]".into(),
+            ));
+        }
+        let mut settings = self.host.get(mirror).or_else(|| self.settings(host)).cloned().unwrap_or_default();
+        settings.plain_http = scheme.map(|scheme| scheme == "http").or(settings.plain_http);
+        let plain = self.endpoint(host, Some(&settings), there)?;
+        let with = |root: &[&str], prefix: &[&str]| Endpoint {
+            base: [&[plain.base.as_str()], root].concat().join("/"),
+            repository: [prefix, &[plain.repository.as_str()]].concat().join("/"),
+            ..plain.clone()
+        };
+        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+        Ok(match parts.iter().position(|part| *part == "v2") {
+            Some(at) => vec![with(&parts[..at], &parts[at + 1..])],
+            None if parts.is_empty() => vec![with(&[], &[])],
+            None => vec![with(&[], &parts), with(&parts, &[])],
+        })
     }
 
     /// Returns the endpoint of a registry itself, without a repository.
     pub fn door(&self, registry: &str) -> Result<Endpoint, ImageError> {
         let nothing = Reference { registry: None, repository: String::new(), version: String::new(), digest: None };
-        self.endpoint(registry, &nothing)
+        self.endpoint(registry, self.settings(registry), &nothing)
     }
 
-    fn endpoint(&self, name: &str, there: &Reference) -> Result<Endpoint, ImageError> {
-        let special = self.host.get(name).cloned().unwrap_or_default();
+    fn endpoint(&self, name: &str, settings: Option<&Host>, there: &Reference) -> Result<Endpoint, ImageError> {
+        let special = settings.cloned().unwrap_or_default();
+        let name = canonical_registry(name);
         let host = if name == DOCKER_HUB { DOCKER_HUB_HOST } else { name };
         let scheme = if special.plain_http.unwrap_or_else(|| is_loopback(host)) { "http" } else { "https" };
-        let credentials = match special.credentials.as_ref().or(self.credentials.as_ref()) {
+        let (helper, credentials) = match special.credentials.as_ref().or(self.credentials.as_ref()) {
             Some(file) => credentials(file, name)?,
-            None => None,
+            None => (None, None),
         };
         Ok(Endpoint {
             host: name.to_owned(),
@@ -124,6 +203,10 @@ impl Registries {
             repository: there.repository.clone(),
             version: there.version.clone(),
             credentials,
+            helper,
+            login: None,
+            skip_verify: special.skip_verify,
+            upstream: None,
         })
     }
 }
@@ -137,8 +220,8 @@ fn is_loopback(host: &str) -> bool {
     bare == "localhost" || bare.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Reads a registry's credentials from a file. A missing file has none.
-fn credentials(file: &Path, registry: &str) -> Result<Option<Credentials>, ImageError> {
+/// Reads a registry's credential helper and credentials from a file. A missing file has neither.
+fn credentials(file: &Path, registry: &str) -> Result<(Option<Helper>, Option<Credentials>), ImageError> {
     let wrong = |reason: String| {
         ImageError::Invalid(format!("cannot read the registry credentials in {}: {reason}", file.display()))
     };
@@ -146,7 +229,7 @@ fn credentials(file: &Path, registry: &str) -> Result<Option<Credentials>, Image
         if found.len() > FILE_BYTES_MAX { Err(std::io::ErrorKind::FileTooLarge.into()) } else { fs::read(file) }
     }) {
         Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok((None, None)),
         Err(error) => return Err(wrong(error.to_string())),
     };
     // The parser's own message could quote a secret from the file.
@@ -155,16 +238,27 @@ fn credentials(file: &Path, registry: &str) -> Result<Option<Credentials>, Image
     let is_it = |key: &str| {
         let key = key.trim_start_matches("https://").trim_start_matches("http://");
         let key = key.split('/').next().unwrap_or(key);
-        key == registry || (registry == DOCKER_HUB && DOCKER_HUB_KEYS.contains(&key))
+        canonical_registry(key) == registry
     };
-    let Some((_, entry)) = stored.auths.into_iter().find(|(key, _)| is_it(key)) else { return Ok(None) };
-    entry.open().map_err(wrong)
+    let own = stored.helpers.into_iter().find(|(key, _)| is_it(key)).map(|(_, name)| name);
+    let server = if registry == DOCKER_HUB { DOCKER_HUB_SERVER } else { registry };
+    let invalid = || wrong("the name of a credential helper may contain only letters, digits and . _ -".into());
+    let name = own.or(stored.store).filter(|name| !name.is_empty());
+    let helper = name.map(|name| Helper::named(&name, server).ok_or_else(invalid)).transpose()?;
+    let entry = stored.auths.into_iter().find(|(key, _)| is_it(key)).map(|(_, entry)| entry);
+    Ok((helper, entry.unwrap_or_default().open().map_err(wrong)?))
 }
 
 #[derive(Deserialize)]
 struct Stored {
     #[serde(default)]
     auths: BTreeMap<String, Entry>,
+    /// The credential helpers of individual registries.
+    #[serde(default, rename = "credHelpers")]
+    helpers: BTreeMap<String, String>,
+    /// The credential helper of all other registries.
+    #[serde(rename = "credsStore")]
+    store: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -233,6 +327,22 @@ mod tests {
     }
 
     #[test]
+    fn docker_hubs_other_names_share_its_settings() {
+        let registries = read("[host.\"docker.io\"]\nmirrors = [\"m.example\"]");
+        let endpoints = registries.endpoints(&Reference::parse("index.docker.io/redis").unwrap()).unwrap();
+        let found: Vec<_> = endpoints.iter().map(|at| (&*at.host, &*at.repository, at.upstream.as_deref())).collect();
+        assert_eq!(found, [("m.example", "library/redis", Some(DOCKER_HUB)), (DOCKER_HUB, "library/redis", None)]);
+    }
+
+    #[test]
+    fn a_mirror_may_have_a_scheme_and_a_path() {
+        let mirrors = r#"["http://a.example/", "b.example/api/v2/hub", "c.example/hub"]"#;
+        let found = bases(&read(&format!("[host.\"r.example\"]\nmirrors = {mirrors}")), "r.example/web");
+        let prefixed = ["https://b.example/api/hub/web", "https://c.example/hub/web", "https://c.example/hub/web"];
+        assert_eq!(found, [&["http://a.example/web"], &prefixed[..], &["https://r.example/web"]].concat());
+    }
+
+    #[test]
     fn a_bare_name_is_a_name_at_the_default_registry() {
         for (toml, name, whole) in [
             ("", "redis:7", Some("docker.io/library/redis:7")),
@@ -253,16 +363,20 @@ mod tests {
         let auth = BASE64_STANDARD.encode("ada:se:cret");
         let text = format!(
             r#"{{"auths": {{"https://index.docker.io/v1/": {{"auth": "{auth}"}}, "r.example:5000": {{"identitytoken": "i"}},
-               "empty.example": {{}}, "bad.example": {{"auth": "!"}}}}, "credsStore": "desktop"}}"#
+               "empty.example": {{}}, "bad.example": {{"auth": "!"}}}}, "credsStore": "desktop",
+               "credHelpers": {{"ecr.example": "ecr-login"}}}}"#
         );
         fs::write(&file, text).unwrap();
-        let of = |registry| credentials(&file, registry);
+        let of = |registry| credentials(&file, registry).map(|(_, credentials)| credentials);
+        let helper = |registry| credentials(&file, registry).unwrap().0;
+        assert_eq!(helper("ecr.example"), Helper::named("ecr-login", "ecr.example"));
+        assert_eq!(helper(DOCKER_HUB), Helper::named("desktop", DOCKER_HUB_SERVER));
         let ada = Credentials::Password { user: "ada".into(), password: "se:cret".into() };
         assert_eq!(of(DOCKER_HUB).unwrap(), Some(ada.clone()));
         assert_eq!(of("r.example:5000").unwrap(), Some(Credentials::Identity("i".into())));
         assert_eq!((of("r.example").unwrap(), of("empty.example").unwrap()), (None, None));
         assert!(of("bad.example").is_err());
-        assert_eq!(credentials(&dir.path().join("none"), "r.example").unwrap(), None);
+        assert_eq!(credentials(&dir.path().join("none"), "r.example").unwrap(), (None, None));
         assert!(!format!("{ada:?}").contains("cret"));
     }
 }

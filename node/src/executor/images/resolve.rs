@@ -3,11 +3,10 @@
 //! A multi-platform image is an index with one digest for all platforms. Each machine follows the index to its own
 //! manifest.
 
-use std::fs;
-
 use super::blob::Digest;
+use super::integrity::lost;
 use super::manifest::{Config, Manifest, choices, is_index};
-use super::{ImageError, Images, read_document};
+use super::{ImageError, Images};
 
 /// The maximum nesting of indexes.
 pub(super) const DEPTH_MAX: usize = 3;
@@ -27,29 +26,45 @@ impl Resolved {
 }
 
 impl Images {
-    /// Resolves a digest. Returns `None` if an index or the manifest is not in the store.
+    /// Resolves a digest. Returns `None` if an index or the manifest is missing or damaged.
     pub(super) fn resolved(&self, digest: &Digest) -> Option<Resolved> {
+        self.follow_indexes(digest).ok()
+    }
+
+    /// Like [`Images::resolved`]. The error is the document that is missing or damaged, if that is the cause.
+    pub(super) fn follow_indexes(&self, digest: &Digest) -> Result<Resolved, Option<Digest>> {
         let mut digests = vec![digest.clone()];
         while digests.len() <= DEPTH_MAX + 1 {
-            let bytes = fs::read(self.blob_file(&digests[digests.len() - 1])).ok()?;
+            let last = &digests[digests.len() - 1];
+            let bytes = self.document(last).ok_or_else(|| last.clone())?;
             if !is_index(&bytes) {
-                return Some(Resolved { digests, manifest: Manifest::read(&bytes).ok()? });
+                return Ok(Resolved { digests, manifest: Manifest::read(&bytes).map_err(|_| None)? });
             }
-            digests.push(choices(&bytes).ok()?.into_iter().next()?.named.digest);
+            // An earlier release may have pulled another of the variants that this machine can run.
+            let choices = choices(&bytes).map_err(|_| None)?;
+            let choice = choices.iter().find(|choice| self.has_blob(&choice.named.digest)).or(choices.first());
+            digests.push(choice.ok_or(None)?.named.digest.clone());
         }
-        None
+        Err(None)
     }
 
-    /// Resolves `digest`, or else `name`. Returns `None` unless all blobs of the image are in the store.
+    /// Resolves a name.
+    pub(super) fn named(&self, name: &str) -> Option<Resolved> {
+        self.resolved(&Digest::parse(&self.get(name)?.digest)?)
+    }
+
+    /// Resolves `digest`, or else `name`. Returns `None` unless a task can start without a download.
     pub(super) fn held(&self, name: &str, digest: Option<&Digest>) -> Option<Resolved> {
-        let own = || Digest::parse(&self.get(name)?.digest);
-        let resolved = self.resolved(&digest.cloned().or_else(own)?)?;
-        let is_whole = resolved.manifest.blobs().all(|blob| self.has_blob(&blob.digest));
-        is_whole.then_some(resolved)
+        let resolved = digest.map_or_else(|| self.named(name), |digest| self.resolved(digest))?;
+        let has_blobs = resolved.manifest.blobs().all(|blob| self.has_blob(&blob.digest));
+        // An unpacked layer stays usable when its blob is lost.
+        let is_unpacked = || self.config_of(&resolved.manifest).is_ok_and(|config| self.has_layers(&config.layers));
+        (has_blobs || is_unpacked()).then_some(resolved)
     }
 
-    /// Reads the configuration that a manifest refers to. The blob must be in the store.
+    /// Reads and verifies the configuration that a manifest refers to.
     pub(super) fn config_of(&self, manifest: &Manifest) -> Result<Config, ImageError> {
-        manifest.config(&read_document(&self.blob_file(&manifest.config.digest))?)
+        let digest = &manifest.config.digest;
+        manifest.config(&self.document(digest).ok_or_else(|| lost(&self.blob_file(digest)))?)
     }
 }

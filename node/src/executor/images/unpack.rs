@@ -2,11 +2,11 @@
 //!
 //! The archive is untrusted. The kernel resolves every path within the layer's directory, and other paths are rejected.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -22,6 +22,7 @@ use tar::EntryType;
 
 use super::ImageError;
 use super::blob::{Digest, Hashing};
+use super::lower_links;
 use super::tar_entries::{self, TarEntry};
 use crate::executor::sys::remove_tree::remove_tree;
 
@@ -81,7 +82,9 @@ impl<R: Read> Read for Metered<'_, R> {
         let count = self.inner.read(buffer)?;
         match Budget::take(&self.budget.bytes, count as u64) {
             true => Ok(count),
-            false => Err(io::Error::other("the image unpacks to more bytes than allowed")),
+            false => Err(io::Error::other(
+                "the image unpacks to more bytes than allowed; raise the limit with --max-image-size",
+            )),
         }
     }
 }
@@ -95,16 +98,24 @@ pub struct Unpacked {
 }
 
 /// Unpacks a layer into the new directory `root`.
-pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked, ImageError> {
+///
+/// `below` lists the unpacked lower layers, lowest first. Without it, the result is `None` if the layer needs them.
+pub fn layer(
+    packed: impl Read,
+    root: &Path,
+    below: Option<&[PathBuf]>,
+    budget: &Budget,
+) -> Result<Option<Unpacked>, ImageError> {
     fs::create_dir(root)?;
-    let layer = Layer { root: File::open(root)?.into(), budget, implied: RefCell::default() };
+    let root = File::open(root)?.into();
+    let layer = Layer { root, budget, below, needs_below: Cell::new(false), implied: RefCell::default() };
     fchmod(&layer.root, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
     let stream = Metered { inner: decompressed(packed)?, budget };
     // Buffer the stream: the `tar` crate reads headers 512 bytes at a time.
     let mut stream = BufReader::with_capacity(128 << 10, Hashing::new(stream));
     // Set directory times last, because each new entry would change them.
     let mut dirs: Vec<(PathBuf, TimeSpec)> = Vec::new();
-    tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
+    let read = tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
         budget.enter()?;
         let path = within(&member.path)?;
         let put = layer.put(&member, content, &path).map_err(|error| match error {
@@ -118,24 +129,31 @@ pub fn layer(packed: impl Read, root: &Path, budget: &Budget) -> Result<Unpacked
             dirs.push((path, date));
         }
         Ok(())
-    })?;
+    });
+    if layer.needs_below.get() {
+        return Ok(None);
+    }
+    read?;
     for (path, date) in dirs.iter().rev() {
         layer.date(path, date)?;
     }
     // Data after the archive's end still counts towards the digest.
     io::copy(&mut stream, &mut io::sink()).map_err(broken)?;
     let digest = stream.get_ref().digest();
-    Ok(Unpacked { digest, implied: layer.implied.into_inner().into_iter().collect() })
+    Ok(Some(Unpacked { digest, implied: layer.implied.into_inner().into_iter().collect() }))
 }
 
 /// Detects gzip or zstd compression and returns the uncompressed stream.
-pub fn decompressed<'a>(packed: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut packed = BufReader::with_capacity(128 << 10, packed);
-    let first = packed.fill_buf()?;
-    if first.starts_with(&[0x1f, 0x8b]) {
+pub fn decompressed<'a>(mut packed: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    // One read from a pipe or socket may return less than a magic number.
+    let mut magic = Vec::new();
+    packed.by_ref().take(4).read_to_end(&mut magic)?;
+    let packed = BufReader::with_capacity(128 << 10, io::Cursor::new(magic.clone()).chain(packed));
+    if magic.starts_with(&[0x1f, 0x8b]) {
         return Ok(Box::new(flate2::bufread::MultiGzDecoder::new(packed)));
     }
-    if first.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]) {
+    // A zstd stream starts with a data frame or a skippable frame.
+    if matches!(magic[..], [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]) {
         let mut unpacked = zstd::stream::read::Decoder::with_buffer(packed)?;
         // A frame may request gigabytes of memory. The zstd tools allow 128 MiB.
         unpacked.window_log_max(27)?;
@@ -159,6 +177,9 @@ fn within(path: &Path) -> Result<PathBuf, ImageError> {
 struct Layer<'a> {
     root: OwnedFd,
     budget: &'a Budget,
+    below: Option<&'a [PathBuf]>,
+    /// Set when a hard link's target is not in this layer and `below` is unknown.
+    needs_below: Cell<bool>,
     /// Directories that were created only as parents of other entries.
     implied: RefCell<BTreeSet<PathBuf>>,
 }
@@ -233,7 +254,7 @@ impl Layer<'_> {
                 let Some(target_name) = target.file_name() else {
                     return Err(ImageError::Invalid("a hard link in a layer points to the root directory".into()));
                 };
-                let target_parent = self.parent(&target)?;
+                let target_parent = self.link_target_parent(&target, target_name)?;
                 if is(&target_parent, target_name, SFlag::S_IFDIR) {
                     return Err(ImageError::Invalid("a hard link in a layer points to a directory".into()));
                 }
@@ -265,6 +286,23 @@ impl Layer<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Opens the directory that holds a hard link's target, in this layer or else in a lower one.
+    fn link_target_parent(&self, target: &Path, name: &OsStr) -> io::Result<OwnedFd> {
+        let parent = Path::new(".").join(target.parent().unwrap_or(Path::new("")));
+        match open(&self.root, &parent, OFlag::O_DIRECTORY | OFlag::O_RDONLY) {
+            Ok(dir) if fstatat(&dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok() && !is_whiteout(&dir, name) => {
+                return Ok(dir);
+            }
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                return Err(error);
+            }
+            _ => {}
+        }
+        self.needs_below.set(self.below.is_none());
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "the target of the hard link does not exist");
+        lower_links::parent_of(target, self.below.unwrap_or_default())?.ok_or_else(missing)
     }
 
     /// Opens the parent directory of `path`, creating directories that the archive omitted.

@@ -17,6 +17,8 @@ use crate::executor::task::userns::{Remap, Users, to_root};
 
 /// The host directories with programs and libraries. Missing ones are skipped.
 const PROGRAMS: [&str; 9] = ["usr", "bin", "sbin", "lib", "lib32", "lib64", "libx32", "libexec", "opt"];
+/// The most layer names that fit into the mount options, which are limited to one page.
+const NAMED_LAYERS_MAX: usize = 120;
 /// Directories that start empty and private to the task, with their modes.
 const EMPTY: [(&str, u32); 9] = [
     ("proc", 0o555),
@@ -62,7 +64,12 @@ pub fn assemble(dir: &TaskDir, plan: &Plan, users: Option<&Users>) -> io::Result
                 }
                 None => &image.store,
             };
-            overlay(dir, &root, store, &image.layers, plan.remap)?;
+            if image.layers.len() <= NAMED_LAYERS_MAX {
+                overlay(dir, &root, store, &image.layers, plan.remap)?;
+            } else {
+                let links = plan.bench.join("lower");
+                overlay(dir, &root, &links, &numbered_links(&links, store, &image.layers)?, plan.remap)?;
+            }
         }
     }
     Ok(root)
@@ -109,6 +116,15 @@ fn hide(root: &Path, hidden: &Path) -> io::Result<()> {
         mount(Some("tmpfs"), &place, Some("tmpfs"), flags, Some("size=0,mode=000"))?;
     }
     Ok(())
+}
+
+/// Creates the directory `links` with a short symlink to each layer. Returns the names of the symlinks.
+fn numbered_links(links: &Path, store: &Path, layers: &[String]) -> io::Result<Vec<String>> {
+    fs::create_dir(links)?;
+    let link = |(number, layer): (usize, &String)| {
+        symlink(store.join(layer), links.join(number.to_string())).map(|()| number.to_string())
+    };
+    layers.iter().enumerate().map(link).collect()
 }
 
 fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], remap: Option<Remap>) -> io::Result<()> {

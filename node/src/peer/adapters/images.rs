@@ -13,15 +13,16 @@ use rialto_protocol::event::Request;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
+use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
 use super::network::Opener;
 use crate::api::{self, Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
-use crate::api::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
+use crate::api::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller, query_gate};
+use crate::executor::images::gate::{Decision, Query};
 use crate::executor::images::{
-    self as store, Bytes, Config, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, Naming, PullElection,
-    Pulling,
+    self as store, Bytes, Config, Coordinator, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, LookupError,
+    Naming, PullElection, Pulling,
 };
 use crate::handle::Handle;
 
@@ -74,6 +75,12 @@ impl api::Images for ImagesForApi {
         Box::pin(async move { self.store()?.resolve(&name).await.map_err(api_error) })
     }
 
+    fn look_up(&self, name: String) -> BoxFuture<'_, Result<String, LookupError>> {
+        Box::pin(async move {
+            self.store().map_err(|error| LookupError::Unreachable(error.to_string()))?.look_up(&name).await
+        })
+    }
+
     fn enter(&self, registry: String, login: LoginBody) -> BoxFuture<'_, Result<(), ImageError>> {
         Box::pin(async move {
             let login = Login { user: login.user, password: login.password };
@@ -108,7 +115,7 @@ impl api::Images for ImagesForApi {
         Box::pin(async move {
             let missing = ImageError::NotFound(format!("image {name}"));
             let Some(images) = self.store.clone() else { return Err(missing) };
-            let found = blocking(move || Ok(images.get(&name).zip(images.configuration(&name)))).await?;
+            let found = blocking(move || read_named(&images, &name, Images::configuration)).await?;
             found.map(|(info, config)| (says(config), info.digest)).ok_or(missing)
         })
     }
@@ -144,7 +151,7 @@ impl api::Images for ImagesForApi {
         Box::pin(async move {
             let images = self.store()?;
             let missing = ImageError::NotFound(format!("image {name}"));
-            let found = blocking(move || Ok(images.get(&name).zip(images.manifest(&name)))).await?;
+            let found = blocking(move || read_named(&images, &name, Images::manifest)).await?;
             let (info, bytes) = found.ok_or(missing)?;
             Ok(Manifest { digest: info.digest, media_type: media_type(&bytes), bytes: bytes.into() })
         })
@@ -152,10 +159,9 @@ impl api::Images for ImagesForApi {
 
     fn blob(&self, digest: String) -> BoxFuture<'_, Result<Blob, ImageError>> {
         Box::pin(async move {
-            let path = self.store()?.blob(&digest).ok_or_else(|| ImageError::NotFound(format!("blob {digest}")))?;
-            let file = tokio::fs::File::open(path).await?;
-            let bytes = file.metadata().await?.len();
-            Ok(Blob { bytes, data: ReaderStream::with_capacity(file, 64 << 10).boxed() })
+            let found = self.store()?.serve_blob(&digest).await.map_err(api_error)?;
+            let (bytes, data) = found.ok_or_else(|| ImageError::NotFound(format!("blob {digest}")))?;
+            Ok(Blob { bytes, data })
         })
     }
 
@@ -164,6 +170,18 @@ impl api::Images for ImagesForApi {
             let data = self.store()?.blob_of(&image, &digest, bytes).map_err(api_error)?;
             Ok(Blob { bytes, data })
         })
+    }
+}
+
+/// Reads a part of a named image. It fails if a damaged file is the reason why the part is missing.
+fn read_named<T>(
+    images: &Images,
+    name: &str,
+    read: fn(&Images, &str) -> Option<T>,
+) -> Result<Option<(ImageInfo, T)>, store::ImageError> {
+    match images.get(name).zip(read(images, name)) {
+        None => images.damage(name).map_or(Ok(None), Err),
+        found => Ok(found),
     }
 }
 
@@ -291,6 +309,25 @@ impl Fetch for FetchByMesh {
     }
 }
 
+impl Coordinator for FetchByMesh {
+    fn send(&self, query: Query) -> BoxFuture<'_, Option<Decision>> {
+        Box::pin(async move {
+            let ring = query.ring();
+            let coordinators =
+                self.handle.read(move |brain, now| brain.view(now).nearest(ring, COORDINATORS_MAX)).await?;
+            for coordinator in coordinators {
+                if coordinator == self.me {
+                    return Some(self.turns.gate.handle(query, std::time::Instant::now()));
+                }
+                if let Ok(decision) = query_gate(&self.forward, coordinator, &query).await {
+                    return Some(decision);
+                }
+            }
+            None
+        })
+    }
+}
+
 /// Keeps the ledger's list of this machine's images current as tasks pull images and the store evicts them. Runs until
 /// the peer shuts down.
 pub async fn announce(images: Images, machine: String, handle: Handle) {
@@ -298,7 +335,9 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
     loop {
         changes.borrow_and_update();
         let (store, name) = (images.clone(), machine.clone());
-        let here = tokio::task::spawn_blocking(move || store.list()).await.unwrap_or_default();
+        // The ledger's record of a damaged name stays, because the name is restored from it.
+        let (damaged, here) =
+            tokio::task::spawn_blocking(move || (store.damaged_names(), store.list())).await.unwrap_or_default();
         let announced = handle.read(move |brain, now| {
             let rows = brain.view(now).images().into_iter().filter(|row| row.machines.contains(&name));
             rows.map(|row| (row.name, row.digest)).collect::<BTreeSet<_>>()
@@ -311,7 +350,8 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
                 requests.push(Request::Image { name, digest, bytes: *bytes, layers, present: true, brought: false });
             }
         }
-        for (name, digest) in announced.into_iter().filter(|(name, _)| here.iter().all(|image| image.name != *name)) {
+        let is_gone = |name: &String| here.iter().all(|image| image.name != *name) && !damaged.contains(name);
+        for (name, digest) in announced.into_iter().filter(|(name, _)| is_gone(name)) {
             let (bytes, layers) = (0, Vec::new());
             requests.push(Request::Image { name, digest, bytes, layers, present: false, brought: false });
         }

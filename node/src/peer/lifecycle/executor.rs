@@ -106,9 +106,14 @@ fn containers(
         tracing::warn!("{message}");
     }
     let logins: Arc<dyn Logins> = secrets.clone();
-    let settings = Settings { registries: config.registries.clone(), logins: Some(logins), ..Default::default() };
+    let settings = Settings {
+        registries: config.registries.clone(),
+        logins: Some(logins),
+        bytes_max: config.image_bytes_max,
+        ..Default::default()
+    };
     let images =
-        Images::with(data_dir.path(), settings).map_err(|error| format!("cannot open the image store: {error}"))?;
+        Images::of_peer(data_dir.path(), settings).map_err(|error| format!("cannot open the image store: {error}"))?;
     let network = network(config, me, warnings);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
     let provisions = HostResources { allows, devices, secrets: Some(secrets) };

@@ -1,6 +1,7 @@
 //! Background tasks that run for as long as the peer does.
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
+//! - `image_repair` verifies and repairs the stored images.
 //! - `task_network` reconciles the task network and serves DNS to tasks.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -9,6 +10,7 @@
 
 mod hardware;
 pub mod host_monitor;
+pub mod image_repair;
 mod lease_rpc;
 pub mod leases;
 mod lock_monitor;

@@ -147,6 +147,29 @@ async fn a_task_gets_its_images_stop_signal() {
     peer.close().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_layers_and_hard_links_to_lower_layers_work() {
+    if !containers_run() || !has_busybox() {
+        return;
+    }
+    let mut peer = Peer::new().await;
+    // Both images have the same top layer. Its link must lead to each image's own file.
+    for (name, count) in [("deep", 150), ("flat", 1)] {
+        let mut layers = vec![busybox(), Layer::new().file("srv/target", name.as_bytes()).done()];
+        layers.extend((0..count).map(|number| Layer::new().file(&format!("many/{number}"), b".").done()));
+        layers.push(Layer::new().hard_link("link", "srv/target").done());
+        let layout = Layout::new().image(&layers, json!({"Env": ["PATH=/bin"]}));
+        peer.images().import_folder(Naming::As(name), layout.path()).unwrap();
+    }
+    peer.images().collect(None).unwrap();
+    for (name, count) in [("deep", 150), ("flat", 1)] {
+        assert!(peer.images().verify(name).unwrap());
+        let printed = peer.run(of_image(name, &["sh", "-c", "cat /link /many/*"])).await;
+        assert_eq!(printed, (0, format!("{name}{}", ".".repeat(count))));
+    }
+    peer.close().await;
+}
+
 #[test]
 fn the_image_configuration_is_kept() {
     if !rialto_test_support::require_root() {

@@ -3,12 +3,16 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `registry` | Pulls from a real registry |
+//! | `distribution` | Redirects, credentials, quotas and mirrors of scripted registries |
+//! | `damage` | Flipped bits in the store |
 //! | `store` | Garbage collection and the pull election |
 //! | `unpack` | Compatibility with other tools |
 //! | `hostile` | Invalid and malicious archives |
 //! | `speed` | Benchmarks |
-//! | `support` | Image builders and a local registry |
+//! | `support` | Image builders and local registries |
 
+mod damage;
+mod distribution;
 mod hostile;
 mod registry;
 mod speed;

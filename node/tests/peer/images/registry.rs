@@ -12,7 +12,7 @@ use rialto_node::executor::images::{Host, ImageError, Images, LayerState, Login,
 use rialto_test_support::{require_program, require_root};
 use serde_json::json;
 
-use super::support::registry::{Access, PASSWORD, Proxy, Registry, USER, certificate, registry_runs};
+use super::support::registry::{Access, PASSWORD, Proxy, Registry, USER, certificate, certificate_with, registry_runs};
 use super::support::*;
 
 const FOREVER: u64 = u64::MAX;
@@ -161,7 +161,7 @@ impl Logins for LoggedIn {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_login_is_used_if_the_machine_has_no_credentials() {
+async fn a_cluster_login_is_used_if_the_machines_credentials_are_missing_or_denied() {
     if !registry_runs() || !require_root() {
         return;
     }
@@ -172,7 +172,8 @@ async fn a_cluster_login_is_used_if_the_machine_has_no_credentials() {
         (None, PASSWORD, true),
         (None, "wrong", false),
         (Some(PASSWORD), "wrong", true),
-        (Some("wrong"), PASSWORD, false),
+        (Some("wrong"), PASSWORD, true),
+        (Some("wrong"), "stale", false),
     ] {
         let data = tempfile::tempdir().unwrap();
         let credentials = own.and_then(|password| logins(data.path(), &registry, USER, password));
@@ -258,6 +259,33 @@ async fn a_custom_ca_is_trusted_only_if_configured() {
         let pulled = images.pull(&name, &[], &()).await;
         assert_eq!(pulled.is_ok(), believes, "{pulled:?}");
         assert!(believes || pulled.unwrap_err().to_string().contains("certificate"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_self_signed_certificate_must_be_listed_and_match_unless_verification_is_off() {
+    if !registry_runs() || !require_program("openssl") {
+        return;
+    }
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let certificates =
+        [(&dirs[0], "127.0.0.1"), (&dirs[1], "127.0.0.2")].map(|(dir, ip)| certificate_with(dir.path(), ip, true));
+    let start = |at: usize| Access::Tls { certificate: certificates[at].clone(), key: dirs[at].path().join("key.pem") };
+    let registries = [0, 1].map(|at| Registry::start(start(at)));
+    for (registry, ca, skip_verify, connects) in [
+        (0, Some(0), false, true),
+        (0, Some(1), false, false),
+        (0, None, false, false),
+        (1, Some(1), false, false),
+        (1, None, true, true),
+    ] {
+        let (data, name) = (tempfile::tempdir().unwrap(), registries[registry].address.to_string());
+        let file = ca.map(|at: usize| certificates[at].clone());
+        let host = Host { plain_http: Some(false), ca: file, skip_verify, ..Default::default() };
+        let images = store(data.path(), Registries { host: [(name.clone(), host)].into(), ..Default::default() });
+        let error = images.resolve(&format!("{name}/web:1")).await.unwrap_err().to_string();
+        let expected = if connects { "not found in the registry" } else { "certificate" };
+        assert!(error.contains(expected), "{registry} {ca:?}: {error}");
     }
 }
 

@@ -295,6 +295,38 @@ fn docker_archives_with_other_file_names_are_imported() {
     }
 }
 
+#[test]
+fn compression_is_detected_when_the_first_read_is_short() {
+    if !require_root() {
+        return;
+    }
+    let archive = Layout::new().image(&[Layer::new().file("a", b"x").done()], json!({})).archive();
+    let skippable = [&[0x50, 0x2a, 0x4d, 0x18, 1, 0, 0, 0, 7][..], &pack(1, &archive)].concat();
+    for packed in [pack(0, &archive), pack(1, &archive), skippable, archive.clone()] {
+        for first in 1..4 {
+            let data = tempfile::tempdir_in("/dev/shm").unwrap();
+            let reader = std::io::Read::chain(&packed[..first], &packed[first..]);
+            Images::open(data.path()).unwrap().import(Naming::As("web"), reader).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_hard_link_cannot_reach_a_hidden_file_of_a_lower_layer() {
+    if !require_root() {
+        return;
+    }
+    let data = tempfile::tempdir_in("/dev/shm").unwrap();
+    let images = Images::open(data.path()).unwrap();
+    let (base, top) = (Layer::new().file("d/a", b"x").done(), Layer::new().hard_link("b", "d/a").done());
+    for hiding in ["d/.wh.a", "d/.wh..wh..opq", ".wh.d", "d"] {
+        let layout =
+            Layout::new().image(&[base.clone(), Layer::new().file(hiding, b"").done(), top.clone()], json!({}));
+        let error = images.import_folder(Naming::As("web"), layout.path()).unwrap_err().to_string();
+        assert!(error.contains("target of the hard link does not exist"), "{hiding}: {error}");
+    }
+}
+
 /// A reader that returns small pieces, like a pipe.
 struct Trickle<'a>(&'a [u8]);
 

@@ -1,5 +1,6 @@
 //! Builds OCI layouts and layers for tests, including malicious ones.
 
+pub mod mock;
 pub mod registry;
 
 use std::fs;
@@ -66,13 +67,17 @@ impl Layout {
         self.named(&all)
     }
 
-    /// Finishes the layout with an index of single-layer images, one per architecture.
+    /// Finishes the layout with an index of single-layer images, one per `ARCHITECTURE[/VARIANT]`.
     pub fn index(self, images: &[(&str, Vec<u8>)]) -> Self {
         let all: Vec<_> = images
             .iter()
-            .map(|(architecture, layer)| {
+            .map(|(platform, layer)| {
+                let (architecture, variant) = platform.split_once('/').map_or((*platform, None), |(a, v)| (a, Some(v)));
                 let mut manifest = self.made_for(architecture, std::slice::from_ref(layer), json!({}));
                 manifest["platform"] = json!({"architecture": architecture, "os": "linux"});
+                if let Some(variant) = variant {
+                    manifest["platform"]["variant"] = variant.into();
+                }
                 manifest
             })
             .collect();

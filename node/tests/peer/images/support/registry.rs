@@ -41,10 +41,20 @@ pub enum Access {
 
 /// Creates a key and a self-signed certificate for the loopback address: `key.pem` and `cert.pem`.
 pub fn certificate(dir: &Path) -> PathBuf {
+    certificate_with(dir, "127.0.0.1", false)
+}
+
+/// Like [`certificate`], for any address. By default, `openssl req -x509` marks a certificate as a CA.
+pub fn certificate_with(dir: &Path, address: &str, is_ca: bool) -> PathBuf {
     let certificate = dir.join("cert.pem");
     let made = Command::new("openssl")
         .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1", "-subj", "/CN=tests"])
-        .args(["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE", "-keyout"])
+        .args(["-addext", &format!("subjectAltName=IP:{address}")])
+        .args([
+            "-addext",
+            if is_ca { "basicConstraints=critical,CA:TRUE" } else { "basicConstraints=critical,CA:FALSE" },
+        ])
+        .arg("-keyout")
         .arg(dir.join("key.pem"))
         .arg("-out")
         .arg(&certificate)
