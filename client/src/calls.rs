@@ -325,6 +325,14 @@ impl Client {
         self.call_json(Call::with(Method::POST, path, &ImagesBody { spec, resolve })).await
     }
 
+    /// Fails if a deploy of the resolved `spec` would be rejected because a registry does not have one of its images
+    /// (`POST /v1/apps/{app}/images?check=true`).
+    pub async fn check_images(&self, app: &str, spec: AppSpec) -> Result<(), Error> {
+        let path = format!("/v1/apps/{}/images?check=true", escaped(app));
+        let call = Call::with(Method::POST, path, &ImagesBody { spec, resolve: false });
+        self.call_json::<Envelope<Resolved>>(call).await.map(drop)
+    }
+
     /// Removes an app, which ends its generation and stops its tasks (`DELETE /v1/apps/{app}`).
     pub async fn remove(&self, app: &str, change: ChangeId) -> Result<Envelope<Changed>, Error> {
         let path = format!("/v1/apps/{}?change={}", escaped(app), change.hex());

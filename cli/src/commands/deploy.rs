@@ -40,6 +40,10 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     let secrets = secrets::load(&secrets, &app)?;
     let plan = plan::compare(client, &app, &mut spec, &secrets, deploy.resolve).await?;
     show(&plan, deploy.show_secrets);
+    // The peer checks the images of every deploy, but secrets are set before that.
+    if !secrets.is_empty() && spec.services.values().any(|service| service.image != "host") {
+        client.check_images(&app, spec.clone()).await?;
+    }
     // An empty plan needs no confirmation.
     if !plan.is_empty() {
         deadline.excluding(|| prompt::confirm(&format!("deploy {app}?"), deploy.yes))?;

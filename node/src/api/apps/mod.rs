@@ -1,12 +1,13 @@
 //! App endpoints: list, deploy, scale, restart, roll back, remove and wait.
 //!
 //! - `validate` checks app specs and names.
-//! - `resolve` pins image names to digests before a deploy.
+//! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
 //! - `rollouts` controls rolling updates, and `runs` starts one-off runs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 pub mod events;
 pub mod explain;
+mod missing_images;
 pub mod resolve;
 pub mod rollouts;
 pub mod runs;
@@ -56,10 +57,12 @@ pub async fn deploy(
     check_spec(&body.spec)?;
     let DeployBody { change, spec, resolve, asked } = body;
     let change = change_id(&change)?;
+    let mut lookups = resolve::Lookups::new();
     let (spec, remarks) = match asked {
         true => (spec, Vec::new()),
-        false => api.resolved(&app, spec, resolve).await?,
+        false => api.resolved(&app, spec, resolve, &mut lookups).await?,
     };
+    api.check_images(&app, &spec, lookups).await?;
     let wanted = spec.clone();
     let shown = api.handle.read(move |brain, now| brain.view(now).unallowed_folder(&wanted));
     if let Some((service, why)) = shown.await.ok_or_else(Problem::going_down)? {

@@ -8,32 +8,49 @@ use axum::Json;
 use futures::StreamExt;
 use rialto_protocol::api::{Envelope, ImagesBody, Resolved};
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
+use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
 use super::HOST;
 use super::validate::{check_app_name, check_spec};
 use crate::api::http::error::Problem;
-use crate::api::http::extract::{self, Segment};
+use crate::api::http::extract::{self, Options, Segment, switch};
 use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
+use crate::executor::images::LookupError;
 
 /// Overall timeout for registry lookups. It is short because the user's deploy waits for them.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent registry lookups.
 const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
+/// The digest of each image name that was looked up in its registry, or the reason why it has none.
+pub type Lookups = BTreeMap<String, Result<String, LookupError>>;
+
+#[derive(Deserialize)]
+pub struct ResolveOptions {
+    /// Resolves nothing, and fails if a deploy of this spec would be rejected for a missing image.
+    #[serde(default, deserialize_with = "switch")]
+    check: bool,
+}
+
 /// `POST /v1/apps/{app}/images`.
 pub async fn resolve(
     api: Shared,
     identity: Identity,
     Segment(app): Segment,
+    Options(ResolveOptions { check }): Options<ResolveOptions>,
     extract::Json(ImagesBody { spec, resolve }): extract::Json<ImagesBody>,
 ) -> Result<Json<Envelope<Resolved>>, Problem> {
     identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&spec)?;
+    if check {
+        api.check_images(&app, &spec, Lookups::new()).await?;
+        return api.answer_with(Resolved::default()).await;
+    }
     let named = spec.clone();
-    let (spec, remarks) = api.resolved(&app, spec, resolve).await?;
+    let (spec, remarks) = api.resolved(&app, spec, resolve, &mut Lookups::new()).await?;
     let mut resolved = Resolved { remarks, ..Resolved::default() };
     for (name, service) in spec.services {
         if named.services.get(&name).is_some_and(|named| named.image != service.image) {
@@ -46,9 +63,16 @@ pub async fn resolve(
 
 impl Api {
     /// Returns the spec with image digests filled in, and a remark for each name that could not be resolved. With
-    /// `refresh`, names that the app has already pinned are resolved again.
-    pub async fn resolved(&self, app: &str, spec: AppSpec, refresh: bool) -> Result<(AppSpec, Vec<String>), Problem> {
-        let (spec, mut remarks) = self.with_whole_names(app, spec).await?;
+    /// `refresh`, names that the app has already pinned are resolved again. The registries' responses are added to
+    /// `lookups`.
+    pub async fn resolved(
+        &self,
+        app: &str,
+        spec: AppSpec,
+        refresh: bool,
+        lookups: &mut Lookups,
+    ) -> Result<(AppSpec, Vec<String>), Problem> {
+        let (spec, mut remarks) = self.with_whole_names(app, spec, refresh, lookups).await?;
         // Host programs and images that have a digest need no resolution.
         if spec.services.values().all(|service| service.image == HOST || service.image_digest.is_some()) {
             return Ok((spec, remarks));
@@ -65,9 +89,11 @@ impl Api {
             return Ok((spec, remarks));
         }
         let mut digests = BTreeMap::new();
-        for (name, answer) in self.query_registries(names).await {
-            match answer {
-                Ok(digest) => drop(digests.insert(name, digest)),
+        let unknown = names.iter().filter(|name| !lookups.contains_key(*name)).cloned().collect();
+        lookups.extend(self.query_registries(unknown, REGISTRY_TIMEOUT).await);
+        for (name, result) in lookups.iter().filter(|(name, _)| names.contains(*name)) {
+            match result {
+                Ok(digest) => drop(digests.insert(name.clone(), digest.clone())),
                 Err(reason) => remarks.push(format!("cannot resolve the image {name}: {reason}")),
             }
         }
@@ -76,9 +102,15 @@ impl Api {
         Ok((resolved.await.ok_or_else(Problem::going_down)?, remarks))
     }
 
-    /// Qualifies image names with the default registry, if they name no registry and no machine has them. Names that
-    /// the app already uses are kept.
-    async fn with_whole_names(&self, app: &str, mut spec: AppSpec) -> Result<(AppSpec, Vec<String>), Problem> {
+    /// Qualifies image names with the default registry, if they name no registry and no machine has them. A name that
+    /// the app has pinned is kept, unless `refresh` is set.
+    async fn with_whole_names(
+        &self,
+        app: &str,
+        mut spec: AppSpec,
+        refresh: bool,
+        lookups: &mut Lookups,
+    ) -> Result<(AppSpec, Vec<String>), Problem> {
         let whole_name = |service: &ServiceSpec| Some((service.image.clone(), self.images.whole_name(&service.image)?));
         let may_pull = spec.services.values().filter(|service| service.pull != PullPolicy::Never);
         let mut whole: BTreeMap<String, String> = may_pull.filter_map(whole_name).collect();
@@ -89,15 +121,16 @@ impl Api {
         let looked = self.handle.read(move |brain, now| {
             let view = brain.view(now);
             let app = view.app(&named).map(|app| app.spec.services).unwrap_or_default();
+            let pinned = app.values().filter(|service| service.image_digest.is_some() && !refresh);
+            let pinned: BTreeSet<String> = pinned.map(|service| service.image.clone()).collect();
             let held: BTreeSet<String> = app.into_values().map(|service| service.image).collect();
-            whole.retain(|name, _| !held.contains(name) && !view.has_image(name));
+            whole.retain(|name, _| !pinned.contains(name) && !view.has_image(name));
             let is_known = |name: &&String| held.contains(*name) || view.has_image(name);
             let unknown: BTreeSet<String> = whole.values().filter(|name| !is_known(name)).cloned().collect();
             (whole, unknown)
         });
         let (mut whole, unknown) = looked.await.ok_or_else(Problem::going_down)?;
-        let digests: BTreeMap<String, Result<String, String>> =
-            self.query_registries(unknown).await.into_iter().collect();
+        lookups.extend(self.query_registries(unknown, REGISTRY_TIMEOUT).await);
         // The image may have been imported on another machine in the meantime.
         let looked = self.handle.read(move |brain, now| {
             whole.retain(|name, _| !brain.view(now).has_image(name));
@@ -107,13 +140,15 @@ impl Api {
         let mut remarks = BTreeSet::new();
         for service in spec.services.values_mut() {
             let Some(name) = whole.get(&service.image) else { continue };
-            match digests.get(name) {
+            match lookups.get(name) {
+                // The registry exists and may have the image. The tasks will retry.
+                Some(Err(LookupError::Failed(_))) | None => {}
+                // The name stays short, because the image may still be imported.
                 Some(Err(reason)) => {
                     remarks.insert(format!("no machine has {}, and {name} is not available: {reason}", service.image));
                     continue;
                 }
                 Some(Ok(digest)) => service.image_digest = service.image_digest.take().or_else(|| Some(digest.clone())),
-                None => {}
             }
             service.image.clone_from(name);
         }
@@ -121,15 +156,13 @@ impl Api {
     }
 
     /// Looks up each name's digest in its registry.
-    async fn query_registries(&self, names: BTreeSet<String>) -> Vec<(String, Result<String, String>)> {
-        let until = Instant::now() + REGISTRY_TIMEOUT;
-        let ask = |name: String| async move {
-            let answer = match timeout_at(until, self.images.resolve(name.clone())).await {
-                Ok(digests) => digests.map_err(|error| error.to_string()),
-                Err(_) => Err("the registry did not respond in time".into()),
-            };
-            (name, answer)
+    pub(super) async fn query_registries(&self, names: BTreeSet<String>, timeout: Duration) -> Lookups {
+        let until = Instant::now() + timeout;
+        let look_up = |name: String| async move {
+            let late = |_| Err(LookupError::Failed("the registry did not respond in time".into()));
+            let result = timeout_at(until, self.images.look_up(name.clone())).await.unwrap_or_else(late);
+            (name, result)
         };
-        futures::stream::iter(names).map(ask).buffered(CONCURRENT_LOOKUPS_MAX).collect().await
+        futures::stream::iter(names).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS_MAX).collect().await
     }
 }

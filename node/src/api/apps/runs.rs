@@ -41,7 +41,7 @@ pub async fn run(
         service.replicas = service.replicas.max(1);
     }
     // A registry can be slow, so check that the app name is free only afterwards.
-    let (spec, remarks) = api.resolved(&app, spec, false).await?;
+    let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;
     check_placeable(&api, &spec).await.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     // Start watching before the deploy, to recognize the claims of an earlier app with the same name.
     let watcher = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;

@@ -183,6 +183,38 @@ async fn unknown_image_resolves_to_the_default_registry() {
     let (gone, held) = deploy("redis-gone").await;
     assert_eq!(held["image"], "redis-gone");
     assert!(gone["remarks"][0].as_str().unwrap().starts_with("no machine has redis-gone,"), "{gone}");
+    // A slow registry exists, so the tasks must be able to pull from it.
+    assert_eq!(deploy("redis:slow").await.1["image"], "r.example/redis:slow");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_is_not_changed_to_an_image_that_its_registry_lacks() {
+    let peer = Peer::found(&TestMesh::default(), 4).await;
+    let server = TestApi::of_peer(&peer);
+    let spec = |image: &str| service(image, &["wait"], "always", 1);
+    let deploy = async |app: &str, spec: &Value, asked: bool| {
+        let body = json!({"change": change(), "spec": spec, "asked": asked});
+        server.send("PUT", &format!("/v1/apps/{app}"), body.to_string()).await.1
+    };
+    let typo = spec("r.example/web:typo");
+    assert_eq!(deploy("new", &typo, false).await["changed"], true, "a new app has nothing to lose");
+    deploy("shop", &spec("r.example/web:1"), false).await;
+    let before = server.get("/v1/apps/shop").await.1["spec"].clone();
+    let renamed = json!({"services": {"www": typo["services"]["web"]}});
+    for (spec, asked) in [(&typo, false), (&typo, true), (&spec("redis:typo"), false), (&renamed, false)] {
+        let response = deploy("shop", spec, asked).await;
+        assert_eq!(response["code"], "unplaceable", "{spec}: {response}");
+    }
+    let body = json!({"spec": typo}).to_string();
+    assert_eq!(server.send("POST", "/v1/apps/shop/images", body.clone()).await.0, 200, "a plan only has a note");
+    assert_eq!(server.send("POST", "/v1/apps/shop/images?check=true", body).await.1["code"], "unplaceable");
+    assert_eq!(server.get("/v1/apps/shop").await.1["spec"], before);
+
+    // Other machines may reach the registry, have credentials for it, or have an imported image of that name.
+    assert_eq!(server.send("POST", "/v1/images?name=r.example%2Fweb%3Atypo", "x".repeat(1_000)).await.0, 200);
+    for image in ["gone.example/web:1", "r.example/web:private", "r.example/web:slow", "r.example/web:typo"] {
+        assert_eq!(deploy("shop", &spec(image), false).await["changed"], true, "{image}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
