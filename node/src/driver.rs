@@ -89,6 +89,7 @@ impl Channels {
         let (done, done_in) = mpsc::unbounded_channel();
         let writer = store.start(ports.sign.clone(), done);
         let receivers = self.receivers;
+        let events = self.events.downgrade();
         std::thread::Builder::new()
             .name("brain".into())
             .stack_size(4 << 20)
@@ -100,6 +101,7 @@ impl Channels {
                     brain,
                     ports,
                     writer,
+                    events,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                 };
@@ -124,6 +126,8 @@ struct Driver {
     brain: Brain,
     ports: Ports,
     writer: crate::store::Writer,
+    /// The brain's own queue, for results that arrive later.
+    events: mpsc::WeakSender<Event>,
     pending: Pending,
     changes: Changes,
 }

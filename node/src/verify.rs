@@ -36,6 +36,8 @@ pub fn verify(message: &Message) -> bool {
         | Message::Verdict(_)
         | Message::Offer(_)
         | Message::Go { .. }
+        | Message::Prepare(_)
+        | Message::Prepared(_)
         | Message::Stop { .. }
         | Message::Unfreeze => true,
     }

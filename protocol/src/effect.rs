@@ -26,6 +26,11 @@ pub enum Effect {
     Links { peers: Vec<(PeerId, Vec<String>)> },
     /// The complete set of peers that may use protocols other than `hello`.
     Members { peers: Vec<(PeerId, Vec<String>)> },
+    /// Obtain a task's image, secrets and mounts without starting it, then report [`crate::Event::Prepared`]. Keep the
+    /// image until [`Effect::Discard`].
+    Prepare { job: ClaimId, spec: Arc<TaskSpec> },
+    /// Cancel an [`Effect::Prepare`], or release its image.
+    Discard { job: ClaimId },
     /// Start a task unless its container already exists. Report its status as [`crate::Event::Task`].
     Start { claim: ClaimId, spec: Arc<TaskSpec> },
     /// Send a task its stop signal, then SIGKILL after the grace period. A task without a container is reported as

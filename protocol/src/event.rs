@@ -23,6 +23,8 @@ pub enum Event {
     Stored { token: u64 },
     /// A clock report was signed. It completes [`crate::Effect::SignVitals`].
     VitalsSigned { counter: u64, signature: Signature },
+    /// The result of [`crate::Effect::Prepare`]. An error is a message for users.
+    Prepared { job: ClaimId, result: Result<(), String> },
     /// A task's status changed after [`crate::Effect::Start`] or [`crate::Effect::Stop`], or a task was found running
     /// at startup.
     Task { claim: ClaimId, report: TaskReport },

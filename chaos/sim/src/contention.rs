@@ -34,8 +34,12 @@ const USED_MS_MAX: u64 = 15_000;
 const STEP_MS: u64 = 20;
 
 impl Run {
-    pub(super) fn check_priority_order(&mut self) {
+    /// Waits until the stewards no longer change.
+    pub(super) fn wait_for_maturity(&mut self) {
         self.pass(MATURE_MS);
+    }
+
+    pub(super) fn check_priority_order(&mut self) {
         let fits = |millis: &u64| self.rooms(*millis) >= PRIORITIES.len() * TASKS;
         let Some(millis) = TASK_MILLIS.into_iter().find(fits) else { return };
         let Some(full) = self.fill(millis) else { return };

@@ -1,6 +1,6 @@
 //! A simulated executor. Its containers take time to start and stop, outlive the daemon, and die with the machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rialto_protocol::base::ids::ClaimId;
@@ -69,6 +69,14 @@ pub struct VirtualExecutor {
     pub endless: bool,
     /// If set, flapping health checks stay healthy.
     pub steady: bool,
+    /// The command that exits at once on this machine, although it works on others.
+    pub crashes: Option<String>,
+    /// The host paths that do not exist on this machine.
+    pub missing_paths: BTreeSet<String>,
+    /// The longest extra time that a preparation takes, in ms.
+    pub prepare_ms_max: u64,
+    /// When the pull of the slow image ends, in simulated µs. `None` until it has begun.
+    pub pulled_us: Option<u64>,
     pub dice: SimRng,
 }
 
@@ -90,6 +98,10 @@ impl VirtualExecutor {
             blind: false,
             endless: false,
             steady: false,
+            crashes: None,
+            missing_paths: BTreeSet::new(),
+            prepare_ms_max: 0,
+            pulled_us: None,
             dice: SimRng::new(seed, &format!("executor {machine}")),
         }
     }
@@ -133,6 +145,8 @@ impl VirtualExecutor {
         let report = Some(container.report());
         let instant = 1_000 + self.dice.below(10_000);
         let ending = if self.endless { None } else { ending(&container.spec) };
+        let crashes = self.crashes.is_some() && self.crashes.as_ref() == container.spec.command.first();
+        let ending = if crashes { Some((0, 1)) } else { ending };
         let end = ending.map(|(after, code)| (after + instant, ContainerStep::End { code }));
         let check = self.next_check(&claim);
         Todo { report, later: end.into_iter().chain(check).collect(), made: false }

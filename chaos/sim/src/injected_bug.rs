@@ -23,7 +23,7 @@ pub enum InjectedBug {
 }
 
 /// All injected bugs. Each entry has the name, the bug, the invariant that must detect it, and a description.
-pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 36] = [
+pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 40] = [
     ("boast-room", InjectedBug::BoastRoom, "capacity", "a driver reports twice its machine's capacity"),
     (
         "blind-executors",
@@ -188,6 +188,30 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 36] = [
         InjectedBug::Brain(BrainBug::HoldChanges),
         "rollout-ends",
         "a rollout waits for promotion after its first task, although it has no canary",
+    ),
+    (
+        "stop-unprepared",
+        InjectedBug::Brain(BrainBug::StopUnprepared),
+        "replacement-ready",
+        "a rollout stops a task before its replacement can start",
+    ),
+    (
+        "never-fall-back",
+        InjectedBug::Brain(BrainBug::NeverFallBack),
+        "rollout-ends",
+        "start-first waits for room forever",
+    ),
+    (
+        "ignore-failures",
+        InjectedBug::Brain(BrainBug::IgnoreFailures),
+        "failures-move",
+        "a failing task is retried on the same machine",
+    ),
+    (
+        "replace-all-unhealthy",
+        InjectedBug::Brain(BrainBug::ReplaceAllUnhealthy),
+        "unhealthy-replaced",
+        "all unhealthy tasks are stopped at once",
     ),
     ("endless-leases", InjectedBug::EndlessLeases, "strict-apart", "tasks keep running after their lease expires"),
     ("ignore-lost-keys", InjectedBug::IgnoreLostKeys, "strict-apart", "a singleton keeps running without its lock key"),

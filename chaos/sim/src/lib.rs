@@ -8,9 +8,9 @@
 //!
 //! | Role | Modules |
 //! |---|---|
-//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `contention`; [`parallel`] runs many seeds |
+//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`; [`parallel`] runs many seeds |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases` |
-//! | Simulated parts | [`machine`], [`disk`], [`executor`], [`network`], [`signing`], [`rng`] |
+//! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
@@ -19,6 +19,7 @@
 mod clones;
 mod contention;
 mod corruption;
+mod deploys;
 pub mod disk;
 mod disk_faults;
 pub mod executor;
@@ -35,6 +36,7 @@ pub mod network;
 pub mod oracle;
 pub mod parallel;
 mod perform;
+pub mod preparation;
 mod queue;
 mod restore;
 pub mod rng;

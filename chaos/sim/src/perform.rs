@@ -37,6 +37,8 @@ impl World {
                 }
                 Effect::Links { peers } => self.wants(machine, peers.iter().map(|(peer, _)| *peer)),
                 Effect::Members { peers } => self.members(machine, peers.iter().map(|(peer, _)| *peer)),
+                Effect::Prepare { job, spec } => self.prepare(machine, job, &spec),
+                Effect::Discard { .. } => {}
                 Effect::Start { claim, spec } => self.start_container(machine, claim, spec),
                 Effect::Stop { claim, grace_ms } => {
                     if self.plant != Some(InjectedBug::IgnoreStops) {
@@ -265,10 +267,15 @@ impl World {
         let wall = self.machines[machine].wall(self.now_us);
         let task = spec.task.clone();
         let attempt = spec.attempt;
-        let todo = match self.may_run(machine, &claim, &spec) {
-            true => self.machines[machine].executor.start(claim, spec.clone(), wall),
-            false => self.machines[machine].executor.refuse(claim, "its lease ended before it could start"),
+        let obtained = match self.may_run(machine, &claim, &spec) {
+            true => self.obtain(machine, &spec),
+            false => Err("its lease ended before it could start"),
         };
+        let mut todo = match obtained {
+            Ok(_) => self.machines[machine].executor.start(claim, spec.clone(), wall),
+            Err(reason) => self.machines[machine].executor.refuse(claim, reason),
+        };
+        todo.later.iter_mut().for_each(|(after_us, _)| *after_us += obtained.unwrap_or(0));
         if todo.made {
             self.counts.containers += 1;
             let now_ms = self.now_us / 1000;

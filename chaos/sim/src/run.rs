@@ -162,6 +162,9 @@ pub fn run(settings: &Settings) -> Outcome {
         known: None,
     };
     if run.found() {
+        if scenario.is_none() {
+            run.impair_executors(*seed);
+        }
         run.run_faults();
         if run.world.promises.is_kept() {
             run.mend();
@@ -174,6 +177,10 @@ pub fn run(settings: &Settings) -> Outcome {
                 run.world.promises.broken(crate::invariants::BACKUPS, run.world.now_ms(), text);
             }
             run.change_all();
+        }
+        if run.world.promises.is_kept() {
+            run.wait_for_maturity();
+            run.check_deploys(*seed, run.plan.earlier.is_empty());
         }
         if run.world.promises.is_kept() {
             run.check_priority_order();
@@ -332,6 +339,8 @@ impl Run {
         for machine in &mut self.world.machines {
             machine.executor.failing = 0.0;
             machine.executor.steady = true;
+            machine.executor.crashes = None;
+            machine.executor.prepare_ms_max = 0;
             machine.full = false;
         }
     }

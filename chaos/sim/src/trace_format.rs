@@ -41,6 +41,7 @@ pub fn effect(trace: &Trace, now_us: u64, machine: &str, effect: &Effect) {
         Effect::Links { peers } => format!("links {:?}", peers.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
         Effect::Members { peers } => format!("members {:?}", peers.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
         Effect::Start { claim, spec } => format!("start {claim:?} {} attempt {}", spec.task, spec.attempt),
+        Effect::Prepare { job, spec } => format!("prepare {job:?} {} {}", spec.task, spec.image),
         Effect::Note { note } => format!("note {} {}: {}", note.what, note.subject, note.text),
         other => format!("{other:?}"),
     };

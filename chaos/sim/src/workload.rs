@@ -14,7 +14,7 @@ use rialto_protocol::FORGET_AFTER_MS;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::Request;
-use rialto_protocol::model::health::{HealthCheck, HealthTest};
+use rialto_protocol::model::health::{HealthCheck, HealthTest, OnUnhealthy};
 use rialto_protocol::model::resources::CPU_MILLIS;
 use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{
@@ -276,7 +276,8 @@ impl Workload {
         true
     }
 
-    /// May add health checks that pass after a delay, flap, or never pass.
+    /// May add health checks that pass after a delay, flap, or never pass. Half of the flapping services replace their
+    /// unhealthy tasks.
     fn check(&mut self, services: &mut [(&str, ServiceSpec)]) {
         let Some(rng) = &mut self.checks else { return };
         if services.iter().any(|(_, service)| !service.depends_on.is_empty()) {
@@ -292,7 +293,11 @@ impl Workload {
             };
             // A sequential rollout of all replicas must fit within the settling timeout.
             let longest_ms = 60_000 / u64::from(service.replicas.max(4));
-            let words = [how.to_string(), rng.between(100, longest_ms).to_string()].to_vec();
+            let first_ms = rng.between(100, longest_ms);
+            if how == "wavers" && first_ms.is_multiple_of(2) {
+                service.on_unhealthy = OnUnhealthy::Replace;
+            }
+            let words = [how.to_string(), first_ms.to_string()].to_vec();
             let test = Some(HealthTest::Command(words));
             service.container.health = Some(HealthCheck { test, ..HealthCheck::default() });
             // The rollout of a service that is never healthy makes no progress, so it gets a short deadline.

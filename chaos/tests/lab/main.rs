@@ -35,6 +35,7 @@ mod lab_programs;
 mod lab_quorum;
 mod lab_registry;
 mod lab_registry_faults;
+mod lab_replacements;
 mod lab_restart;
 mod lab_run;
 mod lab_singleton;

@@ -64,7 +64,8 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         // If nothing changed, report the state of the previous change.
         let before = if changed.changed { before } else { BTreeMap::new() };
         let name = Name::of(&app);
-        let tracker = RolloutTracker::of(client, name, before).await?;
+        let mut tracker = RolloutTracker::of(client, name, before).await?;
+        tracker.awaits_retry = !changed.changed;
         wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await?;
     }
     out.data(&changed, String::new)

@@ -35,6 +35,20 @@ impl Driver {
                 }
                 Effect::Links { peers } => self.ports.network.links(peers),
                 Effect::Members { peers } => self.ports.network.members(peers),
+                Effect::Prepare { job, spec } => {
+                    let (pending, events) = (self.ports.tasks.prepare(job, spec), self.events.clone());
+                    tokio::spawn(async move {
+                        let result = match pending {
+                            Some(pending) => pending.await,
+                            None => Ok(Ok(())),
+                        };
+                        // A discarded job has no result, and the queue closes when the peer shuts down.
+                        if let (Ok(result), Some(events)) = (result, events.upgrade()) {
+                            let _ = events.send(Event::Prepared { job, result }).await;
+                        }
+                    });
+                }
+                Effect::Discard { job } => self.ports.tasks.discard(job),
                 Effect::Start { claim, spec } => self.ports.tasks.start(claim, spec),
                 Effect::Stop { claim, grace_ms } => self.ports.tasks.stop(claim, grace_ms),
                 Effect::Acquire { claim, need } => self.ports.leases.acquire(claim, need),

@@ -6,6 +6,7 @@ use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::wire::Message;
+use tokio::sync::oneshot;
 
 use super::counters::Counters;
 use crate::events::EventLog;
@@ -25,6 +26,15 @@ pub trait Tasks: Send + Sync {
     fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>);
     fn stop(&self, claim: ClaimId, grace_ms: u64);
     fn forget(&self, claim: ClaimId);
+
+    /// Obtains a task's image, secrets and mounts without starting it. Returns the channel for the result, or `None` if
+    /// there is nothing to obtain.
+    fn prepare(&self, _job: ClaimId, _spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
+        None
+    }
+
+    /// Cancels a preparation, or releases its image.
+    fn discard(&self, _job: ClaimId) {}
 }
 
 /// Acquires and releases the leases of tasks. Calls never block; results arrive as events.

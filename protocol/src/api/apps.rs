@@ -172,6 +172,8 @@ pub struct RolloutRow {
     /// The old revision in hexadecimal. `to` is the new one.
     pub from: String,
     pub to: String,
+    /// Why the rollout has stopped, why it cannot replace the next task, or why it fell back to stop-first. In the
+    /// phase `going` with `failed` above 0, it is the error of a replacement that could not be prepared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -213,7 +215,7 @@ pub struct ServiceExplained {
     /// Messages about how volumes restrict the placement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
-    /// Messages about the steward's placement attempts.
+    /// Messages about the steward's placement attempts, pending replacements and unhealthy tasks.
     pub steward: Vec<String>,
     /// The first 100 pending tasks.
     pub tasks: Vec<WaitingTask>,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::api::VolumeRow;
-use crate::model::{AppSpec, Mode, ServiceSpec};
+use crate::model::{AppSpec, Mode, Sequence, ServiceSpec};
 
 /// Field values are truncated to this many characters.
 const VALUE_CHARS_MAX: usize = 120;
@@ -88,7 +88,8 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
     let services = names.into_iter().map(|name| service(name, before.get(name), then.services.get(name)));
-    Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes: notes(then) }
+    let notes = notes(then).into_iter().chain(start_first_notes(app, then)).collect();
+    Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes }
 }
 
 fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) -> ServicePlan {
@@ -253,6 +254,24 @@ fn notes(spec: &AppSpec) -> Vec<String> {
         "{named} may run twice during a network partition; 'x-rialto: {{singleton: strict}}' prevents that but \
              needs a lock quorum"
     )]
+}
+
+/// Warnings for services whose old and new tasks would write to the same storage during a rollout.
+fn start_first_notes(app: &str, spec: &AppSpec) -> Vec<String> {
+    let note = |(name, service): (&String, &ServiceSpec)| {
+        let paces = [&service.rollout.update, &service.rollout.rollback];
+        paces.into_iter().flatten().find(|pace| pace.order == Sequence::StartFirst)?;
+        let mounts = &service.container.mounts;
+        let volumes = mounts.volumes.iter().filter(|volume| !volume.read_only);
+        let volumes = volumes.filter_map(|volume| Some(format!("volume {}", volume.name.as_ref()?.of(app))));
+        let binds = mounts.binds.iter().filter(|bind| !bind.read_only).map(|bind| bind.host.clone());
+        let storage = volumes.chain(binds).next()?;
+        Some(format!(
+            "{name} uses start-first, so its old and new task can write to {storage} at the same time, which may \
+             corrupt the data; set order: stop-first unless the program supports that"
+        ))
+    };
+    spec.services.iter().filter_map(note).collect()
 }
 
 /// Notes on how named volumes restrict the placement of an app. `volumes` lists the cluster's volumes, if they are
@@ -428,6 +447,24 @@ mod tests {
             (Some(vec![row("down")]), "db waits for m3, which has volume shop/data and is down"),
         ] {
             assert_eq!(volume_notes("shop", &then, volumes.as_deref()), [expected]);
+        }
+    }
+
+    #[test]
+    fn start_first_on_a_writable_volume_is_warned_of() {
+        for (order, read_only, warns) in [
+            (Sequence::StartFirst, false, true),
+            (Sequence::StartFirst, true, false),
+            (Sequence::StopFirst, false, false),
+        ] {
+            let mut db = web(1);
+            let name = Some(Named::Own("data".into()));
+            db.container.mounts.volumes = vec![VolumeMount { path: "/data".into(), name, read_only, no_copy: false }];
+            db.rollout.update = Some(crate::model::Pace { order, ..Default::default() });
+            let notes = plan("shop", None, &spec(&[("db", db)])).notes;
+            let is_warning =
+                |note: &String| note.starts_with("db uses start-first") && note.contains("volume shop/data");
+            assert_eq!(notes.iter().any(is_warning), warns, "{order:?} {read_only}: {notes:?}");
         }
     }
 

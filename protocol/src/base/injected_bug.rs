@@ -58,6 +58,14 @@ pub enum InjectedBug {
     RollAllAtOnce,
     /// A rollout waits for promotion after its first task, although no canary is configured.
     HoldChanges,
+    /// A rollout stops a task although its replacement is not prepared.
+    StopUnprepared,
+    /// Start-first waits for capacity forever.
+    NeverFallBack,
+    /// Placement ignores the machines on which a task has failed.
+    IgnoreFailures,
+    /// All unhealthy tasks of a service are replaced at once.
+    ReplaceAllUnhealthy,
     /// Duplicate runs for one scheduled time are not logged.
     HushOverlaps,
     /// Scheduled times that pass while the app has no steward are never run.

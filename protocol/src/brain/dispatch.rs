@@ -43,6 +43,8 @@ impl Brain {
             Message::Award(award) => self.awarded(from, &award),
             Message::Offer(offer) => self.offered(from, offer),
             Message::Go { claim, .. } => self.start_gang(claim),
+            Message::Prepare(prepare) => self.handle_prepare(from, &prepare),
+            Message::Prepared(prepared) => self.handle_prepared(from, prepared),
             Message::Stop { claim, why, .. } => self.handle_stop(from, claim, why),
             Message::Move { app, claim, to } => self.handle_move(app, claim, to),
             Message::Unfreeze => self.unfreeze(),

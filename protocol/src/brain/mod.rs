@@ -192,6 +192,7 @@ impl Brain {
             Event::Stored { token } => self.gossip.stored(&mut self.cx, token),
             Event::VitalsSigned { counter, signature } => self.report_signed(counter, signature),
             Event::Task { claim, report } => self.reported(claim, report),
+            Event::Prepared { job, result } => self.job_finished(job, result),
             Event::TasksFound => self.tasks_found(),
             Event::Lease { claim, word } => self.handle_lease(claim, word),
             Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),

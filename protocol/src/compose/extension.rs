@@ -4,7 +4,7 @@ use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::Node;
 use super::{container, keys, schedule, service, workload};
-use crate::model::health::HealthCheck;
+use crate::model::health::{HealthCheck, OnUnhealthy};
 use crate::model::placement::{ENTRIES_MAX, OnHeal, PRIORITY_MAX, ServiceRef, TIME_MS_MAX};
 use crate::model::resources::DISK_BYTES;
 use crate::model::{ServiceSpec, Singleton};
@@ -46,6 +46,14 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
             reader.error(place, &path, "conflicts with healthcheck.test; set only one");
         }
         check.test = test;
+    }
+    if let Some(entry) = level.remove("on_unhealthy") {
+        let read = |text: &str| match text {
+            "keep" => Ok(OnUnhealthy::Keep),
+            "replace" => Ok(OnUnhealthy::Replace),
+            other => Err(format!("invalid value '{}'; expected keep or replace", shown(other))),
+        };
+        service.on_unhealthy = reader.value(&entry.value, &join(path, "on_unhealthy"), read).unwrap_or_default();
     }
     if let Some(entry) = level.remove("apart_from") {
         let path = join(path, "apart_from");

@@ -164,7 +164,7 @@ pub struct Candidate {
     pub gpus: bool,
     /// Whether it has the image.
     pub image: bool,
-    /// Whether its clock report is old, which makes it a last choice.
+    /// Whether it is a last choice, because its clock report is old or the tasks keep failing on it.
     pub stale: bool,
 }
 

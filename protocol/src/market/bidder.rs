@@ -3,11 +3,12 @@
 //! Three rules prevent overcommitment. Capacity is reserved in memory before a bid is sent. A claim is durable before
 //! its award is acknowledged. A claim's resources are released only when its container is gone.
 //!
-//! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, and `ports` allocates
-//! addresses and ports.
+//! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, `earmarks` sets
+//! capacity aside for replacements, and `ports` allocates addresses and ports.
 
 mod capacity;
 mod claims;
+mod earmarks;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 pub use self::claims::LocalClaim;
 pub use self::ports::{NetworkAllocation, PORTS};
-use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use crate::base::time::Now;
 use crate::model::{Machine, Resources, Subnet};
 use crate::placement::mix::Mix;
@@ -124,6 +125,7 @@ pub struct Bidder {
     /// The active claims that have a maximum run time.
     timed: BTreeSet<ClaimId>,
     reservations: BTreeMap<BidId, Reservation>,
+    earmarks: BTreeMap<TaskId, earmarks::Earmark>,
     /// The reservations for unsolicited offers.
     offered: BTreeSet<BidId>,
     /// The subnet for task addresses. `None` if tasks use the host network.
@@ -185,7 +187,9 @@ impl Bidder {
             Ok(most) => most,
             Err(reason) => return decline(reason),
         };
-        let (used, taken) = (self.used(), self.taken());
+        let earmarked = self.earmarked(|task| task.app != solicit.app || task.service != solicit.service);
+        let (used, mut taken) = (self.used(), self.taken());
+        taken.add(&earmarked);
         let count = self.capacity.copies(&taken, &solicit.need, most);
         if self.reservations.len() < RESERVATIONS_MAX {
             let reservation = match count {

@@ -11,6 +11,7 @@
 
 pub mod auction;
 pub mod bidder;
+pub(crate) mod penalties;
 pub mod reasons;
 
 // Names of release 0.1.0.

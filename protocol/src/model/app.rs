@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::container::Container;
+use super::health::OnUnhealthy;
 use super::kind::{Batch, Dependencies, Mode, cycle};
 use super::network::{NetworkMode, PortMode};
 use super::placement::{GANG_MAX, OnHeal, PRIORITY_MAX, Placement, TIME_MS_MAX};
@@ -90,6 +91,9 @@ pub struct ServiceSpec {
     /// Which copy of a task is kept when a partition heals.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on_heal: OnHeal,
+    /// Whether unhealthy tasks are replaced.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_unhealthy: OnUnhealthy,
     /// Stops the tasks on a machine that has had no contact with any other for this long, in ms. `None` keeps them
     /// running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -237,8 +241,8 @@ impl ServiceSpec {
 
     /// A hash of the fields that affect a running container.
     ///
-    /// It excludes the replica count, the schedule, dependencies, and the pull, restart, loss, placement and rollout
-    /// policies. Changing only those restarts no task.
+    /// It excludes the replica count, the schedule, dependencies, and the pull, restart, loss, health, placement and
+    /// rollout policies. Changing only those restarts no task.
     pub fn revision(&self) -> u64 {
         let running = ServiceSpec {
             replicas: 0,
@@ -247,6 +251,7 @@ impl ServiceSpec {
             on_lost: OnLost::default(),
             lost_after_ms: None,
             on_heal: OnHeal::default(),
+            on_unhealthy: OnUnhealthy::default(),
             stop_when_isolated_ms: None,
             placement: Placement::default(),
             priority: 0,

@@ -33,6 +33,18 @@ impl Health {
     }
 }
 
+/// `x-rialto.on_unhealthy`: the policy for a running task that has become unhealthy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum OnUnhealthy {
+    /// The task keeps running, and gets no traffic while the service has healthy tasks.
+    #[default]
+    Keep,
+    /// The task is stopped and placed again.
+    Replace,
+}
+
 /// A health check. A field that is `None` takes its value from the image, or else the Compose default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -213,6 +213,12 @@ pub struct Progress {
     pub failed: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Why the rollout cannot replace the next task, which keeps running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<String>,
+    /// A message that is set once start-first has fallen back to stop-first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_first: Option<String>,
     /// Increases with each step. If two stewards wrote progress, the higher value is the newer one.
     pub turn: u64,
 }

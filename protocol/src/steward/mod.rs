@@ -2,17 +2,22 @@
 //!
 //! It is level-triggered: messages only wake it, and each pass starts from the current state.
 //!
-//! - [`reconcile`]: plans one service. `slot` evaluates each of its slots.
-//! - [`rollout`]: rolling updates and drains.
+//! - [`reconcile`]: plans one service. `slot` evaluates each of its slots, and `surplus` the other claims.
+//! - [`rollout`]: rolling updates and drains. `readiness` tells which replacements can start.
+//! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services.
 
 pub mod array;
 pub mod cron;
+pub(crate) mod failures;
 mod gang;
 pub mod global;
 pub mod graph;
+pub(crate) mod readiness;
 pub mod reconcile;
 pub mod rollout;
 pub(crate) mod slot;
+mod surplus;
+pub(crate) mod unhealthy;

@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{self, Due};
+use super::readiness::Readiness;
 use super::rollout::{self, RolloutInput, RolloutTimers};
 use super::slot::{Outdated, SlotContext, SlotStatus, did_well, end, has_worked, restore, serves, unwanted, was_up_as};
+use super::surplus::stop_surplus;
 use super::{array, gang};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
@@ -60,6 +62,8 @@ pub struct Work<'a> {
 pub struct Plan {
     /// The claims to stop.
     pub stop: Vec<(PeerId, ClaimId, StopReason)>,
+    /// The tasks whose replacement must be prepared, or stay prepared, so that they can be stopped.
+    pub prepare: Vec<Outdated>,
     /// The slots that have no claim and can be auctioned now.
     pub missing: Vec<Slot>,
     /// Whether the missing slots must be placed all together or not at all.
@@ -115,8 +119,19 @@ impl Plan {
 }
 
 /// Compares a service's desired state with the claims of its slots. `work` is `None` if the service or its app was
-/// removed.
+/// removed. The plan assumes that every replacement can start.
 pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, cluster: &impl ClusterState) -> Plan {
+    reconcile_with(now, work, claims, cluster, &Readiness::unchecked())
+}
+
+/// Like [`reconcile`], but stops an outdated task only if `readiness` shows that its replacement can start.
+pub(crate) fn reconcile_with(
+    now: Now,
+    work: Option<Work<'_>>,
+    claims: &Slots,
+    cluster: &impl ClusterState,
+    readiness: &Readiness,
+) -> Plan {
     let mut plan = Plan::default();
     let Some(work) = work else {
         unwanted(claims.values().flatten(), &mut plan);
@@ -138,7 +153,9 @@ pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, cluster: &imp
         reconcile_slot(now, &work, name, 0, claims, cluster, &mut plan, &mut count, &mut outdated);
     }
     // Do not stop a running gang for a revision that cannot start yet.
-    if spec.gang && work.gate.is_none() {
+    let is_old = |one: &&Outdated| one.why == StopReason::Outdated;
+    let gang_waits = spec.gang && outdated.iter().filter(is_old).any(|one| !readiness.is_ready(one));
+    if spec.gang && work.gate.is_none() && !gang_waits {
         let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
         let loss = |entry: &ClaimEntry| cluster.loss(&entry.owner, spec.lost_after_ms());
         let mut leaving = outdated.iter().map(|one| (one.owner, one.claim, one.why)).collect();
@@ -162,8 +179,18 @@ pub fn reconcile(now: Now, work: Option<Work<'_>>, claims: &Slots, cluster: &imp
         }
     }
     let wanted: BTreeSet<&str> = own.iter().map(String::as_str).chain(others.iter().map(String::as_str)).collect();
-    surplus(&work, &wanted, claims, cluster, &mut plan);
-    change(now, &work, &own, of_own, outdated, claims, cluster, &mut plan);
+    let displaced = stop_surplus(&work, &wanted, claims, cluster, readiness, &mut plan);
+    let keeps_displaced = !displaced.is_empty();
+    // Displaced tasks have no slot to update, but a rollout reports why they are not replaced.
+    if outdated.is_empty() && !readiness.obstacles.is_empty() {
+        outdated = displaced;
+    }
+    change(now, &work, &own, of_own, outdated, claims, cluster, readiness, &mut plan);
+    if gang_waits && work.gate.is_none() {
+        plan.missing.clear();
+    } else if keeps_displaced && !spec.may_overlap() {
+        plan.missing.retain(|slot| claims.contains_key(&slot.slot));
+    }
     plan.watch.follow(plan.follows.then(|| work.watch.follows_since(now)));
     if plan.follows && !work.watch.is_followed() {
         plan.watch.leave(now, leaving());
@@ -297,21 +324,6 @@ fn follow_schedule(
     }
 }
 
-/// Stops the claims that belong to no desired slot.
-fn surplus(work: &Work<'_>, wanted: &BTreeSet<&str>, claims: &Slots, cluster: &impl ClusterState, plan: &mut Plan) {
-    let spec = work.spec;
-    let is_surplus = |slot: &str, entry: &ClaimEntry| match spec.mode {
-        // Leave the claims of absent machines alone. The machine may return with its task, or be long gone and have
-        // shared the slot's name.
-        Mode::Global => cluster.loss(&entry.owner, 0) == Loss::No,
-        // A scheduled run that has started continues even if the schedule changes.
-        Mode::Replicated => spec.schedule.is_none() || array::instant(slot).is_none(),
-    };
-    let others = claims.iter().filter(|(slot, _)| !wanted.contains(slot.as_str()));
-    let others = others.flat_map(|(slot, entries)| entries.iter().map(move |entry| (slot, entry)));
-    unwanted(others.filter(|(slot, entry)| is_surplus(slot, entry)).map(|(_, entry)| entry), plan);
-}
-
 /// Advances the rollout of a newer revision over the service's own slots, `own`.
 #[allow(clippy::too_many_arguments)]
 fn change(
@@ -322,6 +334,7 @@ fn change(
     outdated: Vec<Outdated>,
     claims: &Slots,
     cluster: &impl ClusterState,
+    readiness: &Readiness,
     plan: &mut Plan,
 ) {
     let Work { spec, revision, order, progress, watch, .. } = *work;
@@ -364,7 +377,9 @@ fn change(
     let current = |entry: &&ClaimEntry| entry.claim.revision == revision;
     let began = rollout::began(progress, revision, now);
     let has_failed = |entries: &[ClaimEntry]| rollout::any_failed(now, spec, back, revision, began, entries);
-    let wanted = own.len() as u32 - count.finished - count.turns;
+    let displaced = || outdated.iter().filter(|one| one.why == StopReason::Unwanted);
+    let wanted =
+        if own.is_empty() { displaced().count() as u32 } else { own.len() as u32 - count.finished - count.turns };
     let (mut updated, mut failed) = (0, 0);
     let (mut older, mut good): (BTreeMap<u64, u32>, BTreeMap<u64, u32>) = Default::default();
     for entries in own.iter().filter_map(|slot| claims.get(slot)) {
@@ -378,6 +393,10 @@ fn change(
             *older.entry(entry.claim.revision).or_default() += 1;
             *good.entry(entry.claim.revision).or_default() += u32::from(serves(entry));
         }
+    }
+    for one in displaced() {
+        let entry = claims.get(&one.slot.slot).into_iter().flatten().find(|entry| entry.claim.id == one.claim);
+        entry.into_iter().for_each(|entry| *older.entry(entry.claim.revision).or_default() += 1);
     }
     let older = older.into_iter().max_by_key(|(_, count)| *count).map(|(revision, _)| revision);
     let whole = good.into_iter().find(|(_, count)| *count > 0 && *count >= wanted).map(|(revision, _)| revision);
@@ -401,7 +420,7 @@ fn change(
         progress,
         watch,
     };
-    let step = rollout::step(input);
+    let step = rollout::step_with(input, readiness, &mut plan.prepare);
     plan.stop.extend(step.stop);
     plan.missing.extend(step.follow);
     step.look_ms.into_iter().for_each(|ms| plan.look(ms));

@@ -7,10 +7,11 @@
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::ClaimEntry;
-use crate::model::{ClaimState, FailureAction, RolloutCommand, RolloutRequest, Sequence, ServiceSpec};
+use crate::model::{ClaimState, FailureAction, Mode, RolloutCommand, RolloutRequest, Sequence, ServiceSpec};
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
+use super::readiness::Readiness;
 use super::slot::Outdated;
 
 /// The longest that a task on a draining machine waits for its replacement or for the service's other tasks, in ms.
@@ -156,8 +157,14 @@ impl Step {
     }
 }
 
-/// Computes the next step. It never leaves fewer tasks serving than the desired number minus one batch.
+/// Computes the next step. It never leaves fewer tasks serving than the desired number minus one batch. The step
+/// assumes that every replacement can start.
 pub fn step(input: RolloutInput<'_>) -> Step {
+    step_with(input, &Readiness::unchecked(), &mut Vec::new())
+}
+
+/// Like [`step`], but stops a task only if its replacement is ready. Adds the tasks of the batch to `prepare`.
+pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare: &mut Vec<Outdated>) -> Step {
     let RolloutInput { now, spec, revision, wanted, serving, moving, .. } = input;
     let mut step = Step::default();
     // Drains proceed regardless of the rollout's phase.
@@ -184,10 +191,27 @@ pub fn step(input: RolloutInput<'_>) -> Step {
     let turn = input.progress.map_or(1, |progress| progress.turn.saturating_add(u64::from(held.is_none())));
     // Claims are garbage-collected, so keep the recorded failure count.
     let recorded_failures = held.filter(|held| held.phase == Phase::Failed).map_or(0, |held| held.failed);
-    let (updated, failed, total) = (input.updated, input.failed.max(recorded_failures), wanted);
+    let failed = input.failed.saturating_add(readiness.failed()).min(wanted).max(recorded_failures);
+    let (updated, total) = (input.updated, wanted);
+    let obstacle = readiness.obstacle();
+    let stop_first = held.filter(|held| held.is_on()).and_then(|held| held.stop_first.clone());
     let began = began(input.progress, revision, now);
     let (to, phase, word, reason) = (revision, Phase::Going, continuing_command(order, held), None);
-    let mut progress = Progress { from, to, phase, began, back, word, updated, total, failed, reason, turn };
+    let mut progress = Progress {
+        from,
+        to,
+        phase,
+        began,
+        back,
+        word,
+        updated,
+        total,
+        failed,
+        reason,
+        blocked: None,
+        stop_first,
+        turn,
+    };
 
     if watch.to != revision || held.is_some_and(|held| !held.is_on()) {
         watch = watch.reset(now, revision, updated);
@@ -202,8 +226,11 @@ pub fn step(input: RolloutInput<'_>) -> Step {
     watch.calm_since = if moving == 0 { watch.calm_since.or(Some(now.ms)) } else { None };
 
     // Nor does the delay between batches.
-    let due = watch.calm_since.filter(|_| watch.stepped && pace.delay_ms > 0);
-    let due = due.map(|calm| calm.saturating_add(pace.delay_ms));
+    let is_retry = pace.order == Sequence::StartFirst && readiness.unplaced && moving == 0;
+    // A batch that found no machine is retried without it.
+    let delay_ms = if is_retry { 0 } else { pace.delay_ms };
+    let due = watch.calm_since.filter(|_| watch.stepped && delay_ms > 0);
+    let due = due.map(|calm| calm.saturating_add(delay_ms));
     let pauses = due.is_some_and(|due| now.ms < due);
     if let Some(due) = due.filter(|_| !pauses) {
         watch.mark_ms = watch.mark_ms.max(due);
@@ -221,9 +248,13 @@ pub fn step(input: RolloutInput<'_>) -> Step {
         // A failed rollout stays failed until a user intervenes, regardless of its tasks or a change of steward.
         Some(held.reason.clone().unwrap_or_default())
     } else if too_many && pace.failure_action != FailureAction::Continue {
-        Some(format!("{failed} of {total} tasks failed"))
+        let cause = obstacle.filter(|obstacle| obstacle.is_failure).map(|obstacle| obstacle.text.clone());
+        cause.or_else(|| Some(format!("{failed} of {total} tasks failed")))
     } else {
-        (now.ms >= over_ms && !is_whole && !pauses).then(|| "no progress before the deadline".to_string())
+        (now.ms >= over_ms && !is_whole && !pauses).then(|| match obstacle {
+            Some(obstacle) => format!("no progress before the deadline: {}", obstacle.text),
+            None => "no progress before the deadline".to_string(),
+        })
     };
     progress.phase = match fault.filter(|_| word != Some(RolloutCommand::Resume)) {
         _ if order == Some(RolloutCommand::Pause) => {
@@ -265,14 +296,28 @@ pub fn step(input: RolloutInput<'_>) -> Step {
             // An array at its parallelism limit cannot start a replacement first.
             let is_full = spec.is_batch() && spec.batch.parallelism > 0;
             let order = if is_full { Sequence::StopFirst } else { pace.order };
-            let batch = Batch { parallelism: pace.parallelism, delay_ms: pace.delay_ms, order, left };
-            batch.advance(now, wanted, serving, moving, &outdated, &mut watch, &mut step);
+            let is_global = spec.mode == Mode::Global;
+            let batch = Batch { parallelism: pace.parallelism, delay_ms, order, left, is_global, readiness };
+            if spec.gang {
+                // A gang is stopped as a whole, once all its replacements are ready.
+                prepare.extend(outdated.iter().filter(|one| one.why == StopReason::Outdated).cloned());
+            } else if batch.advance(now, wanted, serving, moving, &outdated, &mut watch, &mut step, prepare) {
+                let shortage = readiness.shortage.as_deref().unwrap_or_default();
+                progress.stop_first.get_or_insert_with(|| {
+                    format!("fell back to stop-first, because no machine has room for an extra task ({shortage})")
+                });
+            }
+            // Clients take a reason next to failed tasks as the cause of the failure.
+            progress.blocked = obstacle.filter(|one| one.is_failure || failed == 0).map(|one| one.text.clone());
         }
         if !is_whole && now.ms < over_ms {
             step.look(over_ms);
         }
     }
-    let most = may_be_new(spec, progress.phase, canaries);
+    // A revision that has not started anywhere, and cannot, must not get the slots of lost tasks either.
+    let is_unusable =
+        progress.phase == Phase::Going && obstacle.is_some() && updated == 0 && readiness.ready.is_empty();
+    let most = if is_unusable { 0 } else { may_be_new(spec, progress.phase, canaries) };
     step.restore = (most < u32::MAX && from != revision).then_some((from, most));
     step.watch = watch;
     step.progress = Some(progress);
@@ -324,15 +369,18 @@ fn leave(
     }
 }
 
-struct Batch {
+struct Batch<'a> {
     parallelism: u32,
     delay_ms: u64,
     order: Sequence,
     /// The number of slots that may still be updated without a further command.
     left: u32,
+    is_global: bool,
+    readiness: &'a Readiness,
 }
 
-impl Batch {
+impl Batch<'_> {
+    /// Begins to replace the next tasks. Returns whether start-first fell back to stop-first for one of them.
     #[allow(clippy::too_many_arguments)]
     fn advance(
         &self,
@@ -343,22 +391,26 @@ impl Batch {
         outdated: &[Outdated],
         watch: &mut RolloutTimers,
         step: &mut Step,
-    ) {
+        prepare: &mut Vec<Outdated>,
+    ) -> bool {
         let most = if self.parallelism == 0 { wanted } else { self.parallelism };
         if self.delay_ms > 0 && watch.stepped {
             // With a delay, one batch finishes before the next begins.
-            let Some(calm) = watch.calm_since else { return };
+            let Some(calm) = watch.calm_since else { return false };
             let due = calm.saturating_add(self.delay_ms);
             if now.ms < due {
-                return step.look(due);
+                step.look(due);
+                return false;
             }
         } else if self.delay_ms > 0 && moving > 0 {
-            return;
+            return false;
         }
         let mut room = most.saturating_sub(moving).min(self.left);
         // The number of serving tasks that may be stopped.
         let mut spare = (serving + most).saturating_sub(wanted);
-        for one in outdated {
+        let readiness = self.readiness;
+        let (mut stop, mut is_ready, mut fell_back) = (Vec::new(), true, false);
+        for one in outdated.iter().filter(|one| one.why == StopReason::Outdated) {
             if room == 0 {
                 break;
             }
@@ -366,17 +418,37 @@ impl Batch {
                 step.look(one.not_before_ms);
                 continue;
             }
-            match self.order {
-                Sequence::StartFirst if one.serves => step.start.push(one.slot.clone()),
-                _ if one.serves && spare == 0 => continue,
-                _ => {
-                    spare -= u32::from(one.serves);
-                    step.stop.push((one.owner, one.claim, one.why));
+            if self.is_global && readiness.obstacles.contains_key(&one.slot.slot) {
+                // The obstacle may be on this machine only, so the others go ahead.
+                prepare.push(one.clone());
+                continue;
+            }
+            let starts_first = self.order == Sequence::StartFirst && one.serves;
+            let falls_back = starts_first && spare > 0 && readiness.shortage.is_some() && readiness.needs_place_of(one);
+            if starts_first && !falls_back {
+                step.start.push(one.slot.clone());
+                prepare.extend(readiness.crowded.then(|| one.clone()));
+                (watch.stepped, watch.calm_since) = (true, None);
+            } else if one.serves && spare == 0 {
+                continue;
+            } else {
+                spare -= u32::from(one.serves);
+                prepare.push(one.clone());
+                match readiness.is_ready(one) {
+                    true => stop.push((one.owner, one.claim, one.why)),
+                    false => is_ready = false,
                 }
+                fell_back |= falls_back;
             }
             room -= 1;
-            (watch.stepped, watch.calm_since) = (true, None);
         }
+        // The first stop would start the delay, so with a delay the whole batch must be ready.
+        if stop.is_empty() || self.delay_ms > 0 && !is_ready {
+            return false;
+        }
+        step.stop.append(&mut stop);
+        (watch.stepped, watch.calm_since) = (true, None);
+        fell_back
     }
 }
 
@@ -408,7 +480,7 @@ fn has_failed(spec: &ServiceSpec, back: bool, entry: &ClaimEntry) -> bool {
     match claim.state {
         ClaimState::Exited | ClaimState::Failed => ran <= monitor_ms,
         ClaimState::Running => claim.health == crate::model::Health::Unhealthy,
-        _ => false,
+        _ => StopReason::of_claim(claim) == Some(StopReason::Unhealthy),
     }
 }
 

@@ -286,7 +286,7 @@ fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
 
 /// Sorts ended claims with the latest attempt first. End times break ties, because a faulty member may have exhausted
 /// the attempt numbers.
-fn last_first(entry: &&ClaimEntry) -> Reverse<(u32, u64)> {
+pub(super) fn last_first(entry: &&ClaimEntry) -> Reverse<(u32, u64)> {
     Reverse((entry.claim.attempt, entry.ended_ms))
 }
 
@@ -349,12 +349,12 @@ pub fn serves(entry: &ClaimEntry) -> bool {
 }
 
 /// Whether a task exited or failed soon after its start. A deliberate stop does not count.
-fn ended_soon(entry: &ClaimEntry) -> bool {
+pub(super) fn ended_soon(entry: &ClaimEntry) -> bool {
     matches!(entry.claim.state, ClaimState::Exited | ClaimState::Failed) && ran_ms(&entry.claim) < RAN_WELL_MS
 }
 
 /// The run time of a task that has ended.
-fn ran_ms(claim: &Claim) -> u64 {
+pub(super) fn ran_ms(claim: &Claim) -> u64 {
     claim.ended_at.unwrap_or(0).saturating_sub(claim.started_at.unwrap_or(u64::MAX))
 }
 

@@ -167,6 +167,7 @@ impl View<'_> {
             warnings: self
                 .remarks()
                 .into_iter()
+                .chain(self.health_warnings())
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())

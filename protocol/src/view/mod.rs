@@ -10,6 +10,7 @@ mod endpoints;
 mod events;
 pub mod explain;
 mod hardware;
+mod health;
 pub mod history;
 mod images;
 mod machines;

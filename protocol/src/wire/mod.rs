@@ -1,10 +1,11 @@
 //! The messages that peers exchange. They are encoded as CBOR by [`crate::base::codec`].
 //!
 //! [`Message`] lists every kind, and [`receive`] decodes one. The [`market`] submodule defines the auction messages,
-//! and [`check_in`] those that detect cloned machines.
+//! [`prepare`] those that precede the replacement of a task, and [`check_in`] those that detect cloned machines.
 
 pub mod check_in;
 pub mod market;
+pub mod prepare;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use self::check_in::{CheckIn, Sightings};
 use self::market::{Award, AwardResult, Bid, Decline, Offer, Release, Solicit};
+use self::prepare::{Prepare, Prepared};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::record::{Frame, Stored};
@@ -108,6 +110,9 @@ pub enum Message {
         claim: ClaimId,
         app: AppId,
     },
+    /// From a steward: prepare the replacement of a task. Older peers are never asked.
+    Prepare(Arc<Prepare>),
+    Prepared(Prepared),
     /// From a steward: stop this claim.
     Stop {
         claim: ClaimId,
@@ -162,6 +167,8 @@ kinds! {
     Verdict => "verdict",
     Offer => "offer",
     Go => "go",
+    Prepare => "prepare",
+    Prepared => "prepared",
     Stop => "stop",
     Move => "move",
     Unfreeze => "unfreeze",
@@ -221,13 +228,15 @@ pub enum StopReason {
     Replaced,
     /// It exceeded its deadline.
     Overdue,
+    /// It is unhealthy, and its service has `on_unhealthy: replace`. Older peers never get this reason.
+    Unhealthy,
 }
 
 impl StopReason {
     /// The reason as a message for users, which is stored in claims.
     ///
-    /// Released peers compare the texts of `Unwanted`, `Duplicate`, `Draining`, `Preempted` and `Overdue`, so those
-    /// must not change.
+    /// Other peers compare the texts of `Unwanted`, `Duplicate`, `Draining`, `Preempted`, `Overdue` and `Unhealthy`, so
+    /// those must not change.
     pub fn words(self) -> &'static str {
         match self {
             StopReason::Unwanted => "no longer wanted",
@@ -240,6 +249,7 @@ impl StopReason {
             StopReason::Isolated => "the machine was isolated for too long",
             StopReason::Astray => "its volume is on another machine",
             StopReason::GivenUp => "its volume was released, and another volume now has that name",
+            StopReason::Unhealthy => "replaced because it was unhealthy",
             StopReason::Restarted => "restarted on request",
             StopReason::Replaced => "replaced by a later run of its schedule",
             StopReason::Overdue => "it ran for longer than its deadline",
@@ -249,7 +259,7 @@ impl StopReason {
 
     /// Returns the reason for which a claim was stopped, if it is one that scheduling depends on.
     ///
-    /// A claim stores its reason only as text, and peers of release 0.1.0 read and write that text. These five texts
+    /// A claim stores its reason only as text, and peers of release 0.1.0 read and write that text. These texts
     /// are therefore part of the wire format. This is the only code that may match them.
     pub(crate) fn of_claim(claim: &crate::model::Claim) -> Option<Self> {
         Self::from_legacy_text(claim.reason.as_deref()?)
@@ -262,6 +272,7 @@ impl StopReason {
             "the machine is being drained" => Some(Self::Draining),
             "its room went to work of a higher priority" => Some(Self::Preempted),
             "it ran for longer than its deadline" => Some(Self::Overdue),
+            "replaced because it was unhealthy" => Some(Self::Unhealthy),
             _ => None,
         }
     }
@@ -349,8 +360,8 @@ mod tests {
 
     #[test]
     fn the_stop_reasons_that_scheduling_reads_keep_their_released_texts() {
-        use StopReason::{Draining, Duplicate, Overdue, Preempted, Unwanted};
-        for reason in [Unwanted, Duplicate, Draining, Preempted, Overdue] {
+        use StopReason::{Draining, Duplicate, Overdue, Preempted, Unhealthy, Unwanted};
+        for reason in [Unwanted, Duplicate, Draining, Preempted, Overdue, Unhealthy] {
             assert_eq!(StopReason::from_legacy_text(reason.words()), Some(reason));
             assert_eq!(StopReason::from_legacy_text(&format!("cannot run '{}'", reason.words())), None);
         }

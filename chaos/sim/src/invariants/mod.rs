@@ -95,6 +95,12 @@ pub const SCHEDULED_RUNS: &str = "instants-run";
 pub const ROLLOUT: &str = "rollout-spares";
 /// Every rollout ends.
 pub const ROLLOUT_ENDS: &str = "rollout-ends";
+/// A rollout stops no task before its replacement can start.
+pub const REPLACEMENT_READY: &str = "replacement-ready";
+/// A task that keeps failing on one machine moves to another.
+pub const FAILURES_MOVE: &str = "failures-move";
+/// With `on_unhealthy: replace`, unhealthy tasks are replaced, and only one at a time.
+pub const UNHEALTHY_REPLACED: &str = "unhealthy-replaced";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
 /// P5: the runs of a strict singleton never overlap.

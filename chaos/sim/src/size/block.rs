@@ -227,6 +227,7 @@ impl Block {
                     let wanted = others.filter(|other| *other != peer).collect();
                     self.outgoing.wants.push((peer, wanted));
                 }
+                Effect::Prepare { job, .. } => self.tell(peer, START_US, Event::Prepared { job, result: Ok(()) }),
                 Effect::Start { claim, spec } => {
                     self.peer_mut(peer).live.insert(claim, spec.task.clone());
                     let report = TaskReport::Running {
@@ -249,6 +250,7 @@ impl Block {
                 | Effect::Members { .. }
                 | Effect::LockTraffic { .. }
                 | Effect::Forget { .. }
+                | Effect::Discard { .. }
                 | Effect::Reply { .. }
                 | Effect::Changed { .. }
                 | Effect::Acquire { .. }

@@ -15,6 +15,7 @@ mod market;
 mod membership;
 mod overload;
 mod rebalance;
+mod replacements;
 mod rollouts;
 mod schedules;
 mod secrets;

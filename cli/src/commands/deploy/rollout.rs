@@ -1,6 +1,7 @@
 //! Tracks the rollouts that a change starts, to detect that the cluster stopped or rolled back the change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
 
 use rialto_client::{Client, Error};
 use rialto_protocol::api::RolloutRow;
@@ -8,6 +9,10 @@ use rialto_protocol::model::AppSpec;
 
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
+use crate::output::{one_line, report};
+
+/// The maximum number of notes printed for one change.
+const NOTES_MAX: usize = 20;
 
 /// A submitted change and the state of the app's rollouts before it.
 #[derive(Debug)]
@@ -16,6 +21,10 @@ pub struct RolloutTracker {
     /// The selected services right after the change, with images resolved.
     submitted: AppSpec,
     before: BTreeMap<String, RolloutRow>,
+    /// Whether to wait although a new task could not be prepared. A user who repeats a deploy may have fixed the cause.
+    pub awaits_retry: bool,
+    /// The notes that have been printed.
+    printed: Mutex<BTreeSet<String>>,
 }
 
 /// Returns the latest rollout of each service. The map is empty for a new app.
@@ -42,7 +51,7 @@ impl RolloutTracker {
     pub async fn of(client: &Client, name: Name<'_>, before: BTreeMap<String, RolloutRow>) -> Result<Self, Error> {
         let mut submitted = client.app(name.app).await?.data.spec;
         submitted.services.retain(|service, _| name.means(service));
-        Ok(Self { app: name.app.into(), submitted, before })
+        Ok(Self { app: name.app.into(), submitted, before, awaits_retry: false, printed: Mutex::default() })
     }
 
     /// Queries the current state of the change.
@@ -56,10 +65,31 @@ impl RolloutTracker {
                 return Ok(RolloutState::Failed(failure));
             }
         }
-        Ok(match rows.iter().find_map(|row| self.stopped(row)) {
-            Some(failure) => RolloutState::Failed(failure),
-            None => self.under_way(&rows),
-        })
+        if let Some(failure) = rows.iter().find_map(|row| self.stopped(row).or_else(|| self.unprepared(row))) {
+            return Ok(RolloutState::Failed(failure));
+        }
+        rows.iter().filter_map(|row| self.note(row)).for_each(report);
+        Ok(self.under_way(&rows))
+    }
+
+    /// Returns why the change's rollout waits or has changed its order, the first time that it is seen.
+    fn note(&self, row: &RolloutRow) -> Option<String> {
+        let reason = row.reason.as_ref().filter(|_| self.before.get(&row.service) != Some(row))?;
+        let note = format!("{}.{}: {}", self.app, row.service, one_line(reason));
+        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
+        (printed.len() < NOTES_MAX && printed.insert(note.clone())).then_some(note)
+    }
+
+    /// Detects a rollout that continues although a machine has failed to prepare a new task.
+    fn unprepared(&self, row: &RolloutRow) -> Option<Failure> {
+        let is_new = !self.awaits_retry && self.before.get(&row.service).is_none_or(|before| before.to != row.to);
+        let reason = row.reason.as_ref().filter(|_| is_new && row.phase == "going" && row.failed > 0)?;
+        let service = format!("{}.{}", self.app, row.service);
+        let message = format!("cannot update {service}: {}", one_line(reason));
+        Some(Failure::new(Exit::Failed, message).hint(format!(
+            "the old tasks keep running and the cluster keeps trying; fix the cause, or undo the change with `rialto \
+             rollout rollback {service}`"
+        )))
     }
 
     /// Returns whether the row's service is selected and has tasks to update. Batch services start over instead.
@@ -125,6 +155,8 @@ mod tests {
         let tracker = |before: Option<RolloutRow>| RolloutTracker {
             app: "shop".into(),
             submitted: app("new"),
+            awaits_retry: false,
+            printed: Mutex::default(),
             before: before.into_iter().map(|row| (row.service.clone(), row)).collect(),
         };
         let message_of = |failure: Option<Failure>| failure.map(|failure| failure.message);
@@ -152,6 +184,9 @@ mod tests {
                 "{phase}"
             );
         }
+        let (fresh, waits) = (tracker(None), RolloutRow { failed: 0, ..row("going", false) });
+        assert!(fresh.unprepared(&row("going", false)).is_some() && fresh.unprepared(&waits).is_none());
+        assert_eq!([fresh.note(&waits).is_some(), fresh.note(&waits).is_some()], [true, false]);
         let back = tracker(None).rolled_back(&row("done", true), &app("old"));
         assert!(message_of(back).unwrap().ends_with("was rolled back because too many of its new tasks failed"));
         assert_eq!(

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `config`, `messages` | Settings, commands and events |
 //! | `supervisor` | One job per task: prepares the image, starts the shim, follows it to the exit |
+//! | `prepare` | Obtains a replacement's image, secrets and mounts ahead of its start |
 //! | `task_table` | The phase, last report and stop request of each task |
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
@@ -22,6 +23,7 @@ pub mod logs;
 pub(super) mod messages;
 mod null;
 mod port_readiness;
+mod prepare;
 mod resolv_conf;
 pub(super) mod sessions;
 mod shim_client;
@@ -33,7 +35,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::TaskSpec;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::executor::images::{Fetch, Images};
@@ -78,6 +82,26 @@ impl Executor {
             Kind::Container(supervisor) => supervisor.order(order),
             // The null executor ends when its report receiver is dropped; commands no longer matter then.
             Kind::Null(commands) => drop(commands.send(order)),
+        }
+    }
+
+    /// Starts a job that prepares a task, and returns the channel for its result. The null executor has nothing to
+    /// prepare and returns `None`.
+    pub(crate) fn prepare_ahead(
+        &self,
+        job: ClaimId,
+        spec: Arc<TaskSpec>,
+    ) -> Option<oneshot::Receiver<Result<(), String>>> {
+        match &self.0 {
+            Kind::Container(supervisor) => Some(supervisor.prepare_ahead(job, spec)),
+            Kind::Null(_) => None,
+        }
+    }
+
+    /// Cancels a preparation job, or releases its image.
+    pub(crate) fn discard_job(&self, job: ClaimId) {
+        if let Kind::Container(supervisor) = &self.0 {
+            supervisor.preparations.discard(job);
         }
     }
 

@@ -62,6 +62,7 @@ pub(super) struct Supervisor {
     fetch: Arc<dyn Fetch>,
     reports: mpsc::Sender<ExecutorEvent>,
     pub table: Arc<TaskTable>,
+    pub preparations: super::prepare::Jobs,
     pub hierarchies: Arc<Hierarchies>,
     /// Limits concurrent starts. More would only compete for the same CPUs.
     starts: Semaphore,
@@ -113,6 +114,7 @@ impl Supervisor {
             fetch,
             reports,
             table: Arc::default(),
+            preparations: Default::default(),
             hierarchies,
             starts: Semaphore::new((2 * cores).max(4)),
             quit: CancellationToken::new(),
@@ -238,7 +240,7 @@ impl Supervisor {
     }
 
     /// Obtains the image, the secrets and a start permit for a task.
-    async fn prepare(
+    pub async fn prepare(
         &self,
         spec: &TaskSpec,
     ) -> Result<(Image, Option<Lease>, SecretFiles, SemaphorePermit<'_>), String> {

@@ -7,7 +7,7 @@ use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::{Executor as Described, TaskSpec};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::data_dir::DataDir;
 use crate::config::{Config, ExecutorKind};
@@ -172,6 +172,14 @@ impl Tasks for Executor {
 
     fn forget(&self, claim: ClaimId) {
         self.order(Command::Forget { claim });
+    }
+
+    fn prepare(&self, job: ClaimId, spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
+        self.prepare_ahead(job, spec)
+    }
+
+    fn discard(&self, job: ClaimId) {
+        self.discard_job(job);
     }
 }
 

@@ -35,7 +35,7 @@ const CLAIMS_APART_MS: u64 = 16;
 impl Agent {
     /// Returns whether the image is obtainable and whether it is present on this machine. A name that includes a
     /// registry counts as obtainable; the winning machine finds out whether the registry has it.
-    fn images_of(&self, state: &State, image: &str) -> (bool, bool) {
+    pub(super) fn images_of(&self, state: &State, image: &str) -> (bool, bool) {
         let name = state.index().image_name(image);
         let own = name.is_some_and(|name| self.images.contains(name));
         let present = self.null || image == HOST_IMAGE || own;
@@ -93,7 +93,7 @@ impl Brain {
     }
 
     /// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
-    fn has_too_many_volumes(&self, solicit: &Solicit) -> Option<DeclineReason> {
+    pub(super) fn has_too_many_volumes(&self, solicit: &Solicit) -> Option<DeclineReason> {
         let new = solicit.volumes.iter().filter(|(name, _)| self.holder(name).is_none()).count();
         let is_full = new > 0 && self.state.index().volumes.of(&self.cx.me()).count() + new > VOLUMES_MAX;
         is_full.then(|| DeclineReason::Unsupported(format!("more than {VOLUMES_MAX} volumes on one machine")))
@@ -161,6 +161,7 @@ impl Brain {
         self.agent.offered.remove(&(award.app.clone(), award.service.clone()));
         let started: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
         for (claim, spec) in records {
+            self.end_preparation(&claim.task);
             let local = Local { key: spec_key(&claim.id), value: Some(encode(&spec)) };
             self.cx.write_local(local, Urgency::Now);
             self.write_claim(&claim, Urgency::Now);
@@ -322,7 +323,7 @@ impl Brain {
 
     /// Builds the executor's task spec: the award's command, plus environment variables that identify the task and its
     /// address.
-    fn spec_for(&self, award: &Award, claim: &Claim) -> TaskSpec {
+    pub(super) fn spec_for(&self, award: &Award, claim: &Claim) -> TaskSpec {
         let mut environment = award.environment.clone();
         let mut set = |name: String, value: String| {
             environment.insert(name, value);

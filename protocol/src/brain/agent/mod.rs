@@ -3,6 +3,7 @@
 //! - `claims`: bids, and turns awards into durable claims.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
+//! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
@@ -13,6 +14,7 @@ mod claims;
 mod isolation;
 mod leases;
 mod offers;
+mod prepare;
 mod repair;
 mod start_rate;
 mod stop;
@@ -35,6 +37,8 @@ pub(super) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
     start_rate: start_rate::StartRate,
+    /// The replacements that stewards have asked this machine to prepare.
+    preparations: prepare::LocalPreparations,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The disk is full, so new tasks would fail.
@@ -68,6 +72,7 @@ impl Agent {
             .copied()
             .chain([self.cleanup_ms])
             .chain(self.overdue_ms)
+            .chain(self.preparations.deadline())
             .chain(self.bidder.deadline())
             .min()
     }

@@ -378,6 +378,7 @@ impl Brain {
             self.agent.bidder.go(&claim);
             self.stop_claim(claim, StopReason::Ungathered);
         }
+        self.expire_preparations();
         self.follow_apps();
         self.isolation_tick();
         self.stop_drained();

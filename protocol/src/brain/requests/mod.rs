@@ -28,8 +28,9 @@ use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
 use crate::membership::State;
 use crate::model::app::NAMESPACE;
+use crate::model::health::OnUnhealthy;
 use crate::model::{AppSpec, Mode, ServiceSpec};
-use crate::wire::Message;
+use crate::wire::{Message, PROTOCOL_SAFETY};
 
 /// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
@@ -185,6 +186,9 @@ impl Brain {
         }
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
+        }
+        if spec.services.values().any(|service| service.on_unhealthy != OnUnhealthy::Keep) {
+            self.require_protocol(PROTOCOL_SAFETY, "x-rialto.on_unhealthy")?;
         }
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));

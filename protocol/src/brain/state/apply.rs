@@ -224,7 +224,10 @@ impl Brain {
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
             Kind::AWAITED_VOLUME => self.read_awaited(owner, &key.id, value.bytes()),
-            Kind::SECRET => self.read_secret(owner, &key.id, value.bytes()),
+            Kind::SECRET => {
+                self.read_secret(owner, &key.id, value.bytes());
+                self.steward.retry_failed_preparations(self.cx.now().ms);
+            }
             Kind::SEAL => self.read_seal(owner, &key.id, value.bytes()),
             Kind::EVENT => match value.reading(Kind::EVENT) {
                 DecodedValue::Event(happening) => self.read_event(owner, &key.id, Some(happening)),

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use super::pacing::UNPACED_SIZE_MAX;
 use super::{Steward, Waiting};
 use crate::base::ids::{AppId, BidId, PeerId};
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::agent::HOST_IMAGE;
 use crate::brain::context::Context;
 use crate::brain::gossip::every_ms;
 use crate::effect::Effect;
 use crate::market::auction::{
-    ASKED_MAX, AWARD_RETRY_MS, Auction, BIDS_MS, Candidate, Outstanding, choose, cost_by, decide, summary, wanted,
+    ASKED_MAX, AWARD_RETRY_MS, Auction, BIDS_MS, Candidate, Outstanding, choose, cost_by, summary, wanted,
     wanted_for_all,
 };
+use crate::market::penalties::{Penalties, decide_with};
 use crate::market::reasons::FilterReason;
 use crate::membership::{Loss, State};
 use crate::model::app::SERVICE_LOST_AFTER_MS;
@@ -23,6 +25,7 @@ use crate::model::{ClaimState, Mode, Resources, ServiceRef, ServiceSpec};
 use crate::placement::preemption::is_preemptible;
 use crate::placement::score::Demand;
 use crate::placement::spread::SpreadCounts;
+use crate::steward::failures;
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Bid, Decline, DeclineReason, NackReason, Offer, Release, Slot, Solicit};
 
@@ -112,6 +115,11 @@ impl Brain {
         let crowd = self.spread_counts(app, name, service, &has);
         let rank = self.rank_of(app, name, service.priority, &slots);
         let stale_ms = STALE_MS.max(3 * every_ms(self.cluster.members().live_count()));
+        let revision = service.revision();
+        let penalties = self.penalties(app, name, revision, &slots);
+        let fails_on = |peer: &PeerId| {
+            penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
+        };
         let mut candidates = Vec::new();
         let mut unmet: Option<String> = None;
         for peer in self.cluster.members().live() {
@@ -138,7 +146,8 @@ impl Brain {
             candidates.push(Candidate {
                 crowd: crowd.at(&peer, &machine.labels),
                 image: has_image(&peer),
-                stale: vitals.is_none_or(|heard| self.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
+                stale: fails_on(&peer)
+                    || vitals.is_none_or(|heard| self.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
                 ..Candidate::of(peer, &machine.capacity, self.state.index().used(&peer), &need, most)
             });
         }
@@ -180,7 +189,6 @@ impl Brain {
         for peer in &asked {
             self.cx.send(*peer, Message::Solicit(solicit.clone()));
         }
-        let revision = service.revision();
         let former = self.former_of(app, name, service, revision);
         let auction = Auction {
             app: app.clone(),
@@ -303,13 +311,33 @@ impl Brain {
         Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall) }
     }
 
+    /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there.
+    fn penalties(&self, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
+        let claims = self.state.index().slots(app, name).filter(|_| !self.cx.has(InjectedBug::IgnoreFailures));
+        let of = |Slot { slot, .. }: &Slot| {
+            let entries = claims.and_then(|claims| claims.get(slot));
+            let mut penalties = entries.map(|entries| failures::by_machine(entries, revision)).unwrap_or_default();
+            if let Some(machine) = self.prepared_on(app, name, revision, slot) {
+                penalties.entry(machine).or_insert(-1);
+            }
+            (!penalties.is_empty()).then(|| (slot.clone(), penalties))
+        };
+        slots.iter().filter_map(of).collect()
+    }
+
     fn labels(&self, peer: &PeerId) -> Option<&BTreeMap<String, String>> {
         self.state.index().machines.get(peer).map(|machine| &machine.labels)
     }
 
     /// The spread counts of a service. A machine that failed to start a task counts as having it, so another is tried
     /// first.
-    fn spread_counts(&self, app: &AppId, name: &str, spec: &ServiceSpec, has: &BTreeMap<PeerId, u32>) -> SpreadCounts {
+    pub(super) fn spread_counts(
+        &self,
+        app: &AppId,
+        name: &str,
+        spec: &ServiceSpec,
+        has: &BTreeMap<PeerId, u32>,
+    ) -> SpreadCounts {
         // Pack GPU batch work. Spreading it would leave no whole GPU for the tasks that need one.
         let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
         let mut crowd = match packs {
@@ -379,7 +407,8 @@ impl Brain {
         let mut awards = match spec {
             Some(spec) => {
                 let crowd = self.spread_counts(&app, &service, spec, &has);
-                decide(&slots, &bids, crowd, |peer| self.labels(peer))
+                let penalties = self.penalties(&app, &service, revision, &slots);
+                decide_with(&slots, &bids, crowd, |peer| self.labels(peer), &penalties)
             }
             None => BTreeMap::new(),
         };
@@ -439,7 +468,7 @@ impl Brain {
         self.steward.outstanding.insert(bid, out);
     }
 
-    fn award(
+    pub(super) fn award(
         &self,
         auction: u64,
         bid: BidId,

@@ -27,6 +27,8 @@ pub(crate) struct PlacementAttempts<'a> {
     pub asked: (usize, usize),
     /// The slots with an outstanding award, each with its machine.
     pub awarded: BTreeMap<&'a str, PeerId>,
+    /// The slots whose replacement is being prepared, each with a description of its state.
+    pub preparations: BTreeMap<&'a str, String>,
     pub waiting: Option<&'a Waiting>,
     pub answers: Option<&'a AuctionResponses>,
     /// The number of the service's tasks on each machine.
@@ -88,6 +90,7 @@ impl Brain {
             in_auction: BTreeMap::new(),
             asked: (0, 0),
             awarded: BTreeMap::new(),
+            preparations: self.describe_preparations(app, service),
             waiting: stewarded.and_then(|stewarded| stewarded.waiting.get(service)),
             answers: stewarded.and_then(|stewarded| stewarded.answers.get(service)),
             has: self.tasks_by_machine(app, service),

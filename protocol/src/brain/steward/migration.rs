@@ -139,7 +139,15 @@ impl Brain {
         }
     }
 
-    fn ask_alone(&mut self, app: &AppId, name: &str, service: &ServiceSpec, slot: Slot, to: PeerId, moves: bool) {
+    pub(super) fn ask_alone(
+        &mut self,
+        app: &AppId,
+        name: &str,
+        service: &ServiceSpec,
+        slot: Slot,
+        to: PeerId,
+        moves: bool,
+    ) {
         let id = self.steward.next_auction(&mut self.cx);
         let asked = self.solicit_for(id, app, name, service, 1);
         let priority = if moves { i32::MIN } else { asked.priority };

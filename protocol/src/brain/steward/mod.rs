@@ -4,6 +4,8 @@
 //! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
 //! - `pacing`: limits the time that reconciliation takes.
 //! - `auctions`: solicits bids and sends awards.
+//! - `prepare`: has a machine prepare a replacement before the old task is stopped.
+//! - `unhealthy`: replaces unhealthy tasks.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `explain`: reports the reasons for placement decisions.
@@ -15,8 +17,10 @@ mod explain;
 mod migration;
 mod pacing;
 mod plan;
+mod prepare;
 mod status;
 mod timers;
+mod unhealthy;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -103,6 +107,10 @@ struct StewardedApp {
     waiting: BTreeMap<String, Waiting>,
     /// By service, the responses in the last auction that left tasks pending.
     answers: BTreeMap<String, AuctionResponses>,
+    /// By service, the replacements that are being prepared.
+    preparations: BTreeMap<String, prepare::Preparations>,
+    /// By service, the unhealthy task that was stopped last.
+    replaced: BTreeMap<String, unhealthy::LastReplaced>,
     /// Queued migrations, in order.
     migrations: VecDeque<Migration>,
     /// Recent commands, each with the monotonic time at which it may be repeated, in ms. `true` is a start command and
@@ -453,6 +461,7 @@ impl Brain {
         let mut outcomes = BTreeMap::new();
         for name in services {
             self.merge_rollout_progress(app, &name);
+            self.review_preparations(app, &spec, &name);
             let mut plan = self.plan_among(app, &spec, &name, given.get(&name).unwrap_or(&BTreeSet::new()));
             overlaps += plan.overlaps;
             self.update_service_state(app, &name, &mut plan);
@@ -461,6 +470,10 @@ impl Brain {
                 // The missing slots are placed in the next pass, with the reverted spec.
                 plan.missing.clear();
                 self.steward.timers.schedule(app, self.cx.now().ms);
+            } else {
+                self.advance_preparations(app, &spec, &name, &plan);
+                self.place_prepared(app, &spec, &name, &mut plan);
+                self.replace_unhealthy(app, &spec, &name, &mut plan);
             }
             let finished = std::mem::take(&mut plan.outcomes);
             if !finished.is_empty() {
@@ -473,6 +486,8 @@ impl Brain {
         self.log_overlap(app, overlaps);
         if let Some(stewarded) = self.steward.stewarded.get_mut(app) {
             stewarded.answers.retain(|service, _| stewarded.waiting.contains_key(service));
+            stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
+            stewarded.replaced.retain(|service, _| spec.services.contains_key(service));
         }
         self.write_stewardship(app, &spec);
     }

@@ -16,7 +16,7 @@ use crate::market::reasons::FilterReason;
 use crate::membership::Loss;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{AppSpec, Condition, Mode, Outcome, Pace, RolloutCommand, RolloutRequest, ServiceSpec};
-use crate::steward::reconcile::{Plan, Work, reconcile};
+use crate::steward::reconcile::{Plan, Work, reconcile, reconcile_with};
 use crate::steward::rollout::RolloutTimers;
 use crate::steward::{array, cron, global, graph};
 
@@ -99,7 +99,7 @@ impl Brain {
             watch: service_state.map(|service_state| service_state.watch).unwrap_or_default(),
         };
         let now = if service.schedule.is_some() { self.majority_now() } else { self.cx.now() };
-        reconcile(now, Some(work), claims, self)
+        reconcile_with(now, Some(work), claims, self, &self.readiness(app, name, revision))
     }
 
     /// Injected bugs: overrides a service's rollout settings.
@@ -167,7 +167,7 @@ impl Brain {
     }
 
     /// A service's regular slots, without those of scheduled or on-demand runs.
-    fn wanted_slots(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
+    pub(super) fn wanted_slots(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
         match service.mode {
             Mode::Global => self.machine_slots(app, name, service).into_keys().collect(),
             Mode::Replicated if service.schedule.is_some() => Vec::new(),
@@ -289,6 +289,14 @@ impl Brain {
                 let moved = before.is_none_or(|before| before.phase != progress.phase || before.to != progress.to);
                 progress.turn = before.map_or(0, |before| before.turn).saturating_add(1);
                 notes.extend(moved.then(|| rollout_event(&progress)).flatten());
+                let before = before.filter(|before| before.to == progress.to);
+                if before.is_none_or(|before| before.blocked.is_none()) {
+                    let text = |blocked| format!("{blocked}; the old tasks keep running");
+                    notes.extend(progress.blocked.as_ref().map(|blocked| ("rollout", text(blocked))));
+                }
+                if before.is_none_or(|before| before.stop_first.is_none()) {
+                    notes.extend(progress.stop_first.clone().map(|text| ("rollout", text)));
+                }
                 service_state.progress = Some(progress);
             }
         }

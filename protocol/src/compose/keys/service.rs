@@ -271,6 +271,7 @@ pub const EXTENSION: Level = Level {
             OneOf(&["keep_original", "keep_replacement"]),
             "the copy that survives when a partition heals",
         ),
+        supported("on_unhealthy", OneOf(&["keep", "replace"]), "`replace`: replace unhealthy tasks, one at a time"),
         supported("lost_after", Duration, "the delay between a machine being marked down and its task being replaced"),
         supported(
             "stop_when_isolated",

@@ -109,6 +109,10 @@ impl View<'_> {
         if told.waiting > 0 || placeless > 0 {
             told.steward = self.explain_steward(&attempts, placeless);
         }
+        let prepared = attempts.preparations.iter().filter(|(of, _)| slot.is_none_or(|slot| slot == **of));
+        let prepared = prepared.map(|(slot, state)| format!("{}.{name}.{slot} is outdated; {state}", app.name));
+        told.steward.extend(prepared.take(TASKS_MAX));
+        told.steward.extend(self.explain_health(app, name, spec, slot));
         if placeless > 0 {
             told.machines = self.explain_machines(app, spec, &attempts);
         }

@@ -116,6 +116,16 @@ pub fn find(
     Ok(found)
 }
 
+/// Checks that the bind mounts exist and are allowed, and creates missing directories as [`find`] does.
+pub(crate) fn check_binds(
+    mounts: &Mounts,
+    allows: &[String],
+    hidden: &[PathBuf],
+    remap: Option<Remap>,
+) -> io::Result<()> {
+    mounts.binds.iter().try_for_each(|bind| bind::find(bind, allows, hidden, remap).map(drop))
+}
+
 fn clean(path: &str) -> PathBuf {
     Path::new(path).components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }

@@ -1,0 +1,173 @@
+//! This machine's side of a preparation: earmarks capacity for a replacement, and has the executor obtain its image,
+//! secrets and mounts.
+//!
+//! Nothing here is durable. The steward repeats its request, and a preparation expires when the requests end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
+use crate::brain::Brain;
+use crate::effect::{BadInput, Effect};
+use crate::market::bidder::{Images, LocalClaim};
+use crate::model::Claim;
+use crate::model::container::unallowed;
+use crate::wire::Message;
+use crate::wire::market::{Award, DeclineReason};
+use crate::wire::prepare::{Prepare, PrepareStatus, Prepared};
+
+/// How long a preparation lasts after the last request, in ms. It covers a change of steward.
+const LIFETIME_MS: u64 = 15_000;
+/// Maximum number of preparations on one machine.
+const PREPARATIONS_MAX: usize = 4_096;
+
+/// The replacements that this machine is preparing.
+#[derive(Debug, Default)]
+pub(super) struct LocalPreparations {
+    tasks: BTreeMap<TaskId, LocalPreparation>,
+    /// The executor's jobs. Tasks of one revision that are requested together share a job.
+    jobs: BTreeMap<ClaimId, Job>,
+}
+
+#[derive(Debug)]
+struct LocalPreparation {
+    steward: PeerId,
+    request: u64,
+    revision: u64,
+    job: ClaimId,
+    in_place: bool,
+    until_ms: u64,
+}
+
+#[derive(Debug)]
+struct Job {
+    /// The app, service and revision.
+    of: (AppId, String, u64),
+    is_done: bool,
+    /// A job outlives the claim that follows it, so the executor keeps the image until the task has started.
+    until_ms: u64,
+}
+
+impl LocalPreparations {
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.tasks.values().map(|one| one.until_ms).chain(self.jobs.values().map(|job| job.until_ms)).min()
+    }
+}
+
+impl Brain {
+    /// Handles a steward's request to prepare a replacement, or its repetition.
+    pub(in crate::brain) fn handle_prepare(&mut self, steward: PeerId, prepare: &Prepare) {
+        let Prepare { solicit, award, .. } = prepare;
+        let [slot] = &award.slots[..] else { return self.cx.report(Some(steward), BadInput::Malformed) };
+        let task = TaskId { app: solicit.app.clone(), service: solicit.service.clone(), slot: slot.slot.clone() };
+        let is_replacement = |mine: &LocalClaim| {
+            !mine.claim.state.has_ended() && mine.claim.revision == award.revision && mine.claim.task == task
+        };
+        if self.agent.bidder.claims.values().any(is_replacement) {
+            // The request was overtaken by the award.
+            return;
+        }
+        let request = solicit.auction;
+        let status = match self.earmark_for(&task, prepare) {
+            Ok(in_place) => {
+                let (revision, until_ms) = (award.revision, self.cx.now().ms + LIFETIME_MS);
+                let (job, is_done) = self.job_for(&task, award, until_ms);
+                let preparation = LocalPreparation { steward, request, revision, job, in_place, until_ms };
+                self.agent.preparations.tasks.insert(task.clone(), preparation);
+                if is_done { PrepareStatus::Ready { in_place } } else { PrepareStatus::Pending }
+            }
+            Err(reason) => {
+                self.end_preparation(&task);
+                PrepareStatus::Declined(reason)
+            }
+        };
+        self.cx.send(steward, Message::Prepared(Prepared { task, request, status }));
+    }
+
+    /// Applies the checks of a bid and of an award, and earmarks the capacity.
+    fn earmark_for(&mut self, task: &TaskId, prepare: &Prepare) -> Result<bool, DeclineReason> {
+        let Prepare { replaces, solicit, award } = prepare;
+        let LocalPreparations { tasks, jobs } = &self.agent.preparations;
+        let is_known = tasks.get(task).is_some_and(|held| held.revision == award.revision);
+        if !is_known && tasks.len().max(jobs.len()) >= PREPARATIONS_MAX {
+            return Err(DeclineReason::Unsupported(format!("more than {PREPARATIONS_MAX} replacements at once")));
+        }
+        if let Some(ask) = unallowed(&award.container.asks(), &self.agent.bidder.allows) {
+            return Err(DeclineReason::Forbidden(ask.into()));
+        }
+        let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
+        if let Some(reason) =
+            astray.or_else(|| self.decline_unconfirmed(solicit)).or_else(|| self.has_too_many_volumes(solicit))
+        {
+            return Err(reason);
+        }
+        let (known, present) = self.agent.images_of(&self.state, &solicit.image);
+        let images = Images { known, present, name: &solicit.image };
+        self.agent.bidder.earmark(self.cx.now(), task, *replaces, solicit, images)
+    }
+
+    /// Finds or starts the executor's job for a task, and extends its life. Returns its id and whether it is done. A
+    /// new task never joins a finished job, because a secret or a path may have disappeared since.
+    fn job_for(&mut self, task: &TaskId, award: &Award, until_ms: u64) -> (ClaimId, bool) {
+        let LocalPreparations { tasks, jobs } = &mut self.agent.preparations;
+        let of = (task.app.clone(), task.service.clone(), award.revision);
+        let own = tasks.get(task).map(|held| held.job);
+        if let Some((id, job)) = jobs.iter_mut().find(|(id, job)| job.of == of && own == Some(**id)) {
+            job.until_ms = until_ms;
+            return (*id, job.is_done);
+        }
+        if let Some((id, job)) = jobs.iter_mut().find(|(_, job)| job.of == of && !job.is_done) {
+            job.until_ms = until_ms;
+            return (*id, false);
+        }
+        let id = ClaimId(self.cx.draw16());
+        jobs.insert(id, Job { of, is_done: false, until_ms });
+        let spec = Arc::new(self.spec_for(award, &Claim { task: task.clone(), ..Claim::default() }));
+        self.cx.emit(Effect::Prepare { job: id, spec });
+        (id, false)
+    }
+
+    /// Handles the result of the executor's job, and reports it to the stewards that wait for it.
+    pub(in crate::brain) fn job_finished(&mut self, id: ClaimId, result: Result<(), String>) {
+        let Some(job) = self.agent.preparations.jobs.get_mut(&id) else { return };
+        job.is_done = true;
+        let mut tasks = Vec::new();
+        for (task, preparation) in self.agent.preparations.tasks.iter().filter(|(_, one)| one.job == id) {
+            let status = match &result {
+                Ok(()) => PrepareStatus::Ready { in_place: preparation.in_place },
+                Err(reason) => PrepareStatus::Failed(reason.clone()),
+            };
+            let prepared = Prepared { task: task.clone(), request: preparation.request, status };
+            self.cx.send(preparation.steward, Message::Prepared(prepared));
+            tasks.push(task.clone());
+        }
+        if result.is_err() {
+            tasks.iter().for_each(|task| self.end_preparation(task));
+            self.agent.preparations.jobs.remove(&id);
+            self.cx.emit(Effect::Discard { job: id });
+        }
+    }
+
+    /// Ends the preparation of a task, if it has one, and releases its earmark.
+    pub(super) fn end_preparation(&mut self, task: &TaskId) {
+        if self.agent.preparations.tasks.remove(task).is_some() {
+            self.agent.bidder.release_earmark(task);
+            self.agent.capacity_freed = true;
+        }
+    }
+
+    /// Ends the preparations and jobs that no steward needs any longer.
+    pub(super) fn expire_preparations(&mut self) {
+        let now = self.cx.now().ms;
+        let tasks = self.agent.preparations.tasks.iter();
+        let over = tasks.filter(|(task, one)| one.until_ms <= now || self.state.is_gone(&task.app));
+        let over: Vec<TaskId> = over.map(|(task, _)| task.clone()).collect();
+        over.iter().for_each(|task| self.end_preparation(task));
+        self.agent.preparations.jobs.retain(|id, job| {
+            if job.until_ms <= now {
+                self.cx.emit(Effect::Discard { job: *id });
+            }
+            job.until_ms > now
+        });
+    }
+}

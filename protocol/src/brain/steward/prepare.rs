@@ -1,0 +1,370 @@
+//! The steward's side of a preparation, which makes sure that a replacement can start before its task is stopped.
+//!
+//! The steward asks one machine after another, best first, until one has capacity for the replacement and has obtained
+//! its image, secrets and mounts. The plan then stops the old task, and the steward offers the slot to that machine.
+//! If every machine rejects the request, the old task keeps running and the steward starts over after a back-off.
+//!
+//! Preparations exist only in memory. A new steward repeats them, which is quick because the image is already there.
+
+mod candidates;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Steward;
+use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::ledger::index::ClaimEntry;
+use crate::membership::Loss;
+use crate::model::rollout::Phase;
+use crate::model::{AppSpec, ClaimState, ServiceSpec};
+use crate::steward::readiness::{Obstacle, Readiness};
+use crate::steward::reconcile::Plan;
+use crate::wire::market::Slot;
+use crate::wire::prepare::{Prepare, PrepareStatus, Prepared};
+use crate::wire::{Message, PROTOCOL_SAFETY};
+
+/// Interval at which a request is repeated, in ms.
+const POLL_MS: u64 = 1_000;
+/// A machine that has not responded for this long is replaced by the next candidate, in ms.
+const SILENT_MS: u64 = 5_000;
+/// A preparation ends when no plan has asked for it for this long, in ms.
+const UNUSED_MS: u64 = 5_000;
+/// Maximum number of machines asked in one round.
+const ASKED_MAX: usize = 32;
+/// Maximum number of executor failures in one round. Each may cost a request to a registry.
+const FAILURES_MAX: usize = 3;
+/// The number of unsuccessful rounds after which the rollout reports an obstacle.
+const ROUNDS_TOLERATED: u32 = 2;
+/// The back-off after the first round, in ms. It doubles with each further round.
+const BACKOFF_MS: u64 = 1_000;
+/// Maximum back-off while the replacement fits nowhere, in ms.
+const BACKOFF_MAX_MS: u64 = 10_000;
+/// Maximum back-off after executor failures, in ms.
+const FAILURE_BACKOFF_MAX_MS: u64 = 60_000;
+/// The number of auctions in which only the prepared machine is solicited.
+const SOLICITATIONS_MAX: u32 = 5;
+/// How long start-first must lack capacity before it first falls back to stop-first, in ms.
+const SHORTAGE_MS: u64 = 1_000;
+/// Maximum length of one machine's reason, in characters. It becomes part of the stewardship record.
+const REASON_CHARS_MAX: usize = 300;
+
+/// The preparations for one revision of a service.
+#[derive(Debug, Default)]
+pub(super) struct Preparations {
+    revision: u64,
+    slots: BTreeMap<String, Preparation>,
+    /// The monotonic time of the last plan, in ms. The plans of a large app can be far apart.
+    planned_ms: u64,
+    /// Set while auctions fail and no task of the service is about to free its resources: the monotonic start of that
+    /// period in ms, and the number of failed auctions at that time.
+    crowded_since: Option<(u64, u32)>,
+}
+
+/// The preparation of one slot's replacement. Times are monotonic, in ms.
+#[derive(Debug)]
+struct Preparation {
+    replaces: ClaimId,
+    /// The machine of the old task.
+    owner: PeerId,
+    slot: Slot,
+    /// The machine that is being asked.
+    target: Option<Target>,
+    /// When to repeat the request or to begin the next round.
+    next_ms: u64,
+    /// When the preparation was last needed.
+    used_ms: u64,
+    /// The machines that have rejected the request in this round.
+    rejections: BTreeMap<PeerId, Obstacle>,
+    rounds: u32,
+    obstacle: Option<Obstacle>,
+    solicitations: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    machine: PeerId,
+    request: u64,
+    /// When the oldest request without a response was sent.
+    unanswered_ms: Option<u64>,
+    /// Set once the replacement can start: whether it fits only in the old task's place.
+    ready: Option<bool>,
+}
+
+impl Preparation {
+    fn ready_on(&self) -> Option<PeerId> {
+        self.target.filter(|target| target.ready.is_some()).map(|target| target.machine)
+    }
+
+    /// Gives up the current machine, so that the next candidate is asked.
+    fn reject(&mut self, text: &str, is_failure: bool) {
+        if let Some(target) = self.target.take() {
+            let text = text.chars().take(REASON_CHARS_MAX).collect();
+            self.rejections.insert(target.machine, Obstacle { text, is_failure });
+            self.next_ms = 0;
+        }
+    }
+
+    fn may_ask_another(&self) -> bool {
+        let failures = self.rejections.values().filter(|rejection| rejection.is_failure).count();
+        self.rejections.len() < ASKED_MAX && failures < FAILURES_MAX
+    }
+
+    /// Ends a round in which no machine accepted the request.
+    fn back_off(&mut self, now_ms: u64, obstacle: Obstacle) {
+        let most_ms = if obstacle.is_failure { FAILURE_BACKOFF_MAX_MS } else { BACKOFF_MAX_MS };
+        self.next_ms = now_ms + (BACKOFF_MS << self.rounds.min(8)).min(most_ms);
+        self.rounds = self.rounds.saturating_add(1);
+        self.rejections.clear();
+        self.obstacle = (self.rounds >= ROUNDS_TOLERATED).then_some(obstacle);
+    }
+}
+
+impl Steward {
+    /// Shortens the back-off of failed preparations, because a secret has changed and may have been the cause.
+    pub(in crate::brain) fn retry_failed_preparations(&mut self, now_ms: u64) {
+        let services = self.stewarded.values_mut().flat_map(|stewarded| stewarded.preparations.values_mut());
+        for one in services.flat_map(|all| all.slots.values_mut()).filter(|one| one.obstacle.is_some()) {
+            one.next_ms = one.next_ms.min(now_ms + BACKOFF_MS);
+        }
+    }
+}
+
+impl Brain {
+    fn preparations(&self, app: &AppId, name: &str) -> Option<&Preparations> {
+        self.steward.stewarded.get(app)?.preparations.get(name)
+    }
+
+    fn preparations_mut(&mut self, app: &AppId, name: &str) -> Option<&mut Preparations> {
+        self.steward.stewarded.get_mut(app)?.preparations.get_mut(name)
+    }
+
+    /// Summarizes a service's preparations for its plan.
+    pub(super) fn readiness(&self, app: &AppId, name: &str, revision: u64) -> Readiness {
+        if self.cx.has(InjectedBug::StopUnprepared) {
+            return Readiness::unchecked();
+        }
+        let Some(stewarded) = self.steward.stewarded.get(app) else { return Readiness::default() };
+        let waiting = stewarded.waiting.get(name);
+        let mut readiness = Readiness { unplaced: waiting.is_some(), ..Readiness::default() };
+        let Some(all) = stewarded.preparations.get(name).filter(|all| all.revision == revision) else {
+            return readiness;
+        };
+        for (slot, one) in &all.slots {
+            readiness.ready.extend(one.target.and_then(|target| target.ready).map(|place| (one.replaces, place)));
+            readiness.obstacles.extend(one.obstacle.clone().map(|obstacle| (slot.clone(), obstacle)));
+        }
+        if let (Some(waiting), Some((since_ms, tries))) = (waiting, all.crowded_since) {
+            let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
+            let has_fallen_back = progress.is_some_and(|progress| progress.stop_first.is_some());
+            // Only an auction that began in this period proves the shortage.
+            let lasts = waiting.tries > tries && (has_fallen_back || self.cx.now().ms >= since_ms + SHORTAGE_MS);
+            readiness.crowded = true;
+            readiness.shortage = (lasts && !self.cx.has(InjectedBug::NeverFallBack))
+                .then(|| waiting.reasons.join(", ").chars().take(REASON_CHARS_MAX).collect());
+        }
+        readiness
+    }
+
+    /// Drops the preparations that are complete or no longer needed, and gives up silent machines. It runs before each
+    /// plan.
+    pub(super) fn review_preparations(&mut self, app: &AppId, spec: &AppSpec, name: &str) {
+        let now = self.cx.now();
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
+        let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
+        let is_going = progress.is_some_and(|progress| progress.phase == Phase::Going);
+        let tries = stewarded.waiting.get(name).map(|waiting| waiting.tries).filter(|_| is_going);
+        let held = stewarded.preparations.remove(name);
+        let service = spec.services.get(name).filter(|_| held.is_some() || tries.is_some());
+        let (Some(service), Some(claims)) = (service, self.state.index().slots(app, name)) else { return };
+        let revision = service.revision();
+        let mut all = held.filter(|held| held.revision == revision).unwrap_or_default();
+        all.revision = revision;
+
+        let is_live = |entry: &&ClaimEntry| {
+            !entry.claim.state.has_ended() && self.cluster.members().loss(now, &entry.owner, 0) == Loss::No
+        };
+        let is_changing = |entries: &Vec<ClaimEntry>| {
+            let mut live = entries.iter().filter(is_live);
+            live.next().is_some_and(|first| first.claim.state == ClaimState::Stopping || live.next().is_some())
+        };
+        let is_awarded = self.steward.outstanding.values().any(|out| out.app == *app && out.service == name);
+        let tries = tries.filter(|_| !is_awarded && !claims.values().any(is_changing));
+        all.crowded_since =
+            tries.map(|tries| all.crowded_since.filter(|(_, then)| *then <= tries).unwrap_or((now.ms, tries)));
+
+        let wanted = if all.slots.is_empty() { Vec::new() } else { self.wanted_slots(app, name, service) };
+        all.slots.retain(|slot, one| {
+            let live = || claims.get(slot).into_iter().flatten().filter(is_live);
+            // A blocked preparation outlives the old task, because the slot is then restored at the old revision.
+            let is_blocked = one.obstacle.is_some() && is_going && wanted.contains(slot);
+            if is_blocked || live().any(|entry| entry.claim.state == ClaimState::Stopping) {
+                one.used_ms = now.ms;
+            }
+            if one.target.and_then(|target| target.unanswered_ms).is_some_and(|sent_ms| now.ms >= sent_ms + SILENT_MS) {
+                one.reject("no response", false);
+            }
+            all.planned_ms < one.used_ms + UNUSED_MS && !live().any(|entry| entry.claim.revision == revision)
+        });
+        if let Some(stewarded) = self.steward.stewarded.get_mut(app)
+            && (!all.slots.is_empty() || all.crowded_since.is_some())
+        {
+            stewarded.preparations.insert(name.to_string(), all);
+        }
+    }
+
+    /// Begins the preparations that a plan asks for, and sends the requests that are due.
+    pub(super) fn advance_preparations(&mut self, app: &AppId, spec: &AppSpec, name: &str, plan: &Plan) {
+        let now = self.cx.now().ms;
+        let (Some(service), Some(stewarded)) = (spec.services.get(name), self.steward.stewarded.get_mut(app)) else {
+            return;
+        };
+        if plan.prepare.is_empty() && !stewarded.preparations.contains_key(name) {
+            return;
+        }
+        let all = stewarded.preparations.entry(name.to_string()).or_default();
+        (all.revision, all.planned_ms) = (service.revision(), now);
+        for old in &plan.prepare {
+            let one = all.slots.entry(old.slot.slot.clone()).or_insert_with(|| Preparation {
+                replaces: old.claim,
+                owner: old.owner,
+                slot: old.slot.clone(),
+                target: None,
+                next_ms: now,
+                used_ms: now,
+                rejections: BTreeMap::new(),
+                rounds: 0,
+                obstacle: None,
+                solicitations: 0,
+            });
+            // The machine's response was about the resources of another claim.
+            if one.replaces != old.claim && one.target.take().is_some() {
+                one.next_ms = now;
+            }
+            (one.replaces, one.owner, one.used_ms) = (old.claim, old.owner, now);
+        }
+        let due = all.slots.iter().filter(|(_, one)| one.next_ms <= now).map(|(slot, _)| slot.clone());
+        for slot in due.collect::<Vec<String>>() {
+            // The choice of a machine reads the other preparations.
+            let Some(mut one) = self.preparations_mut(app, name).and_then(|all| all.slots.remove(&slot)) else {
+                return;
+            };
+            self.request_preparation(app, name, service, &mut one);
+            self.preparations_mut(app, name).map(|all| all.slots.insert(slot, one));
+        }
+        // Plan again within the poll interval even during a back-off, so that needed preparations count as used.
+        let all = self.preparations(app, name).into_iter().flat_map(|all| all.slots.values());
+        if let Some(next_ms) = all.map(|one| one.next_ms).min() {
+            self.steward.timers.schedule(app, next_ms.min(now + POLL_MS));
+        }
+    }
+
+    /// Repeats a request, or sends it to the next candidate.
+    fn request_preparation(&mut self, app: &AppId, name: &str, service: &ServiceSpec, one: &mut Preparation) {
+        let now = self.cx.now().ms;
+        one.next_ms = now + POLL_MS;
+        // An older peer never responds, so the ledger is consulted again instead.
+        let kept = one.target.filter(|target| self.state.supports(&target.machine, PROTOCOL_SAFETY));
+        let target = match kept {
+            Some(target) => target,
+            None => match self.next_candidate(app, name, service, one) {
+                Ok(candidate) => {
+                    let is_older = !self.state.supports(&candidate.machine, PROTOCOL_SAFETY);
+                    let ready = is_older.then_some(candidate.in_place);
+                    let request = self.steward.next_auction(&mut self.cx);
+                    let target = Target { machine: candidate.machine, request, unanswered_ms: None, ready };
+                    let was_ready = one.target.replace(target).is_some();
+                    if is_older {
+                        one.obstacle = None;
+                        if !was_ready {
+                            self.steward.timers.schedule(app, now + 1);
+                        }
+                        return;
+                    }
+                    target
+                }
+                Err(obstacle) => {
+                    one.target = None;
+                    one.back_off(now, obstacle);
+                    // The next plan reports the obstacle.
+                    return self.steward.timers.schedule(app, now + 1);
+                }
+            },
+        };
+        one.target = Some(Target { unanswered_ms: target.unanswered_ms.or(Some(now)), ..target });
+        let solicit = self.solicit_for(target.request, app, name, service, 1);
+        let award = self.award(target.request, Default::default(), app, name, service, vec![one.slot.clone()]);
+        self.cx.send(target.machine, Message::Prepare(Arc::new(Prepare { replaces: one.replaces, solicit, award })));
+    }
+
+    /// Handles a machine's report about a preparation.
+    pub(in crate::brain) fn handle_prepared(&mut self, from: PeerId, prepared: Prepared) {
+        let Prepared { task: TaskId { app, service, slot }, request, status } = prepared;
+        let Some(one) = self.preparations_mut(&app, &service).and_then(|all| all.slots.get_mut(&slot)) else { return };
+        let Some(target) = one.target.as_mut().filter(|target| (target.machine, target.request) == (from, request))
+        else {
+            return;
+        };
+        target.unanswered_ms = None;
+        match status {
+            PrepareStatus::Pending => {
+                target.ready = None;
+                // The replacement fits now. A failure stands until the executor succeeds.
+                one.obstacle.take_if(|obstacle| !obstacle.is_failure);
+                return;
+            }
+            PrepareStatus::Ready { in_place } if target.ready == Some(in_place) => return,
+            PrepareStatus::Ready { in_place } => (target.ready, one.obstacle) = (Some(in_place), None),
+            PrepareStatus::Declined(reason) => one.reject(&reason.to_string(), false),
+            PrepareStatus::Failed(reason) => one.reject(&reason, true),
+        }
+        self.dirty.touch(app);
+    }
+
+    /// The machine that has prepared a slot's next task at `revision`.
+    pub(super) fn prepared_on(&self, app: &AppId, name: &str, revision: u64, slot: &str) -> Option<PeerId> {
+        self.preparations(app, name).filter(|all| all.revision == revision)?.slots.get(slot)?.ready_on()
+    }
+
+    /// Solicits the prepared machines for the slots whose old task has ended, and takes those slots out of the plan.
+    /// This skips the back-off of pending tasks. A gang is auctioned as a whole and only prefers its machines.
+    pub(super) fn place_prepared(&mut self, app: &AppId, spec: &AppSpec, name: &str, plan: &mut Plan) {
+        let (Some(service), Some(all)) = (spec.services.get(name), self.preparations(app, name)) else { return };
+        let is_due = |one: &Preparation| {
+            let old = self.state.index().find(&one.owner, &one.replaces);
+            let has_ended = old.is_none_or(|old| old.claim.state.has_ended());
+            has_ended && one.ready_on().is_some() && one.solicitations < SOLICITATIONS_MAX && !service.gang
+        };
+        let mut due: Vec<Slot> =
+            plan.missing.extract_if(.., |slot| all.slots.get(&slot.slot).is_some_and(is_due)).collect();
+        if due.is_empty() {
+            return;
+        }
+        self.with_volumes(app, spec, name, &mut due);
+        let now = self.cx.now().ms;
+        for slot in due {
+            let one = self.preparations_mut(app, name).and_then(|all| all.slots.get_mut(&slot.slot));
+            let Some((machine, one)) = one.and_then(|one| Some((one.ready_on()?, one))) else { continue };
+            (one.solicitations, one.used_ms) = (one.solicitations + 1, now);
+            self.ask_alone(app, name, service, slot, machine, false);
+        }
+    }
+
+    /// Describes the preparations of a service by slot, for `rialto explain`.
+    pub(super) fn describe_preparations(&self, app: &AppId, name: &str) -> BTreeMap<&str, String> {
+        let describe = |one: &Preparation| match (&one.obstacle, one.target) {
+            (Some(obstacle), _) => obstacle.text.clone(),
+            (None, Some(Target { machine, ready: Some(_), .. })) => {
+                format!("its replacement is ready to start on {}", self.state.machine_name(&machine))
+            }
+            (None, Some(Target { machine, .. })) => {
+                let machine = self.state.machine_name(&machine);
+                format!("{machine} is obtaining the image, secrets and mounts of its replacement")
+            }
+            (None, None) => "the steward is looking for a machine for its replacement".into(),
+        };
+        let all = self.preparations(app, name).into_iter().flat_map(|all| &all.slots);
+        all.map(|(slot, one)| (slot.as_str(), describe(one))).collect()
+    }
+}

@@ -1,0 +1,138 @@
+//! Chooses the machine that prepares a replacement, or describes why there is none.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::Preparation;
+use crate::base::ids::{AppId, PeerId};
+use crate::brain::Brain;
+use crate::brain::agent::HOST_IMAGE;
+use crate::market::auction::free_share;
+use crate::market::reasons::FilterReason;
+use crate::model::app::registry_of;
+use crate::model::{Machine, Mode, Resources, ServiceSpec};
+use crate::placement::preemption::is_preemptible;
+use crate::steward::readiness::Obstacle;
+use crate::wire::PROTOCOL_SAFETY;
+use crate::wire::market::DeclineReason;
+
+/// Maximum number of distinct reasons in the description of an obstacle.
+const REASONS_MAX: usize = 3;
+
+/// A machine that the ledger shows as able to take a replacement.
+pub(super) struct Candidate {
+    pub machine: PeerId,
+    /// Whether the replacement fits only after the old task has ended.
+    pub in_place: bool,
+}
+
+/// How a replacement fits on a machine, according to the ledger. Earlier variants are better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Free,
+    ByPreemption,
+}
+
+impl Brain {
+    /// The best machine that has not rejected a preparation in this round. The order is that of an auction without the
+    /// old task, except that the old task's machine wins a tie.
+    pub(super) fn next_candidate(
+        &self,
+        app: &AppId,
+        name: &str,
+        service: &ServiceSpec,
+        one: &Preparation,
+    ) -> Result<Candidate, Obstacle> {
+        let index = self.state.index();
+        let is_active =
+            |one: &Preparation| index.find(&one.owner, &one.replaces).is_some_and(|old| !old.claim.state.has_ended());
+        let others = || self.preparations(app, name).into_iter().flat_map(|all| all.slots.values());
+        // The tasks on each machine once all prepared replacements have happened.
+        let mut has = self.tasks_by_machine(app, name);
+        for other in others().filter(|other| other.target.is_some()).chain([one]).filter(|one| is_active(one)) {
+            has.entry(other.owner).and_modify(|count| *count = count.saturating_sub(1));
+        }
+        others().filter_map(|other| other.target).for_each(|target| *has.entry(target.machine).or_default() += 1);
+        let crowd = self.spread_counts(app, name, service, &has);
+
+        let creates_volume = service.container.mounts.names(app).any(|(volume, _)| self.holder(&volume).is_none());
+        let only = match service.mode {
+            Mode::Global => self.machine_slots(app, name, service).get(&one.slot.slot).copied(),
+            // All tasks follow the first one to its new volume.
+            Mode::Replicated if creates_volume => others().find_map(|other| other.target).map(|target| target.machine),
+            Mode::Replicated => None,
+        };
+        let holders = index.image_name(&service.image).and_then(|image| index.images.get(image));
+        let is_obtainable = service.image == HOST_IMAGE || holders.is_some() || registry_of(&service.image).is_some();
+        let old = index.find(&one.owner, &one.replaces).filter(|_| is_active(one));
+        let mut reasons: BTreeMap<String, u32> = BTreeMap::new();
+        let mut ranked = Vec::new();
+        for peer in self.cluster.members().live().filter(|peer| only.is_none_or(|only| only == *peer)) {
+            let Some(machine) = index.machines.get(&peer) else { continue };
+            let count = has.get(&peer).copied().unwrap_or(0);
+            let old = old.filter(|old| old.owner == peer).map(|old| &old.claim.need);
+            let fit = match (one.rejections.get(&peer), self.passed_over(app, &peer, machine, service, count)) {
+                (Some(rejection), _) => Err(rejection.text.clone()),
+                (None, Some(FilterReason::Unfit(reason))) => Err(reason.to_string()),
+                (None, Some(_)) => Err("not available".into()),
+                // An older peer cannot be asked.
+                (None, None) if !is_obtainable && !self.state.supports(&peer, PROTOCOL_SAFETY) => {
+                    Err(DeclineReason::NoImage(service.image.clone()).to_string())
+                }
+                (None, None) => self.fit(&peer, machine, service, old).map_err(|reason| reason.to_string()),
+            };
+            match fit {
+                Err(reason) => *reasons.entry(reason).or_default() += 1,
+                Ok(fit) => {
+                    let has_image = holders.is_some_and(|holders| holders.contains_key(&peer));
+                    let free = Reverse(free_share(&machine.capacity, index.used(&peer)));
+                    let most = service.placement.max_per_machine;
+                    let in_place = old.is_some()
+                        && (most > 0 && count + 1 >= most || self.fit(&peer, machine, service, None).is_err());
+                    let rank = (fit, crowd.at(&peer, &machine.labels), peer != one.owner, !has_image, free);
+                    ranked.push((rank, peer, in_place));
+                }
+            }
+        }
+        match ranked.into_iter().min().filter(|_| one.may_ask_another()) {
+            Some((_, machine, in_place)) => Ok(Candidate { machine, in_place }),
+            None => Err(self.obstacle(one, reasons)),
+        }
+    }
+
+    /// Checks the ledger for capacity on a machine, not counting the resources `without`.
+    fn fit(
+        &self,
+        peer: &PeerId,
+        machine: &Machine,
+        service: &ServiceSpec,
+        without: Option<&Resources>,
+    ) -> Result<Fit, DeclineReason> {
+        let need = service.need();
+        if let Some(dimension) = machine.capacity.lacks(&Resources::default(), &need) {
+            return Err(DeclineReason::TooSmall(dimension));
+        }
+        let mut used = self.state.index().used(peer).clone();
+        without.into_iter().for_each(|old| used.sub(old));
+        if machine.capacity.lacks(&used, &need).is_none() {
+            return Ok(Fit::Free);
+        }
+        let claims = self.state.index().claims_of(peer);
+        let victims = claims.filter(|claim| !claim.state.has_ended() && is_preemptible(claim, service.priority));
+        victims.for_each(|victim| used.sub(&victim.need));
+        machine.capacity.lacks(&used, &need).map_or(Ok(Fit::ByPreemption), |lacks| Err(DeclineReason::Full(lacks)))
+    }
+
+    /// Describes an unsuccessful round by its first executor failure, or else by the most frequent reasons.
+    fn obstacle(&self, one: &Preparation, reasons: BTreeMap<String, u32>) -> Obstacle {
+        if let Some((peer, failure)) = one.rejections.iter().find(|(_, rejection)| rejection.is_failure) {
+            let text = format!("{} cannot prepare the new task: {}", self.state.machine_name(peer), failure.text);
+            return Obstacle { text, is_failure: true };
+        }
+        let mut reasons: Vec<(String, u32)> = reasons.into_iter().collect();
+        reasons.sort_by_key(|(_, count)| Reverse(*count));
+        let reasons = reasons.iter().take(REASONS_MAX).map(|(reason, count)| format!("{count} × {reason}"));
+        let text = format!("no machine can take the new task: {}", reasons.collect::<Vec<_>>().join(", "));
+        Obstacle { text, is_failure: false }
+    }
+}

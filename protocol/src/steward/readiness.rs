@@ -1,0 +1,62 @@
+//! The readiness of a service's replacements, as input to reconciliation.
+//!
+//! A rollout stops a task only when some machine has prepared its replacement. The steward keeps the preparations in
+//! memory and passes this summary to each plan.
+
+use std::collections::BTreeMap;
+
+use super::slot::Outdated;
+use crate::base::ids::ClaimId;
+
+/// The reason why no machine has prepared a replacement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Obstacle {
+    pub text: String,
+    /// Whether an executor failed to obtain the image, a secret or a mount. That counts as a failed task. Otherwise
+    /// the replacement fits nowhere, and waits like any pending task.
+    pub is_failure: bool,
+}
+
+/// The state of the preparations for one service.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Readiness {
+    /// Whether tasks are stopped without a preparation.
+    pub unchecked: bool,
+    /// The claims whose replacement can start, each with whether it fits only in the claim's place.
+    pub ready: BTreeMap<ClaimId, bool>,
+    /// By slot, the preparations that every candidate has rejected repeatedly.
+    pub obstacles: BTreeMap<String, Obstacle>,
+    /// Whether the last auction left tasks of the service unplaced.
+    pub unplaced: bool,
+    /// Whether that happened although no task of the service is about to free its resources.
+    pub crowded: bool,
+    /// The reasons from the auctions, once the shortage has lasted long enough to give up start-first.
+    pub shortage: Option<String>,
+}
+
+impl Readiness {
+    /// Allows every stop.
+    pub fn unchecked() -> Self {
+        Self { unchecked: true, ..Self::default() }
+    }
+
+    /// Whether the replacement of a task can start.
+    pub fn is_ready(&self, task: &Outdated) -> bool {
+        self.unchecked || self.ready.contains_key(&task.claim)
+    }
+
+    /// Whether the replacement of a task can start, but only after the task has ended.
+    pub fn needs_place_of(&self, task: &Outdated) -> bool {
+        self.ready.get(&task.claim) == Some(&true)
+    }
+
+    /// The number of slots whose preparation has failed.
+    pub fn failed(&self) -> u32 {
+        self.obstacles.values().filter(|obstacle| obstacle.is_failure).count() as u32
+    }
+
+    /// The obstacle to report: the first failure, or else the first of any kind.
+    pub fn obstacle(&self) -> Option<&Obstacle> {
+        self.obstacles.values().min_by_key(|obstacle| !obstacle.is_failure)
+    }
+}
