@@ -167,6 +167,15 @@ fn everywhere(
             found.push(format!("{app}.{name} on m{at} runs an old revision"));
         }
     }
+    // A global task outlasts the tasks that finish in place on a draining machine.
+    let runs_in_place = |at: &usize| {
+        let containers = world.machines[*at].executor.live.values();
+        containers.map(|one| &one.spec.task).any(|task| {
+            let spec = look(world, *at).and_then(|view| view.app(&task.app.name)).map(|app| app.spec);
+            spec.is_some_and(|spec| spec.services.get(&task.service).is_some_and(ServiceSpec::is_batch))
+        })
+    };
+    on.retain(|at, _| drained != Some(*at) || !runs_in_place(at));
     // The remaining containers are on machines that must have none.
     found.extend(
         on.values().map(|containers| format!("{app}.{name} is not desired but runs on {}", describe(containers))),

@@ -1,9 +1,12 @@
-//! Tests graceful machine shutdown and the following start.
+//! Tests graceful machine shutdown and the following start, and the order in which a drain stops tasks.
 
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::{Mode, ServiceSpec};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 const APP: &str = "shop";
+const AGENT: &str = "agent";
 
 /// Returns three machines with two tasks each.
 fn at_work(seed: u64) -> TestCluster {
@@ -79,4 +82,58 @@ fn a_start_does_not_end_an_operators_drain() {
     cluster.run(10_000);
     let states: Vec<String> = cluster.view(0).machines().into_iter().map(|row| row.state).collect();
     assert_eq!(states, ["alive", "draining", "alive"]);
+}
+
+/// Returns three machines with two tasks of one app each, and a global task of another app.
+fn with_global_service(seed: u64) -> TestCluster {
+    let mut cluster = at_work(seed);
+    cluster.deploy(AGENT, vec![("shipper", ServiceSpec { mode: Mode::Global, drain_ms: Some(0), ..service(1, 100) })]);
+    cluster.wait("one on each", 10_000, |cluster| cluster.by_machine(AGENT) == [1, 1, 1]);
+    cluster.run(1_000);
+    cluster
+}
+
+#[test]
+fn a_drain_and_a_shutdown_stop_global_tasks_last() {
+    for seed in 1..=5 {
+        for request in [Request::Drain { on: true }, Request::ShutDown] {
+            let mut cluster = with_global_service(seed);
+            cluster.world.ask(1, 0, request);
+            cluster.wait("an empty machine", 15_000, |cluster| {
+                let live = &cluster.world.machines[1].executor.live;
+                let has_others = live.values().any(|one| one.spec.task.app.name == APP);
+                assert!(!has_others || cluster.by_machine(AGENT)[1] == 1, "SEED={seed}: the global task stopped first");
+                live.is_empty()
+            });
+            assert_eq!(cluster.by_machine(AGENT), [1, 0, 1]);
+        }
+    }
+}
+
+#[test]
+fn a_global_task_that_waits_for_others_survives_an_undrain_but_not_its_apps_removal() {
+    let mut cluster = with_global_service(1);
+    // These tasks fit nowhere else, so they stay for 30 s.
+    cluster.deploy("big", vec![("db", service(3, 3_000))]);
+    cluster.wait("one on each", 10_000, |cluster| cluster.by_machine("big") == [1, 1, 1]);
+    let claim = |cluster: &TestCluster| {
+        let mut live = cluster.world.machines[1].executor.live.iter();
+        live.find(|(_, one)| one.spec.task.app.name == AGENT).map(|(claim, _)| *claim)
+    };
+    let before = claim(&cluster);
+    for on in [true, false] {
+        cluster.world.ask(1, 0, Request::Drain { on });
+        cluster.run(10_000);
+    }
+    cluster.scale("big", 0);
+    cluster.run(10_000);
+    assert_eq!(claim(&cluster), before);
+
+    cluster.scale("big", 3);
+    cluster.wait("one on each", 10_000, |cluster| cluster.by_machine("big") == [1, 1, 1]);
+    cluster.world.ask(1, 0, Request::Drain { on: true });
+    cluster.run(5_000);
+    cluster.ask(Request::Remove { change: ChangeId([99; 16]), author: "test".into(), app: AGENT.into() });
+    cluster.wait("no global task", 10_000, |cluster| cluster.running(AGENT) == 0);
+    assert_eq!(cluster.by_machine("big"), [1, 1, 1]);
 }

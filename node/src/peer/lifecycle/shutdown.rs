@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::Request;
+use rialto_protocol::model::Mode;
 use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -109,20 +110,27 @@ pub fn orphans(data: &Path) -> io::Result<Vec<ClaimId>> {
     Ok(left.filter_map(|dir| ClaimId::from_hex(dir.file_name().to_str()?)).collect())
 }
 
-/// Returns the grace period, in milliseconds, of each local claim whose container may be running.
+/// Returns the grace period, in milliseconds, of each local claim whose container may be running. That of a global
+/// task includes the time that it waits for the others.
 fn live_tasks(view: View<'_>, me: &PeerId) -> Vec<u64> {
     let apps: BTreeSet<String> = view.tasks(&TaskFilter::default()).into_iter().map(|row| row.app).collect();
-    let mut live = Vec::new();
+    let (mut live, mut global) = (Vec::new(), Vec::new());
     for app in apps {
         let spec = view.app(&app).map(|app| app.spec).unwrap_or_default();
         let may_live = ["accepted", "starting", "running", "stopping"];
         for claim in view.claims(&app) {
             if claim.owner == *me && may_live.contains(&claim.row.state.as_str()) {
-                let grace_ms = spec.services.get(&claim.row.service).map_or(10_000, |service| service.grace_ms());
-                live.push(grace_ms);
+                let service = spec.services.get(&claim.row.service);
+                let grace_ms = service.map_or(10_000, |service| service.grace_ms() + service.drain_ms());
+                match service.is_some_and(|service| service.mode == Mode::Global) {
+                    true => global.push(grace_ms),
+                    false => live.push(grace_ms),
+                }
             }
         }
     }
+    let others_ms = live.iter().max().map_or(0, |longest| longest + KILL_MAX.as_millis() as u64);
+    live.extend(global.into_iter().map(|grace_ms| others_ms + grace_ms));
     live
 }
 

@@ -7,10 +7,12 @@
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
+//! - `global`: stops the tasks of global services last when the machine drains.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 
 mod claims;
+mod global;
 mod isolation;
 mod leases;
 mod offers;
@@ -24,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{AppId, ClaimId};
 use crate::market::bidder::Bidder;
+use crate::wire::StopReason;
 
 /// The image name that stands for the host's own file system.
 pub(super) const HOST_IMAGE: &str = "host";
@@ -53,6 +56,10 @@ pub(super) struct Agent {
     no_executor: Option<String>,
     /// Stopping claims that receive no new traffic, each with the monotonic end of its drain period in ms.
     draining: BTreeMap<ClaimId, u64>,
+    /// Global tasks that stop once the other tasks of this draining machine have ended.
+    deferred: BTreeMap<ClaimId, StopReason>,
+    /// The monotonic time until which stop commands from a cancelled drain may still arrive, in ms.
+    stale_stops_until_ms: u64,
     /// Claims with a lease that was requested and not yet released.
     leases: BTreeSet<ClaimId>,
     /// The earliest run-time deadline of any task, as monotonic time in ms.

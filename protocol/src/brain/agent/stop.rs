@@ -33,7 +33,7 @@ impl Brain {
             || self.cx.has(InjectedBug::AnyoneStops)
             || app.is_none_or(|app| self.may_steward(&app, &by))
         {
-            self.stop_claim(id, why);
+            self.stop_or_defer(id, why);
         } else {
             self.cx.report(Some(by), BadInput::Usurped);
         }

@@ -361,7 +361,7 @@ impl Brain {
         }
     }
 
-    fn drains(&self) -> bool {
+    pub(super) fn drains(&self) -> bool {
         self.state.index().machines.get(&self.cx.me()).is_some_and(|machine| machine.draining)
     }
 
@@ -381,6 +381,7 @@ impl Brain {
         self.expire_preparations();
         self.follow_apps();
         self.isolation_tick();
+        self.stop_deferred();
         self.stop_drained();
         self.stop_overdue();
         if std::mem::take(&mut self.agent.capacity_freed) {

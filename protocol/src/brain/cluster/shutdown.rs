@@ -14,7 +14,6 @@ use crate::brain::context::Context;
 use crate::brain::state::State;
 use crate::membership;
 use crate::model::Machine;
-use crate::wire::StopReason;
 
 /// How long after its own start a peer waits for the other machines, in ms.
 const RETURN_MS: u64 = 60_000;
@@ -46,7 +45,7 @@ impl Brain {
             self.write_machine(Machine { draining: true, switched_off: true, ..machine });
         }
         self.cluster.resuming = false;
-        self.end_all(StopReason::Draining);
+        self.stop_for_shutdown();
     }
 
     /// Ends the drain of a machine that was shut down, now that it knows the state of its tasks.
