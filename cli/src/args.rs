@@ -35,7 +35,7 @@ pub use images::Image;
 use images::image;
 pub use locks::{Elect, Lock, Locks};
 pub use logins::{Login, Logout};
-pub use machines::{Invite, Machine};
+pub use machines::{Invite, InviteAction, Machine};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use scheduling::{Explain, Foresee, Rebalance};
 pub use volumes::{OneVolume, Secret, Volume};

@@ -195,6 +195,7 @@ fn image_commands_report_progress() {
             response.json(json!({"machines": [{"machine": "m1", "images": [], "bytes": 0},
                 {"machine": "m2", "images": [], "bytes": 0, "error": "no connection"}]}));
         }
+        ("GET", "/v1/dependents?kind=image&name=web") => response.json(json!({"dependents": [{"name": "shop.web"}]})),
         other => panic!("{other:?}"),
     });
     let (code, out, err) = invoke(&peer, "image pull r.example/web");
@@ -206,6 +207,7 @@ fn image_commands_report_progress() {
     assert!(code == 3 && err.contains("no machine has the image"), "{err}");
     let (code, _, err) = invoke(&peer, "image rm --force web");
     assert!(code == 0 && err.contains("m1: removed web, freed 1 MiB"), "{err}");
+    assert!(err.starts_with("warning: image web is in use by shop.web\n"), "{err}");
     let (code, _, err) = invoke(&peer, "image gc --unused 7d");
     assert!(code == 1 && err.contains("m2: no connection"), "{err}");
 }

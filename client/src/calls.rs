@@ -9,12 +9,12 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Method;
 use hyper::body::Frame;
 use rialto_protocol::api::{
-    App, AppEvent, AppEvents, Apps, Changed, DISK_FAULT, DeployBody, DispatchBody, Doctor, Envelope, EventRow, Events,
-    Explanation, Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited, LockEntry,
-    LockEntryBody, LockLine, LockQueue, LockQueues, LockSession, LockSessionBody, Locks, LogLine, LoginBody, LoginRow,
-    Logins, Machines, OutdatedSecrets, PullLine, Pulls, Rebalance, Resolved, RollbackBody, RolloutBody, Rollouts,
-    RunBody, ScaleBody, SecretBody, SecretSet, Secrets, Stats, Status, TaskRow, Tasks, TypedHistory, TypedStatus,
-    VolumeBody, VolumeRow, Volumes,
+    App, AppEvent, AppEvents, Apps, Changed, DISK_FAULT, Dependents, DeployBody, DispatchBody, Doctor, Envelope,
+    EventRow, Events, Explanation, Freed, History, ImageDetail, ImageRow, Images, ImagesBody, InviteBody, Invited,
+    LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues, LockSession, LockSessionBody, Locks, LogLine, LoginBody,
+    LoginRow, Logins, Machines, ObjectKind, OutdatedSecrets, PullLine, Pulls, Rebalance, Resolved, RollbackBody,
+    RolloutBody, Rollouts, RunBody, ScaleBody, SecretBody, SecretSet, Secrets, Stats, Status, TaskRow, Tasks,
+    TypedHistory, TypedStatus, VolumeBody, VolumeRow, Volumes,
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -181,6 +181,23 @@ impl Client {
         query.add("force", force.then_some("true"));
         query.add("last", last.map(|last| last.to_string()).as_deref());
         self.call_json(Call::bare(Method::DELETE, query.0)).await
+    }
+
+    /// Lists the users of an object (`GET /v1/dependents`). `machine` selects among volumes of one name, and `force`
+    /// resolves a machine's name as a forced removal does.
+    pub async fn dependents(
+        &self,
+        kind: ObjectKind,
+        name: &str,
+        machine: Option<&str>,
+        force: bool,
+    ) -> Result<Envelope<Dependents>, Error> {
+        let mut query = Query::new("/v1/dependents");
+        query.add("kind", Some(kind.name()));
+        query.add("name", Some(name));
+        query.add("machine", machine);
+        query.add("force", force.then_some("true"));
+        self.call_json(Call::get(query.0)).await
     }
 
     /// Releases the replacements that are held back after a mass failure (`POST /v1/machines/unfreeze`).

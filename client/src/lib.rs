@@ -18,6 +18,7 @@ mod backup;
 mod calls;
 mod endpoint;
 mod error;
+mod invitations;
 mod lines;
 mod session;
 mod transport;

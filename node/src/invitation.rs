@@ -17,6 +17,9 @@ pub const TOKEN_CHARS_MAX: usize = 4096;
 const CHECKSUM_BYTES: usize = 4;
 /// Maximum number of addresses in a token.
 pub const ADDRESSES_MAX: usize = 16;
+/// Maximum number of other members in the token of a reusable invitation, and of addresses for each.
+const MEMBERS_MAX: usize = 8;
+const MEMBER_ADDRESSES_MAX: usize = 3;
 
 /// The secret of an invitation, known only to the inviter and the token's holder.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +48,45 @@ pub struct Invitation {
     pub secret: Secret,
     /// The inviter's addresses as `IP:PORT`, the most likely first.
     pub addresses: Vec<String>,
+}
+
+/// The contents of a reusable invitation's token. It also decodes as an [`Invitation`].
+#[derive(Serialize, Deserialize)]
+struct Reusable {
+    cluster: ClusterId,
+    inviter: PeerId,
+    invitation: InvitationId,
+    secret: Secret,
+    addresses: Vec<String>,
+    /// Other members that can accept the invitation, with their addresses.
+    members: Vec<(PeerId, Vec<String>)>,
+}
+
+/// Adds other members to a token. Returns the token and the number of members in it, including the inviter.
+pub(crate) fn with_members(token: String, mut members: Vec<(PeerId, Vec<String>)>) -> (String, u32) {
+    let Ok(Invitation { cluster, inviter, invitation, secret, addresses }) = Invitation::parse(&token) else {
+        return (token, 1);
+    };
+    for (_, addresses) in &mut members {
+        addresses.retain(|address| address.parse::<SocketAddr>().is_ok());
+        addresses.truncate(MEMBER_ADDRESSES_MAX);
+    }
+    members.retain(|(_, addresses)| !addresses.is_empty());
+    members.truncate(MEMBERS_MAX);
+    let count = members.len() as u32 + 1;
+    (to_token(&Reusable { cluster, inviter, invitation, secret, addresses, members }), count)
+}
+
+/// Returns a copy of a token's invitation for each member other than the inviter, with that member in the inviter's
+/// place.
+pub(crate) fn alternatives(token: &str) -> Vec<Invitation> {
+    let Some(Reusable { cluster, invitation, secret, members, .. }) =
+        payload(token).ok().and_then(|bytes| wire::decode(&bytes).ok())
+    else {
+        return Vec::new();
+    };
+    let at = |(inviter, addresses)| Invitation { cluster, inviter, invitation, secret: secret.clone(), addresses };
+    members.into_iter().take(MEMBERS_MAX).map(at).collect()
 }
 
 /// The reason why a token is invalid.
@@ -76,38 +118,47 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     first
 }
 
+fn to_token(contents: &impl Serialize) -> String {
+    let mut bytes = wire::encode(contents);
+    let check = checksum(&bytes);
+    bytes.extend(check);
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// Checks a token's form and checksum, and returns its encoded contents.
+fn payload(text: &str) -> Result<Vec<u8>, TokenError> {
+    let text = text.trim();
+    if text.len() > TOKEN_CHARS_MAX {
+        return Err(TokenError::TooLong);
+    }
+    let Some(body) = text.strip_prefix(PREFIX) else {
+        let version = text.split_once('.').map(|(version, _)| version).filter(|version| {
+            let number = version.strip_prefix("rialto").unwrap_or_default();
+            !number.is_empty() && number.len() <= 4 && number.bytes().all(|digit| digit.is_ascii_digit())
+        });
+        return Err(version.map_or(TokenError::NotAToken, |version| TokenError::Version(version.to_string())));
+    };
+    let stray = |c: &char| !(c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    if let Some(stray) = body.chars().find(stray) {
+        return Err(TokenError::Character(stray));
+    }
+    let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| TokenError::Damaged)?;
+    let (bytes, check) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(TokenError::Damaged)?;
+    if *check != checksum(bytes) {
+        return Err(TokenError::Damaged);
+    }
+    Ok(bytes.to_vec())
+}
+
 impl Invitation {
     /// Encodes the invitation as a token.
     pub fn encode(&self) -> String {
-        let mut bytes = wire::encode(self);
-        let check = checksum(&bytes);
-        bytes.extend(check);
-        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+        to_token(self)
     }
 
     /// Parses a token, ignoring surrounding whitespace.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let text = text.trim();
-        if text.len() > TOKEN_CHARS_MAX {
-            return Err(TokenError::TooLong);
-        }
-        let Some(body) = text.strip_prefix(PREFIX) else {
-            let version = text.split_once('.').map(|(version, _)| version).filter(|version| {
-                let number = version.strip_prefix("rialto").unwrap_or_default();
-                !number.is_empty() && number.len() <= 4 && number.bytes().all(|digit| digit.is_ascii_digit())
-            });
-            return Err(version.map_or(TokenError::NotAToken, |version| TokenError::Version(version.to_string())));
-        };
-        let stray = |c: &char| !(c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
-        if let Some(stray) = body.chars().find(stray) {
-            return Err(TokenError::Character(stray));
-        }
-        let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| TokenError::Damaged)?;
-        let (bytes, check) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(TokenError::Damaged)?;
-        if *check != checksum(bytes) {
-            return Err(TokenError::Damaged);
-        }
-        let invitation: Invitation = wire::decode(bytes).map_err(|_| TokenError::Damaged)?;
+        let invitation: Invitation = wire::decode(&payload(text)?).map_err(|_| TokenError::Damaged)?;
         if !(1..=ADDRESSES_MAX).contains(&invitation.addresses.len()) {
             return Err(TokenError::Addresses(invitation.addresses.len()));
         }
@@ -150,6 +201,19 @@ mod tests {
         let with = |addresses: Vec<String>| bad(&Invitation { addresses, ..invitation() }.encode());
         assert_eq!(with(vec![]), TokenError::Addresses(0));
         assert_eq!(with(vec!["host:1".into()]), TokenError::Address("host:1".into()));
+    }
+
+    #[test]
+    fn the_largest_reusable_token_fits_and_names_other_members() {
+        let addresses = vec!["[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".to_string(); ADDRESSES_MAX];
+        let first = Invitation { addresses: addresses.clone(), ..invitation() };
+        assert_eq!(alternatives(&first.encode()), []);
+        let (token, count) =
+            with_members(first.encode(), (10..30).map(|n| (PeerId([n; 32]), addresses.clone())).collect());
+        assert_eq!((Invitation::parse(&token), count), (Ok(first.clone()), 9));
+        let others = alternatives(&token);
+        let second = Invitation { inviter: PeerId([10; 32]), addresses: addresses[..3].to_vec(), ..first };
+        assert_eq!((others.len(), &others[0]), (8, &second));
     }
 
     #[test]

@@ -94,6 +94,10 @@ pub enum Request {
     ShutDown,
     /// Creates an invitation. The driver generates the secret and passes its hash.
     Invite { invitation: InvitationId, secret_hash: [u8; 32], uses: u32, ttl_ms: u64 },
+    /// Creates an invitation that every member honours, any number of times.
+    InviteReusable { invitation: InvitationId, secret_hash: [u8; 32], ttl_ms: u64 },
+    /// Revokes an invitation. Admissions with it that this peer has not seen are undone.
+    Revoke { invitation: InvitationId, inviter: PeerId },
     /// Admits a joining machine that presented an invitation in `hello`.
     Admit { key: PeerId, cluster: ClusterId, invitation: InvitationId, secret_hash: [u8; 32] },
     /// Reports that the machine has an image, or no longer has it.

@@ -80,6 +80,12 @@ impl World {
         self.join(machine, at_ms);
     }
 
+    /// Powers a machine off and gives it an empty disk and a new identity. It does not join by itself.
+    pub fn reinstall(&mut self, machine: usize) {
+        self.crash_keeping(machine, true, 0);
+        self.renew(machine);
+    }
+
     /// Handles a retired identity: the operator moves the data directory away and rejoins the machine.
     pub(super) fn retire(&mut self, machine: usize, process: u64) {
         if self.machines[machine].process == process {

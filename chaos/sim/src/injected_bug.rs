@@ -23,7 +23,7 @@ pub enum InjectedBug {
 }
 
 /// All injected bugs. Each entry has the name, the bug, the invariant that must detect it, and a description.
-pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 40] = [
+pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 41] = [
     ("boast-room", InjectedBug::BoastRoom, "capacity", "a driver reports twice its machine's capacity"),
     (
         "blind-executors",
@@ -152,6 +152,12 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 40] = [
         InjectedBug::Brain(BrainBug::BackUpOwnChanges),
         "backup-restores",
         "a backup holds only the changes that the peer wrote itself",
+    ),
+    (
+        "keep-void-admissions",
+        InjectedBug::Brain(BrainBug::KeepVoidAdmissions),
+        "admissions-valid",
+        "a machine that joined with a revoked invitation during a partition stays",
     ),
     (
         "forget-volumes",

@@ -8,7 +8,8 @@
 //!
 //! | Role | Modules |
 //! |---|---|
-//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`; [`parallel`] runs many seeds |
+//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations` |
+//! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
@@ -28,6 +29,7 @@ pub mod foresee;
 mod hostile;
 pub mod injected_bug;
 pub mod invariants;
+mod invitations;
 mod joining;
 mod leases;
 mod links;

@@ -185,6 +185,9 @@ pub fn run(settings: &Settings) -> Outcome {
         if run.world.promises.is_kept() {
             run.check_priority_order();
         }
+        if run.world.promises.is_kept() && SimRng::new(*seed, "has invitations").chance(0.4) {
+            run.world.exercise_invitations(*seed);
+        }
     }
     Outcome {
         violations: run.world.promises.violations().to_vec(),
@@ -267,6 +270,7 @@ impl Run {
 
     /// Runs the periodic checks: probes, deadlines and quiet periods.
     fn look(&mut self) {
+        self.world.rejoin_undone_machines();
         let now = self.world.now_ms();
         let world = &self.world;
         self.probes.retain(|probe| !probe.runs(world) && !probe.is_void(world));
@@ -387,6 +391,7 @@ impl Run {
             if self.world.now_ms() >= self.faults_ended_ms + KNOWN_MS {
                 self.work.release_volumes(&mut self.world);
             }
+            self.world.rejoin_undone_machines();
             self.rejoin_unknown_machines();
             let now = self.world.now_ms();
             let over = since.is_some_and(|since| now - since >= SETTLED_MS);

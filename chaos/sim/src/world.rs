@@ -125,6 +125,8 @@ pub struct World {
     pub answers: VecDeque<Response>,
     /// The durable records of each change, by change ID. Several peers may have received and written the same change.
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
+    /// The peers that each identity has asked for admission.
+    pub(super) introducers: BTreeMap<PeerId, BTreeSet<PeerId>>,
     pub counts: Counts,
     pub plant: Option<InjectedBug>,
 }
@@ -167,6 +169,7 @@ impl World {
             earlier: BTreeSet::new(),
             answers: VecDeque::new(),
             changes: HashMap::new(),
+            introducers: BTreeMap::new(),
             counts: Counts::default(),
             plant: None,
         }
@@ -284,6 +287,19 @@ impl World {
             _ => None,
         };
         self.request(machine, Requester::Outside { ticket, change }, request);
+    }
+
+    /// Sends a request to a brain and runs until it responds. Returns `None` if it does not within ten seconds.
+    pub fn call(&mut self, machine: usize, request: Request) -> Option<Result<Reply, RequestError>> {
+        const TICKET: u64 = u64::MAX - 1;
+        self.ask(machine, TICKET, request);
+        for _ in 0..2_000 {
+            if let Some(at) = self.answers.iter().position(|answer| answer.ticket == TICKET) {
+                return self.answers.remove(at).map(|answer| answer.reply);
+            }
+            self.run_until(self.now_ms() + 5);
+        }
+        None
     }
 
     pub(super) fn request(&mut self, machine: usize, requester: Requester, request: Request) {

@@ -53,6 +53,11 @@ impl Machine {
         &self.name
     }
 
+    /// Sets the name that the peer gets at its next start.
+    pub fn rename(&mut self, name: &str) {
+        self.name = name.into();
+    }
+
     /// The address at which other machines reach this one.
     pub fn address(&self) -> Ipv4Addr {
         self.address

@@ -13,7 +13,7 @@ use rialto_chaos::netns::{Machine, run, until};
 use crate::{TIMEOUT, app_file, at_most, live, three};
 
 /// A pseudo-terminal with `rialto` running on it.
-struct Terminal {
+pub struct Terminal {
     keys: File,
     /// The slave side, used to resize the terminal.
     end: OwnedFd,
@@ -22,7 +22,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn begin(machine: &Machine, columns: u16, rows: u16, arguments: &[&str]) -> Self {
+    pub fn begin(machine: &Machine, columns: u16, rows: u16, arguments: &[&str]) -> Self {
         let (master, end) = openpty(None, None).map(|pair| (pair.master, pair.slave)).unwrap();
         let rialto = machine.cli_command(arguments);
         // As the controlling terminal, it makes the kernel send SIGWINCH on a resize.
@@ -47,11 +47,11 @@ impl Terminal {
         resize(&self.end, columns, rows);
     }
 
-    fn press(&mut self, keys: &str) {
+    pub fn press(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
-    fn until_shown(&self, text: &str) {
+    pub fn until_shown(&self, text: &str) {
         let probe = || match self.shown.lock().unwrap().clone() {
             shown if shown.contains(text) => Ok(()),
             shown => Err(format!("{shown:?}")),
@@ -60,7 +60,7 @@ impl Terminal {
     }
 
     /// Waits for `rialto` to exit and returns its exit code.
-    fn code(mut self) -> i32 {
+    pub fn code(mut self) -> i32 {
         let ended = || match self.program.try_wait().unwrap() {
             Some(status) => Ok(status.code().unwrap()),
             None => Err(format!("{:?}", self.shown.lock().unwrap())),

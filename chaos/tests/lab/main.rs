@@ -20,6 +20,7 @@ mod lab_faults;
 mod lab_firewall;
 mod lab_foresee;
 mod lab_full_disk;
+mod lab_guards;
 mod lab_histories;
 mod lab_invalid_input;
 mod lab_join;

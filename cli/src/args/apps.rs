@@ -137,7 +137,7 @@ Examples:
 A service is restarted by a rollout, as if it had been changed. The command waits until the new
 tasks are ready.")]
 pub struct Restart {
-    /// App, service or task.
+    /// App, service or task, or the claim ID of one copy of a task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: String,
     /// Do not wait for the new tasks to run.

@@ -73,6 +73,9 @@ Examples:
         /// Remove an image even if an app uses it.
         #[arg(short, long)]
         force: bool,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Delete layers that no image or running task needs, on all machines.
     #[command(

@@ -38,4 +38,7 @@ pub struct Logout {
     /// Registry, `HOST[:PORT]`.
     #[arg(value_name = "REGISTRY")]
     pub registry: String,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
 }

@@ -58,8 +58,9 @@ Examples:
   rialto machine rm --force m2                # a machine that is still up
   rialto machine rm --force --last 4711 m2    # its key was stolen after record 4711
 
-The machine's tasks are replaced, and the machine cannot rejoin. If two machines share the name,
-the one that is down is removed.")]
+The machine's tasks are replaced, and the invitation that it joined with is revoked unless it is
+reusable. If two machines share the name and only one is down, that one is removed. With --force, a
+shared name is rejected.")]
     Rm {
         /// Name or ID of the machine.
         machine: String,
@@ -73,24 +74,56 @@ the one that is down is removed.")]
         /// each machine has written.
         #[arg(long, value_name = "SEQ")]
         last: Option<u64>,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Start the replacements that are held back after a mass failure.
     #[command(after_help = "Example:\n  rialto machine unfreeze")]
     Unfreeze,
 }
 
-/// Create a token that lets machines join the cluster.
+/// Create, list and revoke the tokens that let machines join the cluster.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto invite                    # valid for one day and ten machines
   rialto invite --ttl 1h --uses 1
-  rialtod --join TOKEN             # on the new machine")]
+  rialto invite --reusable --ttl 30d
+  rialtod --join TOKEN             # on the new machine
+  rialto invite ls
+  rialto invite revoke 5c1e0a77b3d2")]
 pub struct Invite {
+    #[command(subcommand)]
+    pub action: Option<InviteAction>,
     /// Time until the token expires.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = human::duration)]
     pub ttl: Duration,
     /// Number of machines that may join with the token.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: u32,
+    /// Admit any number of machines, through any member; the token survives the removal of machines.
+    #[arg(long, conflicts_with = "uses")]
+    pub reusable: bool,
+}
+
+/// The subcommands of `rialto invite`.
+#[derive(Debug, Subcommand)]
+pub enum InviteAction {
+    /// List the open invitations of all members, without their tokens.
+    #[command(visible_alias = "list", after_help = "Example:\n  rialto invite ls -o json")]
+    Ls,
+    /// Revoke invitations; the machines that joined with them stay.
+    #[command(after_help = "\
+Examples:
+  rialto invite revoke 5c1e0a77b3d2
+  rialto invite revoke \"$TOKEN\"
+
+A machine whose admission has not reached the connected peer, for example during a partition, is
+removed when the partition heals.")]
+    Revoke {
+        /// IDs from `rialto invite ls`, or tokens.
+        #[arg(value_name = "ID|TOKEN", required = true)]
+        invitations: Vec<String>,
+    },
 }

@@ -90,6 +90,8 @@ fn invalid_arguments_are_rejected() {
         "rebalance m1",
         "rebalance --dry-run=maybe",
         "invite --uses 0",
+        "invite --reusable --uses 2",
+        "invite revoke",
         "invite --ttl forever",
         "image import",
         "completion cmd",

@@ -150,5 +150,8 @@ Examples:
         /// Names of the secrets.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
     },
 }

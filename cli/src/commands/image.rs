@@ -4,9 +4,10 @@ mod import;
 mod pull;
 
 use rialto_client::Client;
-use rialto_protocol::api::{FreedRow, ImageDetail, ImageRow};
+use rialto_protocol::api::{FreedRow, ImageDetail, ImageRow, ObjectKind};
 use rialto_protocol::model::health::HealthTest;
 
+use super::in_use::Removal;
 use crate::args::{Format, Image};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
@@ -38,7 +39,11 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
             let detail = client.image(&name).await?.data;
             out.data(&detail, || inspected(&detail))
         }
-        Image::Rm { names, force } => {
+        Image::Rm { names, force, yes } => {
+            // Without --force, the peer refuses to remove an image that is in use, and names its users.
+            for name in names.iter().filter(|_| force) {
+                Removal::of(ObjectKind::Image, name).confirm(client, yes).await?;
+            }
             let (mut all, mut failed) = (Vec::new(), None);
             for name in names {
                 match client.remove_image(&name, force).await {

@@ -1,18 +1,90 @@
-//! `rialto invite`: creates a join token.
+//! `rialto invite`: creates, lists and revokes invitations.
 
 use rialto_client::Client;
+use rialto_protocol::api::{InvitationRow, listed};
 
-use crate::args::Invite;
+use crate::args::{Invite, InviteAction};
 use crate::exit::Failure;
-use crate::human;
 use crate::output::{Output, report};
+use crate::{human, table};
+
+/// The number of digits shown of an invitation's ID.
+const ID_DIGITS: usize = 12;
 
 pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), Failure> {
-    let invited = client.invite(invite.ttl, invite.uses).await?.data;
-    let uses = human::count(u64::from(invited.uses), "machine");
+    match &invite.action {
+        None => create(client, out, &invite).await,
+        Some(InviteAction::Ls) => {
+            let all = client.invitations().await?.data;
+            all.remarks.iter().for_each(report);
+            if all.invitations.is_empty() {
+                report("no open invitations; create one with `rialto invite`");
+            }
+            out.data(&all.invitations, || rows(&all.invitations))
+        }
+        Some(InviteAction::Revoke { invitations }) => revoke(client, out, invitations).await,
+    }
+}
+
+async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Failure> {
+    let uses = (!invite.reusable).then_some(invite.uses);
+    let issued = client.create_invitation(invite.ttl, uses).await?.data;
+    let machines = uses.map_or("any number of machines".into(), |uses| human::count(uses.into(), "machine"));
     report(format!(
-        "token is valid for {uses} until {}; on each new machine, run `rialtod --join TOKEN`",
-        invited.expires_at
+        "token is valid for {machines} until {}; on each new machine, run `rialtod --join TOKEN`",
+        issued.expires_at
     ));
-    out.data(&invited, || invited.token.clone())
+    if let Some(id) = &issued.id {
+        report(format!("to revoke it, run `rialto invite revoke {}`", short(id)));
+    }
+    if issued.reusable && issued.contacts == 1 {
+        report(
+            "warning: the token has the address of only this machine, because no other member is up; a token that \
+             you create later also works while this machine is down",
+        );
+    }
+    out.data(&issued, || issued.token.clone())
+}
+
+/// Revokes each invitation. A failure does not keep the others from being revoked.
+async fn revoke(client: &Client, out: Output, invitations: &[String]) -> Result<(), Failure> {
+    let (mut all, mut exit) = (Vec::new(), None);
+    for invitation in invitations {
+        match client.revoke_invitation(invitation.trim()).await {
+            Ok(answer) => {
+                let revoked = answer.data;
+                report(match revoked.changed {
+                    true => format!("revoked invitation {}", short(&revoked.id)),
+                    false => format!("invitation {} was already revoked", short(&revoked.id)),
+                });
+                if !revoked.machines.is_empty() {
+                    report(format!("the machines that joined with it stay: {}", listed(revoked.machines.clone())));
+                }
+                all.push(revoked);
+            }
+            Err(error) => {
+                let failure = Failure::from(error);
+                failure.print();
+                exit = exit.or(Some(failure.exit));
+            }
+        }
+    }
+    out.data(&all, String::new)?;
+    exit.map_or(Ok(()), |exit| Err(Failure::silent(exit)))
+}
+
+fn short(id: &str) -> &str {
+    id.get(..ID_DIGITS).unwrap_or(id)
+}
+
+fn rows(invitations: &[InvitationRow]) -> String {
+    if invitations.is_empty() {
+        return String::new();
+    }
+    let cells = |row: &InvitationRow| {
+        let uses = row.uses_left.map_or("reusable".into(), |uses| uses.to_string());
+        vec![short(&row.id).into(), row.inviter.clone(), uses, row.expires_at.clone(), listed(row.machines.clone())]
+    };
+    let header = ["ID", "INVITER", "USES LEFT", "EXPIRES", "JOINED"];
+    table::table(&header, &["JOINED"], &invitations.iter().map(cells).collect::<Vec<_>>())
 }

@@ -3,8 +3,9 @@
 use std::io::{self, IsTerminal, Read};
 
 use rialto_client::Client;
-use rialto_protocol::api::{LoginBody, LoginRow};
+use rialto_protocol::api::{LoginBody, LoginRow, ObjectKind};
 
+use super::in_use::Removal;
 use crate::args::{Login, Logout};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
@@ -29,6 +30,7 @@ pub async fn login(client: &Client, out: Output, login: Login) -> Result<(), Fai
 }
 
 pub async fn logout(client: &Client, out: Output, logout: Logout) -> Result<(), Failure> {
+    Removal::of(ObjectKind::Login, &logout.registry).confirm(client, logout.yes).await?;
     let row = client.log_out(&logout.registry).await?.data;
     report(format!("logged out of {}", row.registry));
     out.data(&row, String::new)

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use rialto_client::Client;
-use rialto_protocol::api::MachineRow;
+use rialto_protocol::api::{MachineRow, ObjectKind};
 
+use super::in_use::Removal;
 use crate::args::Machine;
 use crate::exit::Failure;
 use crate::output::{Output, report};
@@ -43,9 +44,14 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             report(format!("draining {machine}: it accepts no new tasks and its tasks are moving"));
             Ok(())
         }
-        Machine::Rm { machine, force, last } => {
+        Machine::Rm { machine, force, last, yes } => {
+            let removal = Removal { force: force || last.is_some(), ..Removal::of(ObjectKind::Machine, &machine) };
+            removal.confirm(client, yes).await?;
             let removed = client.remove_machine(&machine, force, last).await?;
             report(format!("removed {machine} from the cluster"));
+            for id in removed["revoked"].as_array().into_iter().flatten().filter_map(|id| id.as_str()) {
+                report(format!("revoked invitation {id}, which it joined with"));
+            }
             out.data(&removed, String::new)
         }
         Machine::Confirm { machine } => {

@@ -3,7 +3,7 @@
 //! `deadline` enforces `--timeout`, and `disk_watch` reports a full disk while a command waits.
 //!
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
-//! `--watch`, and `wait` also has the retry helpers that other commands use.
+//! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
 
 mod backup;
 mod cp;
@@ -18,6 +18,7 @@ mod explain;
 mod foresee;
 mod history;
 mod image;
+mod in_use;
 mod invite;
 mod lock;
 mod lock_program;

@@ -1,7 +1,7 @@
 //! `rialto port`: lists the published ports of running tasks.
 
 use rialto_client::Client;
-use rialto_protocol::api::{ErrorCode, TaskRow};
+use rialto_protocol::api::{ErrorCode, MachineRow, TaskRow, listed};
 use serde::Serialize;
 
 use crate::args::Port;
@@ -33,11 +33,16 @@ pub async fn port(client: &Client, out: Output, port: Port) -> Result<(), Failur
         return Err(Failure::new(Exit::NotFound, format!("{} has no running tasks", port.name)));
     }
     let machines = client.machines().await?.data.machines;
-    let address = |task: &TaskRow| {
-        let machine = machines.iter().find(|machine| Some(&machine.name) == task.machine.as_ref());
-        machine.and_then(|machine| host_of(machine.address.as_deref()?)).unwrap_or_default()
-    };
-    let rows: Vec<Row> = live.iter().flat_map(|row| rows(row, &address(row))).filter(|row| takes(&port, row)).collect();
+    let mut found = Vec::new();
+    for task in &live {
+        for mut row in rows(task, "").into_iter().filter(|row| takes(&port, row)) {
+            if row.address.is_empty() {
+                row.address = machine_address(task, &machines)?;
+            }
+            found.push(row);
+        }
+    }
+    let rows = found;
     if rows.is_empty() {
         let named = port.port.as_ref().map(|port| format!(" {}/{}", port.number, port.protocol));
         let what = format!("no published port{}", named.unwrap_or_default());
@@ -45,6 +50,23 @@ pub async fn port(client: &Client, out: Output, port: Port) -> Result<(), Failur
     }
     let one = live.len() == 1;
     out.data(&rows, || rows.iter().map(|row| line(row, one)).collect())
+}
+
+/// Returns the address of a task's machine. The task has only the machine's name, which may be shared.
+fn machine_address(task: &TaskRow, machines: &[MachineRow]) -> Result<String, Failure> {
+    let is_up = |machine: &&MachineRow| !matches!(machine.state.as_str(), "down" | "left");
+    let named = machines.iter().filter(is_up).filter(|machine| Some(&machine.name) == task.machine.as_ref());
+    let mut hosts: Vec<String> = named.filter_map(|machine| host_of(machine.address.as_deref()?)).collect();
+    // A task on the host's network has its machine's address.
+    if let Some(own) = task.address.as_ref().filter(|own| hosts.contains(own)) {
+        return Ok(own.clone());
+    }
+    if hosts.len() > 1 {
+        let name = task.machine.as_deref().unwrap_or_default();
+        let message = format!("{} runs on one of several machines named {name}: {}", task.task, listed(hosts));
+        return Err(Failure::new(Exit::Refused, message).hint("give each machine a different `rialtod --name`"));
+    }
+    Ok(hosts.pop().unwrap_or_default())
 }
 
 fn takes(port: &Port, row: &Row) -> bool {

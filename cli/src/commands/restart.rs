@@ -1,6 +1,7 @@
 //! `rialto restart`: restarts the tasks of an app or a service, or one task.
 
 use rialto_client::{Client, new_change};
+use rialto_protocol::api::{ErrorCode, TaskRow};
 use rialto_protocol::model::AppSpec;
 
 use super::deadline::Deadline;
@@ -13,13 +14,26 @@ use crate::output::{Output, report};
 
 pub async fn restart(client: &Client, out: Output, restart: Restart, deadline: &Deadline) -> Result<(), Failure> {
     let name = Name::of(&restart.name);
-    let found = client.app(name.app).await?.data;
+    let is_hex = name.whole.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let found = match client.app(name.app).await {
+        Err(error) if is_hex && error.code() == Some(ErrorCode::NotFound) => {
+            // A claim ID selects one copy of a task.
+            let tasks = client.tasks(None, false).await?.data.tasks;
+            let is_meant = |row: &&TaskRow| row.claim.as_ref().is_some_and(|claim| claim.starts_with(name.whole));
+            let Some(row) = tasks.iter().find(is_meant) else { return Err(error.into()) };
+            let mut spec = client.app(&row.app).await?.data.spec;
+            spec.services.retain(|service, _| *service == row.service);
+            // The peer rejects a prefix of several IDs.
+            return one(client, out, &restart, Name::of(&row.task), &spec, deadline).await;
+        }
+        found => found?.data,
+    };
     name.check(&found)?;
     let (app, mut spec) = (name.app, found.spec);
     // Wait only for the selected services.
     spec.services.retain(|service, _| name.means(service));
     if name.slot.is_some() {
-        return one(client, out, &restart, &spec, deadline).await;
+        return one(client, out, &restart, name, &spec, deadline).await;
     }
     let (before, earlier) = (track_readiness(client, app, &spec).await?, latest_rollouts(client, app).await);
     let changed = client.restart_app(app, name.service, new_change()).await?.data;
@@ -36,10 +50,11 @@ async fn one(
     client: &Client,
     out: Output,
     restart: &Restart,
+    task: Name<'_>,
     spec: &AppSpec,
     deadline: &Deadline,
 ) -> Result<(), Failure> {
-    let service = Name::of(&restart.name).without_slot();
+    let service = task.without_slot();
     let before = track_readiness(client, service.app, spec).await?;
     let ended = client.restart(&restart.name).await?.data;
     report(format!("restarting {}", ended.task));

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::api::{ErrorCode, VolumeRow, has_ended};
+use rialto_protocol::api::{ErrorCode, ObjectKind, VolumeRow, has_ended};
 use tokio::time::{Instant, sleep};
 
 use super::deploy::file;
+use super::in_use::Removal;
 use crate::args::{Down, Rm};
 use crate::exit::Failure;
 use crate::output::{Output, report};
@@ -20,6 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
     let (mut changes, mut failures) = (Vec::new(), Vec::new());
     for app in &rm.apps {
+        Removal::of(ObjectKind::App, app).warn(client).await?;
         if prompt::is_interactive() && !rm.yes {
             client.app(app).await?;
             let rows = client.tasks(Some(app), false).await?.data.tasks;

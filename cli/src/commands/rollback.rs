@@ -1,5 +1,7 @@
 //! `rialto rollback`: selects an earlier revision of an app and restores it.
 
+use std::collections::BTreeSet;
+
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::TypedHistory;
 
@@ -28,17 +30,17 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
 fn named<'a>(history: &'a TypedHistory, to: &str) -> Result<&'a str, Failure> {
     let app = &history.app;
     let revisions = history.revisions.iter().map(|revision| revision.row.revision.as_str());
-    let mut meant = revisions.filter(|name| !to.is_empty() && name.ends_with(to));
-    let first = meant.next();
     // A retried change may be listed twice.
-    match (first, meant.find(|other| Some(*other) != first)) {
-        (Some(revision), None) => Ok(revision),
+    let meant: BTreeSet<&str> = revisions.filter(|name| !to.is_empty() && name.ends_with(to)).collect();
+    match (meant.first(), meant.len()) {
+        (Some(revision), 1) => Ok(revision),
         (None, _) => {
             let failure = Failure::new(Exit::NotFound, format!("{app} has no revision {to}"));
             Err(failure.hint(format!("list the revisions with `rialto history --all {app}`")))
         }
         _ => {
-            Err(Failure::new(Exit::Refused, format!("{to} matches several revisions of {app}"))
+            let all = rialto_protocol::api::listed(meant.iter().map(ToString::to_string));
+            Err(Failure::new(Exit::Refused, format!("{to} matches several revisions of {app}: {all}"))
                 .hint("give more digits"))
         }
     }

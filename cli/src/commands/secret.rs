@@ -5,9 +5,10 @@ use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 use rialto_client::Client;
-use rialto_protocol::api::SecretRow;
+use rialto_protocol::api::{ObjectKind, SecretRow};
 use rialto_protocol::model::volume::SECRET_BYTES_MAX;
 
+use super::in_use::Removal;
 use crate::args::Secret;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
@@ -30,9 +31,10 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
             }
             out.data(&secrets, || rows(&secrets))
         }
-        Secret::Rm { names } => {
+        Secret::Rm { names, yes } => {
             let mut removed = Vec::new();
             for name in names {
+                Removal::of(ObjectKind::Secret, &name).confirm(client, yes).await?;
                 removed.push(client.remove_secret(&name).await?.data);
                 report(format!("removed secret {name}"));
             }

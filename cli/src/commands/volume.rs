@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
-use rialto_protocol::api::{ErrorCode, VOLUME_AWAITED, VolumeRow};
+use rialto_protocol::api::{ErrorCode, ObjectKind, VOLUME_AWAITED, VolumeRow};
 
 use super::cp::{push, receive};
+use super::in_use::Removal;
 use crate::args::{OneVolume, Volume};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
@@ -38,6 +39,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         Volume::Rm { names, machine, force, yes } => {
             let mut removed = Vec::new();
             for name in names {
+                Removal { machine: machine.as_deref(), ..Removal::of(ObjectKind::Volume, &name) }.warn(client).await?;
                 if prompt::is_interactive() && !yes {
                     prompt::confirm(&format!("delete volume {name} and all its data?"), yes)?;
                 }
@@ -48,6 +50,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             out.data(&removed, String::new)
         }
         Volume::Release { name, yes } => {
+            Removal::of(ObjectKind::Volume, &name).warn(client).await?;
             if prompt::is_interactive() && !yes {
                 let question = match awaited(client, &name).await? {
                     Some(_) => format!("start the tasks of volume {name} without restoring its data?"),

@@ -17,11 +17,13 @@
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `locks` | The lock group, its sessions and its queues |
-//! | `cluster` | Machines, status, backups, rebalancing, local events, doctor and metrics |
+//! | `cluster` | Machines, invitations, status, backups, rebalancing, local events, doctor and metrics |
+//! | `dependents` | The users of an object that is about to be removed |
 //! | `volumes`, `secrets` | Volumes and secrets |
 
 mod apps;
 mod cluster;
+mod dependents;
 mod http;
 mod images;
 mod locks;
@@ -52,7 +54,7 @@ use crate::handle::Handle;
 pub use apps::validate::check_spec;
 pub use cluster::doctor::LocalInfo;
 pub use cluster::events::Events;
-pub use cluster::machines::{Invitation, Inviter};
+pub use cluster::invitations::{Invitation, Inviter};
 pub use cluster::metrics::{Metric, MetricKind, MetricSource};
 pub use http::auth::Transport;
 pub use http::error::Problem;
@@ -199,7 +201,9 @@ pub fn router(state: State) -> Router {
         .route("/v1/machines/{machine}/drain", post(cluster::machines::drain))
         .route("/v1/machines/{machine}/confirm", post(cluster::hardware::confirm))
         .route("/v1/machines/{machine}/undrain", post(cluster::machines::undrain))
-        .route("/v1/invitations", post(cluster::machines::invite))
+        .route("/v1/invitations", get(cluster::invitations::list).post(cluster::invitations::create))
+        .route("/v1/invitations/{invitation}", delete(cluster::invitations::revoke))
+        .route("/v1/dependents", get(dependents::list))
         .route("/v1/tasks", get(tasks::list))
         .route("/v1/tasks/{task}", get(tasks::one))
         .route("/v1/apps", get(apps::list))

@@ -12,6 +12,7 @@ use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event;
 use rialto_protocol::view::explain::{NoVolume, VolumeAt};
+use rialto_protocol::view::{Eligible, View};
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -83,11 +84,9 @@ pub async fn make(
     extract::Json(VolumeBody { name, machine }): extract::Json<VolumeBody>,
 ) -> Result<Response, Problem> {
     identity.may(Permission::Operate)?;
-    let asked = machine.clone().unwrap_or_else(|| api.me.hex());
-    let found = api.handle.read(move |brain, now| brain.view(now).machine(&asked));
-    let found = found.await.ok_or_else(Problem::going_down)?;
-    let missing = || Problem::not_found(format!("machine {}", machine.unwrap_or_default())).at("machine");
-    let (peer, row) = found.ok_or_else(missing)?;
+    let asked = machine.unwrap_or_else(|| api.me.hex());
+    let found = api.handle.read(move |brain, now| brain.view(now).find_machine(&asked, Eligible::Up));
+    let (peer, row) = found.await.ok_or_else(Problem::going_down)??;
     if peer == api.me {
         return match api.handle.request(event::Request::VolumeMake { name: name.clone() }).await? {
             Reply::Volume(volume) => row_of(&api, &volume.id).await,
@@ -168,6 +167,13 @@ pub async fn release(
         return end_wait(&api, identity, row).await;
     }
     let at = find(&api, &name, None).await?;
+    if !at.counts {
+        // The request to the brain names the volume, and the name stands for another copy now.
+        let message = format!("volume {name} on {} was already released", at.machine);
+        return Err(Problem::new(ErrorCode::NotFound, message)
+            .at("volume")
+            .hint("list volumes with 'rialto volume ls'"));
+    }
     api.handle.request(event::Request::VolumeRelease { name: at.volume.name }).await?;
     row_of(&api, &at.volume.id).await
 }
@@ -224,18 +230,17 @@ async fn open_remote(api: &Api, at: &VolumeAt) -> Result<Box<dyn Duplex>, Proble
 /// Finds a volume by name or id.
 async fn find(api: &Api, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
     let (asked, machine) = (name.to_string(), machine.map(str::to_string));
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
-        let peer = match &machine {
-            Some(name) => Some(view.machine(name).ok_or_else(|| Problem::not_found(format!("machine {name}")))?.0),
-            None => None,
-        };
-        view.volume(&asked, peer.as_ref()).map_err(|none| match (none, view.awaited_reason(&asked)) {
-            (NoVolume::Missing(_), Some(reason)) => Problem::new(ErrorCode::NotFound, reason),
-            (none, _) => none.into(),
-        })
-    });
+    let found = api.handle.read(move |brain, now| select(brain.view(now), &asked, machine.as_deref()));
     found.await.ok_or_else(Problem::going_down)?
+}
+
+/// Selects a volume by name or id, on one machine if that is given.
+pub(super) fn select(view: View<'_>, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
+    let machine = machine.map(|machine| view.find_machine(machine, Eligible::Any)).transpose()?;
+    view.volume(name, machine.as_ref().map(|(peer, _)| peer)).map_err(|none| match (none, view.awaited_reason(name)) {
+        (NoVolume::Missing(_), Some(reason)) => Problem::new(ErrorCode::NotFound, reason),
+        (none, _) => none.into(),
+    })
 }
 
 impl From<NoVolume> for Problem {

@@ -133,7 +133,7 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
         }
         StartMode::Founder { membership, .. } => (membership, true),
         StartMode::Joiner { invitation, .. } => tokio::select! {
-            joined = join::join(&mesh, &invitation, &data_dir) => (joined?, false),
+            joined = join::join(&mesh, &invitation, config.join.as_deref(), &data_dir) => (joined?, false),
             _ = signals.next() => {
                 mesh.shutdown().await;
                 return Ok(());

@@ -4,7 +4,9 @@
 
 mod apps;
 mod backup;
+mod dependents;
 mod images;
+mod invitations;
 mod locks;
 mod machines;
 pub mod plan;
@@ -17,13 +19,28 @@ use serde::{Deserialize, Serialize};
 
 pub use apps::*;
 pub use backup::*;
+pub use dependents::*;
 pub use images::*;
+pub use invitations::*;
 pub use locks::*;
 pub use machines::*;
 pub use tasks::*;
 pub(crate) use typed::HOLD_PREFIX;
 pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
 pub use volumes::*;
+
+/// The maximum number of objects that one message names.
+const LISTED_MAX: usize = 20;
+
+/// Joins names into a list for a message. A long list ends with the number of omitted names.
+pub fn listed(names: impl IntoIterator<Item = String>) -> String {
+    let mut names = names.into_iter();
+    let first = names.by_ref().take(LISTED_MAX).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
 
 /// The envelope of every response, which shows how current the data is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -48,6 +48,8 @@ pub enum InjectedBug {
     NumbersAlone,
     /// Any peer can stop a claim.
     AnyoneStops,
+    /// An admission that was made without knowledge of a revocation or a removal stays in force.
+    KeepVoidAdmissions,
     /// Placement ignores the location of volumes.
     ForgetVolumes,
     /// A task starts without the lease or lock that it needs.

@@ -161,7 +161,7 @@ impl Brain {
         if last > 0 && brain.has_other_members() {
             brain.cx.suspend_writes(now.ms + gossip::DOUBT_MS);
         }
-        brain.cluster.restore_invitations(&local);
+        brain.cluster.restore_invitations(&brain.cx, &local);
         brain.restore_claims(&local);
         brain.resources.restore_range(&brain.cx, &brain.state);
         brain.cluster.restore_awaited(&brain.cx, &brain.state);
@@ -223,6 +223,7 @@ impl Brain {
     }
 
     fn tick(&mut self) {
+        self.admissions_tick();
         self.members_tick();
         self.identity_tick();
         self.gossip_tick();

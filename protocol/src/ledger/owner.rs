@@ -111,6 +111,12 @@ impl Owner {
         self.live.values()
     }
 
+    /// The live records and tombstones of one kind.
+    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Stored>> {
+        let from = self.live.range(RecordKey { kind, id: "".into() }..);
+        from.take_while(move |(key, _)| key.kind == kind).map(|(_, one)| one)
+    }
+
     /// The number of records and tombstones.
     pub fn len(&self) -> usize {
         self.live.len()

@@ -52,6 +52,9 @@ impl Kind {
     pub const SEAL: Kind = Kind(23);
     pub const FORGOTTEN: Kind = Kind(31);
     pub(crate) const FLOOR: Kind = Kind(40);
+    pub(crate) const INVITATION: Kind = Kind(41);
+    pub(crate) const REVOCATION: Kind = Kind(42);
+    pub(crate) const CUTOFF: Kind = Kind(43);
 
     /// The name of the kind, or `unknown` for a kind from a later version.
     pub fn name(self) -> &'static str {
@@ -64,6 +67,9 @@ impl Kind {
             Kind::STEWARDSHIP => "stewardship",
             Kind::ADMISSION => "admission",
             Kind::DEPARTURE => "departure",
+            Kind::INVITATION => "invitation",
+            Kind::REVOCATION => "revocation",
+            Kind::CUTOFF => "cutoff",
             Kind::VOLUME => "volume",
             Kind::IMAGE => "image",
             Kind::QUOTA => "quota",

@@ -138,7 +138,7 @@ impl View<'_> {
     }
 
     /// Finds a machine by name, id or unique id prefix. Among machines with the same name, a live one is preferred, and
-    /// then this one.
+    /// then this one. A request that acts on the machine must use [`View::find_machine`] instead.
     pub fn machine(&self, name: &str) -> Option<(PeerId, MachineRow)> {
         let machines = &self.brain.index().machines;
         let rank = |peer: &PeerId| (self.brain.members().state(peer), *peer != self.brain.me(), *peer);

@@ -5,6 +5,7 @@
 mod apps;
 mod awaited;
 pub mod cursor;
+mod dependents;
 mod disks;
 mod endpoints;
 mod events;
@@ -13,6 +14,8 @@ mod hardware;
 mod health;
 pub mod history;
 mod images;
+mod invitations;
+mod lookup;
 mod machines;
 pub mod network;
 mod rebalance;
@@ -29,6 +32,7 @@ use crate::ledger::Document;
 use crate::model::ClaimState;
 
 pub use endpoints::{Endpoint, Endpoints};
+pub use lookup::{Eligible, LookupError};
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 

@@ -51,6 +51,8 @@ pub struct NewMachines {
 pub enum ForeseeError {
     #[error("machine {0} not found; known machines: {1}")]
     NoMachine(String, String),
+    #[error("{0} matches several machines: {1}; specify the machine by one of these ids")]
+    Ambiguous(String, String),
     #[error("machine {0} is already down")]
     Down(String),
     #[error(

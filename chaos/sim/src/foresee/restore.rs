@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rialto_protocol::api::listed;
 use rialto_protocol::base::codec;
 use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::event::Description;
@@ -203,11 +204,16 @@ fn descriptions(snapshot: &Snapshot) -> BTreeMap<PeerId, Described> {
     machines.filter(|(peer, _)| !departed.contains(peer.hex().as_str())).collect()
 }
 
-/// Finds a machine by name, preferring a live one, or else by a prefix of its peer ID.
+/// Finds a machine by name or by a prefix of its peer ID. A machine that is down matches only if no live one does.
 fn named(described: &BTreeMap<PeerId, Described>, live: &BTreeSet<PeerId>, name: &str) -> Result<PeerId, ForeseeError> {
-    let found = described.iter().filter(|(_, own)| own.name == name).map(|(peer, _)| *peer);
-    let by_id = || described.keys().copied().find(|peer| name.len() >= 6 && peer.hex().starts_with(name));
-    found.min_by_key(|peer| !live.contains(peer)).or_else(by_id).ok_or_else(|| {
+    let matches = |peer: &PeerId| described[peer].name == name || name.len() >= 6 && peer.hex().starts_with(name);
+    let (up, down): (Vec<PeerId>, Vec<PeerId>) =
+        described.keys().copied().filter(matches).partition(|peer| live.contains(peer));
+    let found = if up.is_empty() { down } else { up };
+    if found.len() > 1 {
+        return Err(ForeseeError::Ambiguous(name.into(), listed(found.iter().map(PeerId::to_string))));
+    }
+    found.first().copied().ok_or_else(|| {
         let mut names: Vec<&str> = described.values().map(|own| own.name.as_str()).take(20).collect();
         names.sort_unstable();
         ForeseeError::NoMachine(name.to_string(), names.join(", "))

@@ -6,6 +6,7 @@
 //! | Resources (P1) | [`capacity`], [`release_order`] |
 //! | Ledger (P2, P3) | [`acknowledged`], [`owners`], [`budget`], [`backups`] |
 //! | Recovery (P4) | [`settles`], [`convergence`], [`finished`], [`resurrection`], [`stop_authority`] |
+//! | Membership | `admissions` |
 //! | Singletons (P5) | [`strict`] |
 //! | Availability (P7) | [`survivors`] |
 //! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], [`addresses`] |
@@ -15,6 +16,7 @@
 
 pub mod acknowledged;
 pub mod addresses;
+pub(crate) mod admissions;
 pub mod backups;
 pub mod budget;
 pub mod capacity;
@@ -83,6 +85,8 @@ pub const CONVERGENCE: &str = "convergence";
 pub const ADDRESSES: &str = "addresses-apart";
 /// P4: only a claim's machine or a steward can end the claim.
 pub const STEWARDS: &str = "stewards-only";
+/// Admissions after a revocation or a removal are undone, and earlier ones stay.
+pub const ADMISSIONS: &str = "admissions-valid";
 /// No task of a gang starts before all are claimed.
 pub const GANGS: &str = "gang-atomic";
 /// A task with a volume runs on the machine that has the volume.

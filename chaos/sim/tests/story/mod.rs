@@ -9,6 +9,7 @@ mod foresee;
 mod gc;
 mod gossip;
 mod handover;
+mod invitations;
 mod kinds;
 mod losses;
 mod market;

@@ -244,7 +244,7 @@ pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
 }
 
 /// Compares image names, treating `web` and `web:latest` as equal.
-pub fn is_same_image(one: &str, other: &str) -> bool {
+fn is_same_image(one: &str, other: &str) -> bool {
     let (one, other) = (one.strip_suffix(":latest").unwrap_or(one), other.strip_suffix(":latest").unwrap_or(other));
     one == other
 }

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::event;
+use rialto_protocol::view::Eligible;
 use serde::Serialize;
 
 use crate::api::Shared;
@@ -29,11 +30,10 @@ pub async fn confirm(
     identity.may(Permission::Operate)?;
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| {
-        let (peer, row) = brain.view(now).machine(&asked)?;
-        Some((peer, row, brain.view(now).unconfirmed_hardware(&peer).is_some()))
+        let (peer, row) = brain.view(now).find_machine(&asked, Eligible::Up)?;
+        Ok::<_, Problem>((peer, row, brain.view(now).unconfirmed_hardware(&peer).is_some()))
     });
-    let found = found.await.ok_or_else(Problem::going_down)?;
-    let (peer, row, changed) = found.ok_or_else(|| Problem::not_found(format!("machine {name}")).at("machine"))?;
+    let (peer, row, changed) = found.await.ok_or_else(Problem::going_down)??;
     if peer == api.me {
         api.handle.request(event::Request::ConfirmHardware).await?;
         return Ok(api.answer_with(Confirmed { machine: row.name, changed }).await?.into_response());

@@ -1,14 +1,15 @@
 //! Endpoints for the cluster and for this peer.
 //!
-//! `machines` serves status, membership changes and invitations, and `rebalance` moves tasks between machines.
+//! `machines` serves status and membership changes, and `rebalance` moves tasks between machines.
 //! `events`, `doctor` and `metrics` report on this peer, and `disk` checks its disks. `backup` writes backups.
-//! `hardware` confirms a machine's new hardware.
+//! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 
 pub mod backup;
 mod disk;
 pub mod doctor;
 pub mod events;
 pub(crate) mod hardware;
+pub mod invitations;
 pub mod machines;
 pub mod metrics;
 pub mod rebalance;

@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::effect::RequestError;
+use rialto_protocol::view::LookupError;
 
 /// An API error: an [`ErrorBody`] with an HTTP status.
 #[derive(Clone, Debug, PartialEq)]
@@ -78,6 +79,19 @@ impl From<RequestError> for Problem {
             RequestError::Busy => ErrorCode::Busy,
         };
         Problem::new(code, error.to_string())
+    }
+}
+
+impl From<LookupError> for Problem {
+    fn from(error: LookupError) -> Self {
+        match &error {
+            LookupError::Ambiguous { kind, .. } => {
+                let next_step = format!("specify the {kind} by one of these ids");
+                Problem::new(ErrorCode::Conflict, error.to_string()).at(*kind).hint(next_step)
+            }
+            LookupError::Missing { kind, .. } => Problem::new(ErrorCode::NotFound, error.to_string()).at(*kind),
+            _ => Problem::invalid(error.to_string()),
+        }
     }
 }
 

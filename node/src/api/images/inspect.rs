@@ -4,9 +4,10 @@ use axum::body::Body;
 use axum::http::Request as HttpRequest;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::ImageDetail;
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::view::LookupError;
 
 use super::check_new_name;
-use super::pulls::holders_of;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::encode;
@@ -17,11 +18,16 @@ use crate::api::{ImageError, Shared};
 pub async fn inspect(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
     identity.may(Permission::Look).or_else(|_| identity.may(Permission::FetchImage))?;
     check_new_name(&name)?;
+    // Never forward a peer's request: two peers that lack the image would loop.
+    let is_forwarded = matches!(identity, Identity::Peer(_));
+    let (name, holders) = if is_forwarded { (name, Vec::new()) } else { locate(&api, name).await? };
+    if !holders.is_empty() && !holders.contains(&api.me) {
+        return elsewhere(&api, &name, holders).await;
+    }
     let (says, digest) = match api.images.says(name.clone()).await {
         Ok(found) => found,
-        // Never forward a peer's request: two peers that lack the image would loop.
-        Err(ImageError::NotFound(_) | ImageError::Unavailable(_)) if !matches!(identity, Identity::Peer(_)) => {
-            return elsewhere(&api, &name).await;
+        Err(ImageError::NotFound(_) | ImageError::Unavailable(_)) if !is_forwarded => {
+            return elsewhere(&api, &name, holders).await;
         }
         Err(error) => return Err(error.into()),
     };
@@ -32,13 +38,29 @@ pub async fn inspect(api: Shared, identity: Identity, Segment(name): Segment) ->
     Ok(api.answer_with(ImageDetail { image, says }).await?.into_response())
 }
 
-async fn elsewhere(api: &Shared, name: &str) -> Result<Response, Problem> {
-    let (asked, me) = (name.to_owned(), api.me);
-    let holders = api.handle.read(move |brain, now| holders_of(&brain.view(now), &asked)).await;
-    for holder in holders.ok_or_else(Problem::going_down)?.into_iter().filter(|holder| holder.peer != me) {
+/// Returns the name under which an image is stored, and the machines that have it. Machines may have different images
+/// under one name, and `NAME@DIGEST` then selects one of them.
+async fn locate(api: &Shared, name: String) -> Result<(String, Vec<PeerId>), Problem> {
+    let found = api.handle.read(move |brain, now| {
+        let view = brain.view(now);
+        let (stored, digest) = match (view.find_image(&name), name.split_once('@')) {
+            (Ok(digest), _) => (name.as_str(), digest),
+            (Err(LookupError::Missing { .. }), Some((bare, digest))) => (bare, digest.to_string()),
+            (Err(LookupError::Missing { .. }), None) => return Ok((name, Vec::new())),
+            (Err(ambiguous), _) => return Err(Problem::from(ambiguous)),
+        };
+        let holders = view.image_holders(stored).into_iter().filter(|(_, held)| *held == digest);
+        let holders: Vec<PeerId> = holders.map(|(peer, _)| peer).collect();
+        Ok((if holders.is_empty() { name.clone() } else { stored.to_string() }, holders))
+    });
+    found.await.ok_or_else(Problem::going_down)?
+}
+
+async fn elsewhere(api: &Shared, name: &str, holders: Vec<PeerId>) -> Result<Response, Problem> {
+    for holder in holders.into_iter().filter(|holder| *holder != api.me) {
         let request = HttpRequest::get(format!("/v1/images/{}", encode(name))).body(Body::empty());
         let request = request.map_err(|error| Problem::invalid(error.to_string()))?;
-        if let Ok(response) = api.peers.call(holder.peer, request).await
+        if let Ok(response) = api.peers.call(holder, request).await
             && response.status().is_success()
         {
             return Ok(response);

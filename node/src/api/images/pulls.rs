@@ -16,7 +16,6 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::{Reclaimed, announce_image, check_new_name};
-use crate::api::apps::is_same_image;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment, switch};
 use crate::api::http::forward::encode;
@@ -143,10 +142,11 @@ pub async fn remove(
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
-        (holders_of(&view, &asked), user_of(&view, &asked))
+        (holders_of(&view, &asked), view.image_dependents(&asked))
     });
-    let (holders, user) = found.await.ok_or_else(Problem::going_down)?;
-    if let Some(user) = user.filter(|_| !force) {
+    let (holders, users) = found.await.ok_or_else(Problem::going_down)?;
+    if !force && !users.dependents.is_empty() {
+        let user = users.names();
         return Err(Problem::new(ErrorCode::Conflict, format!("the image {name} is in use by {user}"))
             .at("image")
             .hint("remove the app first, or force the removal"));
@@ -184,7 +184,7 @@ pub async fn collect(
     let all = api.handle.read(|brain, now| {
         let view = brain.view(now);
         let keeping = view.machines().into_iter().filter(|row| !matches!(row.state.as_str(), "down" | "left"));
-        keeping.filter_map(|row| machine(&view, &row.id)).collect::<Vec<_>>()
+        keeping.filter_map(|row| Some(machine(&view, PeerId::from_hex(&row.id)?))).collect::<Vec<_>>()
     });
     let all = all.await.ok_or_else(Problem::going_down)?;
     let unused = unused_ms.map(|ms| format!("&unused_ms={ms}")).unwrap_or_default();
@@ -254,31 +254,11 @@ async fn announce_removed(api: &Api, reclaimed: Reclaimed) -> Result<FreedRow, P
 
 /// Returns the machines that have the named image.
 pub fn holders_of(view: &View<'_>, image: &str) -> Vec<Machine> {
-    let rows = view.images().into_iter().filter(|row| row.name == image);
-    let mut machines: Vec<Machine> =
-        rows.flat_map(|row| row.machines).filter_map(|name| machine(view, &name)).collect();
+    let mut machines: Vec<Machine> = view.image_holders(image).iter().map(|(peer, _)| machine(view, *peer)).collect();
     machines.sort_by(|one, other| one.name.cmp(&other.name));
-    machines.dedup_by_key(|machine| machine.peer);
     machines
 }
 
-/// Finds a machine by name or id.
-fn machine(view: &View<'_>, name: &str) -> Option<Machine> {
-    let (peer, row) = view.machine(name)?;
-    Some(Machine { peer, name: row.name })
-}
-
-/// Finds a service that uses the image. A deployed service counts while it has replicas, a one-off run while it is
-/// running.
-fn user_of(view: &View<'_>, image: &str) -> Option<String> {
-    view.apps().into_iter().find_map(|app| {
-        let single = app.spec.single_run;
-        let name = |service: &str| format!("{}.{service}", app.app);
-        let runs = |service: &str| view.claims(&name(service)).iter().any(|claim| claim.row.ended_at.is_none());
-        let mut services = app.spec.services.iter();
-        let user = services.find(|(service, spec)| {
-            is_same_image(&spec.image, image) && if single { runs(service) } else { spec.replicas > 0 }
-        });
-        user.map(|(service, _)| name(service))
-    })
+fn machine(view: &View<'_>, peer: PeerId) -> Machine {
+    Machine { peer, name: view.name_of(&peer) }
 }

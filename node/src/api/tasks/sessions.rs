@@ -16,7 +16,7 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::UPGRADE;
 use rialto_protocol::base::ids::{ClaimId, PeerId, VolumeId};
 use rialto_protocol::model::Volume;
-use rialto_protocol::view::ClaimAt;
+use rialto_protocol::view::{ClaimAt, LookupError};
 use tokio::io::copy_bidirectional;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -158,14 +158,14 @@ pub async fn session_at(
 /// Resolves a name to one running task. The name is a task, a claim, or a service or app with exactly one running task.
 pub async fn running(api: &Api, name: &str) -> Result<ClaimAt, Problem> {
     let asked = name.to_string();
-    let claims = api.handle.read(move |brain, now| brain.view(now).claims(&asked));
-    let claims = claims.await.ok_or_else(Problem::going_down)?;
+    let claims = api.handle.read(move |brain, now| brain.view(now).find_claims(&asked));
+    let claims = claims.await.ok_or_else(Problem::going_down)??;
     let Some(newest) = claims.first() else {
         let hint = "name a task as APP.SERVICE.SLOT; `rialto ps` lists the tasks";
         return Err(Problem::not_found(format!("task {name}")).at("task").hint(hint));
     };
     let mut live: Vec<&ClaimAt> = claims.iter().filter(|claim| claim.row.state == "running").collect();
-    // Duplicates from a partition count as one task. Prefer the reachable claim.
+    // The claim of a lost machine stays in the running state, but only a reachable copy can serve the request.
     live.sort_by_key(|claim| (!claim.reachable, claim.row.task.clone()));
     match live[..] {
         [] => {
@@ -174,7 +174,12 @@ pub async fn running(api: &Api, name: &str) -> Result<ClaimAt, Problem> {
             let message = format!("{} {state} (state: {})", row.task, row.state);
             Err(Problem::new(ErrorCode::Conflict, message).at("task"))
         }
-        [claim, ..] if live.iter().all(|other| other.row.task == claim.row.task) => Ok(claim.clone()),
+        [claim, ..] if live.iter().all(|other| other.row.task == claim.row.task) => {
+            // A task has two copies during a handover, and after a partition.
+            let copies = live.iter().filter(|other| other.reachable || other.claim == claim.claim).collect();
+            let describe = |copy: &&&ClaimAt| format!("{} (on {})", copy.claim.hex(), copy.owner_name);
+            Ok(ClaimAt::clone(LookupError::only("claim", name, copies, describe)?))
+        }
         _ => {
             let names: Vec<&str> = live.iter().take(5).map(|claim| claim.row.task.as_str()).collect();
             let message = format!("{name} has {} tasks; specify one, for example {}", live.len(), names.join(", "));

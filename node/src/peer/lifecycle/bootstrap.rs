@@ -130,7 +130,7 @@ pub async fn warn_on_removal(me: PeerId, data: PathBuf, handle: Handle, warnings
     if !handle.departure(me).await {
         return;
     }
-    let next_step = format!("to rejoin, move {} away and join again", data.display());
+    let next_step = format!("to rejoin, move {} away and join again with a new token", data.display());
     warn(&warnings, format!("this machine was removed from the cluster; {next_step}"));
 }
 

@@ -1,30 +1,45 @@
 //! Joins a cluster by presenting an invitation until it is accepted. A member uses an invitation only to locate the
 //! inviter.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use rialto_protocol::base::ids::ClusterId;
+use rialto_protocol::ledger::record::Stored;
 
 use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::identity::ClusterMembership;
-use crate::invitation::Invitation;
+use crate::invitation::{Invitation, alternatives};
 use crate::mesh::{Mesh, OpenError};
 use crate::peer::PeerError;
 use crate::verify::proved;
 
-/// Requests admission, retrying indefinitely. The membership is on disk when this returns.
-pub async fn join(mesh: &Mesh, invitation: &Invitation, data_dir: &DataDir) -> Result<ClusterMembership, PeerError> {
+/// How long one member may take to respond before the next one is asked too.
+const NEXT_MEMBER: Duration = Duration::from_secs(2);
+
+/// Requests admission, retrying indefinitely. The membership is on disk when this returns. `token` is the text of the
+/// invitation, which names further members if the invitation is reusable.
+pub async fn join(
+    mesh: &Mesh,
+    invitation: &Invitation,
+    token: Option<&str>,
+    data_dir: &DataDir,
+) -> Result<ClusterMembership, PeerError> {
     tracing::info!(cluster = %invitation.cluster, inviter = %invitation.inviter, "joining");
+    let mut members = vec![invitation.clone()];
+    members.extend(token.into_iter().flat_map(alternatives));
     // The mesh caches the addresses of members. If startup fails after admission, the next start can still find the
     // inviter.
-    mesh.set_members(vec![(invitation.inviter, invitation.addresses.clone())]);
+    mesh.set_members(members.iter().map(|member| (member.inviter, member.addresses.clone())).collect());
     let mut attempt = 0;
     let chain = loop {
-        let why = match mesh.hello(invitation).await {
-            Ok(answer) if proved(&answer.chain) && !answer.chain.is_empty() => break answer.chain,
-            Ok(_) => "the inviter's admission records are missing or have invalid signatures".to_owned(),
-            Err(error) => error.to_string(),
+        let why = match ask_in_turn(mesh, &members).await {
+            Ok(chain) => break chain,
+            Err(reasons) => reasons.into_iter().collect::<Vec<_>>().join("; "),
         };
         if attempt == 0 {
             // Report readiness to the service manager, and keep retrying.
@@ -40,6 +55,24 @@ pub async fn join(mesh: &Mesh, invitation: &Invitation, data_dir: &DataDir) -> R
     mesh.set_cluster(membership.cluster);
     tracing::info!(cluster = %membership.cluster, "admitted");
     Ok(membership)
+}
+
+/// Asks the members in turn until one admits this machine. Returns the chain of admissions, or the distinct reasons
+/// for failure.
+async fn ask_in_turn(mesh: &Mesh, members: &[Invitation]) -> Result<Vec<Arc<Stored>>, BTreeSet<String>> {
+    let (mut members, mut asked, mut reasons) = (members.iter(), FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        asked.extend(members.next().map(|member| mesh.hello(member)));
+        match tokio::time::timeout(NEXT_MEMBER, asked.next()).await {
+            Ok(Some(Ok(answer))) if proved(&answer.chain) && !answer.chain.is_empty() => return Ok(answer.chain),
+            Ok(Some(Ok(_))) => {
+                reasons.insert("the inviter's admission records are missing or have invalid signatures".to_owned());
+            }
+            Ok(Some(Err(error))) => drop(reasons.insert(error.to_string())),
+            Ok(None) => return Err(reasons),
+            Err(_) => {}
+        }
+    }
 }
 
 /// Dials the inviter at the token's addresses until it is reached. This reconnects a cluster in which every address has
@@ -89,10 +122,9 @@ mod tests {
     use super::*;
     use std::net::SocketAddr;
     use std::path::Path;
-    use std::sync::Arc;
 
     use rialto_protocol::base::ids::{InvitationId, PeerId};
-    use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Stored};
+    use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA};
     use tokio::sync::mpsc;
 
     use crate::identity::Identity;
@@ -158,7 +190,7 @@ mod tests {
         });
         let (joiner, _events) = mesh(2, None, two.path()).await;
         let (token, data_dir) = (invitation(&inviter), DataDir::take(two.path()).unwrap());
-        let membership = join(&joiner, &token, &data_dir).await.unwrap();
+        let membership = join(&joiner, &token, None, &data_dir).await.unwrap();
         assert_eq!(ClusterMembership::load(two.path()).unwrap(), Some(membership));
         assert!(cached_addresses(&joiner, two.path()).await.contains(&token.addresses[0]));
         inviter.shutdown().await;

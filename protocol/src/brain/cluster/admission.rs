@@ -1,4 +1,7 @@
-//! Admission: the invitations that this peer issues, and the joining machines that present them.
+//! Admission: the invitations that this peer issues, and the joining machines that present invitations.
+//!
+//! Only its inviter honours a counted invitation, so a partition cannot spend one use twice. The count on the inviter's
+//! disk is authoritative, and the ledger has a copy for listings. A reusable invitation exists only in the ledger.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +14,26 @@ use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::state::State;
 use crate::effect::{Effect, Reply, RequestError};
-use crate::ledger::index::Admission;
+use crate::ledger::index::invitations::{InvitationRecord, InvitedAdmission, Terms};
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
+use crate::wire::PROTOCOL_SAFETY;
 
-/// Maximum number of open invitations.
+/// Maximum number of open invitations of one inviter.
 const INVITATIONS_MAX: usize = 1_000;
+/// Interval between collections of closed invitations, in ms.
+const COLLECT_MS: u64 = 5_000;
+/// The time that a peer gets after its start to fetch the admissions that it missed, in ms.
+const CATCH_UP_MS: u64 = 2_000;
 
-/// An invitation that this peer issued.
+const WRONG_SECRET: &str = "the invitation's secret is wrong; check that the invitation was copied in full";
+const EXPIRED: &str = "the invitation has expired; create a new one with `rialto invite`";
+const REVOKED: &str = "the invitation was revoked, by a user or by the removal of a machine that joined with it; \
+                       create a new one with `rialto invite`";
+const UNKNOWN: &str = "unknown invitation: it was used up, has expired, or was issued by another peer; create a new \
+                       one with `rialto invite`";
+
+/// A counted invitation that this peer issued.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Invitation {
     secret_hash: [u8; 32],
@@ -27,16 +42,29 @@ struct Invitation {
     expires: u64,
 }
 
+impl Invitation {
+    fn record(&self) -> InvitationRecord {
+        InvitationRecord { expires: self.expires, terms: Terms::Counted { uses_left: self.uses } }
+    }
+}
+
 /// Open invitations and admissions in progress.
 #[derive(Debug, Default)]
 pub(super) struct Admissions {
     invitations: BTreeMap<InvitationId, Invitation>,
     /// Admissions that are not durable yet, as request id and joining peer.
     waiting: Vec<(u64, PeerId)>,
+    /// Whether the admissions were checked since the last change to them, to revocations or to removals.
+    is_checked: bool,
+    /// The monotonic time of the next collection, in ms.
+    collect_ms: u64,
+    /// The monotonic time at which this peer started, in ms.
+    started_ms: u64,
 }
 
 impl Cluster {
-    pub(in crate::brain) fn restore_invitations(&mut self, local: &BTreeMap<String, Vec<u8>>) {
+    pub(in crate::brain) fn restore_invitations(&mut self, cx: &Context, local: &BTreeMap<String, Vec<u8>>) {
+        self.admissions.started_ms = cx.now().ms;
         for (key, value) in local {
             let id = key.strip_prefix("invitation/").and_then(InvitationId::from_hex);
             if let (Some(id), Ok(invitation)) = (id, decode::<Invitation>(value)) {
@@ -45,59 +73,134 @@ impl Cluster {
         }
     }
 
+    /// Records that an admission, a revocation or a removal has arrived.
+    pub(in crate::brain) fn admissions_changed(&mut self) {
+        self.admissions.is_checked = false;
+    }
+
     /// Replies to the joining peers whose admission chain is durable here.
     pub(in crate::brain) fn reply_to_admitted(&mut self, cx: &mut Context, state: &State) {
         for (request, peer) in std::mem::take(&mut self.admissions.waiting) {
             match state.chain_of(&peer) {
-                Some(chain) => cx.emit(Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) }),
+                Some(chain) => {
+                    // A revocation may have arrived while the admission was being written.
+                    self.admissions_changed();
+                    cx.emit(Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) });
+                }
                 None => self.admissions.waiting.push((request, peer)),
             }
         }
     }
 }
 
+fn denied<T>(reason: &str) -> Result<T, RequestError> {
+    Err(RequestError::Denied(reason.into()))
+}
+
 impl Brain {
+    /// Undoes void admissions and collects closed invitations. It runs first in a tick, so that no other component
+    /// treats a wrongly admitted machine as a member.
+    pub(in crate::brain) fn admissions_tick(&mut self) {
+        if !self.cluster.admissions.is_checked {
+            self.undo_void_admissions();
+            self.cluster.admissions.is_checked = true;
+        }
+        if self.cluster.admissions.collect_ms <= self.cx.now().ms {
+            self.cluster.admissions.collect_ms = self.cx.now().ms + COLLECT_MS;
+            self.collect_invitations();
+            self.collect_revocations();
+        }
+    }
+
+    /// How much longer a peer that has just started may lack admissions that the other members know, in ms.
+    pub(crate) fn catch_up_ms(&self, now_ms: u64) -> u64 {
+        let until_ms = self.cluster.admissions.started_ms + CATCH_UP_MS;
+        if self.has_other_members() { until_ms.saturating_sub(now_ms) } else { 0 }
+    }
+
+    /// Deletes this peer's closed invitations, and publishes the open ones that release 0.1.0 kept only on disk.
+    fn collect_invitations(&mut self) {
+        let (me, index) = (self.cx.me(), self.state.index().invitations.clone());
+        if self.cluster.admissions.invitations.is_empty() && index.issued.of(me).next().is_none() {
+            return;
+        }
+        let (now, of_removed) = (self.cx.now().wall, self.state.invitations_of_removed());
+        for (id, held) in self.cluster.admissions.invitations.clone() {
+            if held.expires <= now || index.revocations.contains(&id) || of_removed.contains(&id) {
+                self.write_counted(id, None);
+            } else if !index.issued.get(&id).any(|(owner, record)| *owner == me && *record == held.record()) {
+                self.write_counted(id, Some(held));
+            }
+        }
+        let majority = self.majority_now().wall;
+        let is_closed = |(id, record): &(InvitationId, &InvitationRecord)| match record.is_reusable() {
+            true => record.expires <= majority || index.revocations.contains(id),
+            false => !self.cluster.admissions.invitations.contains_key(id),
+        };
+        let own = self.state.index().invitations.issued.of(me);
+        for id in own.filter(is_closed).map(|(id, _)| id).collect::<Vec<_>>() {
+            self.write_and_read(Kind::INVITATION, &id.hex(), None, Urgency::Ordinary);
+        }
+    }
+
+    /// Fails if this peer was removed from the cluster.
+    pub(super) fn require_membership(&self) -> Result<(), RequestError> {
+        if self.state.index().departed.contains_key(&self.cx.me()) {
+            let name = self.state.machine_name(&self.cx.me());
+            return denied(&format!("{name} was removed from the cluster; run `rialto invite` on a member"));
+        }
+        Ok(())
+    }
+
+    /// Creates an invitation for `uses` machines, or a reusable one if `uses` is `None`.
     pub(in crate::brain) fn invite(
         &mut self,
         request: u64,
         id: InvitationId,
         secret_hash: [u8; 32],
-        uses: u32,
+        uses: Option<u32>,
         ttl_ms: u64,
     ) -> Result<(), RequestError> {
-        if uses == 0 || ttl_ms == 0 {
+        if uses == Some(0) || ttl_ms == 0 {
             return Err(RequestError::Invalid(
                 "an invitation must allow at least one use and have a lifetime greater than zero".into(),
             ));
         }
-        let now = self.cx.now().wall;
-        let stale: Vec<InvitationId> = self
-            .cluster
-            .admissions
-            .invitations
-            .iter()
-            .filter(|(_, held)| held.expires <= now)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in stale {
-            self.cluster.admissions.invitations.remove(&id);
-            self.write_invitation(&id, None);
+        self.require_membership()?;
+        let is_full =
+            |brain: &Self| brain.state.index().invitations.issued.of(brain.cx.me()).count() >= INVITATIONS_MAX;
+        if is_full(self) {
+            self.collect_invitations();
         }
-        if self.cluster.admissions.invitations.len() >= INVITATIONS_MAX {
-            return Err(RequestError::Denied(format!(
-                "the limit of {INVITATIONS_MAX} open invitations is reached; wait until some expire"
-            )));
+        if is_full(self) {
+            return denied(&format!(
+                "the limit of {INVITATIONS_MAX} open invitations is reached; revoke some with `rialto invite revoke`"
+            ));
         }
-        let invitation = Invitation { secret_hash, uses, expires: now.saturating_add(ttl_ms) };
-        self.write_invitation(&id, Some(&invitation));
-        self.cluster.admissions.invitations.insert(id, invitation);
+        if let Some(uses) = uses {
+            let expires = self.cx.now().wall.saturating_add(ttl_ms);
+            self.write_counted(id, Some(Invitation { secret_hash, uses, expires }));
+        } else {
+            self.require_protocol(PROTOCOL_SAFETY, "a reusable invitation")?;
+            // Every member checks the expiry, so it follows the majority's clock.
+            let expires = self.majority_now().wall.saturating_add(ttl_ms);
+            let record = InvitationRecord { expires, terms: Terms::Reusable { secret_hash } };
+            self.write_and_read(Kind::INVITATION, &id.hex(), Some(encode(&record)), Urgency::Now);
+        }
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }
 
-    fn write_invitation(&mut self, id: &InvitationId, invitation: Option<&Invitation>) {
-        let local = Local { key: format!("invitation/{id}"), value: invitation.map(encode) };
+    /// Stores a counted invitation and its copy in the ledger, or deletes both.
+    fn write_counted(&mut self, id: InvitationId, invitation: Option<Invitation>) {
+        let local = Local { key: format!("invitation/{id}"), value: invitation.as_ref().map(encode) };
         self.cx.write_local(local, Urgency::Now);
+        let record = invitation.as_ref().map(|invitation| encode(&invitation.record()));
+        self.write_and_read(Kind::INVITATION, &id.hex(), record, Urgency::Now);
+        match invitation {
+            Some(invitation) => self.cluster.admissions.invitations.insert(id, invitation),
+            None => self.cluster.admissions.invitations.remove(&id),
+        };
     }
 
     pub(in crate::brain) fn admit(
@@ -108,9 +211,14 @@ impl Brain {
         id: InvitationId,
         secret_hash: [u8; 32],
     ) -> Result<(), RequestError> {
-        let denied = |reason: &str| Err(RequestError::Denied(reason.into()));
         if cluster != self.cx.config().cluster {
             return denied("the invitation is for another cluster");
+        }
+        self.require_membership()?;
+        if self.state.index().departed.contains_key(&key) {
+            return denied(
+                "this machine was removed from the cluster; move its data directory away and join with a new token",
+            );
         }
         if self.state.ledger().is_admitted(&key) {
             // The joining peer is retrying because the first reply was lost.
@@ -118,30 +226,94 @@ impl Brain {
             self.cluster.reply_to_admitted(&mut self.cx, &self.state);
             return Ok(());
         }
-        let now = self.cx.now().wall;
-        let Some(invitation) = self.cluster.admissions.invitations.get_mut(&id) else {
-            return denied(
-                "unknown invitation: it was used up, has expired, or was issued by another peer; create a new one \
-                 with `rialto invite`",
-            );
-        };
-        if invitation.secret_hash != secret_hash {
-            return denied("the invitation's secret is wrong; check that the invitation was copied in full");
-        }
-        if invitation.expires <= now {
-            return denied("the invitation has expired; create a new one with `rialto invite`");
-        }
-        invitation.uses -= 1;
-        let left = (invitation.uses > 0).then(|| invitation.clone());
-        if left.is_none() {
-            self.cluster.admissions.invitations.remove(&id);
-        }
-        self.write_invitation(&id, left.as_ref());
-        let admission = Admission { peer: key, cluster, invitation: Some(id), nonce: None, at: now };
-        let value = encode(&admission);
-        self.write_and_read(Kind::ADMISSION, &key.hex(), Some(value), Urgency::Now);
+        let reusable = self.redeem(id, secret_hash)?;
+        let admission = InvitedAdmission { peer: key, cluster, invitation: Some(id), at: self.cx.now().wall, reusable };
+        self.write_and_read(Kind::ADMISSION, &key.hex(), Some(encode(&admission)), Urgency::Now);
         self.cluster.admissions.waiting.push((request, key));
         self.note("admitted", key.to_string(), format!("peer {key} was admitted"));
         Ok(())
+    }
+
+    /// Checks an invitation, and spends one use of a counted one. For a reusable one, returns the owner and the
+    /// sequence number of its record.
+    fn redeem(&mut self, id: InvitationId, presented: [u8; 32]) -> Result<Option<(PeerId, u64)>, RequestError> {
+        let index = &self.state.index().invitations;
+        if index.revocations.contains(&id) {
+            return denied(REVOKED);
+        }
+        if let Some(held) = self.cluster.admissions.invitations.get(&id).cloned() {
+            check(presented == held.secret_hash, held.expires, self.cx.now().wall)?;
+            if self.state.invitations_of_removed().contains(&id) {
+                return denied(REVOKED);
+            }
+            self.write_counted(id, (held.uses > 1).then(|| Invitation { uses: held.uses - 1, ..held }));
+            return Ok(None);
+        }
+        let Some((inviter, InvitationRecord { expires, terms: Terms::Reusable { secret_hash } })) =
+            index.issued.get(&id).next()
+        else {
+            return denied(UNKNOWN);
+        };
+        check(presented == *secret_hash, *expires, self.majority_now().wall)?;
+        match self.state.invitation_seq(inviter, &id) {
+            Some(seq) if !index.is_void(inviter, seq) => Ok(Some((*inviter, seq))),
+            Some(_) => denied("a removed machine issued the invitation; create a new one with `rialto invite`"),
+            None => denied(UNKNOWN),
+        }
+    }
+}
+
+fn check(is_secret_right: bool, expires: u64, now: u64) -> Result<(), RequestError> {
+    match is_secret_right {
+        false => denied(WRONG_SECRET),
+        true if expires <= now => denied(EXPIRED),
+        true => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::brain::test_support::founder;
+    use crate::ledger::index::{Admission, Departure};
+
+    const ID: InvitationId = InvitationId([7; 16]);
+
+    /// A founder whose disk has an invitation that release 0.1.0 stored.
+    fn upgraded() -> Brain {
+        let mut brain = founder();
+        let held = Invitation { secret_hash: [8; 32], uses: 3, expires: brain.now().wall + 60_000 };
+        brain.cluster.restore_invitations(&brain.cx, &BTreeMap::from([(format!("invitation/{ID}"), encode(&held))]));
+        brain.collect_invitations();
+        brain
+    }
+
+    #[test]
+    fn an_invitation_of_the_release_is_published_and_honoured() {
+        let mut brain = upgraded();
+        let left = |brain: &Brain| brain.view(brain.now()).invitations().invitations[0].uses_left;
+        assert_eq!(left(&brain), Some(3));
+        assert_eq!(brain.redeem(ID, [9; 32]), denied(WRONG_SECRET));
+        assert_eq!((brain.redeem(ID, [8; 32]), left(&brain)), (Ok(None), Some(2)));
+    }
+
+    #[test]
+    fn a_removal_by_the_release_revokes_the_invitation() {
+        let mut brain = upgraded();
+        let (me, peer, cluster) = (brain.me(), PeerId([2; 32]), brain.config().cluster);
+        brain.index_mut().admission(me, Admission { peer, cluster, invitation: Some(ID), nonce: None, at: 0 });
+        brain.index_mut().departure(&Departure { peer, last: None });
+        assert_eq!(brain.redeem(ID, [8; 32]), denied(REVOKED));
+        assert_eq!(brain.view(brain.now()).invitations().invitations, []);
+    }
+
+    #[test]
+    fn revoking_frees_a_place_at_the_limit() {
+        let mut brain = founder();
+        let id = |number: usize| InvitationId((number as u128).to_be_bytes());
+        (0..INVITATIONS_MAX).for_each(|number| brain.invite(0, id(number), [8; 32], Some(1), 60_000).unwrap());
+        assert!(matches!(brain.invite(0, ID, [8; 32], None, 60_000), Err(RequestError::Denied(_))));
+        brain.revoke(0, id(0), brain.me()).unwrap();
+        assert_eq!(brain.invite(0, ID, [8; 32], None, 60_000), Ok(()));
     }
 }

@@ -5,6 +5,7 @@
 //! - `admission`: invitations, and the admission of joining machines.
 //! - `machine_record`: this machine's own record, and the requests that change it.
 //! - `removal`: permanent removal of a machine.
+//! - `revocation`: revokes invitations, and undoes the admissions that were made without knowledge of that.
 //! - `shutdown`: graceful shutdown, and the wait for other machines after a restart.
 //! - `versions`: refuses features that older members would misread.
 
@@ -13,6 +14,7 @@ mod clocks;
 mod machine_record;
 mod members;
 mod removal;
+mod revocation;
 mod shutdown;
 mod versions;
 

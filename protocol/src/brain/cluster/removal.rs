@@ -43,6 +43,7 @@ impl Brain {
         }
         let mut going = vec![(peer, last)];
         while let Some((peer, last)) = going.pop() {
+            self.close_admissions(peer, last);
             going.extend(last.into_iter().flat_map(|last| self.inherit(&peer, last)));
             let (name, value) = (self.state.machine_name(&peer), encode(&Departure { peer, last }));
             self.read_own(Kind::DEPARTURE, &peer.hex(), Some(&value));

@@ -137,6 +137,8 @@ impl Gossip {
         let Some(order) = order else { return };
         self.notified_removed.insert(to, cx.now().ms + RESEND_MS);
         let mut proof = state.chain_of(&order.record.owner).unwrap_or_default();
+        // With the cutoff, the peer removes the machines that it admitted since. No other member may know them.
+        proof.extend(state.ledger().get(&order.record.owner, &RecordKey { kind: Kind::CUTOFF, ..key }).cloned());
         proof.push(order);
         cx.send(to, Message::Told(proof));
     }

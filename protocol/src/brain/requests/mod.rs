@@ -13,6 +13,7 @@ mod secret_versions;
 
 use std::sync::Arc;
 
+use crate::api::listed;
 use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
 use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::base::injected_bug::InjectedBug;
@@ -122,8 +123,12 @@ impl Brain {
                 Ok(())
             }
             Request::Invite { invitation, secret_hash, uses, ttl_ms } => {
-                self.invite(id, invitation, secret_hash, uses, ttl_ms)
+                self.invite(id, invitation, secret_hash, Some(uses), ttl_ms)
             }
+            Request::InviteReusable { invitation, secret_hash, ttl_ms } => {
+                self.invite(id, invitation, secret_hash, None, ttl_ms)
+            }
+            Request::Revoke { invitation, inviter } => self.revoke(id, invitation, inviter),
             Request::Admit { key, cluster, invitation, secret_hash } => {
                 self.admit(id, key, cluster, invitation, secret_hash)
             }
@@ -293,8 +298,9 @@ impl Brain {
             [found] => found.clone(),
             [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),
             _ => {
+                let all = listed(meant.iter().map(|(_, key)| key.id.to_string()));
                 return Err(RequestError::Invalid(format!(
-                    "revision prefix {to} matches several revisions of {name}; give more of the id"
+                    "revision prefix {to} matches several revisions of {name}: {all}; give more of the id"
                 )));
             }
         };

@@ -146,9 +146,13 @@ impl Brain {
             ([one], _) => Ok((id, (*one).clone())),
             ([], [(one, _)]) => Ok((id, one.clone())),
             ([], []) => Err(RequestError::Invalid(format!("{app} has had no rollout since it was deployed"))),
-            _ => Err(RequestError::Invalid(format!(
-                "several services of {app} have a rollout; choose one with {app}.SERVICE"
-            ))),
+            _ => {
+                let candidates = all.iter().map(|(name, _)| name).filter(|name| on.is_empty() || on.contains(name));
+                let candidates = crate::api::listed(candidates.cloned());
+                Err(RequestError::Invalid(format!(
+                    "several services of {app} have a rollout; choose one with {app}.SERVICE: {candidates}"
+                )))
+            }
         }
     }
 }

@@ -280,8 +280,10 @@ impl Brain {
         }
         if !force
             && self.volume_counts(&self.cx.me(), &volume)
-            && let Some(service) = self.state.services_with(name).first()
+            && let services = self.state.services_with(name)
+            && !services.is_empty()
         {
+            let service = crate::api::listed(services);
             let hint = "remove that service first, or use --force";
             return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {hint}")));
         }

@@ -171,7 +171,7 @@ impl Brain {
         admission.cluster == self.cx.config().cluster && is_proved
     }
 
-    /// Whether a record leaves all memberships intact. Admissions are never revoked. An invalid admission could only
+    /// Whether a record leaves all memberships intact. An admission record is permanent. An invalid one could only
     /// overwrite a valid one, which peers that start or join later would then miss.
     pub(in crate::brain) fn preserves_admissions(&self, record: &Record) -> bool {
         let is_valid_admission = |value: &[u8]| {
@@ -220,6 +220,7 @@ impl Brain {
             Kind::STEWARDSHIP => self.read_stewardship(owner, &key.id, value.bytes()),
             Kind::ADMISSION => self.read_admission(owner, value.bytes(), from),
             Kind::DEPARTURE => self.read_departure(owner, value.bytes()),
+            Kind::INVITATION | Kind::REVOCATION | Kind::CUTOFF => self.read_invitation(owner, key, value.bytes()),
             Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
@@ -253,6 +254,7 @@ impl Brain {
         let Some(departure) = self.typed::<Departure>(owner, value) else { return };
         let peer = departure.peer;
         self.cluster.record_departure(self.cx.now(), &peer);
+        self.cluster.admissions_changed();
         // Images can no longer be fetched from that machine.
         self.state.index.images.retain(|_, machines| {
             machines.remove(&peer);
@@ -351,6 +353,7 @@ impl Brain {
         let peer = admission.peer;
         self.state.index.admission(owner, admission);
         self.cluster.links_stale();
+        self.cluster.admissions_changed();
         if self.state.ledger.admit(peer) {
             self.dirty.mark_members();
             // The disk may hold this peer's records and admissions from before its own admission was known.

@@ -4,9 +4,11 @@
 //! only through the methods here.
 //!
 //! - `apply`: decodes each kind of record, updates the index and the documents, and notifies other components.
+//! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `queries`: lookups that several components and the views share.
 
 mod apply;
+mod invitations;
 mod queries;
 
 use std::collections::VecDeque;

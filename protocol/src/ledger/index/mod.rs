@@ -1,9 +1,10 @@
 //! The index of the ledger: its records decoded and arranged for lookup.
 //!
-//! This module indexes machines, claims, images, admissions and the queue of pending tasks. [`secrets`] and [`volumes`]
-//! index their own records. If a new value cannot be decoded, the last valid one stays in effect.
+//! This module indexes machines, claims, images, admissions and the queue of pending tasks. [`secrets`], [`volumes`]
+//! and `invitations` index their own records. If a new value cannot be decoded, the last valid one stays in effect.
 
 pub(crate) mod awaited;
+pub(crate) mod invitations;
 pub mod secrets;
 pub mod volumes;
 
@@ -17,6 +18,7 @@ use crate::base::ids::{AppId, ClaimId, ClusterId, InvitationId, PeerId, TaskId};
 use crate::base::table::Table;
 use crate::base::time::Now;
 use crate::ledger::clock_report::SignedClockReport;
+use crate::ledger::index::invitations::Invitations;
 use crate::ledger::index::secrets::Secrets;
 use crate::ledger::index::volumes::Volumes;
 use crate::ledger::memo::Memo;
@@ -220,6 +222,8 @@ pub struct LedgerIndex {
     pub secrets: Secrets,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
+    /// Invitations, their revocations, and the admission cutoffs of departed peers.
+    pub(crate) invitations: Arc<Invitations>,
     /// Departed peers, each with its last valid sequence number if one was given.
     pub departed: BTreeMap<PeerId, Option<u64>>,
     /// The services that stewards report as waiting for capacity, in priority order.

@@ -163,7 +163,9 @@ impl View<'_> {
             reachable: self.brain.members().state(owner) <= State::Suspect,
             counts: self.brain.volume_counts(owner, volume),
         };
-        let named: Vec<VolumeAt> = all().filter(|(_, volume)| volume.name == name).map(at).collect();
+        // An id takes precedence over a name that looks like it, because peers forward requests by id.
+        let is_id = VolumeId::from_hex(name).is_some_and(|id| all().any(|(_, volume)| volume.id == id));
+        let named: Vec<VolumeAt> = all().filter(|(_, volume)| volume.name == name && !is_id).map(at).collect();
         let (mut counting, mut given_up): (Vec<_>, Vec<_>) = named.into_iter().partition(|one| one.counts);
         let several = |all: Vec<VolumeAt>| NoVolume::Several { name: name.into(), all };
         match (machine, counting.pop(), given_up.len()) {

@@ -116,10 +116,10 @@ async fn find(api: &Api, name: &str) -> Result<Target, Problem> {
     let asked = name.to_string();
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
-        let claims = view.claims(&asked);
+        let claims = view.find_claims(&asked)?;
         let by_number = |claim: &&ClaimAt| asked.len() >= 8 && claim.claim.hex().starts_with(&asked);
         if let Some(claim) = claims.first().filter(by_number).filter(|claim| claim.row.app != asked) {
-            return Some(Target::Claim { app: claim.row.app.clone(), claim: claim.claim.hex() });
+            return Ok(Some(Target::Claim { app: claim.row.app.clone(), claim: claim.claim.hex() }));
         }
         let wanted = match (&service, view.app(&app)) {
             (None, Some(_)) => true,
@@ -127,8 +127,8 @@ async fn find(api: &Api, name: &str) -> Result<Target, Problem> {
             _ => false,
         };
         let filter = TaskFilter { app: Some(app), service, slot, all: true };
-        (wanted || !claims.is_empty() || !view.tasks(&filter).is_empty()).then_some(tasks)
+        Ok::<_, Problem>((wanted || !claims.is_empty() || !view.tasks(&filter).is_empty()).then_some(tasks))
     });
-    let found = found.await.ok_or_else(Problem::going_down)?;
+    let found = found.await.ok_or_else(Problem::going_down)??;
     found.ok_or_else(|| Problem::not_found(name).hint("use APP, APP.SERVICE or APP.SERVICE.SLOT"))
 }

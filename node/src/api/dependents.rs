@@ -1,0 +1,43 @@
+//! `GET /v1/dependents`: reports the users of an object, so that a client can warn before it removes the object.
+
+use axum::Json;
+use rialto_protocol::api::{Dependents, Envelope, ObjectKind};
+use serde::Deserialize;
+
+use super::Shared;
+use super::cluster::machines::removal_target;
+use super::http::error::Problem;
+use super::http::extract::{Options, switch};
+use super::http::principal::{Identity, Permission};
+
+/// The query. `machine` and `force` select the object as they do in the request that removes it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Object {
+    kind: ObjectKind,
+    name: String,
+    machine: Option<String>,
+    #[serde(default, deserialize_with = "switch")]
+    force: bool,
+}
+
+pub async fn list(
+    api: Shared,
+    identity: Identity,
+    Options(Object { kind, name, machine, force }): Options<Object>,
+) -> Result<Json<Envelope<Dependents>>, Problem> {
+    identity.may(Permission::Look)?;
+    api.answer(move |view| match kind {
+        ObjectKind::App => Ok(view.app_dependents(&name)),
+        ObjectKind::Image => Ok(view.image_dependents(&name)),
+        ObjectKind::Login => Ok(view.login_dependents(&name)),
+        ObjectKind::Machine => Ok(view.machine_dependents(&removal_target(view, &name, force)?.0)),
+        ObjectKind::Secret if view.secret(&name).is_none() => Ok(Dependents::default()),
+        ObjectKind::Secret => Ok(view.secret_dependents(&name)),
+        ObjectKind::Volume => {
+            Ok(view.volume_dependents(&super::volumes::select(view, &name, machine.as_deref())?.volume.id))
+        }
+        _ => Err(Problem::invalid(format!("{} has no dependents", kind.name())).at("kind")),
+    })
+    .await
+}

@@ -1,0 +1,139 @@
+//! Finds the users of an object, so that its removal can name them.
+
+use std::collections::BTreeSet;
+
+use super::View;
+use crate::api::{Dependent, Dependents};
+use crate::base::ids::{AppId, PeerId, VolumeId};
+use crate::membership::State;
+use crate::model::ServiceSpec;
+use crate::model::app::registry_of;
+use crate::model::secret::canonical_registry;
+use crate::model::volume::Content;
+
+/// A service that runs tasks or will run some.
+struct Active<'a> {
+    app: &'a AppId,
+    name: &'a str,
+    spec: &'a ServiceSpec,
+}
+
+impl Active<'_> {
+    fn dependent(&self, through: Option<String>) -> Dependent {
+        Dependent { name: format!("{}.{}", self.app.name, self.name), through }
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = String> {
+        self.spec.container.mounts.names(self.app).map(|(name, _)| name)
+    }
+
+    fn secrets(&self) -> impl Iterator<Item = String> {
+        self.spec.container.mounts.files.iter().filter_map(|file| match &file.content {
+            Content::Sealed(named) => Some(named.of(&self.app.name)),
+            _ => None,
+        })
+    }
+
+    /// The networks and volumes that the service can share with other apps.
+    fn shared(&self) -> impl Iterator<Item = String> {
+        let networks = self.spec.networks.iter().map(|name| format!("network {name}"));
+        networks.chain(self.volumes().map(|name| format!("volume {name}")))
+    }
+}
+
+fn sorted(dependents: impl Iterator<Item = Dependent>) -> Dependents {
+    Dependents { dependents: dependents.collect::<BTreeSet<_>>().into_iter().collect(), warnings: Vec::new() }
+}
+
+/// An image name without the default tag.
+fn untagged(image: &str) -> &str {
+    image.strip_suffix(":latest").unwrap_or(image)
+}
+
+impl View<'_> {
+    /// A deployed service counts while it has replicas, and a single run until it has ended.
+    fn active(&self) -> impl Iterator<Item = Active<'_>> {
+        self.services().filter_map(|(document, name)| {
+            let spec = &document.spec.services[name];
+            let claims = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());
+            let is_active = match document.spec.single_run {
+                true => {
+                    claims.flatten().any(|entry| !entry.claim.state.has_ended())
+                        || self.waiting(document, name).next().is_some()
+                }
+                false => spec.replicas > 0,
+            };
+            is_active.then_some(Active { app: &document.app, name, spec })
+        })
+    }
+
+    fn services_that(&self, uses: impl Fn(&Active<'_>) -> bool) -> Dependents {
+        sorted(self.active().filter(uses).map(|service| service.dependent(None)))
+    }
+
+    /// The services that mount a secret, or a config that is stored as one.
+    pub fn secret_dependents(&self, name: &str) -> Dependents {
+        self.services_that(|service| service.secrets().any(|secret| secret == name))
+    }
+
+    /// The services that run an image.
+    pub fn image_dependents(&self, image: &str) -> Dependents {
+        self.services_that(|service| untagged(&service.spec.image) == untagged(image))
+    }
+
+    /// The services whose image comes from a registry that has stored credentials.
+    pub fn login_dependents(&self, registry: &str) -> Dependents {
+        let registry = canonical_registry(registry);
+        if self.logins().iter().all(|login| login.registry != registry) {
+            return Dependents::default();
+        }
+        self.services_that(|service| registry_of(&service.spec.image).map(canonical_registry) == Some(registry))
+    }
+
+    /// The services that mount a volume. A released volume has none.
+    pub fn volume_dependents(&self, id: &VolumeId) -> Dependents {
+        let mut volumes = self.brain.index().volumes.iter();
+        match volumes.find(|(owner, volume)| volume.id == *id && self.brain.volume_counts(owner, volume)) {
+            Some((_, volume)) => self.services_that(|service| service.volumes().any(|name| name == volume.name)),
+            None => Dependents::default(),
+        }
+    }
+
+    /// The services of other apps that share a network or a volume with an app.
+    pub fn app_dependents(&self, app: &str) -> Dependents {
+        let own = self.living_of(Some(app)).flat_map(|(app, document)| {
+            document.spec.services.iter().map(move |(name, spec)| Active { app, name, spec })
+        });
+        let shared: BTreeSet<String> = own.flat_map(|service| service.shared().collect::<Vec<_>>()).collect();
+        sorted(self.active().filter(|service| service.app.name != app).filter_map(|service| {
+            let common: BTreeSet<String> = service.shared().filter(|name| shared.contains(name)).collect();
+            (!common.is_empty()).then(|| service.dependent(Some(Vec::from_iter(common).join(", "))))
+        }))
+    }
+
+    /// A machine's tasks and volumes, and the services that need those volumes or an image that only it has. The
+    /// warnings are about the invitations that survive its removal.
+    pub fn machine_dependents(&self, peer: &PeerId) -> Dependents {
+        let (index, is_up) = (self.brain.index(), self.brain.members().state(peer) <= State::Suspect);
+        // The claims of a machine that is down never end, although their tasks are replaced.
+        let claims = index.claims_of(peer).filter(|claim| is_up && !claim.state.has_ended());
+        let mut found: Vec<Dependent> =
+            claims.map(|claim| Dependent { name: claim.task.to_string(), through: None }).collect();
+        for volume in index.volumes.of(peer).filter(|volume| self.brain.volume_counts(peer, volume)) {
+            let through = format!("volume {}", volume.name);
+            let users = self.volume_dependents(&volume.id).dependents;
+            if users.is_empty() {
+                found.push(Dependent { name: through.clone(), through: None });
+            }
+            found.extend(users.into_iter().map(|user| Dependent { through: Some(through.clone()), ..user }));
+        }
+        let is_only_copy = |image: &str| {
+            let holders = index.image_name(image).and_then(|name| index.images.get(name));
+            registry_of(image).is_none() && holders.is_some_and(|holders| holders.keys().eq([peer]))
+        };
+        for service in self.active().filter(|service| is_only_copy(&service.spec.image)) {
+            found.push(service.dependent(Some(format!("the only copy of image {}", service.spec.image))));
+        }
+        Dependents { warnings: self.removal_warnings(peer), ..sorted(found.into_iter()) }
+    }
+}
