@@ -39,7 +39,8 @@ impl<'a> Packet<'a> {
                 1..=63 => at += length,
                 _ => return None,
             }
-            if at - HEADER > NAME_MAX {
+            // The root label that follows counts too.
+            if at - HEADER >= NAME_MAX {
                 return None;
             }
         }
@@ -154,6 +155,16 @@ mod tests {
             query.set_edns(edns);
         }
         query.to_vec().unwrap()
+    }
+
+    #[test]
+    fn a_name_may_have_255_bytes_with_its_root_label() {
+        let query = |last: u8| {
+            let labels = [63, 63, 63, last].map(|length| [vec![length], vec![b'a'; length.into()]].concat());
+            [&[0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0], &labels.concat()[..], &[0, 0, 1, 0, 1]].concat()
+        };
+        assert!(Packet::read(&query(61)).is_some());
+        assert_eq!(Packet::read(&query(62)), None);
     }
 
     #[test]
