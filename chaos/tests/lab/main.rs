@@ -40,6 +40,7 @@ mod lab_replacements;
 mod lab_restart;
 mod lab_run;
 mod lab_singleton;
+mod lab_soak;
 mod lab_terminal;
 mod lab_volumes;
 mod permit;
