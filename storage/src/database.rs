@@ -45,13 +45,13 @@ impl OpenError {
     fn of(error: impl Into<redb::Error>) -> Self {
         use io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
         match error.into() {
-            redb::Error::Corrupted(detail) => Self::Damaged(format!("it fails verification ({detail})")),
+            redb::Error::Corrupted(_) => Self::Damaged("a checksum or the header is wrong".into()),
             redb::Error::UpgradeRequired(_) => Self::Damaged("its header has an invalid version".into()),
             redb::Error::Io(error)
                 if matches!(error.kind(), InvalidData | InvalidInput | UnexpectedEof)
                     || error.raw_os_error().is_some_and(|number| MEDIA_ERRORS.contains(&number)) =>
             {
-                Self::Damaged(format!("it cannot be read ({error})"))
+                Self::Damaged(format!("reading it failed with \"{error}\""))
             }
             other => Self::Unavailable(Box::new(other)),
         }

@@ -1,9 +1,11 @@
 //! The data directory and the lock that gives one process exclusive use of it.
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+
+use rialto_storage::state_file;
 
 use super::integrity::{DAMAGED_FILE, FORMAT_FILE};
 
@@ -55,18 +57,18 @@ impl DataDir {
             // Ignore failure: another user's directory, or a file system without permissions, is still usable.
             let _ = fs::set_permissions(path, Permissions::from_mode(0o700));
         }
-        let mut lock = open_lock(path).map_err(failed)?;
+        let lock = open_lock(path).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => (),
             Err(TryLockError::WouldBlock) => {
-                return Err(DataDirError::Taken(path.into(), owner(&mut lock).map_err(failed)?));
+                return Err(DataDirError::Taken(path.into(), owner(path).map_err(failed)?));
             }
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
         // A fixed-width overwrite needs no new space on a full disk. If it fails anyway, the lock still holds, but the
         // file must be emptied so that an old process id is not mistaken for this one.
-        let pid = format!("{:<10}\n", std::process::id());
-        lock.write_all_at(pid.as_bytes(), 0).or_else(|_| lock.set_len(0)).map_err(failed)?;
+        let pid = state_file::with_checksum(format!("{:<10}\n", std::process::id()).into_bytes());
+        lock.write_all_at(&pid, 0).or_else(|_| lock.set_len(0)).map_err(failed)?;
         let dir = Self { path: path.into(), _lock: lock };
         // The existence of these files matters, so a damaged text must not hide one.
         if let Ok(name) = fs::read(dir.file(ARCHIVING_FILE)) {
@@ -141,11 +143,11 @@ fn open_lock(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path.join(LOCK_FILE))
 }
 
-/// Reads the process id from a lock file. Returns 0 if the owner has not written it.
-fn owner(lock: &mut File) -> io::Result<i32> {
-    let mut text = String::new();
-    lock.read_to_string(&mut text)?;
-    Ok(text.trim().parse().unwrap_or(0))
+/// Reads the process id from a directory's lock file. Returns 0 if the owner has not written it. The id has a checksum,
+/// because `rialtod --stop-tasks` sends a signal to that process.
+fn owner(path: &Path) -> io::Result<i32> {
+    let text = state_file::read_or_legacy(&path.join(LOCK_FILE))?;
+    Ok(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0))
 }
 
 // Names of release 0.1.0.
@@ -190,7 +192,11 @@ mod tests {
         // An old process id, which must be overwritten completely.
         fs::write(path.join(LOCK_FILE), "4194304\n").unwrap();
         let dir = DataDir::take(&path).unwrap();
-        assert_eq!(owner(&mut open_lock(&path).unwrap()).unwrap(), std::process::id() as i32);
+        assert_eq!(owner(&path).unwrap(), std::process::id() as i32);
+        let mut flipped = fs::read(path.join(LOCK_FILE)).unwrap();
+        flipped[0] ^= 1;
+        fs::write(path.join(LOCK_FILE), flipped).unwrap();
+        assert_eq!(owner(&path).unwrap(), std::process::id() as i32, "a flipped bit names no other process");
         assert!(aside.join("ledger.redb").exists() && !dir.file("ledger.redb").exists());
         assert!(!dir.file(ARCHIVING_FILE).exists());
 
