@@ -137,11 +137,6 @@ impl Writer {
         self.flight.is_some()
     }
 
-    /// Whether a write of this key waits for the next flush.
-    pub fn is_pending(&self, key: &RecordKey) -> bool {
-        self.pending.contains_key(key)
-    }
-
     /// Whether this run wrote a different record under the mark's sequence number. Writes of earlier runs are not
     /// checked.
     pub fn wrote_otherwise(&self, mark: Mark) -> bool {

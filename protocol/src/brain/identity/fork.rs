@@ -86,6 +86,9 @@ impl Brain {
     /// Examines records of this identity that came from another peer. Returns `false` if no witness can help to decide
     /// about them, in which case any record from another daemon retires this one.
     pub(in crate::brain) fn take_foreign(&mut self, records: &[Arc<Stored>]) -> bool {
+        if self.cx.has(InjectedBug::KeepClones) && self.identity.own.is_some() {
+            return true;
+        }
         let has_witnesses = self.has_witnesses();
         let (Some(own), Some(held)) = (&mut self.identity.own, self.state.ledger().owner(&self.cx.me())) else {
             return false;
@@ -194,7 +197,7 @@ impl Brain {
             }
         }
         let is_latest = self.state.ledger().owner(&me).is_some_and(|held| held.wants(one, false));
-        if !is_latest || self.cx.writer().is_pending(key) {
+        if !is_latest || self.cx.writer().is_writing(key) {
             return;
         }
         if OF_THE_MACHINE.contains(&key.kind) {
