@@ -181,7 +181,7 @@ fn bad_images_stop_no_service_and_cost_few_requests() {
 fn a_short_name_is_pulled_later_and_damaged_files_are_restored() {
     let Some(_permit) = permit() else { return };
     let (mut lab, registries) = cluster(|name| format!("[registries.host.\"docker.io\"]\nmirrors = [\"{name}\"]\n"));
-    // `asked` leaves the name short, as an unreachable registry does. The task pulls it through the mirror.
+    // `asked` leaves the name short, as an unreachable registry does. The peers pull it through the mirror.
     let spec = json!({"services": {"web": {"image": "web:1", "command": ["sleep", "600"], "replicas": 1}}});
     let body = json!({"change": "1".repeat(32), "spec": spec, "asked": true}).to_string();
     let (mut stream, mut response) = (UnixStream::connect(lab.machine(0).socket()).unwrap(), String::new());

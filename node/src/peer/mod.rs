@@ -317,6 +317,8 @@ impl Peer {
         if let Some(images) = &images {
             tokio::spawn(adapters::images::announce(images.clone(), config.name.clone(), handle.clone()));
             let name = config.name.clone();
+            let fetch = by_mesh.clone();
+            tokio::spawn(services::short_names::run(images.clone(), me, handle.clone(), fetch, closing.clone()));
             tokio::spawn(services::image_repair::run(images.clone(), name, handle.clone(), by_mesh, closing.clone()));
             tokio::spawn(adapters::images::relieve(images.clone(), closing.clone()));
             if let Some(keep_ms) = config.keep_images_ms {

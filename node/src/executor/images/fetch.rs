@@ -127,7 +127,7 @@ impl<'a> Sources<'a> {
         purpose: Purpose,
     ) -> Result<Self, ImageError> {
         let reference = Reference::parse(image)?;
-        // A deploy leaves a name short if Docker Hub was unreachable. Its tasks must still be able to pull it later.
+        // A deploy leaves a name short if Docker Hub was unreachable. It must still be possible to pull it later.
         let mut endpoints = images.endpoints(&reference, purpose == Purpose::Task && holders.is_empty())?;
         log_in(&mut endpoints, &*images.0.logins).await;
         let open = |endpoint| Throttled::new(images, Registry::new(images, endpoint), purpose);

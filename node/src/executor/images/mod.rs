@@ -164,7 +164,7 @@ struct Store {
     free_bytes_min: Option<u64>,
     registries: Registries,
     logins: Arc<dyn Logins>,
-    /// Whether tasks pull a short name that no machine has from Docker Hub, if no default registry is set.
+    /// Whether a short name that no machine has is pulled from Docker Hub, if no default registry is set.
     uses_docker_hub: bool,
     connections: Connections,
     /// This machine's record of registry requests, and the way to the cluster's.

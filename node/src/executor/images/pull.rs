@@ -97,6 +97,22 @@ impl Images {
         Err(nowhere(reasons))
     }
 
+    /// Pulls a short name from the default registry, subject to the back-off. The image keeps the short name.
+    pub(crate) async fn pull_short_name(&self, name: &str, fetch: &dyn Fetch) -> Result<ImageInfo, ImageError> {
+        let pull = self.pulling(name);
+        let _guard = pull.mutex.lock().await;
+        let sources = Sources::new(self, name, &[], fetch, Purpose::Task).await?;
+        let mut reasons = Vec::new();
+        for throttled in &sources.registries {
+            match throttled.resolve().await {
+                // A pull by digest never replaces an image that has been imported in the meantime.
+                Ok(digest) => return self.pull_from_any(Some(&digest), &sources, &pull.progress).await,
+                Err(error) => reasons.push(format!("{}: {error}", throttled.registry.host())),
+            }
+        }
+        Err(nowhere(reasons))
+    }
+
     /// Returns the full reference, at the default registry, of a name that has no registry.
     pub fn whole_name(&self, name: &str) -> Option<String> {
         self.0.registries.whole_name(name)

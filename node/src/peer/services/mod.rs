@@ -1,7 +1,7 @@
 //! Background tasks that run for as long as the peer does.
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
-//! - `image_repair` verifies and repairs the stored images.
+//! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
@@ -16,4 +16,5 @@ pub mod leases;
 mod lock_monitor;
 pub mod locks;
 pub mod secrets;
+pub mod short_names;
 pub mod task_network;

@@ -1,0 +1,60 @@
+//! Pulls the images of services whose short image name no machine has.
+//!
+//! A deploy leaves a name short if the default registry is unreachable, so that the image can still be imported. No
+//! machine bids for such a task, so this service retries the registry until one machine has the image.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::app::registry_of;
+use rialto_protocol::model::{PullPolicy, ServiceSpec};
+use rialto_protocol::view::View;
+use tokio_util::sync::CancellationToken;
+
+use crate::executor::images::{Fetch, Images};
+use crate::handle::Handle;
+
+/// The interval between checks. The registry's back-off applies in addition.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The number of peers that pull, in case one of them stores no images or cannot reach the registry.
+const PULLERS: usize = 3;
+
+/// Runs until the peer shuts down.
+pub async fn run(images: Images, me: PeerId, handle: Handle, fetch: Arc<dyn Fetch>, closing: CancellationToken) {
+    let mut changes = handle.changes();
+    let work = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            changes.borrow_and_update();
+            let Some(names) = handle.read(move |brain, now| missing(&brain.view(now), me)).await else { return };
+            for name in &names {
+                if let Err(error) = images.pull_short_name(name, &*fetch).await {
+                    tracing::debug!(image = name.as_str(), %error, "cannot pull an image that no machine has");
+                }
+            }
+            if names.is_empty() && changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    closing.run_until_cancelled(work).await;
+}
+
+/// Returns the short names that this peer should pull.
+fn missing(view: &View<'_>, me: PeerId) -> BTreeSet<String> {
+    if !view.nearest(0, PULLERS).contains(&me) {
+        return BTreeSet::new();
+    }
+    let is_missing = |service: &ServiceSpec| {
+        service.replicas > 0
+            && service.pull != PullPolicy::Never
+            && service.image_digest.is_none()
+            && service.image != "host"
+            && registry_of(&service.image).is_none()
+            && !view.has_image(&service.image)
+    };
+    let apps = view.apps().into_iter().filter(|app| !app.spec.single_run);
+    apps.flat_map(|app| app.spec.services.into_values()).filter(is_missing).map(|service| service.image).collect()
+}
