@@ -35,7 +35,7 @@ pub(super) fn stop_surplus(
     };
     let is_displaced = |slot: &str, entry: &ClaimEntry| {
         let is_scaled_down = spec.replicas == 0 || spec.mode == Mode::Replicated && slot.parse::<u32>().is_ok();
-        let is_kept_up = !spec.is_batch() && entry.claim.state == ClaimState::Running && is_up(entry);
+        let is_kept_up = spec.schedule.is_none() && entry.claim.state == ClaimState::Running && is_up(entry);
         is_kept_up && !is_scaled_down && entry.claim.revision != revision && !cluster.draining(&entry.owner)
     };
     let others = claims.iter().filter(|(slot, _)| !wanted.contains(slot.as_str()));
@@ -62,7 +62,9 @@ pub(super) fn stop_surplus(
         plan.stop.extend(displaced.iter().map(|one| (one.owner, one.claim, one.why)));
         return Vec::new();
     }
-    if new.is_empty() {
+    // A desired slot that has a task will show by itself whether the new revision can start.
+    let mut own = wanted.iter().filter_map(|slot| claims.get(*slot)).flatten();
+    if !own.any(|entry| !entry.claim.state.has_ended() && is_up(entry)) {
         plan.prepare.push(first.clone());
     }
     displaced

@@ -174,6 +174,26 @@ fn a_replacement_that_no_machine_can_take_stops_no_task() {
 }
 
 #[test]
+fn a_global_task_on_an_excluded_machine_stops_once_the_new_revision_runs() {
+    for restart in [Restart::Always, Restart::OnFailure] {
+        let (mut cluster, web) =
+            (TestCluster::new(62, 3), ServiceSpec { mode: Mode::Global, restart, ..service(1, 100) });
+        start(&mut cluster, &web);
+        let only = |rack: &str| {
+            changed(&web, |web| web.constraints = vec![format!("node.labels.rack == {rack}").parse().unwrap()])
+        };
+        for (rack, image) in [("none", SECOND), ("r1", MISSING_IMAGE)] {
+            cluster.deploy(APP, with_image(&only(rack), image));
+            cluster.run(10_000);
+            assert_eq!((of_image(&cluster, "host"), created(&cluster)), (3, 3), "{restart:?} {rack}");
+        }
+        cluster.deploy(APP, with_image(&only("r1"), SECOND));
+        cluster
+            .wait("one task", 30_000, |cluster| cluster.by_machine(APP) == [0, 1, 0] && of_image(cluster, SECOND) == 1);
+    }
+}
+
+#[test]
 fn a_failed_preparation_triggers_the_failure_action_and_a_crashed_task_keeps_its_revision() {
     for (failure_action, phase) in
         [(FailureAction::Continue, "going"), (FailureAction::Pause, "failed"), (FailureAction::Rollback, "done")]

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::pacing::UNPACED_SIZE_MAX;
 use super::{Steward, Waiting};
 use crate::base::ids::{AppId, BidId, PeerId};
-use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::agent::HOST_IMAGE;
 use crate::brain::context::Context;
@@ -16,7 +15,7 @@ use crate::market::auction::{
     ASKED_MAX, AWARD_RETRY_MS, Auction, BIDS_MS, Candidate, Outstanding, choose, cost_by, summary, wanted,
     wanted_for_all,
 };
-use crate::market::penalties::{Penalties, decide_with};
+use crate::market::penalties::decide_with;
 use crate::market::reasons::FilterReason;
 use crate::membership::{Loss, State};
 use crate::model::app::SERVICE_LOST_AFTER_MS;
@@ -25,7 +24,6 @@ use crate::model::{ClaimState, Mode, Resources, ServiceRef, ServiceSpec};
 use crate::placement::preemption::is_preemptible;
 use crate::placement::score::Demand;
 use crate::placement::spread::SpreadCounts;
-use crate::steward::failures;
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Bid, Decline, DeclineReason, NackReason, Offer, Release, Slot, Solicit};
 
@@ -309,20 +307,6 @@ impl Brain {
         // The preempted claim may have been dropped by now.
         let ran = ran.chain(waiting.map(|rank| rank.ran_ms));
         Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall) }
-    }
-
-    /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there.
-    fn penalties(&self, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
-        let claims = self.state.index().slots(app, name).filter(|_| !self.cx.has(InjectedBug::IgnoreFailures));
-        let of = |Slot { slot, .. }: &Slot| {
-            let entries = claims.and_then(|claims| claims.get(slot));
-            let mut penalties = entries.map(|entries| failures::by_machine(entries, revision)).unwrap_or_default();
-            if let Some(machine) = self.prepared_on(app, name, revision, slot) {
-                penalties.entry(machine).or_insert(-1);
-            }
-            (!penalties.is_empty()).then(|| (slot.clone(), penalties))
-        };
-        slots.iter().filter_map(of).collect()
     }
 
     fn labels(&self, peer: &PeerId) -> Option<&BTreeMap<String, String>> {

@@ -5,6 +5,7 @@
 //! - `pacing`: limits the time that reconciliation takes.
 //! - `auctions`: solicits bids and sends awards.
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
+//! - `penalties`: the machines that a slot prefers or avoids.
 //! - `unhealthy`: replaces unhealthy tasks.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
@@ -16,6 +17,7 @@ mod auctions;
 mod explain;
 mod migration;
 mod pacing;
+mod penalties;
 mod plan;
 mod prepare;
 mod status;
