@@ -88,6 +88,11 @@ impl Agent {
         self.disk_full
     }
 
+    /// Takes over an ended claim that another daemon of this identity wrote, so that it is dropped in time.
+    pub(super) fn restore_finished(&mut self, claim: crate::model::Claim) {
+        self.bidder.restore(claim, None);
+    }
+
     pub(super) fn bidder(&self) -> &Bidder {
         &self.bidder
     }

@@ -15,10 +15,11 @@ use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::brain::state::Value;
+use crate::ledger::index::DecodedValue;
 use crate::ledger::record::{Kind, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::{Mark, Records};
-use crate::model::{Claim, Machine};
+use crate::model::{Claim, ClaimState, Machine};
 use crate::wire::Message;
 use crate::wire::check_in::Sightings;
 
@@ -187,6 +188,15 @@ impl Brain {
         }
     }
 
+    /// The claim in this record, if only the clone had it and its task ran to the end. It is kept, so that finished
+    /// work does not run again.
+    fn finished_by_clone(&self, one: &Stored) -> Option<Claim> {
+        let DecodedValue::Claim(claim) = one.reading() else { return None };
+        let is_known = self.agent.bidder().claims.contains_key(&claim.id);
+        (claim.state == ClaimState::Exited && !is_known && *one.record.key.id == claim.id.hex())
+            .then(|| Claim::clone(claim))
+    }
+
     fn merge_foreign(&mut self, one: &Arc<Stored>) {
         let (me, key) = (self.cx.me(), &one.record.key);
         if key.kind == Kind::MACHINE {
@@ -200,7 +210,9 @@ impl Brain {
         if !is_latest || self.cx.writer().is_writing(key) {
             return;
         }
-        if OF_THE_MACHINE.contains(&key.kind) {
+        if let Some(claim) = self.finished_by_clone(one) {
+            self.agent.restore_finished(claim);
+        } else if OF_THE_MACHINE.contains(&key.kind) {
             let own = self.state.ledger().get(&me, key).and_then(|own| own.record.value.clone());
             return self.cx.write(key.kind, &key.id, own, Urgency::Now);
         }
