@@ -64,7 +64,9 @@ fn request_word(request: &Request) -> String {
 
 fn word(message: &Message) -> String {
     match message {
-        Message::Frame(frame) => format!("frame of {} {}..={}", frame.owner, frame.prev + 1, frame.last()),
+        Message::Frame(frame) => {
+            format!("frame of {} {}..={}", frame.owner, frame.prev.saturating_add(1), frame.last())
+        }
         Message::Digest { owners, .. } => format!("digest of {} owners", owners.len()),
         Message::Records(records) => {
             let (after, through) = (records.after, records.through);
