@@ -92,7 +92,9 @@ fn bad_and_slow_deploys(pull_seconds: u32) {
     };
     let before = serving();
 
-    let mount = format!("{FIRST_VERSION}, volumes: [{{type: bind, source: '{absent}', target: /mnt}}]");
+    let mount = format!(
+        "{FIRST_VERSION}, volumes: [{{type: bind, source: '{absent}', target: /mnt, bind: {{create_host_path: false}}}}]"
+    );
     let traffic = under_load(client, server, || {
         for (keys, cause) in [("image: '127.0.0.1:5001/web:typo'", "web:typo"), (&mount, &absent)] {
             for order in ORDERS {
