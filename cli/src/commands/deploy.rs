@@ -17,7 +17,6 @@ use rialto_client::{Client, Wait, new_change};
 use rialto_protocol::api::plan::Plan;
 use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::model::health::OnUnhealthy;
 use tokio::time::{Instant, sleep};
 
 use super::deadline::Deadline;
@@ -61,7 +60,6 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         (true, 1) => report(format!("{app} accepted; stored only on this peer so far")),
         (true, copies) => report(format!("{app} accepted; stored on {copies} peers")),
     }
-    check_health_policies(client, &app, &spec).await?;
     if let Some(readiness) = readiness {
         // If nothing changed, report the state of the previous change.
         let before = if changed.changed { before } else { BTreeMap::new() };
@@ -71,16 +69,6 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await?;
     }
     out.data(&changed, String::new)
-}
-
-/// Fails if the peer has dropped `on_unhealthy`. A peer of release 0.1.0 ignores the field.
-async fn check_health_policies(client: &Client, app: &str, spec: &AppSpec) -> Result<(), Failure> {
-    let replaces = |spec: &AppSpec| spec.services.values().any(|service| service.on_unhealthy != OnUnhealthy::Keep);
-    if !replaces(spec) || replaces(&client.app(app).await?.data.spec) {
-        return Ok(());
-    }
-    let message = format!("{app} was deployed without x-rialto.on_unhealthy, because the peer does not support it");
-    Err(Failure::new(Exit::Failed, message).hint("upgrade rialtod on every machine and deploy again"))
 }
 
 /// Prints the whole plan on a terminal, and only its notes otherwise.
