@@ -196,7 +196,7 @@ fn shortened(text: String, chars_max: usize) -> String {
 pub fn summary(verb: &str, now: &AppSpec, then: &AppSpec) -> String {
     // The first deploy lists no changes.
     let services = if now.services.is_empty() { Vec::new() } else { plan("", Some(now), then).services };
-    let changes: Vec<String> = services.into_iter().flat_map(changes).collect();
+    let changes: Vec<String> = services.into_iter().flat_map(changes).chain(secrets::restarted(now, then)).collect();
     let mut text = verb.to_string();
     for (at, change) in changes.iter().enumerate() {
         if at > 0 && text.chars().count() + change.chars().count() > SUMMARY_CHARS_MAX {
@@ -221,7 +221,6 @@ fn changes(plan: ServicePlan) -> Vec<String> {
     fields.dedup_by(|next, last| next.field == "image_digest" && last.field == "image");
     fields.sort_by_key(|field| field.field != "image");
     let text = |field: &FieldChange| match safe_value(field) {
-        _ if field.field == "restarts" => format!("{service} restarted"),
         Some(value) => format!("{service}.{} {value}", field.field),
         None => format!("{service}.{}", field.field),
     };

@@ -42,6 +42,14 @@ impl Plan {
     }
 }
 
+/// The entries of a history summary for the services with secrets whose restart counter a change raises.
+pub(super) fn restarted<'a>(now: &'a AppSpec, then: &'a AppSpec) -> impl Iterator<Item = String> + 'a {
+    then.services.iter().filter_map(move |(name, service)| {
+        let is_raised = service.restarts > now.services.get(name)?.restarts;
+        (is_raised && !secrets("", service).is_empty()).then(|| format!("{name}.secrets"))
+    })
+}
+
 /// The cluster-wide names of a service's secrets and external configs, sorted.
 fn secrets(app: &str, service: &ServiceSpec) -> Vec<String> {
     let names = service.container.mounts.files.iter().filter_map(|file| match &file.content {
@@ -57,7 +65,7 @@ fn secrets(app: &str, service: &ServiceSpec) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::plan::plan;
+    use crate::api::plan::{plan, summary};
     use crate::model::volume::{FileMount, Named};
 
     fn using(secret: Named) -> ServiceSpec {
@@ -79,5 +87,9 @@ mod tests {
             found.services.iter().map(|one| (one.restarts, one.fields.first().map(|field| field.field.as_str())));
         assert_eq!(rows.collect::<Vec<_>>(), [(2, Some("secrets.pw")), (2, Some("secrets.token")), (0, None)]);
         assert!(!found.is_empty());
+
+        let mut deployed = spec.clone();
+        deployed.services.get_mut("b").unwrap().restarts += 1;
+        assert_eq!(summary("deploy", &spec, &deployed), "deploy: b.secrets");
     }
 }
