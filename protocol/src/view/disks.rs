@@ -13,7 +13,7 @@ impl View<'_> {
     }
 
     /// A warning about the other live machines that report a full disk. The driver checks this machine's own.
-    pub(super) fn full_disks(&self) -> Option<String> {
+    pub fn full_disks(&self) -> Option<String> {
         let reports = self.brain.index().vitals.iter().filter(|(_, report)| report.signed.vitals.is_disk_full());
         let others = reports.map(|(peer, _)| peer).filter(|peer| **peer != self.brain.me());
         let live = others.filter(|peer| self.brain.members().state(peer) <= State::Suspect);

@@ -124,9 +124,18 @@ pub async fn wait<T>(
             changed = timeout_at(deadline, watcher.changed()) => match changed {
                 Ok(true) => {}
                 Ok(false) => return Err(Problem::going_down()),
-                Err(_) => return Err(Problem::new(ErrorCode::TimedOut, "timed out waiting for the requested state").at(app)),
+                Err(_) => return Err(timed_out(api).await.at(app)),
             },
             () = api.closing.cancelled() => return Err(Problem::going_down()),
         }
+    }
+}
+
+/// The error of a wait that timed out. It names machines with a full disk, which cannot record their tasks' progress.
+async fn timed_out(api: &Api) -> Problem {
+    let problem = Problem::new(ErrorCode::TimedOut, "timed out waiting for the requested state");
+    match api.handle.read(|brain, now| brain.view(now).full_disks()).await.flatten() {
+        Some(warning) => problem.hint(warning),
+        None => problem,
     }
 }
