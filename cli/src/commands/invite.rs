@@ -4,7 +4,7 @@ use rialto_client::Client;
 use rialto_protocol::api::{InvitationRow, listed};
 
 use crate::args::{Invite, InviteAction};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 use crate::{human, table};
 
@@ -28,7 +28,14 @@ pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), 
 
 async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Failure> {
     let uses = (!invite.reusable).then_some(invite.uses);
-    let issued = client.create_invitation(invite.ttl, uses).await?.data;
+    let issued = match client.create_invitation(invite.ttl, uses).await {
+        // A peer of release 0.1.0 lacks the listing, and reports a reusable invitation as a body without a count.
+        Err(error) if invite.reusable && error.code().is_some() && client.invitations().await.is_err() => {
+            let failure = Failure::new(Exit::Refused, "the peer does not support reusable invitations");
+            return Err(failure.hint("upgrade rialtod on every machine, or omit --reusable"));
+        }
+        issued => issued?.data,
+    };
     let machines = uses.map_or("any number of machines".into(), |uses| human::count(uses.into(), "machine"));
     report(format!(
         "token is valid for {machines} until {}; on each new machine, run `rialtod --join TOKEN`",
