@@ -50,7 +50,7 @@ fn secret_hash(id: &InvitationId) -> [u8; 32] {
 
 impl Phase<'_> {
     fn run(&mut self) {
-        self.partition();
+        self.open();
         for _ in 0..OPERATIONS {
             match self.rng.below(20) {
                 0..4 => self.invite(),
@@ -74,6 +74,21 @@ impl Phase<'_> {
                 }
             }
         }
+    }
+
+    /// Begins with the case that random operations rarely produce: one invitation admits a machine before a partition,
+    /// and another after its revocation on the far side.
+    fn open(&mut self) {
+        self.invite();
+        self.join();
+        self.world.run_until(self.world.now_ms() + 1_000);
+        self.partition();
+        let Some(token) = self.recent_token() else { return };
+        let Some(inviter) = self.world.machine_of(&token.inviter) else { return };
+        if let Some(at) = self.stable.iter().copied().find(|at| !self.world.network.open(*at, inviter)) {
+            self.close(at, Request::Revoke { invitation: token.id, inviter: token.inviter }, Some(token.id), None);
+        }
+        self.join();
     }
 
     /// Replaces any partition with a new one, which separates the first two stable machines.
