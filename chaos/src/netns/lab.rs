@@ -198,6 +198,8 @@ impl Lab {
             run("ip", &["netns", "del", &netns])?;
         }
         until("the removal of the old link", Duration::from_secs(5), || {
+            // A connection with unsent data can keep the namespace alive for minutes.
+            run("ip", &["-n", bridge, "link", "del", &port]).ok();
             match run("ip", &["-n", bridge, "link", "show", &port]) {
                 Ok(_) => Err("the link still exists".into()),
                 Err(_) => Ok(()),
