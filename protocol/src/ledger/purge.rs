@@ -49,8 +49,10 @@ impl PurgeMarker {
         let marker = |span: u64| {
             let (first, last) = (span * SPAN, span * SPAN + SPAN - 1);
             let through = last.min(owner.complete);
+            // A machine and its clone may have used one number for changes of different apps. Both changes are kept.
+            let is_going = |seq: u64| going.contains(&seq) && owner.changes(seq, seq).nth(1).is_none();
             let (going, kept): (Vec<_>, Vec<_>) =
-                owner.changes(first, through).partition(|one| going.contains(&one.record.seq));
+                owner.changes(first, through).partition(|one| is_going(one.record.seq));
             let said = owner.forgotten(first).map(|marker| marker.until);
             let until = going.into_iter().map(|one| one.record.stamp).chain(said).max().unwrap_or(0);
             (

@@ -71,6 +71,10 @@ impl Brain {
         if self.cluster.members().live().any(|peer| is_old(&peer)) || !self.has_enough_witnesses() {
             return;
         }
+        // A clone's marker would also cover the changes that its original wrote under the same numbers.
+        if self.changed_hardware().is_some() {
+            return;
+        }
         let due = self.retention.gc.timers.take_due(now);
         let forgotten: BTreeSet<u64> = due.iter().flat_map(|app| self.forget(app)).collect();
         self.retention.gc.going.extend(&forgotten);
