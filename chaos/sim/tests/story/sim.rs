@@ -97,6 +97,8 @@ fn regression_seeds_of_other_cluster_sizes_pass() {
     for (machines, seed, found) in [
         (3, 76, "a drained machine kept the task of a slot that a dead machine of the same name also had"),
         (3, 728, "purge records affected newer changes with the same sequence numbers"),
+        (4, 64, "a purge marker covered a clone's change with the same sequence number"),
+        (4, 134, "a daemon placed a task for a change that it never wrote, and then retired"),
         (5, 62, "a rolled-back disk made all peers purge changes of a live app"),
         (5, 154, "clocks drifted apart, and each half of the machines trusted its own time"),
         (8, 189, "an award to a removed machine was awaited as if its task were running"),

@@ -5,8 +5,8 @@
 //! - `witness`: relays the check-ins of other identities.
 //! - `fork`: handles records of this identity that another daemon wrote.
 //!
-//! A daemon is *held* while it is unsure of its identity. It then writes no record, starts no task and opens no
-//! connection to the lock group. Nothing here applies to this peer until the driver has identified its host.
+//! A daemon is *held* while it is unsure of its identity. It then writes no record, starts and places no task, and opens
+//! no connection to the lock group. Nothing here applies to this peer until the driver has identified its host.
 
 mod contest;
 mod fork;
@@ -89,6 +89,10 @@ impl Identity {
     pub(super) fn deadline(&self) -> Option<u64> {
         let own = self.own.as_ref()?;
         [own.awaits_witness_ms, own.awaits_rival_ms, own.fork.deadline()].into_iter().flatten().min()
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.own.as_ref().is_some_and(Instance::is_held)
     }
 
     /// Whether to ignore a message because it may be meant for another daemon of this identity. The sender retries.

@@ -62,6 +62,8 @@ pub(super) const SETTLE_MS: u64 = 4_000;
 const SWEEP_MS: u64 = 30_000;
 /// Delay before a stop or start command is repeated, in ms.
 const RESEND_MS: u64 = 2_000;
+/// Interval at which an app is retried while this daemon is unsure of its identity, in ms.
+const HELD_MS: u64 = 100;
 /// Delay before the stop commands that exceeded the quota are sent, in ms.
 const STOP_MORE_MS: u64 = 250;
 /// Maximum number of slots in one auction.
@@ -431,6 +433,10 @@ impl Brain {
             && self.cluster.members().live_count() * 2 <= self.cluster.members().known_count()
         {
             return;
+        }
+        if self.identity.is_held() {
+            // The daemon may retire without writing its changes, and their tasks would then belong to no app.
+            return self.steward.timers.schedule(app, now.ms + HELD_MS);
         }
         let size = self.size_of(app);
         let Some(document) = self.state.documents().get(app) else { return };
