@@ -172,10 +172,10 @@ pub fn run(settings: &Settings) -> Outcome {
             run.check_restarts();
         }
         if run.world.promises.is_kept() {
-            run.check_schedules();
             if let Some(text) = crate::invariants::backups::difference(&run.world) {
                 run.world.promises.broken(crate::invariants::BACKUPS, run.world.now_ms(), text);
             }
+            run.check_schedules();
             run.change_all();
         }
         if run.world.promises.is_kept() {

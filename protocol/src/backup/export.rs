@@ -83,9 +83,9 @@ impl View<'_> {
         let own_only = self.brain.has_bug(InjectedBug::BackUpOwnChanges);
         let keys = self.brain.index().changes_of(app).filter(|(owner, _)| !own_only || *owner == self.brain.me());
         let backup = keys.filter_map(|(owner, key)| {
-            let record = &self.brain.ledger().get(owner, key)?.record;
-            let value = with_origin(record.value.clone()?, &self.name_of(owner));
-            Some(ChangeBackup { id: change_id(key).into(), stamp: record.stamp, value })
+            let (stamp, value) = self.brain.applied_record(owner, key)?;
+            let value = with_origin(value.to_vec(), &self.name_of(owner));
+            Some(ChangeBackup { id: change_id(key).into(), stamp, value })
         });
         let mut changes: Vec<ChangeBackup> = backup.collect();
         changes.sort_by_key(|change| change.stamp);

@@ -9,6 +9,7 @@ use crate::base::time::Now;
 use crate::brain::state::State;
 use crate::brain::{Brain, Config};
 use crate::ledger::index::LedgerIndex;
+use crate::ledger::record::RecordKey;
 use crate::ledger::{Document, Ledger};
 use crate::market::bidder::Bidder;
 use crate::membership::Membership;
@@ -53,6 +54,14 @@ impl Brain {
     /// The sequence number through which this peer holds every record that `owner` wrote.
     pub fn complete(&self, owner: &PeerId) -> u64 {
         self.state.complete(owner)
+    }
+
+    /// The timestamp and value of a record. This peer applies its own records before they are durable, so they count.
+    pub(crate) fn applied_record(&self, owner: &PeerId, key: &RecordKey) -> Option<(u64, &[u8])> {
+        match self.state.ledger().get(owner, key) {
+            Some(stored) => Some((stored.record.stamp, stored.record.value.as_deref()?)),
+            None => self.cx.writer().unwritten(key).filter(|_| *owner == self.cx.me()),
+        }
     }
 
     /// The monotonic time at which the commit in progress began, in ms.

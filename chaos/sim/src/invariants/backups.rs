@@ -31,9 +31,17 @@ pub fn difference(world: &World) -> Option<String> {
     let after = brain.view(now);
     let (expected, found) = (settles::wanted(&before), settles::wanted(&after));
     if expected != found {
-        let differs = expected.iter().find(|app| !found.contains(app)).or(found.last()).map(|app| &app.app);
+        let extra = || found.iter().find(|app| !expected.contains(app));
+        let differs = expected.iter().find(|app| !found.contains(app)).or_else(extra).map(|app| &app.app);
         return Some(format!("the backup of m{at} restores other apps, starting with {differs:?}"));
     }
-    let differs = expected.iter().find(|app| before.history(&app.app, false) != after.history(&app.app, false))?;
+    // A history lists a change only once it is durable, so the restored one can be longer.
+    let is_kept = |name: &str| {
+        let [old, new] = [&before, &after].map(|view| view.history(name, false).map(|history| history.revisions));
+        let (old, mut new) = (old.unwrap_or_default(), new.unwrap_or_default());
+        new.retain(|row| old.contains(row));
+        old == new
+    };
+    let differs = expected.iter().find(|app| !is_kept(&app.app))?;
     Some(format!("the backup of m{at} restores another history of {}", differs.app))
 }

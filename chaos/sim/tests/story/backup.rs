@@ -111,6 +111,16 @@ fn a_service_waits_for_the_data_of_its_volume() {
 }
 
 #[test]
+fn a_removal_that_is_still_being_written_is_part_of_the_backup() {
+    let mut cluster = TestCluster::new(13, 3);
+    cluster.deploy("shop", vec![("web", version(1, 1))]);
+    cluster.run(5_000);
+    cluster.ask(Request::Remove { change: ChangeId([0xef; 16]), author: "ada".into(), app: "shop".into() });
+    let backup = cluster.view(0).backup();
+    assert_eq!(restore(cluster, &backup, 14).view(0).apps().len(), 0);
+}
+
+#[test]
 fn a_canary_stays_a_canary() {
     let mut cluster = TestCluster::new(9, 3);
     for number in [1, 2] {

@@ -126,15 +126,7 @@ impl Brain {
     fn baseline(&self, document: &Document) -> Baseline {
         let mut baseline = Baseline::default();
         let keys = self.state.index().changes_of(&document.app);
-        let records = keys.filter_map(|(owner, key)| {
-            // This peer's latest change may not be durable yet.
-            let stored = self.state.ledger().get(owner, key).map(|stored| &stored.record);
-            stored.map_or_else(
-                || self.cx.writer().unwritten(key),
-                |record| Some((record.stamp, record.value.as_deref()?)),
-            )
-        });
-        for (stamp, value) in records {
+        for (stamp, value) in keys.filter_map(|(owner, key)| self.applied_record(owner, key)) {
             let Some(ClassifiedChange { value: change, class }) = ClassifiedChange::decode(value) else { continue };
             if !matches!(class.kind, ChangeKind::Deploy | ChangeKind::Rollback | ChangeKind::Restart) {
                 continue;
