@@ -23,12 +23,13 @@ fn a_full_disk_is_reported_and_timeouts_hold() {
     lab.found().unwrap();
     let machine = lab.machine(0);
     let is_warned = || machine.status().unwrap().warnings.iter().any(|warning| warning.contains("is full"));
+    let health = || machine.api::<Value>("/v1/healthz").unwrap();
     assert!(!is_warned());
 
     let filler = PathBuf::from(format!("/proc/{}/root{}/filler", machine.pid().unwrap(), data.display()));
     assert!(fs::File::create(&filler).unwrap().write_all(&vec![1; 17 << 20]).is_err());
     assert!(is_warned());
-    assert!(machine.api::<Value>("/v1/healthz").is_err());
+    assert_eq!(health()["where"], "disk");
     // The change must not compress, so that it does not fit into the ledger's free pages.
     let noise: String = (0..6_000_u64).map(|n| format!("{:x}", (n * n).wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
     let variables: Vec<String> = (0..5).map(|n| format!("V{n}: x{}", &noise[n * 16_000..][..16_000])).collect();
@@ -39,8 +40,8 @@ fn a_full_disk_is_reported_and_timeouts_hold() {
     assert!(late.code == 6 && late.stderr.contains("is full") && late.took < Duration::from_secs(15), "{late:?}");
 
     fs::remove_file(&filler).unwrap();
-    until("a healthy peer", TIMEOUT, || machine.api::<Value>("/v1/healthz").map_err(|error| error.to_string()))
-        .unwrap();
+    let is_healthy = || if health()["status"] == "ok" { Ok(()) } else { Err(health().to_string()) };
+    until("a healthy peer", TIMEOUT, is_healthy).unwrap();
     machine.done(&["wait", "shop", "--timeout", "30s"]).unwrap();
     assert!(!is_warned());
 }
