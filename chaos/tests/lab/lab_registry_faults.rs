@@ -200,8 +200,11 @@ fn a_short_name_is_pulled_later_and_damaged_files_are_restored() {
     lab.machine_mut(1).kill_peer();
     let store = lab.machine(1).data().join("executor/images");
     let blobs = fs::read_dir(store.join("blobs/sha256")).unwrap().map(|entry| entry.unwrap().path());
-    let files: Vec<_> =
-        blobs.chain([store.join("names/own.json")]).map(|file| (fs::read(&file).unwrap(), file)).collect();
+    let files: Vec<_> = blobs.map(|file| (fs::read(&file).unwrap(), file)).collect();
+    let name = store.join("names/own.json");
+    let digest = || serde_json::from_slice::<Value>(&fs::read(&name).unwrap()).unwrap()["digest"].clone();
+    let before = digest();
+    fs::write(&name, "damaged").unwrap();
     for (bytes, file) in &files {
         fs::write(file, vec![b'x'; bytes.len()]).unwrap();
     }
@@ -211,6 +214,7 @@ fn a_short_name_is_pulled_later_and_damaged_files_are_restored() {
         None => Ok(()),
     };
     until("the repair", 2 * TIMEOUT, restored).unwrap();
+    assert_eq!(digest(), before);
 }
 
 #[test]
