@@ -172,7 +172,7 @@ impl Lab {
     /// Simulates a power failure. The link goes down first, so that no packet announces the failure, and then all
     /// processes are killed. The disk is kept.
     pub fn die(&mut self, index: usize) -> Result<()> {
-        if let Some(bridge) = &self.bridge {
+        if let (Some(bridge), Some(_)) = (&self.bridge, &self.machines[index].netns) {
             in_namespace(bridge, &format!("link set {} down\n", port(index)))?;
         }
         self.machines[index].power_off();
