@@ -41,6 +41,9 @@ const ROUNDS_TOLERATED: u32 = 2;
 const BACKOFF_MS: u64 = 1_000;
 /// Maximum back-off while the replacement fits nowhere, in ms.
 const BACKOFF_MAX_MS: u64 = 10_000;
+/// Minimum back-off after executor failures, in ms. It exceeds the 2 s for which one failed request pauses the requests
+/// for an image, so that the second round reaches the registry.
+const FAILURE_BACKOFF_MIN_MS: u64 = 2_500;
 /// Maximum back-off after executor failures, in ms.
 const FAILURE_BACKOFF_MAX_MS: u64 = 60_000;
 /// The number of auctions in which only the prepared machine is solicited.
@@ -113,8 +116,11 @@ impl Preparation {
 
     /// Ends a round in which no machine accepted the request.
     fn back_off(&mut self, now_ms: u64, obstacle: Obstacle) {
-        let most_ms = if obstacle.is_failure { FAILURE_BACKOFF_MAX_MS } else { BACKOFF_MAX_MS };
-        self.next_ms = now_ms + (BACKOFF_MS << self.rounds.min(8)).min(most_ms);
+        let (least_ms, most_ms) = match obstacle.is_failure {
+            true => (FAILURE_BACKOFF_MIN_MS, FAILURE_BACKOFF_MAX_MS),
+            false => (BACKOFF_MS, BACKOFF_MAX_MS),
+        };
+        self.next_ms = now_ms + (BACKOFF_MS << self.rounds.min(8)).clamp(least_ms, most_ms);
         self.rounds = self.rounds.saturating_add(1);
         self.rejections.clear();
         self.obstacle = (self.rounds >= ROUNDS_TOLERATED).then_some(obstacle);
