@@ -114,8 +114,17 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
     integrity::check_identity(&data_dir, &warnings)?;
     let mode = bootstrap::start_mode(&config, &data_dir)?;
     let ledger = tokio::select! {
+        // Only a repair waits. Without one, the peer starts and handles the signal then.
+        biased;
         opened = integrity::open_databases(&config, &data_dir, &mode, &warnings) => opened?,
-        _ = signals.next() => return Ok(()),
+        stop = signals.next() => {
+            if (config.stop_tasks || stop == Stop::WithTasks)
+                && let Err(error) = end_orphans(data_dir.path()).await
+            {
+                tracing::error!(%error, "cannot stop this machine's tasks");
+            }
+            return Ok(());
+        }
     };
     let (identity, cluster) = match &mode {
         StartMode::Member { identity, membership, .. } | StartMode::Founder { identity, membership } => {
