@@ -83,7 +83,9 @@ soak: upgrade guest faults
 	$(TARGET)/locks-sim --seeds $(SEEDS)
 	cargo test --workspace --test stories -- --ignored --nocapture
 	cargo test --workspace --lib -- --ignored a_year_of_minutes
-	cargo test --workspace --test lab -- --ignored --nocapture lab_histories::
+	cargo test --workspace --test lab -- --ignored --nocapture --test-threads 1 --skip lab_soak:: --skip lab_examples_spark::
+	RIALTO_FLIPS=1000 cargo test --workspace --test lab -- --nocapture flipped_bits
+	ETCD_SEEDS=100 cargo test --workspace --test etcdctl differential
 
 bench: setup
 	$(call release,rialtod rialto bench)
