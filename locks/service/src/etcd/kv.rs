@@ -49,7 +49,11 @@ pub async fn txn(group: Group, params: TxnRequest) -> Result<TxnResponse, Status
     let txn = txn_of(params, 0)?;
     validate::transaction(&txn).map_err(to_status)?;
     let upgraded = match txn.is_large() {
-        true => Some(group.carry.require_upgraded_peers("a transaction of this size or depth").await),
+        true => {
+            // A rejected transaction must not keep older peers from joining.
+            group.permit_write(&Op::Txn(txn.clone())).await.map_err(rejected)?;
+            Some(group.carry.require_upgraded_peers("a transaction of this size or depth").await)
+        }
         false => None,
     };
     // While older peers remain, a large transaction can still succeed if the branches that it takes are small.
