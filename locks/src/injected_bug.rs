@@ -18,7 +18,10 @@ pub enum InjectedBug {
 }
 
 impl InjectedBug {
-    pub const ALL: [InjectedBug; 6] = [
+    /// The bugs of release 0.1.0.
+    pub const ALL: [InjectedBug; 4] = *Self::EVERY.first_chunk().unwrap();
+    /// Every bug. Add new ones at the end.
+    pub const EVERY: &[InjectedBug] = &[
         InjectedBug::StaleRead,
         InjectedBug::DoubleGrant,
         InjectedBug::BlindRenewal,

@@ -50,8 +50,9 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
 }
 
 fn plant(name: &str) -> Result<InjectedBug, String> {
-    InjectedBug::ALL
-        .into_iter()
+    InjectedBug::EVERY
+        .iter()
+        .copied()
         .find(|plant| plant.name() == name)
         .ok_or_else(|| format!("unknown injected bug {name}; see --help for the names"))
 }

@@ -23,7 +23,8 @@ pub enum InjectedBug {
 }
 
 /// All injected bugs. Each entry has the name, the bug, the invariant that must detect it, and a description.
-pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 41] = [
+/// Add new entries at the end.
+pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
     ("boast-room", InjectedBug::BoastRoom, "capacity", "a driver reports twice its machine's capacity"),
     (
         "blind-executors",
@@ -62,18 +63,6 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 41] = [
         InjectedBug::Brain(BrainBug::KeepDuplicates),
         "settles",
         "duplicate copies of a task both keep running",
-    ),
-    (
-        "keep-clones",
-        InjectedBug::Brain(BrainBug::KeepClones),
-        "one-identity",
-        "a machine and its clone both keep running",
-    ),
-    (
-        "keep-forks",
-        InjectedBug::Brain(BrainBug::KeepForks),
-        "convergence",
-        "a machine ignores the records that its clone wrote",
     ),
     (
         "revive-ended",
@@ -148,18 +137,6 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 41] = [
         "anti-entropy compares only sequence numbers, not contents",
     ),
     (
-        "back-up-own-changes",
-        InjectedBug::Brain(BrainBug::BackUpOwnChanges),
-        "backup-restores",
-        "a backup holds only the changes that the peer wrote itself",
-    ),
-    (
-        "keep-void-admissions",
-        InjectedBug::Brain(BrainBug::KeepVoidAdmissions),
-        "admissions-valid",
-        "a machine that joined with a revoked invitation during a partition stays",
-    ),
-    (
         "forget-volumes",
         InjectedBug::Brain(BrainBug::ForgetVolumes),
         "volumes-pinned",
@@ -195,6 +172,50 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 41] = [
         "rollout-ends",
         "a rollout waits for promotion after its first task, although it has no canary",
     ),
+    ("endless-leases", InjectedBug::EndlessLeases, "strict-apart", "tasks keep running after their lease expires"),
+    (
+        "start-unleased",
+        InjectedBug::Brain(BrainBug::StartUnleased),
+        "strict-apart",
+        "a guarded task starts without the lock group's grant",
+    ),
+    ("anyone-stops", InjectedBug::Brain(BrainBug::AnyoneStops), "stewards-only", "any peer can stop a claim"),
+    (
+        "answer-twice",
+        InjectedBug::Brain(BrainBug::AnswerTwice),
+        "brain",
+        "a request gets a response both before and after its commit",
+    ),
+    (
+        "ignore-budgets",
+        InjectedBug::Brain(BrainBug::IgnoreBudgets),
+        "budget-held",
+        "write budgets are ignored, and every hostile member sends a flood",
+    ),
+    (
+        "keep-clones",
+        InjectedBug::Brain(BrainBug::KeepClones),
+        "one-identity",
+        "a machine and its clone both keep running",
+    ),
+    (
+        "keep-forks",
+        InjectedBug::Brain(BrainBug::KeepForks),
+        "convergence",
+        "a machine ignores the records that its clone wrote",
+    ),
+    (
+        "back-up-own-changes",
+        InjectedBug::Brain(BrainBug::BackUpOwnChanges),
+        "backup-restores",
+        "a backup holds only the changes that the peer wrote itself",
+    ),
+    (
+        "keep-void-admissions",
+        InjectedBug::Brain(BrainBug::KeepVoidAdmissions),
+        "admissions-valid",
+        "a machine that joined with a revoked invitation during a partition stays",
+    ),
     (
         "stop-unprepared",
         InjectedBug::Brain(BrainBug::StopUnprepared),
@@ -219,27 +240,7 @@ pub const INJECTED_BUGS: [(&str, InjectedBug, &str, &str); 41] = [
         "unhealthy-replaced",
         "all unhealthy tasks are stopped at once",
     ),
-    ("endless-leases", InjectedBug::EndlessLeases, "strict-apart", "tasks keep running after their lease expires"),
     ("ignore-lost-keys", InjectedBug::IgnoreLostKeys, "strict-apart", "a singleton keeps running without its lock key"),
-    (
-        "start-unleased",
-        InjectedBug::Brain(BrainBug::StartUnleased),
-        "strict-apart",
-        "a guarded task starts without the lock group's grant",
-    ),
-    ("anyone-stops", InjectedBug::Brain(BrainBug::AnyoneStops), "stewards-only", "any peer can stop a claim"),
-    (
-        "answer-twice",
-        InjectedBug::Brain(BrainBug::AnswerTwice),
-        "brain",
-        "a request gets a response both before and after its commit",
-    ),
-    (
-        "ignore-budgets",
-        InjectedBug::Brain(BrainBug::IgnoreBudgets),
-        "budget-held",
-        "write budgets are ignored, and every hostile member sends a flood",
-    ),
 ];
 
 impl InjectedBug {
@@ -251,6 +252,6 @@ impl InjectedBug {
 
 // Names of release 0.1.0.
 #[doc(hidden)]
-pub use INJECTED_BUGS as PLANTS;
+pub const PLANTS: [(&str, InjectedBug, &str, &str); 32] = *INJECTED_BUGS.first_chunk().unwrap();
 #[doc(hidden)]
 pub use InjectedBug as Plant;

@@ -35,7 +35,7 @@ pub struct Kind(pub u8);
 
 impl Kind {
     pub const MACHINE: Kind = Kind(1);
-    pub const HARDWARE: Kind = Kind(44);
+    pub(crate) const HARDWARE: Kind = Kind(44);
     pub const CLAIM: Kind = Kind(2);
     pub const VERDICT: Kind = Kind(3);
     pub const CHANGE: Kind = Kind(4);

@@ -43,7 +43,8 @@ mod tests {
     #[test]
     fn only_consecutive_failures_of_the_revision_count() {
         type Attempt = (u8, u64, i32, u64);
-        let cases: [(&[Attempt], &[(u8, i32)]); 6] = [
+        type Case<'a> = (&'a [Attempt], &'a [(u8, i32)]);
+        let cases: [Case; 6] = [
             (&[(1, 7, 1, 50)], &[]),
             (&[(1, 7, 1, 50), (1, 7, 0, 50), (2, 7, 1, 50)], &[(1, 2), (2, 1)]),
             (&[(1, 7, 1, 60_000), (1, 7, 137, 60_000)], &[(1, 2)]),

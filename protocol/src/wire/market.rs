@@ -131,7 +131,7 @@ pub(crate) mod full {
     /// All task addresses of the machine are in use.
     pub const ADDRESSES: &str = "addresses";
     /// The machine has accepted too many tasks recently.
-    pub const START_RATE: &str = "start rate";
+    pub(crate) const START_RATE: &str = "start rate";
     /// Open bids have reserved the free capacity.
     pub const RESERVED: &str = "reserved for others";
 }
