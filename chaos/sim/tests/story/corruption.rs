@@ -3,6 +3,7 @@
 
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::Request;
+use rialto_protocol::ledger::record::{Kind, RecordKey};
 use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::{ServiceSpec, Singleton};
 use rialto_sim::executor::Phase;
@@ -70,6 +71,39 @@ fn records_that_only_an_absent_peer_held_come_back() {
     cluster.run(60_000);
     assert_eq!(convergence::differences(&cluster.world), [""; 0]);
     assert_eq!((cluster.running("late"), cluster.running("next"), cluster.view(0).volumes().len()), (1, 1, 1));
+}
+
+#[test]
+fn a_lost_claim_is_deleted_only_after_its_container_has_gone() {
+    let mut cluster = TestCluster::new(8, 3);
+    // Only machine 1 learns of the claim.
+    cluster.world.crash(2, false);
+    cluster.deploy("late", vec![("web", on(0, service(1, 100)))]);
+    cluster.wait("the task", 30_000, |cluster| cluster.running("late") == 1);
+    cluster.run(1_000);
+    let claim = running(&cluster)[0];
+    let key = (cluster.world.machines[0].id, RecordKey { kind: Kind::CLAIM, id: claim.hex().as_str().into() });
+    let is_held = |cluster: &TestCluster| {
+        cluster.world.machines[1].disk.records.get(&key).is_some_and(|one| one.record.value.is_some())
+    };
+    cluster.world.crash(1, false);
+    cluster.world.corrupt(0, false);
+    // A container in this phase ignores the stop command.
+    cluster.world.machines[0].executor.live.get_mut(&claim).unwrap().phase = Phase::Stopping;
+    [2, 0].into_iter().for_each(|machine| cluster.world.start(machine));
+    cluster.wait("the repair", 20_000, |cluster| cluster.world.machines[0].is_up());
+    cluster.world.start(1);
+    cluster.run(30_000);
+    assert!(cluster.view(0).app("late").is_some(), "machine 0 has received its lost records");
+    assert!(is_held(&cluster));
+
+    // The container obeys the stop command of the next run.
+    cluster.world.crash(0, false);
+    cluster.world.machines[0].executor.live.get_mut(&claim).unwrap().phase = Phase::Running;
+    cluster.world.start(0);
+    cluster.wait("the deletion", 60_000, |cluster| !is_held(cluster));
+    assert!(!cluster.world.machines[0].executor.live.contains_key(&claim));
+    cluster.wait("the replacement", 60_000, |cluster| cluster.running("late") == 1);
 }
 
 #[test]

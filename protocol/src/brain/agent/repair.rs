@@ -48,10 +48,15 @@ impl Brain {
         self.state.service_at(app, name, claim.revision).or(current)
     }
 
+    /// Whether a container may be running for a claim that is unknown here.
+    pub(in crate::brain) fn may_have_stray(&self, id: &ClaimId) -> bool {
+        !self.agent.found || self.agent.strays.contains(id)
+    }
+
     /// Replaces a version of a claim that was lost with the ledger. A claim that is unknown here is deleted once its
     /// container is gone.
     pub(in crate::brain) fn restate_claim(&mut self, id: ClaimId) {
-        if !self.agent.found || self.agent.strays.contains(&id) {
+        if self.may_have_stray(&id) {
             return;
         }
         match self.agent.bidder.claims.get(&id).map(|mine| mine.claim.clone()) {

@@ -207,7 +207,7 @@ impl Brain {
             }
         }
         let is_latest = self.state.ledger().owner(&me).is_some_and(|held| held.wants(one, false));
-        if !is_latest || self.cx.writer().is_writing(key) {
+        if !is_latest || self.cx.writer().is_writing(key) || self.must_keep_lost_claim(&one.record) {
             return;
         }
         if let Some(claim) = self.finished_by_clone(one) {

@@ -15,7 +15,7 @@ use crate::base::codec::decode;
 use crate::base::ids::ClaimId;
 use crate::brain::Brain;
 use crate::brain::state::Value;
-use crate::ledger::record::{Kind, Stored};
+use crate::ledger::record::{Kind, Record, Stored};
 use crate::ledger::store_op::StoreOp;
 pub use fetch::{LedgerRepair, RepairError};
 
@@ -40,6 +40,14 @@ impl Brain {
     /// record follows it.
     pub(in crate::brain) fn must_prove_skip(&self) -> bool {
         self.state.ledger().mark(&self.cx.me()).seq < self.repaired.skipped_through
+    }
+
+    /// Whether an own record is a claim from before a repair whose container may still be running. Other peers must
+    /// keep such a claim, or they would replace the task too early.
+    pub(in crate::brain) fn must_keep_lost_claim(&self, record: &Record) -> bool {
+        record.key.kind == Kind::CLAIM
+            && record.seq <= self.repaired.skipped_through
+            && ClaimId::from_hex(&record.key.id).is_some_and(|id| self.may_have_stray(&id))
     }
 
     /// Takes back the own records from before a repair that the repair did not find. A record that cannot be taken now
