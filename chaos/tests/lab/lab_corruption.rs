@@ -186,6 +186,11 @@ impl<'a> Victim<'a> {
         let is_page_head = |file: &[u8], at: usize| at > PAGE && at % PAGE == 3 && file[at - 3] != 0;
         let cases: [(&str, IsHit); 3] =
             [("ledger.redb", is_marker), ("ledger.redb", is_page_head), ("locks.redb", is_page_head)];
+        // This is what remains of a volume whose record no other machine had.
+        let lost = self.machine().data().join("volumes").join("07".repeat(16));
+        fs::create_dir_all(lost.join("data")).unwrap();
+        fs::write(lost.join("name"), "shop/lost\n").unwrap();
+        fs::write(lost.join("data/rows"), "kept").unwrap();
         for (name, is_hit) in cases {
             self.stop(false);
             let path = self.machine().data().join(name);
@@ -195,6 +200,24 @@ impl<'a> Victim<'a> {
             let warnings = self.machine().status().unwrap().warnings.concat();
             assert_eq!(warnings.contains(&format!("{name} was damaged")), !self.is_alone, "{warnings}");
         }
+        self.check_lost_volume(&lost);
+    }
+
+    /// Checks that a volume without a record has kept its data, and is reported until its directory is deleted.
+    fn check_lost_volume(&self, dir: &Path) {
+        let reported = || {
+            let mut warnings = self.machine().status().unwrap().warnings;
+            warnings.retain(|warning| warning.contains("the ledger has no record"));
+            warnings
+        };
+        let warnings = reported();
+        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(warning.contains(&format!("volumes/{}/data", "07".repeat(16))), "{warning}");
+        assert!(warning.contains("rialto volume restore shop/lost"), "{warning}");
+        assert!(self.machine().log().contains(warning.as_str()), "{warning}");
+        assert_eq!(fs::read_to_string(dir.join("data/rows")).unwrap(), "kept");
+        fs::remove_dir_all(dir).unwrap();
+        assert_eq!(reported(), [""; 0]);
     }
 
     /// Flips one random bit. Most of a database is unused, so three flips in four go to a byte that is not zero.

@@ -61,6 +61,7 @@ pub(crate) use sys::delegation::parent_cgroup;
 pub(crate) use sys::kernel::check_kernel;
 pub use sys::probe::probe;
 pub(crate) use sys::process;
+pub(crate) use task::volumes::VolumeStore;
 pub use task::{devices, userns};
 
 // Names of release 0.1.0.

@@ -3,13 +3,17 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use tokio::runtime;
 use tokio::task::spawn_blocking;
 
 use crate::api::Api;
+use crate::executor::VolumeStore;
 use crate::machine::is_disk_full;
 
 /// A ledger write that takes this long is reported, in ms. That also covers a quota, which free space does not show.
 const STALLED_MS: u64 = 5_000;
+/// Maximum number of volumes without a record that `status` names.
+const UNRECORDED_MAX: usize = 5;
 /// The directories in the data directory that may be separate file systems.
 const MOUNT_POINTS: [&str; 4] = ["volumes", "executor", "executor/images", "executor/tasks"];
 
@@ -44,4 +48,19 @@ pub async fn warnings(api: &Api) -> Vec<String> {
     });
     let separate: Vec<String> = separate.await.unwrap_or_default();
     fault(api).await.into_iter().chain(separate).collect()
+}
+
+/// Returns warnings about this machine's volumes that have data but no record in the ledger.
+pub async fn unrecorded_volumes(api: &Api) -> Vec<String> {
+    let (handle, data, runtime) = (api.handle.clone(), api.here.data.clone(), runtime::Handle::current());
+    let known = move || {
+        let own = runtime.block_on(handle.read(|brain, now| brain.view(now).own_volumes()))?;
+        Some(own.into_iter().map(|volume| volume.id).collect())
+    };
+    let mut warnings = spawn_blocking(move || VolumeStore::unrecorded(&data, known)).await.unwrap_or_default();
+    if let more @ 1.. = warnings.len().saturating_sub(UNRECORDED_MAX) {
+        warnings.truncate(UNRECORDED_MAX);
+        warnings.push(format!("the log of {} names {more} more of these directories", api.machine));
+    }
+    warnings
 }

@@ -64,6 +64,7 @@ pub async fn version(api: Shared, identity: Identity) -> Result<Json<Envelope<Ve
 pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<TypedStatus>>, Problem> {
     identity.may(Permission::Look)?;
     let mut warnings = super::disk::warnings(&api).await;
+    warnings.extend(super::disk::unrecorded_volumes(&api).await);
     warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();

@@ -19,12 +19,15 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::model::volume::whole_name_fault;
 
 use super::mounts::clear;
 use crate::executor::sys::remove_tree::remove_tree;
 
 /// The `rialtod enter` flag that replaces the task directory. The volume's directory and the task that uses it follow.
 pub const VOLUME_FLAG: &str = "--volume";
+/// The store's directory in the data directory.
+const VOLUMES: &str = "volumes";
 /// A directory gets this prefix before it is deleted, so that a crash cannot leave a partial volume.
 const GOING: &str = "going-";
 /// The deletion mark. It is written first; then the ledger record is removed, and then the directory.
@@ -41,13 +44,13 @@ pub struct VolumeStore(PathBuf);
 impl VolumeStore {
     /// Opens the store, creating its directory if necessary.
     pub fn open(data: &Path) -> io::Result<Self> {
-        let dir = data.join("volumes");
+        let dir = data.join(VOLUMES);
         fs::DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
         Ok(Self(dir))
     }
 
     /// Completes the work of an interrupted run: deletes marked volumes that the ledger no longer has, and the remains
-    /// of restores. May take long.
+    /// of restores. Logs the unmarked volumes that the ledger does not have. May take long.
     ///
     /// It calls `known` after listing the directory, so that a volume created in between is not mistaken for a deleted
     /// one.
@@ -64,13 +67,48 @@ impl VolumeStore {
                     true => clear(&path.join(LEAVING)),
                     false => self.remove(id),
                 },
-                Some(_) => settle(&path),
+                Some(id) => {
+                    if let Some(warning) = self.unrecorded_warning(id, &known) {
+                        tracing::warn!("{warning}");
+                    }
+                    settle(&path)
+                }
                 None => Ok(()),
             };
             let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
             last = last.and(done.map_err(with_path));
         }
         last
+    }
+
+    /// Returns a warning for each volume in a data directory that the ledger does not have. Like [`Self::sweep`], it
+    /// calls `known` after listing the directory.
+    pub fn unrecorded(data: &Path, known: impl FnOnce() -> Option<BTreeSet<VolumeId>>) -> Vec<String> {
+        let store = Self(data.join(VOLUMES));
+        let entries = fs::read_dir(&store.0).into_iter().flatten().flatten();
+        let ids: BTreeSet<VolumeId> =
+            entries.filter_map(|entry| VolumeId::from_hex(entry.file_name().to_str()?)).collect();
+        if ids.is_empty() {
+            return Vec::new();
+        }
+        let Some(known) = known() else { return Vec::new() };
+        ids.into_iter().filter_map(|id| store.unrecorded_warning(id, &known)).collect()
+    }
+
+    /// Names the directory and the remedy if a volume has data but no record, as after a repair of the ledger.
+    fn unrecorded_warning(&self, id: VolumeId, known: &BTreeSet<VolumeId>) -> Option<String> {
+        let dir = self.dir(id);
+        if known.contains(&id) || dir.join(LEAVING).exists() || !self.data(id).is_dir() {
+            return None;
+        }
+        let stored = fs::read_to_string(dir.join("name")).unwrap_or_default();
+        let name = Some(stored.trim_end()).filter(|name| whole_name_fault(name).is_none()).unwrap_or("NAME");
+        let dir = dir.display();
+        Some(format!(
+            "{dir} holds data of volume {name}, but the ledger has no record of it, so new tasks do not get that data. \
+             If this remains when all machines are up, stop the volume's tasks and run `tar -C {dir}/{DATA} --xattrs \
+             --numeric-owner -c . | rialto volume restore {name}`. Delete the directory when you no longer need it"
+        ))
     }
 
     fn dir(&self, id: VolumeId) -> PathBuf {
