@@ -16,6 +16,10 @@ pub struct Prepare {
     pub solicit: Solicit,
     /// The task, as it will be awarded. It has one slot.
     pub award: Award,
+    /// Claims of the app's other services on the receiving machine that are about to be replaced too. As a last resort,
+    /// the new task may use their resources. Earlier claims are preferred.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outgoing: Vec<ClaimId>,
 }
 
 /// A machine's response to [`Prepare`]. It is also sent when the executor has finished.
@@ -26,6 +30,9 @@ pub struct Prepared {
     /// The auction number in the request.
     pub request: u64,
     pub status: PrepareStatus,
+    /// The claims of [`Prepare::outgoing`] that must end before the task fits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<ClaimId>,
 }
 
 /// The state of a preparation on its machine.

@@ -8,7 +8,8 @@ use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::health::{HealthCheck, HealthTest, OnUnhealthy};
 use rialto_protocol::model::volume::{Bind, Named, VolumeMount};
 use rialto_protocol::model::{
-    FailureAction, Health, Mode, Pace, PortMode, PortSpec, Restart, RolloutCommand, Sequence, ServiceSpec, Singleton,
+    FailureAction, Health, Mode, Pace, PortMode, PortSpec, Resources, Restart, RolloutCommand, Sequence, ServiceSpec,
+    Singleton,
 };
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::preparation::{MISSING_IMAGE, SLOW_IMAGE, SLOW_PULL_MS};
@@ -246,6 +247,70 @@ fn a_pending_task_does_not_take_the_capacity_of_a_replacement() {
     cluster.deploy(APP, with_image(&web, SECOND));
     let (longest_ms, fewest) = outage(&mut cluster, SECOND, 3);
     assert!(longest_ms < 3_000 && fewest == 2 && cluster.running("queued") == 0, "{longest_ms} ms, {fewest}");
+}
+
+/// Gives `web` the first or the second of two shares that fill a machine together.
+type Share = fn(&mut ServiceSpec, bool);
+
+fn port_share(web: &mut ServiceSpec, is_first: bool) {
+    web.ports = vec![PortSpec { host: Some(8_443 + u16::from(is_first)), ..fixed_port() }];
+}
+
+/// Two services, of which `web` has the first share or the second.
+fn pair(base: &ServiceSpec, share: Share, is_first: bool, images: [&str; 2]) -> Vec<(&'static str, ServiceSpec)> {
+    let one = |image: &str, is_first: bool| {
+        changed(&ServiceSpec { image: image.into(), ..base.clone() }, |web| share(web, is_first))
+    };
+    vec![("web", one(images[0], is_first)), ("api", one(images[1], !is_first))]
+}
+
+#[test]
+fn services_swap_their_resources_in_one_deploy() {
+    let capacity: Share = |web, is_first| {
+        let (cpu_millis, gib) = if is_first { (3_000, 2) } else { (1_000, 6) };
+        web.reservations = Resources::of(cpu_millis, gib << 30);
+    };
+    let machine: Share = |web, is_first| {
+        web.ports = vec![fixed_port()];
+        web.constraints = vec![format!("node.labels.rack == r{}", u8::from(is_first)).parse().unwrap()];
+    };
+    let cases: [(&str, usize, Change, Share, usize); 8] = [
+        ("ports", 1, |_| {}, port_share, 2),
+        ("replicas", 3, |web| web.replicas = 3, port_share, 6),
+        ("all at once", 3, KINDS[1].1, port_share, 6),
+        ("global", 3, |web| web.mode = Mode::Global, port_share, 6),
+        ("start-first", 1, start_first, port_share, 2),
+        ("capacity", 1, |_| {}, capacity, 2),
+        ("machines", 2, |_| {}, machine, 2),
+        ("older peers", 3, |web| web.mode = Mode::Global, port_share, 6),
+    ];
+    for (case, machines, change, share, tasks) in cases {
+        let (mut cluster, base) = (TestCluster::new(63, machines), changed(&service(1, 100), change));
+        if case == "older peers" {
+            downgrade(&mut cluster, 2);
+        }
+        cluster.deploy(APP, pair(&base, share, true, ["host"; 2]));
+        cluster.wait(case, 30_000, |cluster| cluster.running(APP) == tasks);
+        cluster.run(1_000);
+        cluster.deploy(APP, pair(&base, share, false, [SECOND; 2]));
+        let (_, fewest) = outage(&mut cluster, SECOND, tasks);
+        assert!(case == "all at once" || fewest >= tasks - 2, "{case}: {fewest}");
+        assert_eq!(created(&cluster), 2 * tasks, "{case}");
+    }
+}
+
+#[test]
+fn a_swap_stops_no_task_until_both_replacements_are_ready() {
+    let (mut cluster, base) = (TestCluster::new(64, 1), service(1, 100));
+    cluster.deploy(APP, pair(&base, port_share, true, ["host"; 2]));
+    cluster.wait("the first version", 30_000, |cluster| cluster.running(APP) == 2);
+    cluster.deploy(APP, pair(&base, port_share, false, [SECOND, MISSING_IMAGE]));
+    cluster.run(45_000);
+    assert_eq!((of_image(&cluster, "host"), created(&cluster)), (2, 2));
+
+    cluster.deploy(APP, pair(&base, port_share, false, [SECOND, SLOW_IMAGE]));
+    cluster.wait("the stops", SLOW_PULL_MS + 60_000, |cluster| of_image(cluster, "host") < 2);
+    cluster.wait("the swap", 5_000, |cluster| (of_image(cluster, SECOND), of_image(cluster, SLOW_IMAGE)) == (1, 1));
 }
 
 #[test]

@@ -36,6 +36,8 @@ struct LocalPreparation {
     revision: u64,
     job: ClaimId,
     in_place: bool,
+    /// The claims of other services that must end first.
+    after: Vec<ClaimId>,
     until_ms: u64,
 }
 
@@ -68,25 +70,27 @@ impl Brain {
             return;
         }
         let request = solicit.auction;
-        let status = match self.earmark_for(&task, prepare) {
-            Ok(in_place) => {
+        let (status, after) = match self.earmark_for(&task, prepare) {
+            Ok((in_place, after)) => {
                 let (revision, until_ms) = (award.revision, self.cx.now().ms + LIFETIME_MS);
                 let (job, is_done) = self.job_for(&task, award, until_ms);
-                let preparation = LocalPreparation { steward, request, revision, job, in_place, until_ms };
+                let preparation =
+                    LocalPreparation { steward, request, revision, job, in_place, after: after.clone(), until_ms };
                 self.agent.preparations.tasks.insert(task.clone(), preparation);
-                if is_done { PrepareStatus::Ready { in_place } } else { PrepareStatus::Pending }
+                (if is_done { PrepareStatus::Ready { in_place } } else { PrepareStatus::Pending }, after)
             }
             Err(reason) => {
                 self.end_preparation(&task);
-                PrepareStatus::Declined(reason)
+                (PrepareStatus::Declined(reason), Vec::new())
             }
         };
-        self.cx.send(steward, Message::Prepared(Prepared { task, request, status }));
+        self.cx.send(steward, Message::Prepared(Prepared { task, request, status, after }));
     }
 
-    /// Applies the checks of a bid and of an award, and earmarks the capacity.
-    fn earmark_for(&mut self, task: &TaskId, prepare: &Prepare) -> Result<bool, DeclineReason> {
-        let Prepare { replaces, solicit, award } = prepare;
+    /// Applies the checks of a bid and of an award, and earmarks the capacity. Returns whether the task fits only after
+    /// the old one has ended, and the claims of other services that must end too.
+    fn earmark_for(&mut self, task: &TaskId, prepare: &Prepare) -> Result<(bool, Vec<ClaimId>), DeclineReason> {
+        let Prepare { replaces, solicit, award, outgoing } = prepare;
         let LocalPreparations { tasks, jobs } = &self.agent.preparations;
         let is_known = tasks.get(task).is_some_and(|held| held.revision == award.revision);
         if !is_known && tasks.len().max(jobs.len()) >= PREPARATIONS_MAX {
@@ -103,7 +107,14 @@ impl Brain {
         }
         let (known, present) = self.agent.images_of(&self.state, &solicit.image);
         let images = Images { known, present, name: &solicit.image };
-        self.agent.bidder.earmark(self.cx.now(), task, *replaces, solicit, images)
+        let (now, bidder) = (self.cx.now(), &mut self.agent.bidder);
+        match bidder.earmark(now, task, *replaces, solicit, images) {
+            Ok(in_place) => Ok((in_place, Vec::new())),
+            Err(reason) => {
+                let after = bidder.earmark_after(now, task, *replaces, outgoing, solicit, images);
+                after.map(|after| (true, after)).ok_or(reason)
+            }
+        }
     }
 
     /// Finds or starts the executor's job for a task, and extends its life. Returns its id and whether it is done. A
@@ -137,7 +148,8 @@ impl Brain {
                 Ok(()) => PrepareStatus::Ready { in_place: preparation.in_place },
                 Err(reason) => PrepareStatus::Failed(reason.clone()),
             };
-            let prepared = Prepared { task: task.clone(), request: preparation.request, status };
+            let prepared =
+                Prepared { task: task.clone(), request: preparation.request, status, after: preparation.after.clone() };
             self.cx.send(preparation.steward, Message::Prepared(prepared));
             tasks.push(task.clone());
         }

@@ -7,6 +7,7 @@
 //! Preparations exist only in memory. A new steward repeats them, which is quick because the image is already there.
 
 mod candidates;
+mod exchange;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,6 +47,9 @@ const BACKOFF_MAX_MS: u64 = 10_000;
 const FAILURE_BACKOFF_MIN_MS: u64 = 2_500;
 /// Maximum back-off after executor failures, in ms.
 const FAILURE_BACKOFF_MAX_MS: u64 = 60_000;
+/// How long a ready replacement waits for the tasks of other services before other machines are asked, in ms. It
+/// exceeds the back-off, so that two preparations that wait for each other are ready at the same time.
+const EXCHANGE_MS: u64 = 3 * BACKOFF_MAX_MS;
 /// The number of auctions in which only the prepared machine is solicited.
 const SOLICITATIONS_MAX: u32 = 5;
 /// How long start-first must lack capacity before it first falls back to stop-first, in ms.
@@ -74,6 +78,8 @@ struct Preparation {
     slot: Slot,
     /// The machine that is being asked.
     target: Option<Target>,
+    /// The claims of other services on that machine that must end before the replacement fits.
+    after: Vec<ClaimId>,
     /// When to repeat the request or to begin the next round.
     next_ms: u64,
     /// When the preparation was last needed.
@@ -89,6 +95,8 @@ struct Preparation {
 struct Target {
     machine: PeerId,
     request: u64,
+    /// When the machine was chosen.
+    chosen_ms: u64,
     /// When the oldest request without a response was sent.
     unanswered_ms: Option<u64>,
     /// Set once the replacement can start: whether it fits only in the old task's place.
@@ -158,7 +166,8 @@ impl Brain {
             return readiness;
         };
         for (slot, one) in &all.slots {
-            readiness.ready.extend(one.target.and_then(|target| target.ready).map(|place| (one.replaces, place)));
+            let target = one.target.filter(|_| !self.awaits_other_service(app, one));
+            readiness.ready.extend(target.and_then(|target| target.ready).map(|place| (one.replaces, place)));
             readiness.obstacles.extend(one.obstacle.clone().map(|obstacle| (slot.clone(), obstacle)));
         }
         if let (Some(waiting), Some((since_ms, tries))) = (waiting, all.crowded_since) {
@@ -237,6 +246,7 @@ impl Brain {
                 owner: old.owner,
                 slot: old.slot.clone(),
                 target: None,
+                after: Vec::new(),
                 next_ms: now,
                 used_ms: now,
                 rejections: BTreeMap::new(),
@@ -269,17 +279,25 @@ impl Brain {
     /// Repeats a request, or sends it to the next candidate.
     fn request_preparation(&mut self, app: &AppId, name: &str, service: &ServiceSpec, one: &mut Preparation) {
         let now = self.cx.now().ms;
+        let is_overdue =
+            one.target.is_some_and(|target| target.ready.is_some() && now >= target.chosen_ms + EXCHANGE_MS);
+        if is_overdue && self.awaits_other_service(app, one) {
+            one.reject("a task of another service still holds the resources", false);
+        }
         one.next_ms = now + POLL_MS;
+        let mut outgoing = self.outgoing_tasks(app, name, one);
         // An older peer never responds, so the ledger is consulted again instead.
         let kept = one.target.filter(|target| self.state.supports(&target.machine, PROTOCOL_SAFETY));
         let target = match kept {
             Some(target) => target,
-            None => match self.next_candidate(app, name, service, one) {
+            None => match self.next_candidate(app, name, service, one, &outgoing) {
                 Ok(candidate) => {
                     let is_older = !self.state.supports(&candidate.machine, PROTOCOL_SAFETY);
                     let ready = is_older.then_some(candidate.in_place);
                     let request = self.steward.next_auction(&mut self.cx);
-                    let target = Target { machine: candidate.machine, request, unanswered_ms: None, ready };
+                    let target =
+                        Target { machine: candidate.machine, request, chosen_ms: now, unanswered_ms: None, ready };
+                    one.after = candidate.after;
                     let was_ready = one.target.replace(target).is_some();
                     if is_older {
                         one.obstacle = None;
@@ -301,18 +319,22 @@ impl Brain {
         one.target = Some(Target { unanswered_ms: target.unanswered_ms.or(Some(now)), ..target });
         let solicit = self.solicit_for(target.request, app, name, service, 1);
         let award = self.award(target.request, Default::default(), app, name, service, vec![one.slot.clone()]);
-        self.cx.send(target.machine, Message::Prepare(Arc::new(Prepare { replaces: one.replaces, solicit, award })));
+        let outgoing = outgoing.remove(&target.machine).unwrap_or_default();
+        let prepare = Prepare { replaces: one.replaces, solicit, award, outgoing };
+        self.cx.send(target.machine, Message::Prepare(Arc::new(prepare)));
     }
 
     /// Handles a machine's report about a preparation.
     pub(in crate::brain) fn handle_prepared(&mut self, from: PeerId, prepared: Prepared) {
-        let Prepared { task: TaskId { app, service, slot }, request, status } = prepared;
+        let Prepared { task: TaskId { app, service, slot }, request, status, after } = prepared;
         let Some(one) = self.preparations_mut(&app, &service).and_then(|all| all.slots.get_mut(&slot)) else { return };
         let Some(target) = one.target.as_mut().filter(|target| (target.machine, target.request) == (from, request))
         else {
             return;
         };
         target.unanswered_ms = None;
+        let is_same = one.after == after;
+        one.after = after;
         match status {
             PrepareStatus::Pending => {
                 target.ready = None;
@@ -320,7 +342,7 @@ impl Brain {
                 one.obstacle.take_if(|obstacle| !obstacle.is_failure);
                 return;
             }
-            PrepareStatus::Ready { in_place } if target.ready == Some(in_place) => return,
+            PrepareStatus::Ready { in_place } if is_same && target.ready == Some(in_place) => return,
             PrepareStatus::Ready { in_place } => (target.ready, one.obstacle) = (Some(in_place), None),
             PrepareStatus::Declined(reason) => one.reject(&reason.to_string(), false),
             PrepareStatus::Failed(reason) => one.reject(&reason, true),
@@ -361,6 +383,10 @@ impl Brain {
     pub(super) fn describe_preparations(&self, app: &AppId, name: &str) -> BTreeMap<&str, String> {
         let describe = |one: &Preparation| match (&one.obstacle, one.target) {
             (Some(obstacle), _) => obstacle.text.clone(),
+            (None, Some(Target { machine, ready: Some(_), .. })) if !one.after.is_empty() => {
+                let machine = self.state.machine_name(&machine);
+                format!("its replacement is waiting for a task of another service to stop on {machine}")
+            }
             (None, Some(Target { machine, ready: Some(_), .. })) => {
                 format!("its replacement is ready to start on {}", self.state.machine_name(&machine))
             }

@@ -10,6 +10,9 @@ use crate::model::{Claim, ClaimState, Resources};
 use crate::placement::preemption::is_preemptible;
 use crate::wire::market::{DeclineReason, Solicit, full};
 
+/// Maximum number of other services' claims whose resources one replacement may use.
+const OUTGOING_MAX: usize = 32;
+
 /// The capacity for one replacement.
 #[derive(Clone, Debug)]
 pub(super) struct Earmark {
@@ -31,13 +34,46 @@ impl Bidder {
     ) -> Result<bool, DeclineReason> {
         self.earmarks.remove(task);
         let old = self.active(&replaces).filter(|old| old.task.app == task.app && old.task.service == task.service);
-        let (need, in_place) = match (self.fit(now, solicit, images, None), old) {
+        let (need, in_place) = match (self.fit(now, solicit, images, None, &[]), old) {
             (Ok(need), _) => (need, false),
-            (Err(_), Some(old)) => (self.fit(now, solicit, images, Some(old))?, true),
+            (Err(_), Some(old)) => (self.fit(now, solicit, images, Some(old), &[])?, true),
             (Err(reason), None) => return Err(reason),
         };
         self.earmarks.insert(task.clone(), Earmark { need, replaces });
         Ok(in_place)
+    }
+
+    /// Earmarks capacity for a task that fits only once some of the `outgoing` claims of its app's other services have
+    /// ended. Returns those claims, or `None` if the task does not fit even then.
+    pub(crate) fn earmark_after(
+        &mut self,
+        now: Now,
+        task: &TaskId,
+        replaces: ClaimId,
+        outgoing: &[ClaimId],
+        solicit: &Solicit,
+        images: Images<'_>,
+    ) -> Option<Vec<ClaimId>> {
+        self.earmarks.remove(task);
+        let of_app = |id: &ClaimId| self.active(id).filter(|claim| claim.task.app == task.app);
+        let old = of_app(&replaces).filter(|old| old.task.service == task.service);
+        let others = outgoing.iter().filter_map(of_app).filter(|other| other.task.service != task.service);
+        let mut others: Vec<&Claim> = others.take(OUTGOING_MAX).collect();
+        if others.is_empty() {
+            return None;
+        }
+        let mut need = self.fit(now, solicit, images, old, &others).ok()?;
+        // Wait for as few claims as possible.
+        for at in (0..others.len()).rev() {
+            let other = others.remove(at);
+            match self.fit(now, solicit, images, old, &others) {
+                Ok(bound) => need = bound,
+                Err(_) => others.insert(at, other),
+            }
+        }
+        let after = others.iter().map(|other| other.id).collect();
+        self.earmarks.insert(task.clone(), Earmark { need, replaces });
+        Some(after)
     }
 
     /// Releases the earmark of a task.
@@ -60,24 +96,33 @@ impl Bidder {
         self.claims.get(id).map(|mine| &mine.claim).filter(|claim| !claim.state.has_ended())
     }
 
-    /// The resources that one copy would get, if the claim `without` had ended. Preemption is the last resort.
+    /// The resources that one copy would get, if its service's claim `without` and the claims `others` had ended.
+    /// Preemption is the last resort.
     fn fit(
         &self,
         now: Now,
         solicit: &Solicit,
         images: Images<'_>,
         without: Option<&Claim>,
+        others: &[&Claim],
     ) -> Result<Resources, DeclineReason> {
         let mut solicit = Solicit { count: 1, ..solicit.clone() };
         let mut taken = self.taken();
         taken.add(&self.earmarked(|_| true));
+        for other in others {
+            // The replacement of that claim keeps the part that it inherits.
+            let heirs = self.earmarks.values().filter(|earmark| earmark.replaces == other.id);
+            heirs.for_each(|heir| taken.add(&heir.need.least(&other.need)));
+            taken.sub(&other.need);
+            solicit.ports.retain(|port| other.need.get(&Resources::port(*port)) == 0);
+        }
         if let Some(old) = without {
             taken.sub(&old.need);
             solicit.ports.retain(|port| old.need.get(&Resources::port(*port)) == 0);
             solicit.max_per_machine = solicit.max_per_machine.saturating_add(u32::from(solicit.max_per_machine > 0));
         }
         match self.max_copies(&solicit, images) {
-            Err(DeclineReason::Full(what)) if what == full::ADDRESSES && without.is_some() => {}
+            Err(DeclineReason::Full(what)) if what == full::ADDRESSES && (without.is_some() || !others.is_empty()) => {}
             Err(reason) => return Err(reason),
             Ok(_) => {}
         }
@@ -93,6 +138,7 @@ impl Bidder {
             mine.claim.state < ClaimState::Stopping
                 && !mine.once
                 && !is_own
+                && others.iter().all(|other| other.id != mine.claim.id)
                 && is_preemptible(&mine.claim, solicit.priority)
         };
         self.claims.values().filter(is_victim).for_each(|victim| taken.sub(&victim.claim.need));

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::Preparation;
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::Brain;
 use crate::brain::agent::HOST_IMAGE;
 use crate::market::auction::free_share;
@@ -24,6 +24,8 @@ pub(super) struct Candidate {
     pub machine: PeerId,
     /// Whether the replacement fits only after the old task has ended.
     pub in_place: bool,
+    /// The claims of other services whose resources the replacement counts on.
+    pub after: Vec<ClaimId>,
 }
 
 /// How a replacement fits on a machine, according to the ledger. Earlier variants are better.
@@ -31,17 +33,20 @@ pub(super) struct Candidate {
 enum Fit {
     Free,
     ByPreemption,
+    /// Only after tasks of the app's other services have been replaced.
+    ByExchange,
 }
 
 impl Brain {
     /// The best machine that has not rejected a preparation in this round. The order is that of an auction without the
-    /// old task, except that the old task's machine wins a tie.
+    /// old task, except that the old task's machine wins a tie. As a last resort, the `outgoing` tasks count as ended.
     pub(super) fn next_candidate(
         &self,
         app: &AppId,
         name: &str,
         service: &ServiceSpec,
         one: &Preparation,
+        outgoing: &BTreeMap<PeerId, Vec<ClaimId>>,
     ) -> Result<Candidate, Obstacle> {
         let index = self.state.index();
         let is_active =
@@ -79,7 +84,16 @@ impl Brain {
                 (None, None) if !is_obtainable && !self.state.supports(&peer, PROTOCOL_SAFETY) => {
                     Err(DeclineReason::NoImage(service.image.clone()).to_string())
                 }
-                (None, None) => self.fit(&peer, machine, service, old).map_err(|reason| reason.to_string()),
+                (None, None) => self.fit(&peer, machine, service, old).or_else(|reason| {
+                    let Some(ids) = outgoing.get(&peer) else { return Err(reason.to_string()) };
+                    let mut freed = old.cloned().unwrap_or_default();
+                    let entries = ids.iter().filter_map(|id| index.find(&peer, id));
+                    entries
+                        .filter(|entry| !entry.claim.state.has_ended())
+                        .for_each(|entry| freed.add(&entry.claim.need));
+                    let fit = self.fit(&peer, machine, service, Some(&freed));
+                    fit.map(|_| Fit::ByExchange).map_err(|_| reason.to_string())
+                }),
             };
             match fit {
                 Err(reason) => *reasons.entry(reason).or_default() += 1,
@@ -95,7 +109,10 @@ impl Brain {
             }
         }
         match ranked.into_iter().min().filter(|_| one.may_ask_another()) {
-            Some((_, machine, in_place)) => Ok(Candidate { machine, in_place }),
+            Some(((Fit::ByExchange, ..), machine, _)) => {
+                Ok(Candidate { machine, in_place: true, after: outgoing.get(&machine).cloned().unwrap_or_default() })
+            }
+            Some((_, machine, in_place)) => Ok(Candidate { machine, in_place, after: Vec::new() }),
             None => Err(self.obstacle(one, reasons)),
         }
     }
