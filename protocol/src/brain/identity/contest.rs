@@ -17,6 +17,8 @@ pub(super) const RIVAL_MS: u64 = 2_000;
 /// The penalty for a daemon that starts without its identity's latest records, in ms. It is below the penalty for one
 /// sign of a copy, because a copy that started first has written those records.
 const BEHIND_MS: u64 = 15_000;
+/// The maximum number of daemons that are remembered after they were dropped from the check-in.
+const DROPPED_MAX: usize = 1_024;
 
 impl Brain {
     /// Sends the check-in to the neighbours that do not have it. That includes links that are not up, because a
@@ -61,17 +63,21 @@ impl Brain {
         }
         let keeps_both = self.cx.has(InjectedBug::KeepClones);
         for Sighting { check_in: rival, ended } in rivals.into_iter().filter(|_| !keeps_both) {
-            let is_new = !own.check_in.seen.contains(&rival.id);
+            // The rival may know this daemon from before it took a branch.
+            let unbranched = InstanceId { branch: 0, ..own.check_in.id };
+            let is_alive = rival.seen.contains(&own.check_in.id) || rival.seen.contains(&unbranched);
+            // Witnesses may list more predecessors than a check-in can name. Naming a dropped one again would drop
+            // another, and each change makes all witnesses respond.
+            let is_dropped = own.dropped.contains(&rival.id) || own.dropped.len() == DROPPED_MAX;
+            let is_new = !own.check_in.seen.contains(&rival.id) && (is_alive || !is_dropped);
             if is_new {
                 if own.check_in.seen.len() == SIGHTINGS_MAX {
-                    own.check_in.seen.remove(0);
+                    own.dropped.push(own.check_in.seen.remove(0));
+                    own.dropped.truncate(DROPPED_MAX);
                 }
                 own.check_in.seen.push(rival.id);
                 own.announce();
             }
-            // The rival may know this daemon from before it took a branch.
-            let unbranched = InstanceId { branch: 0, ..own.check_in.id };
-            let is_alive = rival.seen.contains(&own.check_in.id) || rival.seen.contains(&unbranched);
             if !rival.outranks(&own.check_in) {
                 if is_alive && !std::mem::replace(&mut own.has_won, true) {
                     let text = format!("{} is a copy of this machine and is being stopped", rival.label);

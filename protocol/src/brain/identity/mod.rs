@@ -47,6 +47,8 @@ struct Instance {
     penalty_ms: u64,
     /// The neighbours that have the current check-in.
     informed: BTreeSet<PeerId>,
+    /// The daemons that no longer fit into the check-in's list.
+    dropped: Vec<crate::wire::check_in::InstanceId>,
     /// The monotonic time of the first response from a witness, in ms.
     witnessed_ms: Option<u64>,
     /// The monotonic time until which the daemon waits for that response, in ms.
