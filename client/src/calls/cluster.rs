@@ -1,0 +1,118 @@
+//! The calls for status, machines, rebalancing and the ledger.
+
+use std::time::Duration;
+
+use hyper::Method;
+use rialto_protocol::api::{
+    DISK_FAULT, Dependents, Doctor, Envelope, InviteBody, Invited, Machines, ObjectKind, Rebalance, Status, TypedStatus,
+};
+use rialto_protocol::view::snapshot::Snapshot;
+
+use super::{Query, escaped};
+use crate::transport::Call;
+use crate::{Client, Error};
+
+impl Client {
+    /// Returns a summary of the cluster (`GET /v1/status`).
+    pub async fn status(&self) -> Result<Envelope<Status>, Error> {
+        self.call_json(Call::get("/v1/status")).await
+    }
+
+    /// Like [`Client::status`], and also identifies the warning about held replacements.
+    pub async fn typed_status(&self) -> Result<Envelope<TypedStatus>, Error> {
+        self.call_json(Call::get("/v1/status")).await
+    }
+
+    /// Returns the peer's version (`GET /v1/version`).
+    pub async fn version(&self) -> Result<serde_json::Value, Error> {
+        self.call_json(Call::get("/v1/version")).await
+    }
+
+    /// Returns the peer's message if its disk is full or stalled (`GET /v1/healthz`).
+    pub async fn disk_fault(&self) -> Result<Option<String>, Error> {
+        match self.fetch(Call::get("/v1/healthz")).await {
+            Err(Error::Refused(body)) if body.place.as_deref() == Some(DISK_FAULT) => Ok(Some(body.message)),
+            other => other.map(|_| None),
+        }
+    }
+
+    /// Runs the peer's checks of its own machine (`GET /v1/doctor`).
+    pub async fn doctor(&self) -> Result<Envelope<Doctor>, Error> {
+        self.call_json(Call::get("/v1/doctor")).await
+    }
+
+    /// Lists the machines (`GET /v1/machines`).
+    pub async fn machines(&self) -> Result<Envelope<Machines>, Error> {
+        self.call_json(Call::get("/v1/machines")).await
+    }
+
+    /// Drains a machine, or undrains it if `on` is false (`POST /v1/machines/{machine}/drain` or `undrain`).
+    pub async fn drain(&self, machine: &str, on: bool) -> Result<(), Error> {
+        let verb = if on { "drain" } else { "undrain" };
+        let path = format!("/v1/machines/{}/{verb}", escaped(machine));
+        let _: serde_json::Value = self.call_json(Call::bare(Method::POST, path)).await?;
+        Ok(())
+    }
+
+    /// Confirms that a machine with changed hardware replaces the original (`POST /v1/machines/{machine}/confirm`).
+    /// The field `changed` of the response is false if there was nothing to confirm.
+    pub async fn confirm_machine(&self, machine: &str) -> Result<serde_json::Value, Error> {
+        self.call_json(Call::bare(Method::POST, format!("/v1/machines/{}/confirm", escaped(machine)))).await
+    }
+
+    /// Removes a machine from the cluster (`DELETE /v1/machines/{machine}`).
+    ///
+    /// `force` removes it even if it is up. `last` is for a stolen key: peers ignore the machine's records with a
+    /// higher sequence number.
+    pub async fn remove_machine(
+        &self,
+        machine: &str,
+        force: bool,
+        last: Option<u64>,
+    ) -> Result<serde_json::Value, Error> {
+        let mut query = Query::new(format!("/v1/machines/{}", escaped(machine)));
+        query.add("force", force.then_some("true"));
+        query.add("last", last.map(|last| last.to_string()).as_deref());
+        self.call_json(Call::bare(Method::DELETE, query.0)).await
+    }
+
+    /// Lists the users of an object (`GET /v1/dependents`). `machine` selects among volumes of one name, and `force`
+    /// resolves a machine's name as a forced removal does.
+    pub async fn dependents(
+        &self,
+        kind: ObjectKind,
+        name: &str,
+        machine: Option<&str>,
+        force: bool,
+    ) -> Result<Envelope<Dependents>, Error> {
+        let mut query = Query::new("/v1/dependents");
+        query.add("kind", Some(kind.name()));
+        query.add("name", Some(name));
+        query.add("machine", machine);
+        query.add("force", force.then_some("true"));
+        self.call_json(Call::get(query.0)).await
+    }
+
+    /// Releases the replacements that are held back after a mass failure (`POST /v1/machines/unfreeze`).
+    pub async fn unfreeze(&self) -> Result<serde_json::Value, Error> {
+        self.call_json(Call::bare(Method::POST, "/v1/machines/unfreeze")).await
+    }
+
+    /// Returns the moves that would even out load (`GET /v1/rebalance`). With `begin`, also starts them (`POST`).
+    pub async fn rebalance(&self, begin: bool) -> Result<Envelope<Rebalance>, Error> {
+        let method = if begin { Method::POST } else { Method::GET };
+        self.call_json(Call::bare(method, "/v1/rebalance")).await
+    }
+
+    /// Downloads the peer's copy of the ledger (`GET /v1/ledger`).
+    pub async fn ledger(&self) -> Result<Snapshot, Error> {
+        let (peer, bytes) = self.fetch(Call::get("/v1/ledger")).await?;
+        Snapshot::from_bytes(&bytes).map_err(|error| Error::Unreadable { peer, why: error.to_string() })
+    }
+
+    /// Creates a join token (`POST /v1/invitations`).
+    pub async fn invite(&self, ttl: Duration, uses: u32) -> Result<Envelope<Invited>, Error> {
+        let body = InviteBody { ttl_seconds: ttl.as_secs(), uses };
+        self.call_json(Call::with(Method::POST, "/v1/invitations", &body)).await
+    }
+}

@@ -1,0 +1,46 @@
+//! The calls for volumes.
+
+use hyper::Method;
+use rialto_protocol::api::{Envelope, VolumeBody, VolumeRow, Volumes};
+
+use super::{Query, escaped};
+use crate::transport::Call;
+use crate::{Client, Error};
+
+impl Client {
+    /// Lists the volumes (`GET /v1/volumes`).
+    pub async fn volumes(&self) -> Result<Envelope<Volumes>, Error> {
+        self.call_json(Call::get("/v1/volumes")).await
+    }
+
+    /// Returns the active volume of this name, or the copy on `machine` (`GET /v1/volumes/{name}`).
+    pub async fn volume(&self, name: &str, machine: Option<&str>) -> Result<Envelope<VolumeRow>, Error> {
+        let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
+        query.add("machine", machine);
+        self.call_json(Call::get(query.0)).await
+    }
+
+    /// Creates a volume on `machine`, by default on the connected peer's (`POST /v1/volumes`).
+    pub async fn make_volume(&self, name: &str, machine: Option<&str>) -> Result<Envelope<VolumeRow>, Error> {
+        let body = VolumeBody { name: name.into(), machine: machine.map(Into::into) };
+        self.call_json(Call::with(Method::POST, "/v1/volumes", &body)).await
+    }
+
+    /// Deletes a volume and its data (`DELETE /v1/volumes/{name}`). `force` deletes it even if an app refers to it.
+    pub async fn remove_volume(
+        &self,
+        name: &str,
+        machine: Option<&str>,
+        force: bool,
+    ) -> Result<Envelope<VolumeRow>, Error> {
+        let mut query = Query::new(format!("/v1/volumes/{}", escaped(name)));
+        query.add("machine", machine);
+        query.add("force", force.then_some("true"));
+        self.call_json(Call::bare(Method::DELETE, query.0)).await
+    }
+
+    /// Abandons a volume whose machine is down (`POST /v1/volumes/{name}/release`).
+    pub async fn release_volume(&self, name: &str) -> Result<Envelope<VolumeRow>, Error> {
+        self.call_json(Call::bare(Method::POST, format!("/v1/volumes/{}/release", escaped(name)))).await
+    }
+}
