@@ -46,6 +46,9 @@ pub use volumes::{OneVolume, Secret, Volume};
 pub struct Args {
     #[command(flatten)]
     pub endpoint: EndpointArgs,
+    /// Act on this namespace [default: `default`].
+    #[arg(long, global = true, display_order = 100, value_name = "NAME")]
+    pub namespace: Option<String>,
     /// Output format of the data on stdout.
     #[arg(short, long, global = true, display_order = 100, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Format,

@@ -1,8 +1,8 @@
 //! `rialto`, the command-line client of a Rialto cluster.
 //!
 //! `args` defines the grammar and the help, `commands` implements each command, and `peer` selects the peer to connect
-//! to. `exit` maps errors to exit codes, and `name` parses task names. The other modules handle terminal input and
-//! output.
+//! to. `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names. The other
+//! modules handle terminal input and output.
 
 mod args;
 mod commands;
@@ -11,6 +11,7 @@ mod exit;
 mod human;
 mod live_view;
 mod name;
+mod namespace;
 mod output;
 mod peer;
 mod prompt;

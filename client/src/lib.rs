@@ -20,6 +20,7 @@ mod endpoint;
 mod error;
 mod invitations;
 mod lines;
+mod namespace;
 mod session;
 mod transport;
 

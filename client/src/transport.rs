@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
+use crate::namespace::Selected;
 use crate::{Endpoint, Error, Lines, Tried};
 
 /// A peer that takes longer to accept a connection is considered unreachable.
@@ -72,14 +73,15 @@ impl Call {
 /// A client for a cluster, which tries its endpoints in order. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
-    endpoints: Arc<[Endpoint]>,
+    pub(crate) endpoints: Arc<[Endpoint]>,
+    pub(crate) namespace: Option<Arc<Selected>>,
     token: Option<Arc<str>>,
 }
 
 impl Client {
     /// Creates a client that tries `endpoints` in order. `token` is sent only to TCP endpoints.
     pub fn new(endpoints: Vec<Endpoint>, token: Option<String>) -> Self {
-        Self { endpoints: endpoints.into(), token: token.map(Into::into) }
+        Self { endpoints: endpoints.into(), namespace: None, token: token.map(Into::into) }
     }
 
     /// Sends a request to the first reachable peer and parses its JSON response.
@@ -113,7 +115,8 @@ impl Client {
                 }
             };
             let peer = endpoint.to_string();
-            let request = self.request(endpoint, &Method::POST, path, body);
+            let path = self.path_in_namespace(endpoint, path).await?;
+            let request = self.request(endpoint, &Method::POST, &path, body);
             let response = connection.send_request(request?).await.map_err(|error| broke_off(&peer, &error))?;
             let response = refused_or(&peer, response).await?;
             return read(&peer, response).await;
@@ -133,8 +136,15 @@ impl Client {
                 }
             };
             let peer = endpoint.to_string();
+            let path = match self.path_in_namespace(endpoint, &call.path).await {
+                Ok(path) => path,
+                Err(error) => {
+                    failed = Some(error);
+                    continue;
+                }
+            };
             let body = Full::new(call.body.clone().unwrap_or_default()).map_err(|never| match never {}).boxed_unsync();
-            let mut request = self.request(endpoint, &call.method, &call.path, body)?;
+            let mut request = self.request(endpoint, &call.method, &path, body)?;
             if let Some(protocol) = call.upgrade {
                 request.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("upgrade"));
                 request.headers_mut().insert(header::UPGRADE, header::HeaderValue::from_static(protocol));

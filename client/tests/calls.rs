@@ -50,6 +50,27 @@ async fn requests_fail_over_to_the_next_peer() {
 }
 
 #[tokio::test]
+async fn a_namespace_is_sent_only_to_peers_that_support_it() {
+    let peer = |dir: &Path, protocol: u32| {
+        Peer::start(dir, move |_, response| response.json(json!({ "protocol": protocol, "apps": [], "tasks": [] })))
+    };
+    let paths = |peer: &Peer| peer.requests().into_iter().map(|request| request.path).collect::<Vec<_>>();
+    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (old, new) = (peer(one.path(), 2), peer(two.path(), 3));
+
+    let team = client(&[&new.socket]).with_namespace("team");
+    team.apps().await.unwrap();
+    team.tasks(Some("shop"), false).await.unwrap();
+    assert_eq!(paths(&new), ["/v1/version", "/v1/apps?namespace=team", "/v1/tasks?app=shop&namespace=team"]);
+
+    let error = client(&[&old.socket]).with_namespace("team").apps().await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::NotSupported));
+    client(&[&old.socket, &new.socket]).with_namespace("team").apps().await.unwrap();
+    client(&[&old.socket]).with_namespace("default").apps().await.unwrap();
+    assert_eq!(paths(&old), ["/v1/version", "/v1/version", "/v1/version", "/v1/apps"]);
+}
+
+#[tokio::test]
 async fn unreachable_peers_have_their_own_error() {
     let dir = tempfile::tempdir().unwrap();
     let nobody = dir.path().join("nobody.sock");

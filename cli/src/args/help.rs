@@ -48,6 +48,7 @@ pub(super) const VARIABLES: &[(&str, &str)] = &[
     ("RIALTO_API", "Default for `--api`; comma-separated addresses are tried in order"),
     ("RIALTO_SOCKET", "Default for `--socket`; ignored if `RIALTO_API` is set"),
     ("RIALTO_API_TOKEN", "Token for `--api`, from the file `api-token` in the peer's data directory"),
+    ("RIALTO_NAMESPACE", "Default for `--namespace`"),
     ("RIALTO_BACKUP_PASSPHRASE", "Passphrase for `backup`, instead of a prompt"),
     ("XDG_RUNTIME_DIR", "Non-root users try `rialto/rialto.sock` here before `/run/rialto/rialto.sock`"),
     ("XDG_DATA_HOME", "Used if `XDG_RUNTIME_DIR` is not set; defaults to `$HOME/.local/share`"),

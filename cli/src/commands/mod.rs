@@ -70,6 +70,7 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
         return plan::offline(out, plan).map(|()| Exit::Done);
     }
     let client = peer::client(&args.endpoint)?;
+    let client = crate::namespace::select(client, args.namespace)?;
     match disk_watch::may_wait(&args.subcommand) {
         true => disk_watch::during(&client, dispatch(client.clone(), out, args.subcommand)).await,
         false => dispatch(client, out, args.subcommand).await,
