@@ -3,7 +3,9 @@
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
+use crate::model::access::Scope;
 use crate::model::hardware::Host;
+use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::wire::Message;
@@ -65,6 +67,12 @@ impl TaskReport {
 /// A request from a client to a brain.
 #[derive(Clone, Debug)]
 pub enum Request {
+    /// Runs a request in a namespace, as a user. Any other request acts in the default namespace as an administrator.
+    Scoped { scope: Scope, request: Box<Request> },
+    /// Creates a namespace or replaces its settings. The brain sets the incarnation.
+    SetNamespace(Namespace),
+    /// Removes a namespace, which must be empty.
+    RemoveNamespace { name: String },
     /// Sets the app's specification. Services that it omits are removed.
     Deploy { change: ChangeId, author: String, app: String, spec: AppSpec },
     /// Sets the number of replicas of one service, or of all if `service` is `None`.

@@ -42,6 +42,8 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::effect::Reply;
+use rialto_protocol::event::Request as BrainRequest;
 use rialto_protocol::view::View;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -72,6 +74,7 @@ pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;
 
 use http::auth::Authenticator;
+use http::caller::Caller;
 use tasks::watch::Watches;
 
 /// Maximum number of concurrent streaming or waiting requests on one peer.
@@ -157,23 +160,44 @@ impl Api {
     }
 }
 
-/// The handlers' state.
+/// The handlers' state, with the caller of the request.
 #[derive(Clone)]
-struct Shared(Arc<Api>);
+struct Shared {
+    api: Arc<Api>,
+    caller: Arc<Caller>,
+}
+
+impl Shared {
+    /// Builds a response from the brain's current view of the caller's namespace.
+    async fn answer<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<Json<Envelope<T>>, Problem> {
+        let caller = self.caller.clone();
+        self.api.answer(move |view| read(view.in_namespace(&caller.scope.namespace))).await
+    }
+
+    /// Sends a request to the brain in the caller's name and waits for the reply.
+    async fn request(&self, request: BrainRequest) -> Result<Reply, Problem> {
+        let scoped = BrainRequest::Scoped { scope: self.caller.scope.clone(), request: Box::new(request) };
+        Ok(self.handle.request(scoped).await?)
+    }
+}
 
 impl std::ops::Deref for Shared {
     type Target = Arc<Api>;
 
     fn deref(&self) -> &Arc<Api> {
-        &self.0
+        &self.api
     }
 }
 
 impl FromRequestParts<Shared> for Shared {
     type Rejection = Infallible;
 
-    async fn from_request_parts(_: &mut Parts, shared: &Shared) -> Result<Self, Infallible> {
-        Ok(shared.clone())
+    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Infallible> {
+        let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
+        Ok(Shared { api: shared.api.clone(), caller: caller.clone() })
     }
 }
 
@@ -181,7 +205,8 @@ impl FromRequestParts<Shared> for Shared {
 pub fn router(state: State) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let watches = Watches::new(state.handle.clone());
-    let api = Shared(Arc::new(Api { state, watches, followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)) }));
+    let api = Arc::new(Api { state, watches, followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)) });
+    let api = Shared { api, caller: Arc::new(Caller::anonymous()) };
     let locks = Router::new()
         .route("/v1/locks/sessions", post(locks::sessions::grant))
         .route("/v1/locks/sessions/{session}", delete(locks::sessions::end))
@@ -256,6 +281,7 @@ pub fn router(state: State) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)
         .layer(axum::middleware::from_fn_with_state(api.clone(), http::stamp::stamp))
+        .layer(axum::middleware::from_fn(http::caller::attach))
         .with_state(api)
         .layer(axum::middleware::from_fn_with_state(authenticator, http::auth::authenticate))
 }

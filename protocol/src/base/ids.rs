@@ -141,7 +141,6 @@ impl ClusterId {
 /// Identifies an app and its document. Removing an app ends its generation; deploying it again starts the next.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AppId {
-    /// Always `default`: users cannot create namespaces yet.
     pub namespace: String,
     /// The app's name, a DNS label.
     pub name: String,

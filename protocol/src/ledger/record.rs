@@ -55,6 +55,7 @@ impl Kind {
     pub(crate) const INVITATION: Kind = Kind(41);
     pub(crate) const REVOCATION: Kind = Kind(42);
     pub(crate) const CUTOFF: Kind = Kind(43);
+    pub(crate) const NAMESPACE: Kind = Kind(51);
 
     /// The name of the kind, or `unknown` for a kind from a later version.
     pub fn name(self) -> &'static str {
@@ -72,6 +73,7 @@ impl Kind {
             Kind::CUTOFF => "cutoff",
             Kind::VOLUME => "volume",
             Kind::IMAGE => "image",
+            Kind::NAMESPACE => "namespace",
             Kind::QUOTA => "quota",
             Kind::EVENT => "event",
             Kind::RELEASE => "release",

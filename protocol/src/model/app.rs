@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use super::access::Role;
 use super::container::Container;
 use super::health::OnUnhealthy;
 use super::kind::{Batch, Dependencies, Mode, cycle};
@@ -16,7 +17,7 @@ use super::schedule::Schedule;
 use super::singleton::Singleton;
 use crate::model::constraint::Constraint;
 
-/// The namespace of every app. Other namespaces do not exist yet.
+/// The default namespace, which always exists.
 pub const NAMESPACE: &str = "default";
 /// The author name on changes that a steward makes: recording finished work, rolling back failed rollouts, and removing
 /// old runs.
@@ -143,6 +144,9 @@ pub struct ServiceSpec {
     /// Whether two tasks of the service may ever run at the same time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub singleton: Singleton,
+    /// The role with which the tasks may use the API in their namespace. `None` gives them no access.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<Role>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

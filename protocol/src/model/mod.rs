@@ -4,8 +4,10 @@
 //!   [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
 //! - Actual state: [`machine`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
+//! - Tenancy: [`namespace`], [`policy`] and [`access`].
 //! - Queue order: [`rank`].
 
+pub mod access;
 pub mod app;
 pub mod change;
 pub mod constraint;
@@ -16,8 +18,10 @@ pub mod health;
 pub mod kind;
 pub mod limits;
 pub mod machine;
+pub mod namespace;
 pub mod network;
 pub mod placement;
+pub mod policy;
 pub mod rank;
 pub mod resources;
 pub mod rollout;

@@ -18,13 +18,15 @@ impl View<'_> {
 
     /// The existing app with this name.
     pub fn app(&self, name: &str) -> Option<App> {
-        let app = self.brain.state().app_named(name)?;
+        let app = self.brain.state().app_named(self.namespace, name)?;
         Some(self.app_row(app, self.brain.documents().get(app)?))
     }
 
     /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.
     pub fn outdated_secrets(&self, app: &str) -> Option<OutdatedSecrets> {
-        Some(OutdatedSecrets { outdated: self.brain.changed_secrets(self.brain.state().app_named(app)?) })
+        Some(OutdatedSecrets {
+            outdated: self.brain.changed_secrets(self.brain.state().app_named(self.namespace, app)?),
+        })
     }
 
     /// Warnings about concurrent changes to the named app, or to all apps.
@@ -37,7 +39,7 @@ impl View<'_> {
 
     /// The latest rollout of each service of an app. `None` if the app does not exist.
     pub fn rollouts(&self, app: &str) -> Option<Vec<crate::api::RolloutRow>> {
-        let app = self.brain.state().app_named(app)?;
+        let app = self.brain.state().app_named(self.namespace, app)?;
         let services = self.brain.documents().get(app)?.spec.services.keys();
         let row = |service: &String| {
             let held = self.brain.state().progress_of(app, service)?;
@@ -68,7 +70,7 @@ impl View<'_> {
 
     /// Whether the existing app with this name already contains this change.
     pub fn has_change(&self, app: &str, change: &ChangeId) -> bool {
-        self.brain.state().app_named(app).is_some_and(|app| self.brain.state().is_made(app, change))
+        self.brain.state().app_named(self.namespace, app).is_some_and(|app| self.brain.state().is_made(app, change))
     }
 
     /// The images on live machines, one row per name and digest.

@@ -35,7 +35,7 @@ impl View<'_> {
     /// The tasks that DNS lists for a service, or `None` if the service does not exist. Unhealthy tasks and tasks on
     /// suspect machines are listed only if there are no others.
     pub fn endpoints(&self, app: &str, service: &str) -> Option<Endpoints> {
-        let app = self.brain.state().app_named(app)?;
+        let app = self.brain.state().app_named(self.namespace, app)?;
         let spec = self.brain.documents().get(app)?.spec.services.get(service)?;
         let endpoint = |entry: &ClaimEntry| {
             let claim = &entry.claim;

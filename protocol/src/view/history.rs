@@ -5,7 +5,6 @@ use crate::base::ids::AppId;
 use crate::base::time::rfc3339;
 use crate::ledger::Document;
 use crate::ledger::change::{ClassifiedChange, change_id, origin};
-use crate::model::app::NAMESPACE;
 use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
 
@@ -18,11 +17,11 @@ impl View<'_> {
 
     /// Like [`View::history`], and also classifies each revision.
     pub fn typed_history(&self, name: &str, all: bool) -> Option<TypedHistory> {
-        let id = |generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
+        let id = |generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let generations = self.brain.documents().range(id(0)..=id(u32::MAX));
         // Among removed apps, a deployed app is preferred to single runs, whose generations are random.
         let gone = || generations.clone().map(|(app, _)| app).max_by_key(|app| (!app.is_drawn(), app.generation));
-        let last = self.brain.state().app_named(name).or_else(gone)?;
+        let last = self.brain.state().app_named(self.namespace, name).or_else(gone)?;
         let document = self.brain.documents().get(last)?;
         let (mut rows, mut is_lost) = (Vec::new(), false);
         for (app, _) in generations.filter(|(app, _)| all || *app == last) {

@@ -19,13 +19,13 @@ impl View<'_> {
     /// The image names that must be resolved at a registry before this spec is deployed. The flag includes names that
     /// already have a digest.
     pub fn names_to_ask(&self, app: &str, spec: &AppSpec, anew: bool) -> BTreeSet<String> {
-        self.brain.names_to_resolve(app, spec, anew)
+        self.brain.names_to_resolve(self.namespace, app, spec, anew)
     }
 
     /// The spec with the given digests, which are keyed by image name. A service without a new digest keeps its old
     /// one.
     pub fn with_told(&self, app: &str, spec: AppSpec, anew: bool, told: &BTreeMap<String, String>) -> AppSpec {
-        self.brain.with_resolved(app, spec, anew, told)
+        self.brain.with_resolved(self.namespace, app, spec, anew, told)
     }
 
     /// Other live peers that have a compressed layer, in any image. `ring` is the start of the layer's digest. The

@@ -17,6 +17,7 @@ mod images;
 mod invitations;
 mod lookup;
 mod machines;
+mod namespaces;
 pub mod network;
 mod rebalance;
 pub mod snapshot;
@@ -30,6 +31,7 @@ use crate::base::time::Now;
 use crate::brain::Brain;
 use crate::ledger::Document;
 use crate::model::ClaimState;
+use crate::model::app::NAMESPACE;
 
 pub use endpoints::{Endpoint, Endpoints};
 pub use lookup::{Eligible, LookupError};
@@ -41,12 +43,14 @@ pub use tasks::{ClaimAt, TaskFilter};
 pub struct View<'a> {
     pub(crate) brain: &'a Brain,
     pub(crate) now: Now,
+    /// The namespace in which names are looked up.
+    pub(crate) namespace: &'a str,
 }
 
 impl Brain {
-    /// Returns a read-only view of this peer's state.
+    /// Returns a read-only view of this peer's state, which looks up names in the default namespace.
     pub fn view(&self, now: Now) -> View<'_> {
-        View { brain: self, now }
+        View { brain: self, now, namespace: NAMESPACE }
     }
 }
 

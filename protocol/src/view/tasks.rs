@@ -12,7 +12,6 @@ use crate::brain::revision_of;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
-use crate::model::app::NAMESPACE;
 use crate::model::{ClaimState, Mode, Outcome};
 use crate::steward::array;
 
@@ -239,7 +238,7 @@ impl View<'_> {
 
     /// The claims of all apps with this name, or of all apps.
     fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
-        let id = |name: &str, generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
+        let id = |name: &str, generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let named = app.map(|name| self.brain.index().claims.range(id(name, 0)..=id(name, u32::MAX)));
         let all = app.is_none().then(|| self.brain.index().claims.iter());
         let services = named.into_iter().flatten().chain(all.into_iter().flatten()).flat_map(|(_, held)| held.values());
@@ -279,7 +278,7 @@ impl View<'_> {
     /// The existing app with this name, or all existing apps.
     pub(super) fn living_of(&self, app: Option<&str>) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
         let named = app
-            .and_then(|name| self.brain.state().app_named(name))
+            .and_then(|name| self.brain.state().app_named(self.namespace, name))
             .and_then(|app| self.brain.documents().get_key_value(app));
         let all = app.is_none().then(|| self.living());
         named.into_iter().chain(all.into_iter().flatten())

@@ -63,7 +63,7 @@ pub async fn list(
     let permit = api.follower()?;
     let watcher = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api.0.clone(), app, cursor, watcher, sse, sender, permit));
+    tokio::spawn(follow(api.api.clone(), app, cursor, watcher, sse, sender, permit));
     if !sse {
         return Ok(stream_of(lines));
     }

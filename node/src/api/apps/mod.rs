@@ -24,12 +24,12 @@ use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
 use serde::Deserialize;
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
 use crate::api::http::principal::{Identity, Permission};
 use crate::api::tasks::progress::{Target, is_finished, is_running};
 use crate::api::tasks::{Until, wait as wait_for};
-use crate::api::{Api, Shared};
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 
 /// The pseudo-image that runs the host's own programs. Every machine has it.
@@ -253,10 +253,10 @@ pub fn no_such_app(name: &str) -> Problem {
     Problem::not_found(format!("app {name}")).at("app")
 }
 
-impl Api {
+impl Shared {
     /// Sends a document change to the brain and waits for the reply.
     pub async fn change(&self, request: Request) -> Result<Json<Envelope<Changed>>, Problem> {
-        match self.handle.request(request).await? {
+        match self.request(request).await? {
             Reply::Changed { app, copies, changed } => {
                 self.answer_with(Changed {
                     app: app.name,

@@ -62,7 +62,7 @@ pub async fn run(
     let (deployed, on_deployed) = oneshot::channel();
     let what =
         Follow { target: Target::of(&app), part: LogRange::default(), states: true, deployed: Some(on_deployed) };
-    tokio::spawn(follow(api.0.clone(), what, watcher, lines, permit));
+    tokio::spawn(follow(api.api.clone(), what, watcher, lines, permit));
     let _accepted = api.change(request).await?;
     // The follower may have ended because of a shutdown. Its last line reports that.
     let _ = deployed.send(());

@@ -43,7 +43,7 @@ pub async fn list(
     }
     let permit = api.follower()?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api.0.clone(), options.after, sender, permit));
+    tokio::spawn(follow(api.api.clone(), options.after, sender, permit));
     Ok(stream_of(lines))
 }
 

@@ -7,6 +7,7 @@
 //! - `forward` sends requests to other peers.
 
 pub mod auth;
+pub mod caller;
 pub mod error;
 pub mod extract;
 pub mod forward;

@@ -49,8 +49,14 @@ impl Brain {
 
     /// The image names to look up in a registry before a deploy: new names that are unknown or ambiguous in the
     /// cluster, and names that must be refreshed.
-    pub(crate) fn names_to_resolve(&self, app: &str, spec: &AppSpec, refresh: bool) -> BTreeSet<String> {
-        let app = self.state.app_named(app);
+    pub(crate) fn names_to_resolve(
+        &self,
+        namespace: &str,
+        app: &str,
+        spec: &AppSpec,
+        refresh: bool,
+    ) -> BTreeSet<String> {
+        let app = self.state.app_named(namespace, app);
         let asks = |(name, service): &(&String, &ServiceSpec)| self.needs_lookup(app, name, service, refresh);
         spec.services.iter().filter(asks).map(|(_, service)| service.image.clone()).collect()
     }
@@ -68,12 +74,13 @@ impl Brain {
     /// Returns the spec with the digests that the registries returned.
     pub(crate) fn with_resolved(
         &self,
+        namespace: &str,
         app: &str,
         mut spec: AppSpec,
         refresh: bool,
         resolved: &BTreeMap<String, String>,
     ) -> AppSpec {
-        let app = self.state.app_named(app);
+        let app = self.state.app_named(namespace, app);
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image_digest.is_none()) {
             // The name may have been looked up for another service. This service then keeps its digest.
             let found = resolved.get(&service.image).filter(|_| self.needs_lookup(app, name, service, refresh));

@@ -28,11 +28,13 @@ use crate::ledger::index::Image;
 use crate::ledger::record::{Kind, Stored, VALUE_BYTES_MAX};
 use crate::ledger::{Document, Edit};
 use crate::membership::State;
-use crate::model::app::NAMESPACE;
+use crate::model::access::Scope;
 use crate::model::health::OnUnhealthy;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 use crate::wire::{Message, PROTOCOL_SAFETY};
 
+/// The user in events about a request that names none.
+const UNNAMED_USER: &str = "an administrator";
 /// How long a reply waits for copies, in ms.
 const COPIES_MS: u64 = 1_000;
 /// Number of other peers that should store a change before it is acknowledged.
@@ -90,17 +92,25 @@ impl Requests {
 
 impl Brain {
     pub(super) fn requested(&mut self, id: u64, request: Request) {
+        self.requested_by(id, &Scope::administrator(UNNAMED_USER), request);
+    }
+
+    fn requested_by(&mut self, id: u64, scope: &Scope, request: Request) {
+        let by = |user: String| Scope { user, ..scope.clone() };
         let refused = match request {
-            Request::Deploy { change, author, app, spec } => self.deploy(id, change, &author, &app, spec, false),
+            Request::Scoped { scope, request } => return self.requested_by(id, &scope, *request),
+            Request::SetNamespace(namespace) => self.set_namespace(id, &scope.user, namespace),
+            Request::RemoveNamespace { name } => self.remove_namespace(id, &scope.user, &name),
+            Request::Deploy { change, author, app, spec } => self.deploy(id, change, &by(author), &app, spec, false),
             Request::Scale { change, author, app, service, replicas } => {
-                self.scale(id, change, &author, &app, service, replicas)
+                self.scale(id, change, &by(author), &app, service, replicas)
             }
-            Request::Renew { change, author, app, service } => self.renew(id, change, &author, &app, service),
-            Request::Remove { change, author, app } => self.remove(id, change, &author, &app),
-            Request::Rollback { change, author, app, to } => self.roll_back(id, change, &author, &app, &to),
-            Request::Run { change, author, app, service } => self.run_once(id, change, &author, &app, &service),
+            Request::Renew { change, author, app, service } => self.renew(id, change, &by(author), &app, service),
+            Request::Remove { change, author, app } => self.remove(id, change, &by(author), &app),
+            Request::Rollback { change, author, app, to } => self.roll_back(id, change, &by(author), &app, &to),
+            Request::Run { change, author, app, service } => self.run_once(id, change, &by(author), &app, &service),
             Request::Rollout { change, author, app, service, word } => {
-                self.order_rollout(id, change, &author, &app, service.as_deref(), word)
+                self.order_rollout(id, change, &by(author), &app, service.as_deref(), word)
             }
             Request::Unfreeze => {
                 self.unfreeze();
@@ -168,17 +178,21 @@ impl Brain {
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         name: &str,
         spec: AppSpec,
         is_back: bool,
     ) -> Result<(), RequestError> {
-        let app = match self.state.app_named(name) {
+        let app = match self.state.app_named(&by.namespace, name) {
             Some(app) => app.clone(),
             None => {
-                let last = self.state.generations_of(name).rfind(|app| !app.is_drawn()).map_or(0, |app| app.generation);
+                let last = self
+                    .state
+                    .generations_of(&by.namespace, name)
+                    .rfind(|app| !app.is_drawn())
+                    .map_or(0, |app| app.generation);
                 let generation = if spec.single_run { AppId::draw_generation(&change) } else { last + 1 };
-                let app = AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
+                let app = AppId { namespace: by.namespace.clone(), name: name.into(), generation };
                 if app.is_drawn() != spec.single_run {
                     let message = format!("app {name} has used up its generation numbers; choose another name");
                     return Err(RequestError::Invalid(message));
@@ -198,7 +212,7 @@ impl Brain {
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
         let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
-        self.change(request, change, author, app, &edit, word)
+        self.change(request, change, by, app, &edit, word)
     }
 
     /// Carries the restart counters over to a new spec. An app file does not contain them and must not reset them.
@@ -233,12 +247,16 @@ impl Brain {
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         name: &str,
         service: Option<String>,
         replicas: u32,
     ) -> Result<(), RequestError> {
-        let app = self.state.app_named(name).cloned().ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
+        let app = self
+            .state
+            .app_named(&by.namespace, name)
+            .cloned()
+            .ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
         if let Some(service) = &service
             && !self.state.documents()[&app].spec.services.contains_key(service)
         {
@@ -260,36 +278,40 @@ impl Brain {
             }
         }
         let at = self.majority_now().wall;
-        self.change(request, change, author, app, &Edit::Replicas { service, replicas, at }, "scaled")
+        self.change(request, change, by, app, &Edit::Replicas { service, replicas, at }, "scaled")
     }
 
     fn roll_back(
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         name: &str,
         to: &str,
     ) -> Result<(), RequestError> {
-        let spec = self.spec_after(name, to)?;
-        let Some(app) = self.state.app_named(name).cloned() else {
+        let spec = self.spec_after(&by.namespace, name, to)?;
+        let Some(app) = self.state.app_named(&by.namespace, name).cloned() else {
             // A deleted generation stays deleted. The next generation starts from the old spec.
-            return self.deploy(request, change, author, name, spec, true);
+            return self.deploy(request, change, by, name, spec, true);
         };
         if let Some(clash) = self.port_clash(&app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
-        self.change(request, change, author, app, &Edit::Again(spec), "rolled back")
+        self.change(request, change, by, app, &Edit::Again(spec), "rolled back")
     }
 
     /// An app's spec as of the revision whose id starts with `to`, in any generation.
-    fn spec_after(&mut self, name: &str, to: &str) -> Result<AppSpec, RequestError> {
-        let living = self.state.app_named(name);
+    fn spec_after(&mut self, namespace: &str, name: &str, to: &str) -> Result<AppSpec, RequestError> {
+        let living = self.state.app_named(namespace, name);
         // A single run and a deployed app never count as each other's history.
         let is_alike = |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn());
-        let changes =
-            self.state.generations_of(name).rev().filter(is_alike).flat_map(|app| self.state.index().changes_of(app));
+        let changes = self
+            .state
+            .generations_of(namespace, name)
+            .rev()
+            .filter(is_alike)
+            .flat_map(|app| self.state.index().changes_of(app));
         let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
         // A retried change may exist under two owners or in two generations. The later one is used.
         meant.sort_by(|(_, one), (_, other)| one.id.cmp(&other.id));
@@ -312,15 +334,16 @@ impl Brain {
         self.state.spec_at(&app, &bytes).ok_or_else(unreadable)
     }
 
-    fn remove(&mut self, request: u64, change: ChangeId, author: &str, name: &str) -> Result<(), RequestError> {
-        let Some(app) = self.state.app_named(name).cloned() else {
+    fn remove(&mut self, request: u64, change: ChangeId, by: &Scope, name: &str) -> Result<(), RequestError> {
+        let Some(app) = self.state.app_named(&by.namespace, name).cloned() else {
             // The request may be a retry, and the first attempt removed the app.
-            let gone = self.state.generations_of(name).find(|app| self.state.is_made(app, &change)).cloned();
+            let gone =
+                self.state.generations_of(&by.namespace, name).find(|app| self.state.is_made(app, &change)).cloned();
             let app = gone.ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
             self.cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies: 1, changed: false }) });
             return Ok(());
         };
-        self.change(request, change, author, app, &Edit::Delete, "removed")
+        self.change(request, change, by, app, &Edit::Delete, "removed")
     }
 
     /// Writes a change, and replies once it has been copied.
@@ -328,7 +351,7 @@ impl Brain {
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         app: AppId,
         edit: &Edit,
         word: &'static str,
@@ -341,12 +364,13 @@ impl Brain {
         let is_known = is_gone || self.state.is_made(&app, &change);
         if !is_known {
             self.fits(&app, edit)?;
+            self.check_policy(by, &app, edit)?;
         }
-        if is_known || !self.edit(&app, edit, author, change, Urgency::Now) {
+        if is_known || !self.edit(&app, edit, &by.user, change, Urgency::Now) {
             self.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
         }
-        self.note(word, app.name.clone(), format!("{author} {word} {}", app.name));
+        self.note(word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
         if self.cx.has(InjectedBug::AnswerEarly) {
             let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
             self.cx.emit(Effect::Reply { request, reply });

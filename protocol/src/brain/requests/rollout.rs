@@ -4,6 +4,7 @@ use crate::base::ids::{AppId, ChangeId};
 use crate::brain::Brain;
 use crate::effect::RequestError;
 use crate::ledger::Edit;
+use crate::model::access::Scope;
 use crate::model::limits::REPLICAS_MAX;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{RequestedRun, RolloutCommand, RolloutRequest};
@@ -15,11 +16,11 @@ impl Brain {
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         app: &str,
         service: &str,
     ) -> Result<(), RequestError> {
-        let app = self.known_service(app, service)?;
+        let app = self.known_service(by, app, service)?;
         let spec = &self.state.documents()[&app].spec.services[service];
         if !spec.is_batch() {
             let hint = "only a batch service (restart: no or on-failure) can be run on demand";
@@ -41,7 +42,7 @@ impl Brain {
         }
         let asked = RequestedRun { at: self.cx.now().wall, size: spec.run_size() };
         let edit = Edit::Run { service: service.into(), id: run_name(&change), asked };
-        self.change(request, change, author, app, &edit, "dispatched")
+        self.change(request, change, by, app, &edit, "dispatched")
     }
 
     /// The number of tasks of an app's requested runs that have no outcome yet.
@@ -60,15 +61,15 @@ impl Brain {
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         app: &str,
         service: Option<String>,
     ) -> Result<(), RequestError> {
         let app = match &service {
-            Some(service) => self.known_service(app, service)?,
-            None => self.known(app)?,
+            Some(service) => self.known_service(by, app, service)?,
+            None => self.known(by, app)?,
         };
-        self.change(request, change, author, app, &Edit::Restart { service }, "restarted")
+        self.change(request, change, by, app, &Edit::Restart { service }, "restarted")
     }
 
     /// Pauses, resumes, promotes or rolls back a rollout.
@@ -76,14 +77,14 @@ impl Brain {
         &mut self,
         request: u64,
         change: ChangeId,
-        author: &str,
+        by: &Scope,
         app: &str,
         service: Option<&str>,
         word: RolloutCommand,
     ) -> Result<(), RequestError> {
         let (app, service) = match service {
-            Some(service) => (self.known_service(app, service)?, service.to_string()),
-            None => self.only_rollout(app)?,
+            Some(service) => (self.known_service(by, app, service)?, service.to_string()),
+            None => self.only_rollout(by, app)?,
         };
         let name = format!("{}.{service}", app.name);
         let revision = self.state.documents()[&app].revisions.get(&service).copied().unwrap_or_default();
@@ -102,7 +103,7 @@ impl Brain {
             });
             let revision = if word == RolloutCommand::Resume && !has_failed { 0 } else { revision };
             let order = RolloutRequest { revision, word };
-            return self.change(request, change, author, app, &Edit::Order { service, order }, "ordered");
+            return self.change(request, change, by, app, &Edit::Order { service, order }, "ordered");
         }
         // If the steward has not reported on this revision yet, use the previous rollout, or else the document.
         let from = match progress {
@@ -120,15 +121,15 @@ impl Brain {
         let from = from.ok_or_else(unknown)?;
         let spec = Box::new(self.service_for_rollback(&app, &service, from).ok_or_else(unknown)?);
         let order = RolloutRequest { revision: from, word };
-        self.change(request, change, author, app, &Edit::Back { service, spec, order }, "rolled back")
+        self.change(request, change, by, app, &Edit::Back { service, spec, order }, "rolled back")
     }
 
-    fn known(&self, app: &str) -> Result<AppId, RequestError> {
-        self.state.app_named(app).cloned().ok_or_else(|| RequestError::NotFound(format!("app {app}")))
+    fn known(&self, by: &Scope, app: &str) -> Result<AppId, RequestError> {
+        self.state.app_named(&by.namespace, app).cloned().ok_or_else(|| RequestError::NotFound(format!("app {app}")))
     }
 
-    fn known_service(&self, app: &str, service: &str) -> Result<AppId, RequestError> {
-        let id = self.known(app)?;
+    fn known_service(&self, by: &Scope, app: &str, service: &str) -> Result<AppId, RequestError> {
+        let id = self.known(by, app)?;
         match self.state.documents()[&id].spec.services.contains_key(service) {
             true => Ok(id),
             false => Err(RequestError::NotFound(format!("service {service} of app {app}"))),
@@ -136,8 +137,8 @@ impl Brain {
     }
 
     /// The only service with a rollout in progress, or else the only service that has had one.
-    fn only_rollout(&self, app: &str) -> Result<(AppId, String), RequestError> {
-        let id = self.known(app)?;
+    fn only_rollout(&self, by: &Scope, app: &str) -> Result<(AppId, String), RequestError> {
+        let id = self.known(by, app)?;
         let services = self.state.documents()[&id].spec.services.keys();
         let held = services.filter_map(|name| Some((name.clone(), self.state.progress_of(&id, name)?)));
         let all: Vec<(String, Progress)> = held.collect();

@@ -43,7 +43,7 @@ impl Brain {
     /// Logs an event in the ledger. Events whose subject is not an app are not logged.
     fn log_event(&mut self, note: &Note) {
         let app = note.subject.split('.').next().unwrap_or_default();
-        if self.state.generations_of(app).next().is_none() {
+        if self.state.generations_of(crate::model::app::NAMESPACE, app).next().is_none() {
             return;
         }
         let (app, now) = (app.to_string(), self.cx.now());
@@ -89,11 +89,13 @@ impl Brain {
             let own = of_owner(events, self.cx.me());
             let since = |one: &EventRecord| wall.saturating_sub(one.at);
             let mut forget = |one: &EventRecord| old.push(format!("{app}/{}", one.number % EVENTS_MAX));
-            if self.state.app_named(app).is_some() {
+            if self.state.app_named(crate::model::app::NAMESPACE, app).is_some() {
                 // Keep the last event, because it carries the counter.
                 let last = own.clone().map(|one| one.number).max();
                 own.filter(|one| since(one) > OLD_MS && Some(one.number) != last).for_each(&mut forget);
-            } else if self.state.generations_of(app).next().is_none() || own.clone().all(|one| since(one) > GONE_MS) {
+            } else if self.state.generations_of(crate::model::app::NAMESPACE, app).next().is_none()
+                || own.clone().all(|one| since(one) > GONE_MS)
+            {
                 // Drop all events and the counter together. The next app of that name starts from 1, which a reader can
                 // detect.
                 own.for_each(&mut forget);

@@ -18,11 +18,12 @@ use crate::effect::BadInput;
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::document::{DocumentError, EditorId};
 use crate::ledger::index::awaited::AwaitedVolume;
+use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::index::{Admission, DecodedValue, Departure, Image, Stewardship, SuspicionRecord};
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::{ChangeValue, Document, Edit};
-use crate::model::app::STEWARD;
+use crate::model::app::{NAMESPACE, STEWARD};
 use crate::model::change::ChangeClass;
 use crate::model::event_log::{EVENTS_MAX, EventRecord};
 use crate::model::secret::{Seal, Secret};
@@ -221,6 +222,7 @@ impl Brain {
             Kind::ADMISSION => self.read_admission(owner, value.bytes(), from),
             Kind::DEPARTURE => self.read_departure(owner, value.bytes()),
             Kind::INVITATION | Kind::REVOCATION | Kind::CUTOFF => self.read_invitation(owner, key, value.bytes()),
+            Kind::NAMESPACE => self.read_namespace(owner, &key.id, value.bytes()),
             Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
@@ -288,6 +290,16 @@ impl Brain {
             self.cx.report(Some(owner), BadInput::Unreadable);
         }
         read.ok()
+    }
+
+    fn read_namespace(&mut self, owner: PeerId, name: &str, value: Option<&[u8]>) {
+        let record = value.and_then(|value| decode::<NamespaceRecord>(value).ok());
+        let record = record.filter(|record| record.namespace.name == name && record.namespace.fault().is_none());
+        if value.is_some() && record.is_none() {
+            return self.cx.report(Some(owner), BadInput::Unreadable);
+        }
+        Arc::make_mut(&mut self.state.index.namespaces).apply(owner, name, record);
+        self.namespace_changed(name);
     }
 
     fn read_claim(&mut self, owner: PeerId, id: &str, value: Value<'_>) {
@@ -515,7 +527,7 @@ impl Brain {
         if events.is_empty() {
             self.state.index.happenings.remove(app);
         }
-        let app = self.state.generations_of(app).next_back().cloned();
+        let app = self.state.generations_of(NAMESPACE, app).next_back().cloned();
         app.into_iter().for_each(|app| self.dirty.notify_app(app));
     }
 

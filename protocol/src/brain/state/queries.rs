@@ -8,7 +8,6 @@ use crate::base::ids::{AppId, ChangeId, KeyId, PeerId};
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::Slots;
 use crate::ledger::record::{Kind, RecordKey, Stored};
-use crate::model::app::NAMESPACE;
 use crate::model::rollout::Progress;
 
 /// The maximum number of machines that one message names.
@@ -64,13 +63,17 @@ impl State {
     }
 
     /// The live generation of the app with this name, if there is one.
-    pub(crate) fn app_named(&self, name: &str) -> Option<&AppId> {
-        self.generations_of(name)
+    pub(crate) fn app_named(&self, namespace: &str, name: &str) -> Option<&AppId> {
+        self.generations_of(namespace, name)
             .rfind(|app| self.documents.get(app).is_some_and(|doc| !doc.deleted && !doc.is_empty()))
     }
 
-    pub(in crate::brain) fn generations_of(&self, name: &str) -> impl DoubleEndedIterator<Item = &AppId> {
-        let id = |generation| AppId { namespace: NAMESPACE.into(), name: name.into(), generation };
+    pub(in crate::brain) fn generations_of(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> impl DoubleEndedIterator<Item = &AppId> {
+        let id = |generation| AppId { namespace: namespace.into(), name: name.into(), generation };
         self.documents.range(id(0)..=id(u32::MAX)).map(|(app, _)| app)
     }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod awaited;
 pub(crate) mod invitations;
+pub(crate) mod namespaces;
 pub mod secrets;
 pub mod volumes;
 
@@ -19,6 +20,7 @@ use crate::base::table::Table;
 use crate::base::time::Now;
 use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::index::invitations::Invitations;
+use crate::ledger::index::namespaces::Namespaces;
 use crate::ledger::index::secrets::Secrets;
 use crate::ledger::index::volumes::Volumes;
 use crate::ledger::memo::Memo;
@@ -220,6 +222,7 @@ pub struct LedgerIndex {
     pub volumes: Volumes,
     /// The encrypted secrets and keys.
     pub secrets: Secrets,
+    pub(crate) namespaces: Arc<Namespaces>,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
     /// Invitations, their revocations, and the admission cutoffs of departed peers.

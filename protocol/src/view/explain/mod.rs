@@ -57,7 +57,7 @@ impl View<'_> {
     /// Fails if the app, service or task does not exist.
     pub fn explain(&self, subject: &Subject) -> Result<Explanation, ExplainError> {
         let missing = || ExplainError::NoApp(subject.app.clone());
-        let app = self.brain.state().app_named(&subject.app).ok_or_else(missing)?;
+        let app = self.brain.state().app_named(self.namespace, &subject.app).ok_or_else(missing)?;
         let document = self.brain.documents().get(app).ok_or_else(missing)?;
         let services = &document.spec.services;
         if let Some(service) = &subject.service {
@@ -87,7 +87,7 @@ impl View<'_> {
 
     /// The steward of the existing app with this name.
     pub fn steward(&self, app: &str) -> Option<PeerId> {
-        self.brain.steward_of(self.brain.state().app_named(app)?)
+        self.brain.steward_of(self.brain.state().app_named(self.namespace, app)?)
     }
 
     fn explain_service(&self, app: &AppId, document: &Document, name: &str, slot: Option<&str>) -> ServiceExplained {

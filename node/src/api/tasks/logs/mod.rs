@@ -78,7 +78,7 @@ pub async fn read(
         }
     }
     let (lines, body) = Lines::open();
-    let api = api.0.clone();
+    let api = api.api.clone();
     if following {
         // If the request names one unreadable claim, fail the request itself instead of streaming an error line.
         if let (Target::Claim { .. }, [(claim, _)]) = (&target, &fresh[..]) {

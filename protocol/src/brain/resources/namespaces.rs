@@ -1,0 +1,146 @@
+//! Creates, changes and removes namespaces, and checks changes to apps against their policies.
+
+use crate::api::listed;
+use crate::base::codec::encode;
+use crate::base::ids::{AppId, PeerId};
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::{Reply, RequestError};
+use crate::ledger::Edit;
+use crate::ledger::index::namespaces::NamespaceRecord;
+use crate::ledger::record::Kind;
+use crate::model::access::Scope;
+use crate::model::app::NAMESPACE;
+use crate::model::namespace::{NAMESPACES_MAX, Namespace, unqualify};
+use crate::model::{ServiceSpec, Volume};
+use crate::wire::PROTOCOL_SAFETY;
+
+impl Brain {
+    /// Creates a namespace or replaces its settings.
+    pub(in crate::brain) fn set_namespace(
+        &mut self,
+        request: u64,
+        user: &str,
+        mut namespace: Namespace,
+    ) -> Result<(), RequestError> {
+        if let Some((_, message)) = namespace.fault() {
+            return Err(RequestError::Invalid(message));
+        }
+        let namespaces = &self.state.index().namespaces;
+        let exists = namespaces.get(&namespace.name).is_some();
+        if !exists && namespaces.iter().count() >= NAMESPACES_MAX {
+            let message = format!("the limit of {NAMESPACES_MAX} namespaces is reached; remove one first");
+            return Err(RequestError::Denied(message));
+        }
+        namespace.incarnation = namespaces.record(&namespace.name).map_or(0, |last| last.namespace.incarnation);
+        self.require_protocol(PROTOCOL_SAFETY, "a namespace")?;
+        self.write_namespace(namespace, false, user, if exists { "changed" } else { "created" });
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    /// Removes an empty namespace.
+    pub(in crate::brain) fn remove_namespace(
+        &mut self,
+        request: u64,
+        user: &str,
+        name: &str,
+    ) -> Result<(), RequestError> {
+        if name == NAMESPACE {
+            return Err(RequestError::Invalid("the default namespace cannot be removed".into()));
+        }
+        let incarnation = self.existing_namespace(name)?.incarnation.saturating_add(1);
+        let contents = self.contents_of(name);
+        if !contents.is_empty() {
+            let contents = listed(contents);
+            return Err(RequestError::Invalid(format!(
+                "namespace {name} is not empty; remove these first: {contents}"
+            )));
+        }
+        self.write_namespace(Namespace { incarnation, ..Namespace::new(name) }, true, user, "removed");
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    fn write_namespace(&mut self, namespace: Namespace, removed: bool, user: &str, verb: &str) {
+        let name = namespace.name.clone();
+        let version = self.state.index().namespaces.record(&name).map_or(0, |last| last.version).saturating_add(1);
+        let record = NamespaceRecord { namespace, version, removed };
+        self.write_and_read(Kind::NAMESPACE, &name, Some(encode(&record)), Urgency::Now);
+        self.note("namespace", format!("namespace {name}"), format!("{user} {verb} namespace {name}"));
+    }
+
+    fn existing_namespace(&self, name: &str) -> Result<&Namespace, RequestError> {
+        self.state.index().namespaces.get(name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))
+    }
+
+    /// Describes the objects in a namespace, such as `app shop` or `secret key`.
+    pub(crate) fn contents_of(&self, namespace: &str) -> Vec<String> {
+        let index = self.state.index();
+        let documents = self.state.documents().iter().filter(|(app, _)| app.namespace == namespace);
+        let apps =
+            documents.filter(|(app, document)| !document.deleted && !document.is_empty() || self.state.may_run(app));
+        let mut contents: Vec<String> = apps.map(|(app, _)| format!("app {}", app.name)).collect();
+        let is_kept =
+            |(owner, volume): &(&PeerId, &Volume)| !index.departed.contains_key(*owner) && index.volumes.counts(volume);
+        let volumes = index.volumes.iter().filter(is_kept).map(|(_, volume)| ("volume", volume.name.as_str()));
+        let secrets = index.secrets.iter().map(|secret| ("secret", secret.name.as_str()));
+        for (kind, stored) in volumes.chain(secrets) {
+            let (owner, name) = unqualify(stored);
+            if owner == namespace {
+                contents.push(match crate::model::secret::registry_of(name) {
+                    Some(registry) => format!("login {registry}"),
+                    None => format!("{kind} {name}"),
+                });
+            }
+        }
+        contents
+    }
+
+    /// Makes stewards and watchers apply a namespace's new settings.
+    pub(in crate::brain) fn namespace_changed(&mut self, name: &str) {
+        let apps = self.state.documents().keys().filter(|app| app.namespace == name);
+        for app in apps.cloned().collect::<Vec<_>>() {
+            self.dirty.touch(app);
+        }
+        self.steward.capacity_changed();
+        self.dirty.notify_machines();
+    }
+
+    /// Checks the services that an edit would start against the namespace's policy and the user's role.
+    pub(in crate::brain) fn check_policy(&mut self, by: &Scope, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+        let current = self.state.documents().get(app).into_iter().flat_map(|document| &document.spec.services);
+        let started: Vec<(&String, &ServiceSpec)> = match edit {
+            Edit::Spec(spec) | Edit::Again(spec) => spec.services.iter().collect(),
+            Edit::Back { service, spec, .. } => vec![(service, spec)],
+            Edit::Replicas { replicas: 0, .. } => return Ok(()),
+            Edit::Replicas { service, .. } | Edit::Restart { service } => {
+                current.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name)).collect()
+            }
+            Edit::Run { service, .. } | Edit::Order { service, .. } => {
+                current.filter(|(name, _)| service == *name).collect()
+            }
+            _ => return Ok(()),
+        };
+        let Namespace { name: namespace, policy, .. } = self.existing_namespace(&app.namespace)?;
+        for (name, service) in &started {
+            if let Some(role) = service.api.filter(|role| *role > by.role) {
+                return Err(RequestError::Denied(format!(
+                    "service {name} has the API role {role}, which is above your role {}",
+                    by.role
+                )));
+            }
+            if let Some(forbidden) = policy.forbids(service) {
+                return Err(RequestError::Denied(format!(
+                    "service {name} uses {forbidden}, which namespace {namespace} does not allow; a cluster \
+                     administrator can allow it with `rialto namespace set {namespace} {}`",
+                    forbidden.option()
+                )));
+            }
+        }
+        if started.iter().any(|(_, service)| service.api.is_some()) {
+            self.require_protocol(PROTOCOL_SAFETY, "x-rialto.api")?;
+        }
+        Ok(())
+    }
+}
