@@ -30,6 +30,7 @@ pub fn verify(message: &Message) -> bool {
         | Message::Solicit(_)
         | Message::Bid(_)
         | Message::Move { .. }
+        | Message::CpuReport(_)
         | Message::Decline(_)
         | Message::Release(_)
         | Message::Award(_)

@@ -37,6 +37,9 @@ pub enum Event {
     Lease { claim: ClaimId, word: LeaseReport },
     /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
+    /// The recent CPU use of this machine's [autoscaled tasks](crate::view::View::own_autoscaled_tasks), in millicores.
+    /// The driver measures it every three seconds.
+    CpuMeasured { tasks: Vec<(ClaimId, u64)> },
     /// A request from a client. The brain responds with [`crate::Effect::Reply`].
     Request { id: u64, request: Request },
 }

@@ -241,6 +241,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "all unhealthy tasks are stopped at once",
     ),
     ("ignore-lost-keys", InjectedBug::IgnoreLostKeys, "strict-apart", "a singleton keeps running without its lock key"),
+    (
+        "shrink-at-once",
+        InjectedBug::Brain(BrainBug::ShrinkAtOnce),
+        "autoscale-steady",
+        "an autoscaled service shrinks in every dip of its load",
+    ),
 ];
 
 impl InjectedBug {

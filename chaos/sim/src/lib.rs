@@ -8,7 +8,7 @@
 //!
 //! | Role | Modules |
 //! |---|---|
-//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations` |
+//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `autoscaling` |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
@@ -17,6 +17,7 @@
 //! | Output | [`trace`], `trace_format` |
 //! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
 
+mod autoscaling;
 mod clones;
 mod contention;
 mod corruption;

@@ -5,6 +5,7 @@
 
 mod faulty_registry;
 mod images;
+mod lab_autoscale;
 mod lab_backup;
 mod lab_clients;
 mod lab_clones;

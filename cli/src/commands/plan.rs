@@ -48,6 +48,7 @@ pub async fn compare(
     let remarks = name_images(client, app, spec, resolve).await?;
     let mut found = match client.app(app).await {
         Ok(answer) => {
+            spec.keep_sizes(Some(&answer.data.spec));
             let mut found = plan::plan(app, Some(&answer.data.spec), spec);
             found.notes.extend(conflict_remark(app, answer.data.conflicts.len()));
             secrets::add_to_plan(client, &mut found, (&answer.data.spec, spec), secrets).await?;

@@ -280,6 +280,7 @@ impl Peer {
         tokio::spawn(keeping);
         if let Some(sessions) = &sessions {
             adapters::containers::sweep_volumes(sessions, handle.clone());
+            tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }
         let logs = LogsForApi { store: logs, described, handle: handle.clone() };
         let router = api::router(api::State {

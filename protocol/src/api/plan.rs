@@ -1,6 +1,7 @@
 //! Computes the effect of a deploy before it happens: the changed services and fields, and the tasks that start,
 //! restart or stop.
 
+mod autoscale;
 mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,15 +89,16 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
     let services = names.into_iter().map(|name| service(name, before.get(name), then.services.get(name)));
-    let notes = notes(then).into_iter().chain(start_first_notes(app, then)).collect();
+    let notes = notes(then).into_iter().chain(start_first_notes(app, then)).chain(autoscale::notes(then)).collect();
     Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes }
 }
 
 fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) -> ServicePlan {
-    let then = match (now, then) {
+    let mut then = match (now, then) {
         (Some(now), Some(then)) => Some(as_deployed(then, now)),
         (_, then) => then.cloned(),
     };
+    then.iter_mut().for_each(|then| then.keep_size(now));
     let (change, fields) = match (now, &then) {
         (Some(now), Some(then)) => {
             let fields = fields(now, then);
@@ -238,8 +240,12 @@ fn safe_value(change: &FieldChange) -> Option<&str> {
 
 /// One note for all single-replica services that may run twice.
 fn notes(spec: &AppSpec) -> Vec<String> {
-    let is_alone =
-        |service: &ServiceSpec| service.replicas == 1 && service.mode == Mode::Replicated && service.may_overlap();
+    let is_alone = |service: &ServiceSpec| {
+        service.replicas == 1
+            && service.mode == Mode::Replicated
+            && service.autoscale.is_none()
+            && service.may_overlap()
+    };
     let alone: Vec<&str> =
         spec.services.iter().filter(|(_, service)| is_alone(service)).map(|(name, _)| name.as_str()).collect();
     let named = match alone[..] {

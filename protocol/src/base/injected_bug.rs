@@ -68,6 +68,8 @@ pub enum InjectedBug {
     IgnoreFailures,
     /// All unhealthy tasks of a service are replaced at once.
     ReplaceAllUnhealthy,
+    /// An autoscaled service shrinks without its scale-down delay.
+    ShrinkAtOnce,
     /// Duplicate runs for one scheduled time are not logged.
     HushOverlaps,
     /// Scheduled times that pass while the app has no steward are never run.

@@ -47,6 +47,7 @@ impl Brain {
             Message::Prepared(prepared) => self.handle_prepared(from, prepared),
             Message::Stop { claim, why, .. } => self.handle_stop(from, claim, why),
             Message::Move { app, claim, to } => self.handle_move(app, claim, to),
+            Message::CpuReport(tasks) => self.handle_cpu_report(from, &tasks),
             Message::Unfreeze => self.unfreeze(),
             Message::Bid(bid) => self.steward.handle_bid(&mut self.cx, from, bid),
             Message::Decline(decline) => self.steward.handle_decline(&self.cx, from, decline),

@@ -67,7 +67,7 @@ use crate::ledger::record::Stored;
 use crate::membership::{Membership, Tuning};
 pub use repair::{LedgerRepair, RepairError};
 pub use retention::FORGET_AFTER_MS;
-pub(crate) use steward::{PlacementAttempts, revision_of};
+pub(crate) use steward::{AutoscaleHold, PlacementAttempts, revision_of};
 
 /// The identity and settings of a brain, including the seed for all its randomness.
 #[derive(Clone, Debug)]
@@ -196,6 +196,7 @@ impl Brain {
             Event::TasksFound => self.tasks_found(),
             Event::Lease { claim, word } => self.handle_lease(claim, word),
             Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),
+            Event::CpuMeasured { tasks } => self.report_cpu(tasks),
             Event::Request { id, request } => self.requested(id, request),
         }
         self.tick();

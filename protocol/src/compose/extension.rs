@@ -3,7 +3,7 @@
 use super::parse::{Reader, join};
 use super::quantity::{self, shown};
 use super::tree::Node;
-use super::{container, keys, schedule, service, workload};
+use super::{autoscale, container, keys, schedule, service, workload};
 use crate::model::health::{HealthCheck, OnUnhealthy};
 use crate::model::placement::{ENTRIES_MAX, OnHeal, PRIORITY_MAX, ServiceRef, TIME_MS_MAX};
 use crate::model::resources::DISK_BYTES;
@@ -68,6 +68,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         service.schedule = schedule::read(reader, entry.value, &join(path, "schedule"));
     }
     workload::batch(reader, &mut level, path, service, has_restart);
+    if let Some(entry) = level.remove("autoscale") {
+        autoscale::read(reader, entry.value, &join(path, "autoscale"), service);
+    }
     if let Some(entry) = level.remove("canary") {
         let read = |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of tasks '{}'", shown(text)));
         service.rollout.canary = reader.value(&entry.value, &join(path, "canary"), read).unwrap_or(0);

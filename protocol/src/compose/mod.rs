@@ -10,6 +10,7 @@
 //! parser reports all errors at once, up to [`PROBLEMS_MAX`]. It performs no I/O: the caller supplies files and
 //! variables through [`Inputs`].
 
+mod autoscale;
 mod container;
 mod depends;
 pub mod describe;

@@ -299,7 +299,7 @@ impl<'a> Reader<'a> {
             }
         }
         depends::check(self, place, &mut services);
-        let tasks: u64 = services.values().map(|service| u64::from(service.replicas)).sum();
+        let tasks: u64 = services.values().map(|service| u64::from(service.most_replicas())).sum();
         if tasks > u64::from(REPLICAS_MAX) {
             self.error(place, "services", format!("the app has {tasks} tasks in total; the limit is {REPLICAS_MAX}"));
         }

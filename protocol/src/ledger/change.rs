@@ -101,6 +101,7 @@ impl Edit {
             Edit::Again(_) => ChangeKind::Rollback,
             Edit::Back { .. } => ChangeKind::ServiceRollback,
             Edit::Replicas { .. } => ChangeKind::Scale,
+            Edit::Autoscale { .. } => ChangeKind::Autoscale,
             Edit::Delete => ChangeKind::Remove,
             Edit::Restart { .. } => ChangeKind::Restart,
             Edit::Run { .. } => ChangeKind::Dispatch,

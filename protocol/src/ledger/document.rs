@@ -4,10 +4,12 @@
 //! Every peer derives a document's genesis change from the app ID, so concurrent first edits merge instead of
 //! overwriting each other. Each later change is replicated as a record of the peer that made it.
 //!
-//! The submodule `edit` turns an [`Edit`] into operations, and `conflicts` reports concurrent edits.
+//! The submodule `edit` turns an [`Edit`] into operations, `conflicts` reports concurrent edits, and `sizes` stores
+//! the sizes of autoscaled services.
 
 mod conflicts;
 mod edit;
+mod sizes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -166,6 +168,11 @@ impl Document {
     /// Whether no change has been applied.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
+    }
+
+    /// Whether the merged services are invalid, so that an earlier state is in effect.
+    pub(crate) fn is_unsound(&self) -> bool {
+        self.is_unsound
     }
 
     /// Whether any change is waiting for a dependency.
@@ -389,6 +396,7 @@ impl Document {
         for patch in doc.make_patches(log) {
             match map_of(&patch) {
                 Some("deleted") => self.read_deleted(doc),
+                Some("cursors") if sizes::is_set_by(&patch) => spec_moved = true,
                 // Outcome batches are numerous and write-once, so decode only the new one.
                 Some(map) if NOTES.contains(&map) => notes_moved |= !self.read_batch(doc, before, &patch),
                 _ => spec_moved = true,
@@ -444,7 +452,10 @@ impl Document {
         let (mut runs, mut orders) = (BTreeMap::<_, BTreeMap<String, RequestedRun>>::new(), BTreeMap::new());
         each(doc, "outcomes", |service, _, value| add_batch(&mut outcomes, &service, value.as_str()));
         // Every steward's cursor is valid, so take the maximum.
-        each(doc, "cursors", |service, _, value| {
+        each(doc, "cursors", |service, rest, value| {
+            if rest == sizes::KEY {
+                return;
+            }
             let cursor = cursors.entry(service).or_insert(0u64);
             *cursor = value.as_u64().unwrap_or(0).max(*cursor);
         });
@@ -518,13 +529,14 @@ fn spec_of(doc: &Automerge) -> Option<AppSpec> {
     let kept = |key: &str| key != "deleted" && !NOTES.contains(&key);
     let fields = doc.map_range(ROOT, ..).filter(|field| kept(&field.key));
     let fields = fields.map(|field| (field.key.to_string(), json_of(doc, &field.value, || field.id())));
-    serde_json::from_value(Json::Object(fields.collect())).ok().filter(is_bounded)
+    let spec = serde_json::from_value(Json::Object(fields.collect())).ok()?;
+    Some(sizes::apply(doc, spec)).filter(is_bounded)
 }
 
 /// Whether an app is within the limits of an app file. This peer never writes a change that exceeds them, but another
 /// member might.
 fn is_bounded(spec: &AppSpec) -> bool {
-    let tasks: u64 = spec.services.values().map(|service| u64::from(service.replicas)).sum();
+    let tasks: u64 = spec.services.values().map(|service| u64::from(service.most_replicas())).sum();
     let is_sound = |service: &ServiceSpec| service.placement_fault().is_none();
     tasks <= u64::from(REPLICAS_MAX) && spec.services.len() <= SERVICES_MAX && spec.services.values().all(is_sound)
 }

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::access::Role;
+use super::autoscale::Autoscale;
 use super::container::Container;
 use super::health::OnUnhealthy;
 use super::kind::{Batch, Dependencies, Mode, cycle};
@@ -66,6 +67,9 @@ pub struct ServiceSpec {
     pub environment: BTreeMap<String, String>,
     #[serde(default)]
     pub replicas: u32,
+    /// The policy by which the steward sets `replicas`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
     #[serde(default)]
     pub restart: Restart,
     #[serde(default)]
@@ -245,11 +249,12 @@ impl ServiceSpec {
 
     /// A hash of the fields that affect a running container.
     ///
-    /// It excludes the replica count, the schedule, dependencies, and the pull, restart, loss, health, placement and
-    /// rollout policies. Changing only those restarts no task.
+    /// It excludes the replica count, the schedule, dependencies, and the autoscaling, pull, restart, loss, health,
+    /// placement and rollout policies. Changing only those restarts no task.
     pub fn revision(&self) -> u64 {
         let running = ServiceSpec {
             replicas: 0,
+            autoscale: None,
             pull: PullPolicy::default(),
             restart: Restart::default(),
             on_lost: OnLost::default(),
@@ -352,6 +357,7 @@ impl ServiceSpec {
             ("batch", self.batch.fault()),
             ("schedule", self.schedule.as_ref().and_then(Schedule::fault)),
             ("rollout", self.rollout.fault()),
+            ("autoscale", self.autoscale_fault()),
         ];
         if let Some((field, Some(message))) = faults.into_iter().find(|(_, fault)| fault.is_some()) {
             return Some((field, message));

@@ -17,6 +17,8 @@ pub enum ChangeKind {
     ServiceRollback,
     /// A replica count was set.
     Scale,
+    /// The steward resized an autoscaled service.
+    Autoscale,
     /// The app was removed.
     Remove,
     /// The tasks of the app or of one service were restarted.
@@ -37,7 +39,7 @@ impl ChangeKind {
     pub fn alters_spec(self) -> bool {
         match self {
             Self::Deploy | Self::Rollback | Self::ServiceRollback | Self::Scale | Self::Remove | Self::Unknown => true,
-            Self::Restart | Self::Dispatch | Self::RolloutControl | Self::Progress => false,
+            Self::Restart | Self::Dispatch | Self::RolloutControl | Self::Progress | Self::Autoscale => false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The data model: plain types and their validation.
 //!
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
-//!   [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
+//!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
 //! - Actual state: [`machine`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`] and [`access`].
@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod app;
+pub mod autoscale;
 pub mod change;
 pub mod constraint;
 pub mod container;

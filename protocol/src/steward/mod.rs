@@ -5,11 +5,13 @@
 //! - [`reconcile`]: plans one service. `slot` evaluates each of its slots, and `surplus` the other claims.
 //! - [`rollout`]: rolling updates and drains. `readiness` tells which replacements can start.
 //! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
+//! - `autoscale`: the size of a service, from its CPU use.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement.
 //! - [`graph`]: dependencies between services.
 
 pub mod array;
+pub(crate) mod autoscale;
 pub mod cron;
 pub(crate) mod failures;
 mod gang;

@@ -8,6 +8,9 @@ use crate::ledger::change::{ClassifiedChange, change_id, origin};
 use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
 
+/// The number of recent autoscaling steps in a history without `all`.
+const AUTOSCALE_STEPS_MAX: usize = 20;
+
 impl View<'_> {
     /// The changes to an app, oldest first. `all` adds the steward's bookkeeping and earlier generations. `None` if the
     /// app never existed.
@@ -31,7 +34,7 @@ impl View<'_> {
                 let ClassifiedChange { value: change, class: ChangeClass { kind, by_steward } } = stored;
                 // Losing a steward's own change is not a conflict.
                 is_lost |= !by_steward && document.lost.contains(&change.bytes[..]);
-                if by_steward && !all && kind != ChangeKind::ServiceRollback {
+                if by_steward && !all && !matches!(kind, ChangeKind::ServiceRollback | ChangeKind::Autoscale) {
                     continue;
                 }
                 let row = RevisionRow {
@@ -53,6 +56,14 @@ impl View<'_> {
         rows.sort_by(|one, other| {
             (one.0, one.1, one.2, &one.3.row.revision).cmp(&(other.0, other.1, other.2, &other.3.row.revision))
         });
+        if !all {
+            let is_step = |revision: &TypedRevision| revision.kind == ChangeKind::Autoscale;
+            let mut left = rows.iter().filter(|(.., revision)| is_step(revision)).count();
+            rows.retain(|(.., revision)| {
+                left -= usize::from(is_step(revision));
+                !is_step(revision) || left < AUTOSCALE_STEPS_MAX
+            });
+        }
         let mut conflicts = document.conflicts.clone();
         let said = || "the app was removed and changed concurrently".to_string();
         conflicts.extend(is_lost.then(said));

@@ -3,6 +3,7 @@
 //! Each submodule adds methods to [`View`] for one subject. [`cursor`] tracks a reader's position in an event log.
 
 mod apps;
+mod autoscale;
 mod awaited;
 pub mod cursor;
 mod dependents;

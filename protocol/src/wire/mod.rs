@@ -125,6 +125,8 @@ pub enum Message {
         claim: ClaimId,
         to: PeerId,
     },
+    /// To a steward: the recent CPU use of the sender's autoscaled tasks, in millicores.
+    CpuReport(Vec<(ClaimId, u64)>),
     /// A user overrides the mass-failure guard, so tasks on machines that are down are replaced without waiting.
     Unfreeze,
     /// The newest version of records that the receiver is waiting for, sent ahead of their frame.
@@ -171,6 +173,7 @@ kinds! {
     Prepared => "prepared",
     Stop => "stop",
     Move => "move",
+    CpuReport => "cpu_report",
     Unfreeze => "unfreeze",
     Told => "told",
     CheckIn => "check_in", Sightings => "sightings",

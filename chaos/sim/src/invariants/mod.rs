@@ -105,6 +105,8 @@ pub const REPLACEMENT_READY: &str = "replacement-ready";
 pub const FAILURES_MOVE: &str = "failures-move";
 /// With `on_unhealthy: replace`, unhealthy tasks are replaced, and only one at a time.
 pub const UNHEALTHY_REPLACED: &str = "unhealthy-replaced";
+/// An autoscaled service follows its load within its bounds, and does not shrink within its scale-down delay.
+pub const AUTOSCALE: &str = "autoscale-steady";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
 /// P5: the runs of a strict singleton never overlap.

@@ -75,7 +75,7 @@ pub fn check_spec(spec: &AppSpec) -> Result<(), Problem> {
     if let Some(DependencyFault { service, message, .. }) = spec.dependency_fault() {
         return Err(Problem::invalid(message).at(format!("spec.services.{}.depends_on", short(&service))));
     }
-    let tasks: u64 = spec.services.values().map(|service| u64::from(service.replicas)).sum();
+    let tasks: u64 = spec.services.values().map(|service| u64::from(service.most_replicas())).sum();
     if tasks > u64::from(REPLICAS_MAX) {
         return Err(Problem::invalid(format!("{tasks} tasks exceed the limit of {REPLICAS_MAX}")).at("spec.services"));
     }

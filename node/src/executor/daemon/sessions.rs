@@ -114,6 +114,12 @@ impl Sessions {
         tokio::task::spawn_blocking(move || stats::read_all(&supervisor)).await.unwrap_or_default()
     }
 
+    /// Returns the resource usage of those of these tasks that are running.
+    pub(crate) async fn usage_of(&self, claims: BTreeSet<ClaimId>) -> Vec<Usage> {
+        let supervisor = self.0.clone();
+        tokio::task::spawn_blocking(move || stats::read_some(&supervisor, claims)).await.unwrap_or_default()
+    }
+
     fn check(&self, claim: ClaimId) -> io::Result<()> {
         match self.0.table.phase(claim) {
             Some(Phase::Live) => Ok(()),

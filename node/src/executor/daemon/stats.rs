@@ -1,8 +1,10 @@
 //! Reads the resource usage of running tasks from their cgroups (v1, hybrid or v2).
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use rialto_protocol::base::ids::ClaimId;
 
@@ -35,10 +37,36 @@ pub struct Usage {
     pub pids_limit: Option<u64>,
 }
 
+/// The usage of some tasks at one moment. Two samples give their CPU use.
+pub(crate) struct UsageSample {
+    taken: Instant,
+    tasks: BTreeMap<ClaimId, Usage>,
+}
+
+impl UsageSample {
+    /// Creates a sample from usage that has just been read.
+    pub(crate) fn new(usage: Vec<Usage>) -> Self {
+        Self { taken: Instant::now(), tasks: usage.into_iter().map(|task| (task.claim, task)).collect() }
+    }
+
+    /// Each task with its average CPU use since an earlier sample, in millicores. `None` if it was not in that sample.
+    pub(crate) fn since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (&'a Usage, Option<u64>)> {
+        let elapsed_ms = (self.taken.duration_since(earlier.taken).as_millis() as u64).max(1);
+        self.tasks.values().map(move |task| {
+            let before = earlier.tasks.get(&task.claim);
+            (task, before.map(|before| task.cpu_us.saturating_sub(before.cpu_us) / elapsed_ms))
+        })
+    }
+}
+
 /// Reads the usage of every running task. Blocks.
 pub(super) fn read_all(supervisor: &Arc<Supervisor>) -> Vec<Usage> {
-    let alive = supervisor.table.alive().into_iter();
-    let live = alive.filter(|claim| supervisor.table.phase(*claim) == Some(Phase::Live));
+    read_some(supervisor, supervisor.table.alive())
+}
+
+/// Reads the usage of those of these tasks that are running. Blocks.
+pub(super) fn read_some(supervisor: &Arc<Supervisor>, claims: impl IntoIterator<Item = ClaimId>) -> Vec<Usage> {
+    let live = claims.into_iter().filter(|claim| supervisor.table.phase(*claim) == Some(Phase::Live));
     live.filter_map(|claim| read(&supervisor.hierarchies, &supervisor.dir(claim), claim)).collect()
 }
 

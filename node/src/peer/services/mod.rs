@@ -1,6 +1,7 @@
 //! Background tasks that run for as long as the peer does.
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
+//! - `cpu_monitor` reports the CPU use of autoscaled tasks.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks.
 //! - `secrets` encrypts secrets and distributes their keys.
@@ -8,6 +9,7 @@
 //!   hash checks.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 
+pub mod cpu_monitor;
 mod hardware;
 pub mod host_monitor;
 pub mod image_repair;

@@ -5,6 +5,7 @@
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
+//! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
 //! - `global`: stops the tasks of global services last when the machine drains.
@@ -12,6 +13,7 @@
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 
 mod claims;
+mod cpu;
 mod global;
 mod isolation;
 mod leases;

@@ -209,6 +209,10 @@ impl Brain {
         if spec.services.values().any(|service| service.on_unhealthy != OnUnhealthy::Keep) {
             self.require_protocol(PROTOCOL_SAFETY, "x-rialto.on_unhealthy")?;
         }
+        if spec.services.values().any(|service| service.autoscale.is_some()) {
+            self.require_protocol(PROTOCOL_SAFETY, "x-rialto.autoscale")?;
+        }
+        let spec = self.with_sizes(&app, spec);
         let spec = self.with_digests(&app, self.with_changed_secrets(&app, self.with_restarts(&app, spec)));
         let spec = self.with_addresses(&app, self.with_times(&app, spec));
         let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
@@ -222,6 +226,12 @@ impl Brain {
             let held = before.and_then(|services| services.get(name)).map_or(0, |held| held.restarts);
             service.restarts = service.restarts.max(held);
         }
+        spec
+    }
+
+    /// Carries the current size of each autoscaled service over to a new spec.
+    fn with_sizes(&self, app: &AppId, mut spec: AppSpec) -> AppSpec {
+        spec.keep_sizes(self.state.documents().get(app).map(|document| &*document.spec));
         spec
     }
 
@@ -272,6 +282,13 @@ impl Brain {
                 );
                 return Err(RequestError::Invalid(message));
             }
+            if let Some(policy) = spec.autoscale.filter(|policy| replicas > 0 && policy.bound(replicas) != replicas) {
+                return Err(RequestError::Invalid(format!(
+                    "cannot scale {name} to {replicas}: it autoscales from {} to {} replicas; choose a count in that \
+                     range or 0, or change x-rialto.autoscale and deploy again",
+                    policy.min, policy.max
+                )));
+            }
             let scaled = ServiceSpec { replicas, ..spec.clone() };
             if let Some((_, fault)) = scaled.guard_fault() {
                 return Err(RequestError::Invalid(format!("{name}: {fault}")));
@@ -297,7 +314,7 @@ impl Brain {
         if let Some(clash) = self.port_clash(&app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
-        let spec = self.with_addresses(&app, self.with_times(&app, spec));
+        let spec = self.with_addresses(&app, self.with_times(&app, self.with_sizes(&app, spec)));
         self.change(request, change, by, app, &Edit::Again(spec), "rolled back")
     }
 

@@ -428,6 +428,7 @@ impl Brain {
             Edit::Again(spec) => plan::summary("roll back", &before, spec),
             Edit::Replicas { service: Some(service), replicas, .. } => format!("scale {service} to {replicas}"),
             Edit::Replicas { service: None, replicas, .. } => format!("scale to {replicas}"),
+            Edit::Autoscale { service, detail, .. } => format!("autoscale {service} {detail}"),
             Edit::Restart { service: Some(service) } => format!("restart {service}"),
             Edit::Restart { service: None } => "restart".to_string(),
             Edit::Delete => "remove".to_string(),

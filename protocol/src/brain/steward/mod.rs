@@ -7,6 +7,7 @@
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
 //! - `penalties`: the machines that a slot prefers or avoids.
 //! - `unhealthy`: replaces unhealthy tasks.
+//! - `autoscale`: resizes services by their CPU use.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `explain`: reports the reasons for placement decisions.
@@ -14,6 +15,7 @@
 
 mod assignment;
 mod auctions;
+mod autoscale;
 mod explain;
 mod migration;
 mod pacing;
@@ -51,6 +53,7 @@ use crate::steward::reconcile::{ClusterState, Plan};
 use crate::wire::market::Release;
 use crate::wire::{Message, StopReason};
 pub(super) use assignment::{CLOCK_TOLERANCE_MS, maturity_ms};
+pub(crate) use autoscale::Hold as AutoscaleHold;
 pub(crate) use explain::PlacementAttempts;
 pub(crate) use plan::revision_of;
 pub(super) use timers::Timers;
@@ -115,6 +118,8 @@ struct StewardedApp {
     preparations: BTreeMap<String, prepare::Preparations>,
     /// By service, the unhealthy task that was stopped last.
     replaced: BTreeMap<String, unhealthy::LastReplaced>,
+    /// By service, the recent CPU reports and recommendations.
+    autoscalers: BTreeMap<String, autoscale::Autoscaler>,
     /// Queued migrations, in order.
     migrations: VecDeque<Migration>,
     /// Recent commands, each with the monotonic time at which it may be repeated, in ms. `true` is a start command and
@@ -496,6 +501,7 @@ impl Brain {
             stewarded.answers.retain(|service, _| stewarded.waiting.contains_key(service));
             stewarded.preparations.retain(|service, _| spec.services.contains_key(service));
             stewarded.replaced.retain(|service, _| spec.services.contains_key(service));
+            stewarded.autoscalers.retain(|name, _| spec.services.get(name).is_some_and(|one| one.autoscale.is_some()));
         }
         self.write_stewardship(app, &spec);
     }

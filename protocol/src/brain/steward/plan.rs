@@ -408,6 +408,7 @@ impl Brain {
         let scaled = ServiceSpec { replicas: now.map_or(before.replicas, |now| now.replicas), ..before.clone() };
         let is_sound = scaled.guard_fault().is_none() && scaled.placement_fault().is_none();
         let mut again = if is_sound { scaled } else { before };
+        again.keep_size(None);
         self.begin_schedule(app, name, &mut again);
         Some(again)
     }

@@ -284,6 +284,7 @@ pub const EXTENSION: Level = Level {
             "`strict`: at most one task runs at any time, and none without a lock quorum",
         ),
         supported("drain", Duration, "the time between removing a task from load balancing and stopping it"),
+        supported("autoscale", Needs(&AUTOSCALE, &["max"]), "set the number of replicas from the measured CPU use"),
         supported("schedule", Either(&[Text, Map(&SCHEDULE)]), "run on a cron schedule"),
         supported(
             "count",
@@ -313,6 +314,17 @@ pub const EXTENSION: Level = Level {
             Command,
             "a command that runs in the container before the stop signal, within the grace period",
         ),
+    ],
+};
+
+pub const AUTOSCALE: Level = Level {
+    name: "autoscale",
+    path: "services.NAME.x-rialto.autoscale",
+    keys: &[
+        supported("min", Integer(1, REPLICAS_MAX as i64), "the smallest number of replicas; default 1"),
+        supported("max", Integer(1, REPLICAS_MAX as i64), "the largest number of replicas"),
+        supported("cpu", Text, "the target use as a share of the reserved CPU: `70%`, `70` or `0.7`; default 80%"),
+        supported("scale_down_delay", Duration, "how long the load must stay low before tasks stop; default `5m`"),
     ],
 };
 

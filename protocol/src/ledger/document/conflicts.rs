@@ -167,6 +167,7 @@ fn changed_parts(was: &ServiceSpec, is: &ServiceSpec) -> Vec<&'static str> {
     let parts = [
         ("container.health", differ(was.container.health.as_ref(), is.container.health.as_ref())),
         ("schedule", differ(was.schedule.as_ref(), is.schedule.as_ref())),
+        ("autoscale", differ(was.autoscale.as_ref(), is.autoscale.as_ref())),
         ("rollout.update", differ(was.rollout.update.as_ref(), is.rollout.update.as_ref())),
         ("rollout.rollback", differ(was.rollout.rollback.as_ref(), is.rollout.rollback.as_ref())),
     ];

@@ -7,7 +7,7 @@ use automerge::transaction::Transactable;
 use automerge::{AutomergeError, ObjId, ObjType, ROOT, ScalarValue, Value, hydrate};
 use serde_json::Value as Json;
 
-use super::{RUNS_MAX, to_json};
+use super::{RUNS_MAX, sizes, to_json};
 use crate::model::{AppSpec, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
 
 /// An edit that a user or a steward makes to a document.
@@ -23,6 +23,12 @@ pub enum Edit {
         service: Option<String>,
         replicas: u32,
         at: u64,
+    },
+    /// Sets the size of an autoscaled service. `detail` describes the step for the history.
+    Autoscale {
+        service: String,
+        replicas: u32,
+        detail: String,
     },
     /// Restarts the tasks of one service, or of all.
     Restart {
@@ -71,17 +77,20 @@ pub(super) fn write<T: Transactable>(doc: &mut T, edit: &Edit) -> Result<(), Aut
             put(doc, &ROOT, "single_run", &Json::Bool(*single_run))
         }
         Edit::Replicas { service, replicas, at } => {
-            for one in meant(doc, service.as_ref())? {
+            for (name, one) in meant(doc, service.as_ref())? {
                 let before = doc.get(&one, "replicas")?.and_then(|(value, _)| value.as_u64());
-                put(doc, &one, "replicas", &Json::from(*replicas))?;
+                let autoscales = sizes::autoscales(doc, &one);
+                let stored = sizes::store(doc, &name, autoscales, *replicas)?;
+                put(doc, &one, "replicas", &Json::from(stored))?;
                 if let (Some(0), Some((Value::Object(ObjType::Map), schedule))) = (before, doc.get(&one, "schedule")?) {
                     put(doc, &schedule, "since", &Json::from(*at))?;
                 }
             }
             Ok(())
         }
+        Edit::Autoscale { service, replicas, .. } => sizes::write(doc, service, *replicas),
         Edit::Restart { service } => {
-            for one in meant(doc, service.as_ref())? {
+            for (_, one) in meant(doc, service.as_ref())? {
                 let before = doc.get(&one, "restarts")?.and_then(|(value, _)| value.as_u64());
                 put(doc, &one, "restarts", &Json::from(before.unwrap_or(0).saturating_add(1)))?;
             }
@@ -145,7 +154,8 @@ fn put_service<T: Transactable>(
     name: &str,
     service: &ServiceSpec,
 ) -> Result<(), AutomergeError> {
-    let fields = fields(service);
+    let mut fields = fields(service);
+    fields["replicas"] = sizes::store(doc, name, service.autoscale.is_some(), service.replicas)?.into();
     let image = ["image", "image_digest"].map(|key| (key, to_scalar(fields.get(key).unwrap_or(&Json::Null))));
     for one in maps_at(doc, services, name)? {
         let reads = |(key, wanted): &(&str, ScalarValue)| {
@@ -194,12 +204,12 @@ pub(super) fn is_filler(key: &str, value: &Json) -> bool {
     MAPS.iter().any(|(_, map)| *map == key) && value.as_object().is_some_and(is_bare)
 }
 
-/// The maps of one service, or of all.
-fn meant<T: Transactable>(doc: &T, only: Option<&String>) -> Result<Vec<ObjId>, AutomergeError> {
+/// The maps of one service, or of all, each with the service's name.
+fn meant<T: Transactable>(doc: &T, only: Option<&String>) -> Result<Vec<(String, ObjId)>, AutomergeError> {
     let Some((_, services)) = doc.get(ROOT, "services")? else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for name in doc.keys(&services).filter(|name| only.is_none_or(|only| only == name)) {
-        found.extend(maps_at(doc, &services, &name)?);
+        found.extend(maps_at(doc, &services, &name)?.into_iter().map(|map| (name.clone(), map)));
     }
     Ok(found)
 }

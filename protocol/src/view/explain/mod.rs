@@ -113,6 +113,7 @@ impl View<'_> {
         let prepared = prepared.map(|(slot, state)| format!("{}.{name}.{slot} is outdated; {state}", app.name));
         told.steward.extend(prepared.take(TASKS_MAX));
         told.steward.extend(self.explain_health(app, name, spec, slot));
+        told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
         if placeless > 0 {
             told.machines = self.explain_machines(app, spec, &attempts);
         }
