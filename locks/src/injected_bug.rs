@@ -15,6 +15,8 @@ pub enum InjectedBug {
     EarlyAck,
     /// A replica takes no part in hash checks, like a replica of release 0.1.0.
     IgnoreHashes,
+    /// A replica serves the reads of every key space from the default one.
+    SharedKeys,
 }
 
 impl InjectedBug {
@@ -28,6 +30,7 @@ impl InjectedBug {
         InjectedBug::HastyPromise,
         InjectedBug::EarlyAck,
         InjectedBug::IgnoreHashes,
+        InjectedBug::SharedKeys,
     ];
 
     /// The bug's name on the command line.
@@ -39,6 +42,7 @@ impl InjectedBug {
             InjectedBug::HastyPromise => "hasty-promise",
             InjectedBug::EarlyAck => "early-ack",
             InjectedBug::IgnoreHashes => "ignore-hashes",
+            InjectedBug::SharedKeys => "shared-keys",
         }
     }
 }

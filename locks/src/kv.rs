@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::KeySpace;
+
 /// The maximum size of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of a value, in bytes. The store is meant for coordination, not for bulk data.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// The maximum total size of all keys and values, in bytes.
+/// The maximum total size of all keys and values of the default key space, in bytes.
 pub const LIVE_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of comparisons, and of operations in each branch, of a transaction. It equals etcd's limit. In an
 /// [`Op::Txn`] it also limits all executed operations together, including nested ones.
@@ -17,7 +19,7 @@ pub const TXN_OPS_MAX: usize = 128;
 pub const TXN_DEPTH_MAX: usize = 4;
 /// The maximum nesting depth of an [`Op::LargeTxn`]. The decoders of requests and log entries limit recursion.
 pub const LARGE_TXN_DEPTH_MAX: usize = 32;
-/// The maximum number of leases.
+/// The maximum number of leases of the default key space.
 pub const LEASES_MAX: usize = 65_536;
 /// The maximum TTL of a lease, in seconds. It equals etcd's limit.
 pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
@@ -230,9 +232,29 @@ pub enum Op {
     Compact {
         revision: i64,
     },
+    /// Applies an operation to another key space. Like [`Op::LargeTxn`], this and the following operations are unknown
+    /// to release 0.1.0.
+    In {
+        space: KeySpace,
+        op: Box<Op>,
+    },
+    /// Applies an operation that may use the room which is kept for Rialto's own keys and leases.
+    Reserved(Box<Op>),
+    /// Deletes a key space with its keys, leases and history.
+    RemoveSpace(KeySpace),
 }
 
 impl Op {
+    /// Addresses the operation to a key space. For the default one, it stays unchanged.
+    pub fn within(self, space: &KeySpace) -> Op {
+        if space.is_default() { self } else { Op::In { space: space.clone(), op: Box::new(self) } }
+    }
+
+    /// The key space that the operation addresses.
+    pub(crate) fn space(&self) -> KeySpace {
+        if let Op::In { space, .. } = self { space.clone() } else { KeySpace::default() }
+    }
+
     /// The approximate size of the operation in the log, in bytes.
     pub fn weight(&self) -> usize {
         const FRAME: usize = 96;
@@ -245,7 +267,8 @@ impl Op {
                     compared + ops.map(Op::weight).sum::<usize>()
                 }
                 Op::Range(Range { span, .. }) | Op::Delete(Delete { span, .. }) => span.key.len() + span.end.len(),
-                Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => 0,
+                Op::In { op, .. } | Op::Reserved(op) => op.weight() - FRAME,
+                Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } | Op::RemoveSpace(_) => 0,
             }
     }
 }

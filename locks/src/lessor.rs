@@ -6,12 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::KeySpace;
 use crate::store::Store;
+
+/// Identifies a lease. Each key space has its own IDs.
+pub type LeaseKey = (KeySpace, i64);
 
 /// The deadlines of all leases, in ms on the leader's clock.
 #[derive(Debug, Default)]
 pub struct Lessor {
-    ends: BTreeMap<i64, End>,
+    ends: BTreeMap<LeaseKey, End>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +29,10 @@ impl Lessor {
     /// Gives every lease its full TTL. Called when this replica becomes the leader.
     pub fn begin(&mut self, store: &Store, now_ms: u64) {
         self.ends.clear();
-        for (id, lease) in store.leases() {
-            self.start(id, lease.ttl_seconds, now_ms);
+        for (space, store) in store.spaces().chain([(&KeySpace::default(), store)]) {
+            for (id, lease) in store.leases() {
+                self.start(&(space.clone(), id), lease.ttl_seconds, now_ms);
+            }
         }
     }
 
@@ -36,31 +42,36 @@ impl Lessor {
     }
 
     /// Starts the TTL of a granted or renewed lease. Returns `false` if the lease is being revoked.
-    pub fn start(&mut self, id: i64, ttl_seconds: i64, now_ms: u64) -> bool {
-        if self.ends.get(&id).is_some_and(|end| end.ending) {
+    pub fn start(&mut self, id: &LeaseKey, ttl_seconds: i64, now_ms: u64) -> bool {
+        if self.ends.get(id).is_some_and(|end| end.ending) {
             return false;
         }
         let at_ms = now_ms.saturating_add(ttl_seconds.max(0) as u64 * 1000);
-        self.ends.insert(id, End { at_ms, ending: false });
+        self.ends.insert(id.clone(), End { at_ms, ending: false });
         true
     }
 
     /// Drops the deadline of a revoked lease.
-    pub fn forget(&mut self, id: i64) {
-        self.ends.remove(&id);
+    pub fn forget(&mut self, id: &LeaseKey) {
+        self.ends.remove(id);
+    }
+
+    /// Drops the deadlines of a removed key space.
+    pub fn forget_space(&mut self, removed: &KeySpace) {
+        self.ends.retain(|(space, _), _| space.is_default() || space != removed);
     }
 
     /// Returns a lease's remaining time, in ms.
-    pub fn left_ms(&self, id: i64, now_ms: u64) -> Option<u64> {
-        self.ends.get(&id).map(|end| end.at_ms.saturating_sub(now_ms))
+    pub fn left_ms(&self, id: &LeaseKey, now_ms: u64) -> Option<u64> {
+        self.ends.get(id).map(|end| end.at_ms.saturating_sub(now_ms))
     }
 
     /// Returns up to `at_most` expired leases. Each is returned only once.
-    pub fn take_expired(&mut self, now_ms: u64, at_most: usize) -> Vec<i64> {
+    pub fn take_expired(&mut self, now_ms: u64, at_most: usize) -> Vec<LeaseKey> {
         let over = self.ends.iter_mut().filter(|(_, end)| !end.ending && end.at_ms <= now_ms).take(at_most);
         over.map(|(id, end)| {
             end.ending = true;
-            *id
+            id.clone()
         })
         .collect()
     }
@@ -73,8 +84,8 @@ impl Lessor {
     }
 
     /// Records that a lease's revocation did not reach the log.
-    pub fn cancel_expiry(&mut self, id: i64) {
-        if let Some(end) = self.ends.get_mut(&id) {
+    pub fn cancel_expiry(&mut self, id: &LeaseKey) {
+        if let Some(end) = self.ends.get_mut(id) {
             end.ending = false;
         }
     }
@@ -88,19 +99,20 @@ mod tests {
     #[test]
     fn a_lease_expires_once_and_a_new_leader_resets_its_ttl() {
         let mut store = Store::default();
-        store.apply(&Op::Grant { id: 1, ttl_seconds: 5 }).unwrap();
+        let lease = (KeySpace::of("team", 0), 1);
+        store.apply(&Op::Grant { id: 1, ttl_seconds: 5 }.within(&lease.0)).unwrap();
         let mut lessor = Lessor::default();
         lessor.begin(&store, 1_000);
-        assert_eq!(lessor.left_ms(1, 2_000), Some(4_000));
+        assert_eq!(lessor.left_ms(&lease, 2_000), Some(4_000));
         assert!(lessor.take_expired(5_999, 9).is_empty());
-        assert!(lessor.start(1, 5, 3_000), "the lease is renewed");
+        assert!(lessor.start(&lease, 5, 3_000), "the lease is renewed");
         assert!(lessor.take_expired(6_000, 9).is_empty());
-        assert_eq!(lessor.take_expired(8_000, 9), [1]);
+        assert_eq!(lessor.take_expired(8_000, 9), std::slice::from_ref(&lease));
         assert!(lessor.take_expired(8_001, 9).is_empty());
-        assert!(!lessor.start(1, 5, 8_002), "a lease that is being revoked cannot be renewed");
+        assert!(!lessor.start(&lease, 5, 8_002), "a lease that is being revoked cannot be renewed");
         lessor.begin(&store, 9_000);
-        assert_eq!(lessor.left_ms(1, 9_000), Some(5_000));
-        lessor.forget(1);
-        assert_eq!(lessor.left_ms(1, 9_000), None);
+        assert_eq!(lessor.left_ms(&lease, 9_000), Some(5_000));
+        lessor.forget(&lease);
+        assert_eq!(lessor.left_ms(&lease, 9_000), None);
     }
 }

@@ -20,6 +20,7 @@
 //! - [`replica`]: the state machine of one member. `pending` holds its requests, and `lessor` its lease deadlines.
 //! - [`consensus`]: the wrapper around the Raft library.
 //! - [`store`] and [`kv`]: the key-value store and its operations.
+//! - `key_space`: the names of the namespaces' stores.
 //! - [`voters`] and `unresponsive`: the choice of voters.
 //! - [`wire`] and `cbor`: messages and their encoding.
 //! - [`injected_bug`]: deliberate bugs that test the simulator.
@@ -27,6 +28,7 @@
 mod cbor;
 pub mod consensus;
 pub mod injected_bug;
+mod key_space;
 pub mod kv;
 mod lessor;
 mod pending;
@@ -36,6 +38,7 @@ mod unresponsive;
 pub mod voters;
 pub mod wire;
 
+pub use key_space::KeySpace;
 pub use kv::{Applied, KeyValue, Op, OpResult, RequestError};
 pub use replica::{Config, Input, Output, Replica, Ticket};
 pub use store::Store;

@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::KeySpace;
 use crate::kv::{Applied, Op, Range};
+use crate::lessor::LeaseKey;
 use crate::replica::Ticket;
 use crate::wire::Request;
 
 /// The recipient of the response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client of this replica.
     Here(Ticket),
     /// A client of another replica, with the request ID that this other replica chose.
     There { node: u64, id: u64 },
     /// The leader itself, which is revoking this expired lease.
-    Lessor(i64),
+    Lessor(LeaseKey),
     /// The leader itself, which is starting a hash check.
     HashCheck,
 }
@@ -22,9 +24,9 @@ pub enum Origin {
 /// A request that waits for a quorum to confirm the leader.
 #[derive(Clone, Debug)]
 pub enum Wait {
-    Read { ticket: Ticket, range: Range },
-    Renew { origin: Origin, lease: i64 },
-    Look { origin: Origin, lease: i64 },
+    Read { ticket: Ticket, space: KeySpace, range: Range },
+    Renew { origin: Origin, lease: LeaseKey },
+    Look { origin: Origin, lease: LeaseKey },
 }
 
 impl Wait {
@@ -32,7 +34,7 @@ impl Wait {
     pub fn origin(&self) -> Origin {
         match self {
             Wait::Read { ticket, .. } => Origin::Here(*ticket),
-            Wait::Renew { origin, .. } | Wait::Look { origin, .. } => *origin,
+            Wait::Renew { origin, .. } | Wait::Look { origin, .. } => origin.clone(),
         }
     }
 }
@@ -76,8 +78,8 @@ pub struct Pending {
     /// Read batches, by the number of their read index request.
     pub reads: BTreeMap<u64, Reads>,
     pub forwarded: BTreeMap<u64, Forwarded>,
-    /// Forwarded writes that the leader has applied and this replica has not, each with its result and deadline.
-    pub unapplied: Vec<(Ticket, Applied, u64)>,
+    /// Forwarded writes that the leader has applied and this replica has not, each with its key space, result and deadline.
+    pub unapplied: Vec<(Ticket, KeySpace, Applied, u64)>,
     /// Requests that wait for a leader to be known.
     pub leaderless: VecDeque<(Ticket, Request, u64)>,
 }

@@ -12,6 +12,7 @@ mod reads;
 
 use std::collections::VecDeque;
 
+use crate::KeySpace;
 use crate::cbor;
 use crate::consensus::{Consensus, Damaged, Decided, Group, NotProposed, Saved, Step, Writes};
 use crate::injected_bug::InjectedBug;
@@ -66,6 +67,8 @@ pub enum Input {
     Ask { ticket: Ticket, ask: Request },
     /// A client request for a linearizable read.
     Read { ticket: Ticket, range: Range },
+    /// Like [`Input::Read`], in any key space.
+    ReadIn { ticket: Ticket, space: KeySpace, range: Range },
     /// The status of all peers, according to gossip.
     Candidates(Vec<Candidate>),
     /// An operator has declared the other voters permanently lost. This replica forms a new group alone.
@@ -220,7 +223,8 @@ impl Replica {
             Input::Persisted { epoch, number } if epoch == self.config.epoch => self.persisted(number),
             Input::Persisted { .. } => {}
             Input::Ask { ticket, ask } => self.asked(ticket, ask),
-            Input::Read { ticket, range } => self.read(ticket, range),
+            Input::Read { ticket, range } => self.read(ticket, KeySpace::default(), range),
+            Input::ReadIn { ticket, space, range } => self.read(ticket, space, range),
             Input::Candidates(candidates) => {
                 self.unresponsive.readmit(&candidates);
                 self.candidates = candidates;
@@ -330,25 +334,26 @@ impl Replica {
         let Some(forwarded) = self.pending.forwarded.remove(&id).filter(|forwarded| forwarded.to == from) else {
             return;
         };
-        match answer {
+        let Forwarded { ticket, ask, until_ms, .. } = forwarded;
+        match (answer, ask) {
             // The request was not applied. The next tick sends it to the current leader.
-            Err(RequestError::NotLeader) => {
-                let Forwarded { ticket, ask, until_ms, .. } = forwarded;
-                self.pending.leaderless.push_back((ticket, ask, until_ms));
+            (Err(RequestError::NotLeader), ask) => self.pending.leaderless.push_back((ticket, ask, until_ms)),
+            (Ok(applied), Request::Write(op)) if self.plant != Some(InjectedBug::EarlyAck) => {
+                self.pending.unapplied.push((ticket, op.space(), applied, until_ms));
             }
-            Ok(applied) if matches!(forwarded.ask, Request::Write(_)) && self.plant != Some(InjectedBug::EarlyAck) => {
-                self.pending.unapplied.push((forwarded.ticket, applied, forwarded.until_ms));
-            }
-            answer => self.answer(Origin::Here(forwarded.ticket), answer),
+            (answer, _) => self.answer(Origin::Here(ticket), answer),
         }
     }
 
     /// Acknowledges the forwarded writes that the local store now includes. The leader's response can arrive before
     /// that, and the client's next serializable read or watch would then start from before its own write.
     fn acknowledge_applied(&mut self) {
-        let revision = self.store.revision();
-        let due = self.pending.unapplied.extract_if(.., |(_, applied, _)| applied.revision <= revision);
-        self.out.extend(due.map(|(ticket, applied, _)| Output::Answer { ticket, answer: Ok(applied) }));
+        let store = &self.store;
+        let due = self
+            .pending
+            .unapplied
+            .extract_if(.., |(_, space, applied, _)| applied.revision <= store.space(space).revision());
+        self.out.extend(due.map(|(ticket, _, applied, _)| Output::Answer { ticket, answer: Ok(applied) }));
     }
 
     /// Sends the response to the request's origin.
@@ -360,7 +365,7 @@ impl Replica {
             Origin::Lessor(lease) => {
                 // A revocation with an unknown outcome may still commit, so the lease stays expired.
                 if !matches!(answer, Ok(_) | Err(RequestError::LeaseNotFound | RequestError::Unknown)) {
-                    self.lessor.cancel_expiry(lease);
+                    self.lessor.cancel_expiry(&lease);
                 }
             }
         }
@@ -473,12 +478,13 @@ impl Replica {
         if self.leads.is_none() {
             return;
         }
-        match (op, answer.as_ref().map(|applied| &applied.answer)) {
+        let inner = if let Op::In { op, .. } = op { op.as_ref() } else { op };
+        match (inner, answer.as_ref().map(|applied| &applied.answer)) {
             (_, Ok(OpResult::Granted { id, ttl_seconds })) => {
-                let (id, ttl_seconds) = (*id, *ttl_seconds);
-                self.start_lease(id, ttl_seconds);
+                self.start_lease(&(op.space(), *id), *ttl_seconds);
             }
-            (Op::Revoke { id, .. }, Ok(_)) => self.lessor.forget(*id),
+            (Op::Revoke { id, .. }, Ok(_)) => self.lessor.forget(&(op.space(), *id)),
+            (Op::RemoveSpace(space), Ok(_)) => self.lessor.forget_space(space),
             _ => {}
         }
     }
@@ -520,7 +526,7 @@ impl Replica {
 
     /// Takes a snapshot when the log has grown long, or when a new or diverged member needs a current one.
     fn snapshot(&mut self) {
-        let bytes_max = SNAPSHOT_BYTES.max(self.store.size().1);
+        let bytes_max = SNAPSHOT_BYTES.max(self.store.total(|store| store.size().1));
         let is_long = self.consensus.since_snapshot() >= SNAPSHOT_ENTRIES || self.applied_bytes >= bytes_max;
         let is_needed = self.voters_changed || self.consensus.owes_snapshot();
         if !(is_long || is_needed) || self.damaged || self.has_diverged() {

@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::KeySpace;
 use crate::cbor::{self, Unreadable};
 use crate::kv::{Applied, Op, RequestError};
 
 /// The maximum size of a message, in bytes. A snapshot of a full store must fit in one.
-pub const ENVELOPE_BYTES_MAX: usize = 192 << 20;
+pub const ENVELOPE_BYTES_MAX: usize = 1 << 30;
 
 /// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,6 +50,21 @@ pub enum Request {
     Renew(i64),
     /// Returns a lease's state and its keys.
     Look(i64),
+    /// Like `Renew` and `Look`, for a lease of another key space.
+    RenewIn(KeySpace, i64),
+    LookIn(KeySpace, i64),
+}
+
+impl Request {
+    /// Addresses the request to a key space. For the default one, it stays unchanged.
+    pub fn within(self, space: &KeySpace) -> Request {
+        match self {
+            request if space.is_default() => request,
+            Request::Write(op) => Request::Write(op.within(space)),
+            Request::Renew(id) | Request::RenewIn(_, id) => Request::RenewIn(space.clone(), id),
+            Request::Look(id) | Request::LookIn(_, id) => Request::LookIn(space.clone(), id),
+        }
+    }
 }
 
 impl Envelope {

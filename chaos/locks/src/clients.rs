@@ -8,6 +8,7 @@ use rialto_sim::SimRng;
 
 use crate::history::{self, Action};
 use crate::lock::Lock;
+use crate::tenants::Tenants;
 
 /// The number of register keys.
 pub const KEYS: usize = 3;
@@ -27,6 +28,8 @@ pub enum ClientRequest {
 
 /// A client, which has at most one request in flight.
 pub struct Client {
+    /// The index of the client's namespace, and the client's index in it.
+    pub tenant: usize,
     at: usize,
     rng: SimRng,
     /// The rate of the client's clock, in millionths of real time.
@@ -66,7 +69,7 @@ struct Queue {
 /// The result of handling a response.
 #[derive(Default)]
 pub struct Handled {
-    /// A finished operation on a register, with the register's index.
+    /// A finished operation on a register, with the register's index among those of all namespaces.
     pub op: Option<(usize, history::Op)>,
     pub broken: Option<String>,
 }
@@ -80,10 +83,11 @@ fn register(key: usize) -> Vec<u8> {
 }
 
 impl Client {
-    pub fn new(at: usize, seed: u64) -> Self {
+    pub fn new(at: usize, seed: u64, tenants: &Tenants) -> Self {
         let mut rng = SimRng::new(seed, &format!("client {at}"));
         let rate = 990_000 + rng.below(20_001);
-        Self { at, rng, rate, doing: Doing::Nothing, home: None, asked: 0, queue: Queue::default() }
+        let (tenant, at) = tenants.assign(at);
+        Self { tenant, at, rng, rate, doing: Doing::Nothing, home: None, asked: 0, queue: Queue::default() }
     }
 
     /// Whether this client queues for the lock.
@@ -189,7 +193,7 @@ impl Client {
         if let Doing::Act { key, act } = self.doing
             && !matches!(act, Action::Read(_))
         {
-            handled.op = Some((key, history::Op { begun: self.asked, ended: None, act }));
+            handled.op = Some((self.tenant * KEYS + key, history::Op { begun: self.asked, ended: None, act }));
         }
         self.doing = Doing::Nothing;
         handled
@@ -226,7 +230,10 @@ impl Client {
             (Action::Swap(old, new, _), OpResult::Txn { succeeded, .. }) => Action::Swap(old, new, succeeded),
             (act, _) => act,
         };
-        Handled { op: Some((key, history::Op { begun: self.asked, ended: Some(now), act })), broken: None }
+        Handled {
+            op: Some((self.tenant * KEYS + key, history::Op { begun: self.asked, ended: Some(now), act })),
+            broken: None,
+        }
     }
 
     fn handle_queue(&mut self, now: u64, doing: Doing, answer: OpResult, lock: &mut Lock) -> Result<(), String> {

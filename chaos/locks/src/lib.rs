@@ -4,14 +4,15 @@
 //! read, write and queue for a lock. The simulator checks these invariants:
 //!
 //! - The history of each key is linearizable.
+//! - Namespaces that use the same keys and lease IDs do not affect each other.
 //! - No two clients believe at the same time that they hold the lock, and each holder's token is higher than the last.
 //! - Replicas that have applied the same number of entries hold identical bytes.
 //! - A replica has applied a write before it acknowledges it.
 //! - A replica whose store was corrupted is repaired, and serves nothing between the detection and the repair.
 //! - After the faults end, every client is served.
 //!
-//! [`run`] runs one seed of the event loop in `world`, which drives `clients`, `disk`, `faults` and `corruption`.
-//! `lock` checks mutual exclusion, and [`linearizability`] checks each [`history`].
+//! [`run`] runs one seed of the event loop in `world`, which drives `clients`, `disk`, `faults`, `corruption`
+//! and `tenants`. `lock` checks mutual exclusion, and [`linearizability`] checks each [`history`].
 
 mod clients;
 mod corruption;
@@ -20,6 +21,7 @@ mod faults;
 pub mod history;
 pub mod linearizability;
 mod lock;
+mod tenants;
 mod world;
 
 pub use faults::FaultKind;

@@ -26,8 +26,8 @@ struct Args {
     /// Duration of the fault phase, in simulated seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Inject a bug that the checks must detect: stale-read, double-grant, blind-renewal, hasty-promise, early-ack
-    /// or ignore-hashes.
+    /// Inject a bug that the checks must detect: stale-read, double-grant, blind-renewal, hasty-promise, early-ack,
+    /// ignore-hashes or shared-keys.
     #[arg(long, value_parser = plant)]
     plant: Option<InjectedBug>,
     /// Inject only this kind of fault.

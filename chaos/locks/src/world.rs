@@ -6,7 +6,7 @@ use rialto_locks::consensus::{Group, TICK_MS};
 use rialto_locks::injected_bug::InjectedBug;
 use rialto_locks::replica::HASH_CHECK_MS;
 use rialto_locks::voters::{Candidate, PeerStatus};
-use rialto_locks::{Applied, Config, Input, OpResult, Output, Replica};
+use rialto_locks::{Applied, Config, Input, KeySpace, OpResult, Output, Replica};
 use rialto_sim::SimRng;
 
 use crate::clients::{Client, ClientRequest, Handled, KEYS};
@@ -16,6 +16,7 @@ use crate::faults::{Fault, FaultKind};
 use crate::history::Op;
 use crate::linearizability::{self, Verdict};
 use crate::lock::Lock;
+use crate::tenants::{self, Tenants};
 
 /// The length of the fault-free phases at the start and the end, in µs.
 const CALM: u64 = 6_000_000;
@@ -88,6 +89,7 @@ enum Event {
     Blackout { side: Vec<bool>, back: u64 },
     Start { node: usize },
     Gossip,
+    Churn,
 }
 
 pub struct World {
@@ -107,7 +109,9 @@ pub struct World {
     fault_rng: SimRng,
     corruption_rng: SimRng,
     histories: Vec<Vec<Op>>,
-    lock: Lock,
+    tenants: Tenants,
+    /// The lock of each namespace.
+    locks: [Lock; tenants::COUNT],
     corrupted: Corrupted,
     /// For each applied index, the first machine that reached it and its encoded store.
     states: BTreeMap<u64, (usize, Vec<u8>)>,
@@ -147,13 +151,14 @@ impl World {
             diverged: false,
         };
         let machines = (0..settings.nodes).map(machine).collect();
+        let tenants = Tenants::new(settings.seed);
         let mut world = Self {
             settings,
             now: 0,
             events: BTreeMap::new(),
             last_event: 0,
             machines,
-            clients: (0..settings.clients).map(|at| Client::new(at, settings.seed)).collect(),
+            clients: (0..settings.clients).map(|at| Client::new(at, settings.seed, &tenants)).collect(),
             requests: BTreeMap::new(),
             last_request: 0,
             cuts: BTreeMap::new(),
@@ -161,8 +166,9 @@ impl World {
             network_rng: SimRng::new(settings.seed, "wires"),
             fault_rng,
             corruption_rng: SimRng::new(settings.seed, "corruption"),
-            histories: vec![Vec::new(); KEYS],
-            lock: Lock::default(),
+            histories: vec![Vec::new(); KEYS * tenants::COUNT],
+            tenants,
+            locks: Default::default(),
             corrupted: Corrupted::default(),
             states: BTreeMap::new(),
             outcome: Outcome::default(),
@@ -180,6 +186,7 @@ impl World {
             world.at(CALM, Event::Corrupt);
         }
         world.at(0, Event::Gossip);
+        world.at(CALM, Event::Churn);
         let mut rng = SimRng::new(settings.seed, "bit flips");
         if settings.only.is_none() && rng.chance(0.5) {
             world.at(CALM + rng.between(0, settings.seconds * 1_000_000), Event::FlipBit { leader: rng.chance(0.4) });
@@ -250,6 +257,13 @@ impl World {
             }
             Event::Start { node } => self.start(node),
             Event::Gossip => self.gossip(),
+            Event::Churn => {
+                let Some((node, input, pause)) = self.tenants.churn(self.machines.len()) else { return };
+                if self.machines[node].paused_until <= self.now {
+                    self.input(node, input);
+                }
+                self.at(self.now + pause, Event::Churn);
+            }
         }
     }
 
@@ -306,13 +320,14 @@ impl World {
                 self.broken(format!("machine {node} replaced its log although no new group was forced"))
             }
             Output::Answer { ticket, answer } => {
-                if let Ok(applied) = &answer {
-                    self.check_response(node, applied);
-                }
                 if let Some((client, _)) = self.requests.remove(&ticket) {
+                    let tenant = self.clients[client].tenant;
+                    if let Ok(applied) = &answer {
+                        self.check_response(node, &tenants::key_space(tenant), applied);
+                    }
                     let now = self.now;
                     let served = answer.is_ok();
-                    let handled = self.clients[client].handle_response(now, answer, &mut self.lock);
+                    let handled = self.clients[client].handle_response(now, answer, &mut self.locks[tenant]);
                     self.served_at_end[client] |= served;
                     self.handled(client, handled);
                 }
@@ -359,7 +374,8 @@ impl World {
         }
         self.last_request += 1;
         let (now, request) = (self.now, self.last_request);
-        let wanted = self.clients[client].next(now, request, &mut self.lock);
+        let tenant = self.clients[client].tenant;
+        let wanted = self.clients[client].next(now, request, &mut self.locks[tenant]);
         let nodes = self.machines.len();
         let node = self.clients[client].choose(nodes);
         let Some(want) = wanted else {
@@ -377,9 +393,10 @@ impl World {
             self.clients[client].not_put(!votes);
             return self.handled(client, Handled::default());
         }
+        let space = tenants::key_space(tenant);
         match want {
-            ClientRequest::Ask(ask) => self.input(node, Input::Ask { ticket, ask }),
-            ClientRequest::Read(range) => self.input(node, Input::Read { ticket, range }),
+            ClientRequest::Ask(ask) => self.input(node, Input::Ask { ticket, ask: ask.within(&space) }),
+            ClientRequest::Read(range) => self.input(node, Input::ReadIn { ticket, space, range }),
         }
     }
 
@@ -519,9 +536,9 @@ impl World {
 
     /// Checks that a successful response comes from a replica whose store is in service and includes the result. A watch
     /// that the client opens next starts from that store.
-    fn check_response(&mut self, node: usize, applied: &Applied) {
+    fn check_response(&mut self, node: usize, space: &KeySpace, applied: &Applied) {
         let Some(replica) = &self.machines[node].replica else { return };
-        let (local, revision) = (replica.store().revision(), applied.revision);
+        let (local, revision) = (replica.store().space(space).revision(), applied.revision);
         if self.machines[node].diverged && replica.has_diverged() {
             self.broken(format!("machine {node} served a request although its store has diverged"));
         } else if local < revision && !matches!(applied.answer, OpResult::Lease(_)) {
@@ -589,7 +606,7 @@ impl World {
                 Verdict::Violated => self.broken(format!("the history of key {key} is not linearizable")),
             }
         }
-        self.outcome.grants = self.lock.grants;
+        self.outcome.grants = self.locks.iter().map(|lock| lock.grants).sum();
         self.outcome
     }
 }

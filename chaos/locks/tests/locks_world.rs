@@ -32,6 +32,7 @@ fn bugs_that_common_faults_expose_are_detected() {
         (InjectedBug::DoubleGrant, "the lock was granted"),
         (InjectedBug::EarlyAck, "acknowledged revision"),
         (InjectedBug::IgnoreHashes, "was not repaired"),
+        (InjectedBug::SharedKeys, "not linearizable"),
     ] {
         let seen = (1..=20).flat_map(|seed| run(Settings { plant: Some(plant), ..settings(seed) }).broken);
         assert!(seen.into_iter().any(|broken| broken.contains(word)), "{plant:?} was not detected");

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use rialto_locks::consensus::TICK_MS;
 use rialto_locks::kv::{Applied, RequestError};
 use rialto_locks::replica::Integrity;
-use rialto_locks::{Config, Input, Output, Replica};
+use rialto_locks::{Config, Input, KeySpace, Output, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::log::{Log, LogCommand, LogError, set_aside};
+use crate::spaces::OpenSpaces;
 use crate::{Group, GroupStatus, INBOX_MAX, Job, Settings, Transport};
 
 /// The maximum number of jobs that the replica handles between two flushes.
@@ -28,16 +29,17 @@ pub fn start(settings: Settings, carry: Arc<dyn Transport>, closing: Cancellatio
     let (replica, commands, written) = restore(&settings)?;
     let (jobs, inbox) = mpsc::channel(INBOX_MAX);
     let (publish, told) = watch::channel(GroupStatus::default());
-    let (revise, revisions) = watch::channel(0);
+    let (space, mut spaces) = (KeySpace::default(), OpenSpaces::new());
+    let (revisions, slots) = spaces.open(space.clone(), replica.store());
     let (report, integrity) = watch::channel(Integrity::default());
-    let group = Group { jobs, told, revisions, integrity, carry: carry.clone() };
+    let group = Group { jobs, told, space, revisions, slots, is_client: false, integrity, carry: carry.clone() };
     let mut driver = Driver {
         settings,
         replica,
         commands,
         carry,
         publish,
-        revise,
+        spaces,
         report,
         waiting: HashMap::new(),
         last_ticket: 0,
@@ -82,7 +84,7 @@ struct Driver {
     commands: Sender<LogCommand>,
     carry: Arc<dyn Transport>,
     publish: watch::Sender<GroupStatus>,
-    revise: watch::Sender<i64>,
+    spaces: OpenSpaces,
     report: watch::Sender<Integrity>,
     /// The response channels of pending requests, by ticket.
     waiting: HashMap<u64, Reply>,
@@ -140,7 +142,8 @@ impl Driver {
             // Requests fail at once with `NoLeader`.
             loop {
                 match tokio::select! { () = &mut pause => break, Some(job) = inbox.recv() => job } {
-                    Job::Ask(_, answer) | Job::Read(_, answer) => drop(answer.send(Err(RequestError::NoLeader))),
+                    Job::Ask(_, answer) | Job::Read(.., answer) => drop(answer.send(Err(RequestError::NoLeader))),
+                    open @ Job::Open(..) => self.perform(open),
                     Job::Input(_) | Job::Look(_) => {}
                 }
             }
@@ -177,10 +180,11 @@ impl Driver {
                 let ticket = self.ticket(answer);
                 self.input(Input::Ask { ticket, ask });
             }
-            Job::Read(range, answer) => {
+            Job::Read(space, range, answer) => {
                 let ticket = self.ticket(answer);
-                self.input(Input::Read { ticket, range });
+                self.input(Input::ReadIn { ticket, space, range });
             }
+            Job::Open(space, reply) => drop(reply.send(self.spaces.open(space, self.replica.store()))),
             // Dropping the function fails the request.
             Job::Look(_) if self.replica.has_diverged() => {}
             Job::Look(look) => look(&self.replica),
@@ -228,12 +232,11 @@ impl Driver {
         }
     }
 
-    /// Publishes the integrity, the revision and the group status, if they changed.
+    /// Publishes the integrity, the revisions and the group status, if they changed.
     fn publish(&mut self) {
         let integrity = self.replica.integrity();
         self.report.send_if_modified(|known| std::mem::replace(known, integrity) != integrity);
-        let revision = self.replica.store().revision();
-        self.revise.send_if_modified(|known| std::mem::replace(known, revision) != revision);
+        self.spaces.publish(self.replica.store());
         let group = self.replica.group();
         let told = GroupStatus {
             cluster: self.settings.cluster,
@@ -243,7 +246,7 @@ impl Driver {
             leader: group.leader,
             voters: group.voters.into_iter().collect(),
             learners: group.learners.into_iter().collect(),
-            revision,
+            revision: self.replica.store().revision(),
         };
         self.publish.send_if_modified(|known| {
             let is_new = *known != told;

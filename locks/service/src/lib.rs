@@ -7,6 +7,7 @@
 //! - [`queue`]: leases, locks and elections.
 //! - [`once`]: claims that succeed for only one holder.
 //! - [`reserved`]: the keys and leases that clients must not change.
+//! - `spaces` and `slots`: handles to the key space of a namespace, and the limits on its clients.
 //! - `driver`: the replica's task.
 //! - `log`: the Raft log, stored in redb.
 
@@ -16,20 +17,24 @@ mod log;
 pub mod once;
 pub mod queue;
 pub mod reserved;
+mod slots;
+mod spaces;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rialto_locks::kv::{Applied, Range, RequestError, Span};
+use rialto_locks::kv::{Applied, Op, Range, RequestError, Span};
 use rialto_locks::replica::Integrity;
 use rialto_locks::voters::Candidate;
 use rialto_locks::wire::Request;
-use rialto_locks::{Input, Replica};
+use rialto_locks::{Input, KeySpace, Replica};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use driver::start;
 pub use log::{FILE, LogError, bootstrap, bootstrap_with, set_aside, verify};
+use slots::Slots;
+pub use slots::{Permit, Slot};
 
 /// The capacity of the replica's job queue.
 const INBOX_MAX: usize = 4096;
@@ -68,8 +73,10 @@ impl Transport for NullTransport {
 impl Group {
     /// Returns a handle to a replica that has stopped.
     fn stopped(told: watch::Receiver<GroupStatus>) -> Self {
-        let (revisions, integrity) = (watch::channel(0).1, watch::channel(Integrity::default()).1);
-        Self { jobs: mpsc::channel(1).0, told, revisions, integrity, carry: Arc::new(NullTransport) }
+        let (space, integrity) = (KeySpace::default(), watch::channel(Integrity::default()).1);
+        let (revisions, slots) = spaces::OpenSpaces::new().open(space.clone(), &rialto_locks::Store::default());
+        let (jobs, carry) = (mpsc::channel(1).0, Arc::new(NullTransport));
+        Self { jobs, told, space, revisions, slots, is_client: false, integrity, carry }
     }
 }
 
@@ -112,32 +119,55 @@ type Inspector = Box<dyn FnOnce(&Replica) + Send>;
 enum Job {
     Input(Input),
     Ask(Request, oneshot::Sender<Result<Applied, RequestError>>),
-    Read(Range, oneshot::Sender<Result<Applied, RequestError>>),
+    Read(KeySpace, Range, oneshot::Sender<Result<Applied, RequestError>>),
+    Open(KeySpace, oneshot::Sender<spaces::Opened>),
     Look(Inspector),
 }
 
-/// A handle to the replica. It is cheap to clone.
+/// A handle to one key space of the replica; see [`Group::in_key_space`]. It is cheap to clone.
 #[derive(Clone)]
 pub struct Group {
     jobs: mpsc::Sender<Job>,
     told: watch::Receiver<GroupStatus>,
+    space: KeySpace,
     revisions: watch::Receiver<i64>,
+    slots: Slots,
+    /// Whether the handle serves an etcd client.
+    is_client: bool,
     integrity: watch::Receiver<Integrity>,
     carry: Arc<dyn Transport>,
 }
 
 impl Group {
-    /// Sends a request to the leader and waits for the result.
+    /// Sends a request to the leader and waits for the result. If the key space is full, a write of Rialto's own keys or
+    /// leases uses the room that is kept for them.
     pub async fn ask(&self, ask: Request) -> Result<Applied, RequestError> {
+        let own = match &ask {
+            Request::Write(op) if reserved::is_own(op) => op.clone(),
+            _ => return self.submit(ask).await,
+        };
+        let result = self.submit(ask).await;
+        // Only a full store needs the newer operation, so only then are older peers kept out.
+        if result == Err(RequestError::NoSpace)
+            && self.carry.require_upgraded_peers("the lock store's reserve").await.is_ok()
+        {
+            return self.submit(Request::Write(Op::Reserved(Box::new(own)))).await;
+        }
+        result
+    }
+
+    async fn submit(&self, ask: Request) -> Result<Applied, RequestError> {
+        let _permit = self.reserve_request()?;
         let (answer, answered) = oneshot::channel();
-        self.put(Job::Ask(ask, answer)).await?;
+        self.put(Job::Ask(ask.within(&self.space), answer)).await?;
         answered.await.unwrap_or(Err(RequestError::Unknown))
     }
 
     /// Performs a linearizable read.
     pub async fn read(&self, range: Range) -> Result<Applied, RequestError> {
+        let _permit = self.reserve_request()?;
         let (answer, answered) = oneshot::channel();
-        self.put(Job::Read(range, answer)).await?;
+        self.put(Job::Read(self.space.clone(), range, answer)).await?;
         answered.await.unwrap_or(Err(RequestError::NoLeader))
     }
 
@@ -184,16 +214,21 @@ impl Group {
         self.put(Job::Input(Input::ForceNewAt(wall_ms))).await
     }
 
+    /// The status of the group, with the revision of this handle's key space.
     pub fn told(&self) -> GroupStatus {
-        self.told.borrow().clone()
+        let mut status = self.told.borrow().clone();
+        if !self.space.is_default() {
+            status.revision = *self.revisions.borrow();
+        }
+        status
     }
 
-    /// Subscribes to changes of [`Group::told`].
+    /// Subscribes to changes of [`Group::told`]. The revision in it is that of the default key space.
     pub fn changes(&self) -> watch::Receiver<GroupStatus> {
         self.told.clone()
     }
 
-    /// Subscribes to the revision of the local store.
+    /// Subscribes to the local revision of this handle's key space.
     pub fn revisions(&self) -> watch::Receiver<i64> {
         self.revisions.clone()
     }

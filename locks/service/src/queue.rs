@@ -129,7 +129,7 @@ impl Group {
         loop {
             revisions.borrow_and_update();
             let (prefix, token) = (prefix_of(&place.name), place.token);
-            let look = self.look(move |replica| before(replica.store(), prefix, token)).await??;
+            let look = self.look_at_store(move |store| before(store, prefix, token)).await??;
             let Some(before) = look else {
                 revisions.changed().await.map_err(|_| RequestError::NoLeader)?;
                 continue;

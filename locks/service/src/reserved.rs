@@ -51,8 +51,14 @@ fn check_keys(op: &Op, leases: &mut Vec<i64>) -> Result<(), Rejection> {
         }
         Op::Grant { id, .. } | Op::Revoke { id, .. } => leases.push(*id),
         Op::Delete(_) | Op::Range(_) | Op::Compact { .. } => {}
+        Op::In { .. } | Op::Reserved(_) | Op::RemoveSpace(_) => return Err(Rejection::Key),
     }
     Ok(())
+}
+
+/// Whether an operation writes Rialto's own keys or grants one of its leases. No client's operation does.
+pub(crate) fn is_own(op: &Op) -> bool {
+    matches!(op, Op::Grant { id, .. } if LEASES.contains(id)) || check_keys(op, &mut Vec::new()) == Err(Rejection::Key)
 }
 
 impl Group {
@@ -81,8 +87,7 @@ impl Group {
         let mut reserved = leases.iter().copied().find(|id| LEASES.contains(id));
         if reserved.is_none() && !leases.is_empty() {
             // A task that release 0.1.0 started has a lease with an arbitrary ID, which only its key identifies.
-            let look = self.look(move |replica| {
-                let store = replica.store();
+            let look = self.look_at_store(move |store| {
                 leases
                     .into_iter()
                     .find(|id| store.lease(*id).is_some_and(|lease| lease.has_key_under(PREFIX.as_bytes())))

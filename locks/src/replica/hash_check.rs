@@ -101,7 +101,7 @@ impl Replica {
         if elapsed_ms >= COLLECT_MS {
             self.hashes.integrity.disputed = self.is_disputed();
         }
-        let mebibytes = (self.store.size().1 + self.store.history_bytes()) as u64 >> 20;
+        let mebibytes = self.store.total(|store| store.size().1 + store.history_bytes()) as u64 >> 20;
         let interval_ms = HASH_CHECK_MS + mebibytes * MS_PER_MIB;
         // A follower steps in only if the leader starts no checks, as a leader of release 0.1.0 does not.
         let wait_ms = if self.consensus.is_leader() { interval_ms } else { 2 * interval_ms };

@@ -1,8 +1,10 @@
 //! The leader's duties, and the handling of leader changes.
 
 use super::Replica;
+use crate::KeySpace;
 use crate::injected_bug::InjectedBug;
 use crate::kv::{Op, RequestError};
+use crate::lessor::LeaseKey;
 use crate::pending::{Forwarded, Origin, Wait};
 use crate::unresponsive::Unresponsive;
 use crate::voters;
@@ -18,11 +20,18 @@ impl Replica {
             return self.answer(origin, Err(RequestError::NotLeader));
         }
         let until_ms = self.now_ms + super::RESPONSE_TIMEOUT_MS;
-        match ask {
-            Request::Write(op) => self.pending.batch.push((origin, op)),
-            Request::Renew(lease) if self.plant == Some(InjectedBug::BlindRenewal) => self.renew(origin, lease),
-            Request::Renew(lease) => self.pending.fresh.push((Wait::Renew { origin, lease }, until_ms)),
-            Request::Look(lease) => self.pending.fresh.push((Wait::Look { origin, lease }, until_ms)),
+        let wait = match ask {
+            Request::Write(op) => return self.pending.batch.push((origin, op)),
+            Request::Renew(id) => Wait::Renew { origin, lease: (KeySpace::default(), id) },
+            Request::RenewIn(space, id) => Wait::Renew { origin, lease: (space, id) },
+            Request::Look(id) => Wait::Look { origin, lease: (KeySpace::default(), id) },
+            Request::LookIn(space, id) => Wait::Look { origin, lease: (space, id) },
+        };
+        match wait {
+            Wait::Renew { origin, lease } if self.plant == Some(InjectedBug::BlindRenewal) => {
+                self.renew(origin, &lease)
+            }
+            wait => self.pending.fresh.push((wait, until_ms)),
         }
     }
 
@@ -62,8 +71,12 @@ impl Replica {
         for (wait, until_ms) in waits {
             match wait {
                 Wait::Read { .. } => self.pending.fresh.push((wait, until_ms)),
-                Wait::Renew { origin, lease } => self.elsewhere(origin, Request::Renew(lease), until_ms),
-                Wait::Look { origin, lease } => self.elsewhere(origin, Request::Look(lease), until_ms),
+                Wait::Renew { origin, lease: (space, id) } => {
+                    self.elsewhere(origin, Request::Renew(id).within(&space), until_ms)
+                }
+                Wait::Look { origin, lease: (space, id) } => {
+                    self.elsewhere(origin, Request::Look(id).within(&space), until_ms)
+                }
             }
         }
     }
@@ -108,8 +121,9 @@ impl Replica {
         if self.leads.is_none() {
             return;
         }
-        for id in self.lessor.take_expired(self.now_ms, ENDS_MAX) {
-            self.pending.batch.push((Origin::Lessor(id), Op::Revoke { id, expired: true }));
+        for (space, id) in self.lessor.take_expired(self.now_ms, ENDS_MAX) {
+            let revoke = Op::Revoke { id, expired: true }.within(&space);
+            self.pending.batch.push((Origin::Lessor((space, id)), revoke));
         }
         self.unresponsive.observe(self.consensus.others(), self.now_ms);
         if self.candidates.is_empty() {
@@ -141,7 +155,7 @@ impl Replica {
             late.extend((!waits).then_some((Origin::Here(forwarded.ticket), RequestError::Unknown)));
             waits
         });
-        self.pending.unapplied.retain(|(ticket, _, until_ms)| {
+        self.pending.unapplied.retain(|(ticket, .., until_ms)| {
             let waits = *until_ms > now_ms;
             late.extend((!waits).then_some((Origin::Here(*ticket), RequestError::Unknown)));
             waits
@@ -149,7 +163,7 @@ impl Replica {
         self.pending.proposed.retain(|_, proposed| {
             let waits = proposed.until_ms > now_ms;
             if !waits {
-                late.extend(proposed.origins.iter().map(|origin| (*origin, RequestError::Unknown)));
+                late.extend(proposed.origins.iter().map(|origin| (origin.clone(), RequestError::Unknown)));
             }
             waits
         });
@@ -167,7 +181,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn start_lease(&mut self, id: i64, ttl_seconds: i64) -> bool {
+    pub(super) fn start_lease(&mut self, id: &LeaseKey, ttl_seconds: i64) -> bool {
         let now_ms = self.now_ms;
         let renewed = self.lessor.start(id, ttl_seconds, now_ms);
         self.halve_leases();

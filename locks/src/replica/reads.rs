@@ -1,8 +1,10 @@
 //! Linearizable reads, lease renewals and lease inspections. Each waits for a read index, then uses the local state.
 
 use super::Replica;
+use crate::KeySpace;
 use crate::injected_bug::InjectedBug;
 use crate::kv::{Applied, Bytes, LeaseState, OpResult, Range, RequestError};
+use crate::lessor::LeaseKey;
 use crate::pending::{Origin, Reads, Wait};
 use crate::replica::{PENDING_MAX, RESPONSE_TIMEOUT_MS, Ticket};
 
@@ -10,9 +12,10 @@ use crate::replica::{PENDING_MAX, RESPONSE_TIMEOUT_MS, Ticket};
 const READ_RETRY_MS: u64 = 150;
 
 impl Replica {
-    pub(super) fn read(&mut self, ticket: Ticket, range: Range) {
+    pub(super) fn read(&mut self, ticket: Ticket, space: KeySpace, range: Range) {
+        let space = if self.plant == Some(InjectedBug::SharedKeys) { KeySpace::default() } else { space };
         if self.plant == Some(InjectedBug::StaleRead) {
-            let answer = self.store.range(&range);
+            let answer = self.store.space(&space).range(&range);
             return self.answer(Origin::Here(ticket), answer);
         }
         if self.has_diverged() {
@@ -21,7 +24,7 @@ impl Replica {
         if self.pending.len() >= PENDING_MAX {
             return self.answer(Origin::Here(ticket), Err(RequestError::Busy));
         }
-        self.pending.fresh.push((Wait::Read { ticket, range }, self.now_ms + RESPONSE_TIMEOUT_MS));
+        self.pending.fresh.push((Wait::Read { ticket, space, range }, self.now_ms + RESPONSE_TIMEOUT_MS));
     }
 
     /// Requests one read index for all reads that arrived since the previous request.
@@ -72,13 +75,13 @@ impl Replica {
             let Some(reads) = self.pending.reads.remove(&number) else { continue };
             for (wait, _) in reads.waits {
                 match wait {
-                    Wait::Read { ticket, range } => {
-                        let answer = self.store.range(&range);
+                    Wait::Read { ticket, space, range } => {
+                        let answer = self.store.space(&space).range(&range);
                         self.answer(Origin::Here(ticket), answer);
                     }
-                    Wait::Renew { origin, lease } => self.renew(origin, lease),
+                    Wait::Renew { origin, lease } => self.renew(origin, &lease),
                     Wait::Look { origin, lease } => {
-                        let answer = self.look(lease);
+                        let answer = self.look(&lease);
                         self.answer(origin, answer);
                     }
                 }
@@ -87,11 +90,11 @@ impl Replica {
     }
 
     /// Resets a lease to its full TTL. Leadership must have been confirmed after the request arrived.
-    pub(super) fn renew(&mut self, origin: Origin, lease: i64) {
+    pub(super) fn renew(&mut self, origin: Origin, lease: &LeaseKey) {
         if self.leads.is_none() {
             return self.answer(origin, Err(RequestError::NotLeader));
         }
-        let ttl_seconds = self.store.lease(lease).map(|lease| lease.ttl_seconds);
+        let ttl_seconds = self.store.space(&lease.0).lease(lease.1).map(|lease| lease.ttl_seconds);
         // A lease that is being revoked counts as expired.
         let answer = match ttl_seconds.filter(|ttl_seconds| self.start_lease(lease, *ttl_seconds)) {
             Some(_) => self.look(lease),
@@ -100,14 +103,15 @@ impl Replica {
         self.answer(origin, answer);
     }
 
-    fn look(&self, id: i64) -> Result<Applied, RequestError> {
+    fn look(&self, key: &LeaseKey) -> Result<Applied, RequestError> {
         if self.leads.is_none() {
             return Err(RequestError::NotLeader);
         }
-        let lease = self.store.lease(id).ok_or(RequestError::LeaseNotFound)?;
-        let left_ms = self.lessor.left_ms(id, self.now_ms).map_or(-1, |left| i64::try_from(left).unwrap_or(i64::MAX));
+        let (store, id) = (self.store.space(&key.0), key.1);
+        let lease = store.lease(id).ok_or(RequestError::LeaseNotFound)?;
+        let left_ms = self.lessor.left_ms(key, self.now_ms).map_or(-1, |left| i64::try_from(left).unwrap_or(i64::MAX));
         let keys = lease.keys().map(|key| Bytes(key.to_vec())).collect();
         let state = LeaseState { id, granted_seconds: lease.ttl_seconds, left_ms, keys };
-        Ok(Applied { revision: self.store.revision(), answer: OpResult::Lease(state) })
+        Ok(Applied { revision: store.revision(), answer: OpResult::Lease(state) })
     }
 }

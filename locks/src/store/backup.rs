@@ -5,11 +5,13 @@
 //! a million writes per second, so its revision stays behind the clock from then on. These revisions are below 2^53
 //! until the year 2255, so clients that parse numbers as doubles read them exactly.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::{EPOCH_STRIDE, Store, cost};
+use crate::KeySpace;
 use crate::kv::{Bytes, KeyValue};
 
 /// Revisions from this value on descend from a restore. It is a time in 2005.
@@ -23,6 +25,8 @@ const SLOW_CLOCK_STRIDE: i64 = 1 << 32;
 pub struct StoreBackup {
     revision: i64,
     keys: Vec<Arc<KeyValue>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    spaces: BTreeMap<KeySpace, StoreBackup>,
 }
 
 impl StoreBackup {
@@ -31,25 +35,43 @@ impl StoreBackup {
         self.revision
     }
 
-    /// The keys, in order.
+    /// The keys of the default key space, in order.
     pub fn keys(&self) -> &[Arc<KeyValue>] {
         &self.keys
+    }
+
+    /// The number of keys in all key spaces.
+    pub fn key_count(&self) -> usize {
+        self.keys.len() + self.spaces.values().map(StoreBackup::key_count).sum::<usize>()
+    }
+
+    /// Leaves out the key spaces, other than the default one, that `keep` rejects.
+    pub fn retain_spaces(&mut self, keep: impl Fn(&KeySpace) -> bool) {
+        self.spaces.retain(|space, _| keep(space));
+    }
+
+    fn to_store(&self) -> Store {
+        Store {
+            revision: self.revision,
+            keys: self.keys.iter().map(|key| (Bytes(key.key.clone()), key.clone())).collect(),
+            live_bytes: self.keys.iter().map(|key| cost(key)).sum(),
+            spaces: self.spaces.iter().map(|(space, backup)| (space.clone(), backup.to_store())).collect(),
+            ..Store::default()
+        }
     }
 }
 
 impl Store {
-    /// Copies the keys that have no lease.
+    /// Copies the keys that have no lease, in all key spaces.
     pub fn backup(&self) -> StoreBackup {
         let keys = self.keys.values().filter(|key| key.lease == 0).cloned().collect();
-        StoreBackup { revision: self.revision, keys }
+        let spaces = self.spaces().map(|(space, store)| (space.clone(), store.backup())).collect();
+        StoreBackup { revision: self.revision, keys, spaces }
     }
 
     /// Creates a store from a backup. `wall_ms` is the current time, in ms since the Unix epoch.
     pub fn from_backup(backup: &StoreBackup, wall_ms: u64) -> Self {
-        let mut store = Store { revision: backup.revision, ..Store::default() };
-        store.keys = backup.keys.iter().map(|key| (Bytes(key.key.clone()), key.clone())).collect();
-        store.live_bytes = store.keys.values().map(|key| cost(key)).sum();
-        store.advance_to_clock(wall_ms)
+        backup.to_store().advance_to_clock(wall_ms)
     }
 
     /// Like [`Store::reborn`], but keeps the revision of a restored store from overtaking the clock. A later restore
@@ -60,8 +82,8 @@ impl Store {
 
     fn advance_to_clock(mut self, wall_ms: u64) -> Self {
         let clock = i64::try_from(wall_ms.saturating_mul(1000)).unwrap_or(0).max(RESTORED_MIN);
-        self.revision = if clock > self.revision { clock } else { self.revision.saturating_add(SLOW_CLOCK_STRIDE) };
-        self.history.discard_before(self.revision);
+        let highest = self.highest_revision();
+        self.jump_to(if clock > highest { clock } else { highest.saturating_add(SLOW_CLOCK_STRIDE) });
         self
     }
 }

@@ -5,8 +5,8 @@ use std::ops::Bound::{Included, Unbounded};
 
 use super::{KEY_OVERHEAD_BYTES, Store, cost};
 use crate::kv::{
-    Compare, Delete, KEY_BYTES_MAX, KeyValue, LARGE_TXN_DEPTH_MAX, LIVE_BYTES_MAX, Op, Put, Range, Relation,
-    RequestError, Span, TXN_DEPTH_MAX, TXN_OPS_MAX, Target, Txn, VALUE_BYTES_MAX,
+    Compare, Delete, KEY_BYTES_MAX, KeyValue, LARGE_TXN_DEPTH_MAX, Op, Put, Range, Relation, RequestError, Span,
+    TXN_DEPTH_MAX, TXN_OPS_MAX, Target, Txn, VALUE_BYTES_MAX,
 };
 
 /// The state that is collected while an operation is validated.
@@ -24,14 +24,14 @@ struct Seen<'a> {
 
 impl Store {
     /// Validates an operation on keys. Returns the branch that each of its transactions takes.
-    pub(super) fn check(&self, op: &Op) -> Result<Vec<bool>, RequestError> {
+    pub(super) fn check(&self, op: &Op, bytes_max: usize) -> Result<Vec<bool>, RequestError> {
         let mut seen = Seen { is_large: matches!(op, Op::LargeTxn(_)), ..Seen::default() };
         self.check_op(op, &mut seen, 0)?;
         let first_put_from = |span: &'_ Span| seen.puts.range::<[u8], _>((Included(&span.key[..]), Unbounded)).next();
         if seen.deletes.iter().any(|span| first_put_from(span).is_some_and(|key| span.contains(key))) {
             return Err(RequestError::DuplicateKey);
         }
-        if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > LIVE_BYTES_MAX as i64 {
+        if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > bytes_max as i64 {
             return Err(RequestError::NoSpace);
         }
         Ok(seen.branches)
@@ -56,6 +56,7 @@ impl Store {
             }
             Op::Txn(txn) | Op::LargeTxn(txn) => self.check_txn(txn, seen, depth),
             Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => Err(RequestError::TooManyOps),
+            Op::In { .. } | Op::Reserved(_) | Op::RemoveSpace(_) => Err(RequestError::TooManyOps),
         }
     }
 

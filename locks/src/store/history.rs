@@ -10,7 +10,7 @@ use crate::kv::{KeyValue, RequestError};
 
 /// The maximum number of changes in the history.
 pub const CHANGES_MAX: usize = 10_000;
-/// The maximum size of the history, in bytes.
+/// The maximum size of the default key space's history, in bytes.
 pub const HISTORY_BYTES_MAX: usize = 16 << 20;
 
 /// A write or deletion of one key.
@@ -67,8 +67,8 @@ impl History {
 
     /// Enforces the size limits by discarding whole revisions. The newest revision is kept whatever its size, so that a
     /// watcher that is up to date never misses it.
-    pub fn trim(&mut self) {
-        while self.changes.len() > CHANGES_MAX || self.bytes > HISTORY_BYTES_MAX {
+    pub fn trim(&mut self, bytes_max: usize) {
+        while self.changes.len() > CHANGES_MAX || self.bytes > bytes_max {
             let Some(oldest) = self.changes.front().map(|oldest| oldest.revision) else { return };
             let Some(next) = self.changes.iter().map(|change| change.revision).find(|one| *one > oldest) else {
                 return;

@@ -4,23 +4,29 @@
 //! - `check`: validates an operation before it is applied.
 //! - `read`: range reads.
 //! - `history`: past changes.
+//! - `spaces`: the stores of the other key spaces.
+//! - `limits`: the room that each key space has.
 //! - `backup`: backups, and the revision after a restore.
 
 mod backup;
 mod check;
 mod history;
+mod limits;
 mod read;
+mod spaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::KeySpace;
 use crate::cbor::{self, Unreadable};
-use crate::kv::{Applied, Bytes, Delete, KeyValue, LEASES_MAX, Op, OpResult, Put, RequestError, TTL_SECONDS_MAX, Txn};
+use crate::kv::{Applied, Bytes, Delete, KeyValue, Op, OpResult, Put, RequestError, TTL_SECONDS_MAX, Txn};
 pub use backup::StoreBackup;
 use history::History;
 pub use history::{CHANGES_MAX, Change, HISTORY_BYTES_MAX};
+use limits::Limits;
 
 /// The fixed size that each key adds to the quota, in addition to its name and value.
 pub const KEY_OVERHEAD_BYTES: usize = 64;
@@ -47,7 +53,7 @@ impl Lease {
     }
 }
 
-/// The keys, the leases and the change history.
+/// The keys, the leases and the change history of one key space. The default store also holds all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
     /// The revision of the last change. As in etcd, an empty store has revision 1.
@@ -56,12 +62,15 @@ pub struct Store {
     leases: BTreeMap<i64, Lease>,
     history: History,
     live_bytes: usize,
+    /// Not encoded while it is empty, so that the store has the bytes and the hash that release 0.1.0 gives it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    spaces: BTreeMap<KeySpace, Store>,
 }
 
 impl Default for Store {
     fn default() -> Self {
         let (keys, leases) = (BTreeMap::new(), BTreeMap::new());
-        Self { revision: 1, keys, leases, history: History::default(), live_bytes: 0 }
+        Self { revision: 1, keys, leases, history: History::default(), live_bytes: 0, spaces: BTreeMap::new() }
     }
 }
 
@@ -118,19 +127,32 @@ impl Store {
     /// Prepares the store for a forced new group. Discards the history and raises the revision far above any that the
     /// old group can have issued.
     pub fn reborn(mut self) -> Self {
-        self.revision = (self.revision / EPOCH_STRIDE + 1) * EPOCH_STRIDE;
-        self.history.discard_before(self.revision);
+        self.jump_to((self.highest_revision() / EPOCH_STRIDE + 1) * EPOCH_STRIDE);
         self
     }
 
     /// Applies one operation atomically.
     pub fn apply(&mut self, op: &Op) -> Result<Applied, RequestError> {
+        match op {
+            Op::In { space, op } => self.apply_in(space, op),
+            Op::RemoveSpace(space) => {
+                self.spaces.remove(space);
+                Ok(Applied { revision: self.revision, answer: OpResult::Revoked })
+            }
+            op => self.apply_within(op, Limits::DEFAULT),
+        }
+    }
+
+    /// Applies an operation to this store's own keys and leases.
+    fn apply_within(&mut self, op: &Op, limits: Limits) -> Result<Applied, RequestError> {
         let answer = match op {
-            Op::Grant { id, ttl_seconds } => self.grant(*id, *ttl_seconds)?,
+            Op::Reserved(op) => return self.apply_within(op, limits.with_reserve()),
+            Op::In { .. } | Op::RemoveSpace(_) => return Err(RequestError::TooManyOps),
+            Op::Grant { id, ttl_seconds } => self.grant(*id, *ttl_seconds, limits.leases)?,
             Op::Revoke { id, .. } => self.revoke(*id)?,
             Op::Compact { revision } => self.compact(*revision)?,
             Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Txn(_) | Op::LargeTxn(_) => {
-                let branches = self.check(op)?;
+                let branches = self.check(op, limits.bytes)?;
                 let revision = self.revision + 1;
                 let answer = self.perform(op, &mut branches.into_iter(), revision);
                 if self.history.last_revision() == Some(revision) {
@@ -139,7 +161,7 @@ impl Store {
                 answer
             }
         };
-        self.history.trim();
+        self.history.trim(limits.history_bytes);
         Ok(Applied { revision: self.revision, answer })
     }
 
@@ -155,8 +177,8 @@ impl Store {
                 let answers = ops.iter().map(|op| self.perform(op, branches, revision)).collect();
                 OpResult::Txn { succeeded, answers }
             }
-            // Unreachable: `check` rejects these.
-            Op::Grant { .. } | Op::Revoke { .. } | Op::Compact { .. } => OpResult::Compacted,
+            // Unreachable: `check` rejects all other operations.
+            _ => OpResult::Compacted,
         }
     }
 
@@ -210,14 +232,14 @@ impl Store {
         }
     }
 
-    fn grant(&mut self, id: i64, ttl_seconds: i64) -> Result<OpResult, RequestError> {
+    fn grant(&mut self, id: i64, ttl_seconds: i64, leases_max: usize) -> Result<OpResult, RequestError> {
         if ttl_seconds > TTL_SECONDS_MAX {
             return Err(RequestError::TtlTooLarge);
         }
         if id == 0 || self.leases.contains_key(&id) {
             return Err(RequestError::LeaseExists);
         }
-        if self.leases.len() >= LEASES_MAX {
+        if self.leases.len() >= leases_max {
             return Err(RequestError::NoSpace);
         }
         let ttl_seconds = ttl_seconds.max(1);

@@ -14,8 +14,8 @@ use super::messages::{
     ProclaimRequest, ResignRequest, UnlockRequest,
 };
 use super::{ResponseStream, header, kv, rejected, stopped, to_status};
-use crate::Group;
 use crate::queue::QueuePosition;
+use crate::{Group, Slot};
 
 /// The TTL of the lease that is granted to a client that names none. It equals etcd's default.
 const TTL_SECONDS: i64 = 60;
@@ -42,6 +42,7 @@ pub async fn campaign(group: Group, params: CampaignRequest) -> Result<CampaignR
 /// the head. As in etcd, a client that names no lease gets one, which is renewed only while the client waits.
 async fn wait(group: &Group, name: &[u8], lease: i64, value: Vec<u8>) -> Result<(QueuePosition, i64, i64), Status> {
     group.permit_enqueue(name, lease).await.map_err(rejected)?;
+    let _permit = group.reserve(Slot::Waiter).map_err(to_status)?;
     if lease != 0 {
         let place = group.enqueue(name, lease, value).await.map_err(to_status)?;
         let revision = group.wait_at(&place, |_| ()).await.map_err(to_status)?;
@@ -85,8 +86,13 @@ pub async fn leader(group: Group, params: LeaderRequest) -> Result<LeaderRespons
 
 /// Streams the current leader of an election and every later one.
 pub fn observe(group: Group, params: LeaderRequest) -> ResponseStream<LeaderResponse> {
+    let permit = match group.reserve(Slot::Waiter) {
+        Ok(permit) => permit,
+        Err(error) => return ResponseStream::of(tokio_stream::once(Err(to_status(error)))),
+    };
     let (answers, answered) = mpsc::channel(16);
     tokio::spawn(async move {
+        let _permit = permit;
         let mut revisions = group.revisions();
         let mut last = None;
         loop {

@@ -14,7 +14,7 @@ pub async fn range(group: Group, params: RangeRequest) -> Result<RangeResponse, 
     let range = range_of(params)?;
     let applied = match serializable {
         // A serializable read accepts this replica's state, which may be stale.
-        true => group.look(move |replica| replica.store().range(&range)).await.flatten(),
+        true => group.look_at_store(move |store| store.range(&range)).await.flatten(),
         false => group.read(range).await,
     };
     let Applied { revision, answer } = applied.map_err(to_status)?;

@@ -76,9 +76,9 @@ pub async fn time_to_live(group: Group, params: LeaseTimeToLiveRequest) -> Resul
 
 pub async fn leases(group: Group) -> Result<LeaseLeasesResponse, Status> {
     group.fresh().await.map_err(to_status)?;
-    let look = group.look(|replica| {
-        let leases = replica.store().leases().map(|(id, _)| LeaseId { id }).collect();
-        (replica.store().revision(), leases)
+    let look = group.look_at_store(|store| {
+        let leases = store.leases().map(|(id, _)| LeaseId { id }).collect();
+        (store.revision(), leases)
     });
     let (revision, leases) = look.await.map_err(to_status)?;
     Ok(LeaseLeasesResponse { header: header(&group, revision), leases })

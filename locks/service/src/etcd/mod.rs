@@ -60,13 +60,15 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Body = tonic::body::Body;
 
-/// Serves one connection until the client disconnects or `closing` is cancelled.
+/// Serves one connection until the client disconnects, `closing` is cancelled or the key space is removed. The client
+/// sees only the key space of `group`.
 pub async fn serve<S>(group: Group, stream: S, closing: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
+    let client = group.clone().for_client();
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let group = group.clone();
+        let group = client.clone();
         let answered: BoxFuture<'static, Result<Response<Body>, Infallible>> = Box::pin(async move {
             let is_grpc = request.headers().get(header::CONTENT_TYPE);
             let is_grpc = is_grpc.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -90,7 +92,7 @@ where
     let mut connection = pin!(http.serve_connection(TokioIo::new(authority::tolerant(stream)), service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
-        () = closing.cancelled() => {
+        _ = closing.run_until_cancelled(group.removed()) => {
             connection.as_mut().graceful_shutdown();
             tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, StatusCode, header};
 use rialto_locks::RequestError;
-use rialto_locks::kv::LIVE_BYTES_MAX;
 
 use super::{Body, status};
 use crate::Group;
@@ -33,14 +32,16 @@ pub async fn route(group: &Group, path: &str) -> Option<Response<Body>> {
 
 /// Returns the gauges that have an equivalent in etcd, under etcd's names and in Prometheus's text format.
 async fn metrics(group: &Group) -> Result<String, RequestError> {
-    let look = group.look(|replica| {
-        let (raft, store) = (replica.group(), replica.store());
+    let space = group.key_space().clone();
+    let look = group.look(move |replica| {
+        let (raft, store) = (replica.group(), replica.store().space(&space));
+        let (applied, bytes_max) = (status::applied_index(replica, &space), replica.store().bytes_max(&space));
         let (keys, bytes) = store.size();
         [
             ("server_has_leader", "Whether a leader is known.", i64::from(raft.leader != 0)),
             ("server_is_leader", "Whether this member leads.", i64::from(raft.is_leader)),
-            ("server_proposals_applied_total", "The index of the last applied log entry.", raft.applied as i64),
-            ("server_quota_backend_bytes", "The maximum size of all keys and values.", LIVE_BYTES_MAX as i64),
+            ("server_proposals_applied_total", "The index of the last applied log entry.", applied as i64),
+            ("server_quota_backend_bytes", "The maximum size of all keys and values.", bytes_max as i64),
             (
                 "mvcc_db_total_size_in_bytes",
                 "The size of the store and its history.",

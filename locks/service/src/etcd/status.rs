@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use rialto_locks::{KeySpace, Replica};
 use tonic::Status;
 
 use super::messages::*;
@@ -26,7 +27,8 @@ pub async fn members(group: Group, endpoint: Option<String>) -> Result<MemberLis
     let is_local = endpoint.as_deref().is_none_or(is_loopback);
     let member = |id: u64, is_learner: bool| {
         let (name, mut client_urls) = group.directory(id);
-        client_urls.retain(|url| is_local || !is_loopback(url));
+        // The members' URLs serve only the default key space.
+        client_urls.retain(|url| group.key_space().is_default() && (is_local || !is_loopback(url)));
         Member { id, name, peer_urls: Vec::new(), client_urls, is_learner }
     };
     let members = voters.iter().map(|id| member(*id, false)).chain(learners.iter().map(|id| member(*id, true)));
@@ -56,12 +58,19 @@ pub async fn alarms(group: Group, params: AlarmRequest) -> Result<OnlyHeader, St
     Ok(OnlyHeader { header: header(&group, group.told().revision) })
 }
 
+/// The log index that is reported to clients. The real one counts the writes of all namespaces, so a namespace other than
+/// `default` gets its own revision.
+pub(super) fn applied_index(replica: &Replica, space: &KeySpace) -> u64 {
+    if space.is_default() { replica.group().applied } else { replica.store().space(space).revision() as u64 }
+}
+
 pub async fn status(group: Group) -> Result<StatusResponse, Status> {
-    let look = group.look(|replica| {
-        let (_, bytes) = replica.store().size();
-        (replica.group(), bytes as i64, replica.store().history_bytes() as i64)
+    let space = group.key_space().clone();
+    let look = group.look(move |replica| {
+        let store = replica.store().space(&space);
+        (replica.group(), applied_index(replica, &space), store.size().1 as i64, store.history_bytes() as i64)
     });
-    let (raft, bytes, history_bytes) = look.await.map_err(to_status)?;
+    let (raft, applied, bytes, history_bytes) = look.await.map_err(to_status)?;
     let told = group.told();
     let errors = if raft.leader == 0 { vec!["etcdserver: no leader".to_owned()] } else { Vec::new() };
     Ok(StatusResponse {
@@ -69,9 +78,9 @@ pub async fn status(group: Group) -> Result<StatusResponse, Status> {
         version: VERSION.into(),
         db_size: bytes + history_bytes,
         leader: raft.leader,
-        raft_index: raft.applied,
+        raft_index: applied,
         raft_term: raft.term,
-        raft_applied_index: raft.applied,
+        raft_applied_index: applied,
         errors,
         db_size_in_use: bytes,
         is_learner: raft.learners.contains(&told.node),

@@ -21,7 +21,7 @@ use tonic::Status;
 use super::kv::key_of;
 use super::messages::*;
 use super::{ResponseStream, header, stopped, to_status};
-use crate::{Group, GroupStatus};
+use crate::{Group, GroupStatus, Permit, Slot};
 
 /// The maximum number of changes per response.
 const CHANGES_MAX: usize = 256;
@@ -45,6 +45,7 @@ struct Watcher {
     wants_progress: bool,
     /// Whether the watcher has had no event in the current progress interval.
     is_idle: bool,
+    _permit: Permit,
 }
 
 /// Serves one stream of watchers. With `ends`, the stream closes as soon as one watcher is cancelled by compaction.
@@ -130,7 +131,7 @@ impl WatchStream {
 
     /// Reads the local store, or ends the stream if the replica is out of service.
     async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Store) -> T + Send + 'static) -> Option<T> {
-        match self.group.look(|replica| look(replica.store())).await {
+        match self.group.look_at_store(look).await {
             Ok(seen) => Some(seen),
             Err(_) => self.fail().await,
         }
@@ -165,10 +166,17 @@ impl WatchStream {
             _ if self.watchers.len() >= WATCHERS_MAX => Some("too many watchers on one stream"),
             _ => None,
         };
-        if let Some(reason) = error {
-            let answer = WatchResponse { watch_id: -1, created: true, canceled: true, ..self.plain() };
-            return self.send(WatchResponse { cancel_reason: reason.into(), ..answer }).await;
-        }
+        let admitted = match error {
+            Some(reason) => Err(reason.to_owned()),
+            None => self.group.reserve(Slot::Watcher).map_err(|error| error.to_string()),
+        };
+        let permit = match admitted {
+            Ok(permit) => permit,
+            Err(cancel_reason) => {
+                let answer = WatchResponse { watch_id: -1, created: true, canceled: true, ..self.plain() };
+                return self.send(WatchResponse { cancel_reason, ..answer }).await;
+            }
+        };
         let watch_id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
         // The local store may lack writes that other members have acknowledged, and the watcher would report them as
         // new. Without a quorum the watcher starts from the local store, as in etcd.
@@ -184,6 +192,7 @@ impl WatchStream {
             wants_previous: create.prev_kv,
             wants_progress: create.progress_notify,
             is_idle: true,
+            _permit: permit,
         };
         self.watchers.insert(watch_id, watcher);
         self.send(WatchResponse { watch_id, created: true, header: header(&self.group, now), ..Default::default() })
@@ -316,6 +325,7 @@ mod tests {
             wants_previous: false,
             wants_progress: true,
             is_idle: true,
+            _permit: group.reserve(Slot::Watcher).unwrap(),
         };
         let watchers = BTreeMap::from([(1, watcher(8)), (2, watcher(10)), (3, watcher(99))]);
         let watching =

@@ -1,0 +1,112 @@
+//! Limits on what the clients of one namespace can hold open at one peer.
+
+use std::sync::Arc;
+
+use rialto_locks::{KeySpace, RequestError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::Group;
+
+/// Something that a client holds open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Slot {
+    /// A task's connection to the etcd API.
+    Connection,
+    /// A connection that a non-voter forwards. It takes one of the limited streams to a voter.
+    Forwarded,
+    /// A request that waits for the leader.
+    Request,
+    Watcher,
+    /// A call that waits for a lock or observes an election. It reads its queue after every change.
+    Waiter,
+}
+
+impl Slot {
+    const ALL: [Slot; 5] = [Slot::Connection, Slot::Forwarded, Slot::Request, Slot::Watcher, Slot::Waiter];
+
+    /// The limits for `default`, for each other namespace, and for all other namespaces together.
+    const fn limits(self) -> (usize, usize, usize) {
+        match self {
+            Slot::Connection => (1_024, 256, 16_384),
+            Slot::Forwarded => (128, 64, 448),
+            Slot::Request => (8_192, 1_024, 6_144),
+            Slot::Watcher => (131_072, 8_192, 262_144),
+            Slot::Waiter => (16_384, 512, 16_384),
+        }
+    }
+
+    /// The most slots of this kind that the clients of all namespaces can hold at one peer.
+    pub const fn total_max(self) -> usize {
+        self.limits().0 + self.limits().2
+    }
+}
+
+/// One semaphore for each kind of slot.
+#[derive(Clone)]
+pub(crate) struct Pool(Arc<[Arc<Semaphore>; Slot::ALL.len()]>);
+
+impl Pool {
+    fn new(limit: impl Fn(Slot) -> usize) -> Self {
+        Self(Arc::new(Slot::ALL.map(|slot| Arc::new(Semaphore::new(limit(slot))))))
+    }
+
+    /// The slots that the namespaces other than `default` share.
+    pub fn shared() -> Self {
+        Self::new(|slot| slot.limits().2)
+    }
+
+    fn take(&self, slot: Slot) -> Result<OwnedSemaphorePermit, RequestError> {
+        self.0[slot as usize].clone().try_acquire_owned().map_err(|_| RequestError::Busy)
+    }
+}
+
+/// The slots of one key space.
+#[derive(Clone)]
+pub(crate) struct Slots {
+    own: Pool,
+    shared: Option<Pool>,
+}
+
+impl Slots {
+    pub fn new(space: &KeySpace, shared: &Pool) -> Self {
+        match space.tenant() {
+            Some(_) => Self { own: Pool::new(|slot| slot.limits().1), shared: Some(shared.clone()) },
+            None => Self { own: Pool::new(|slot| slot.limits().0), shared: None },
+        }
+    }
+}
+
+/// Holds a slot until it is dropped.
+pub struct Permit {
+    _own: OwnedSemaphorePermit,
+    _shared: Option<OwnedSemaphorePermit>,
+    /// The driver keeps the slots of a key space while its revision has a subscriber.
+    _subscription: watch::Receiver<i64>,
+}
+
+impl Group {
+    /// Takes a slot of this handle's key space.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::Busy`] if none is free.
+    pub fn reserve(&self, slot: Slot) -> Result<Permit, RequestError> {
+        Ok(Permit {
+            _own: self.slots.own.take(slot)?,
+            _shared: self.slots.shared.as_ref().map(|shared| shared.take(slot)).transpose()?,
+            _subscription: self.revisions(),
+        })
+    }
+
+    /// Returns a handle whose requests count against [`Slot::Request`]. Rialto's own requests do not.
+    pub(crate) fn for_client(self) -> Self {
+        Self { is_client: true, ..self }
+    }
+
+    pub(crate) fn reserve_request(&self) -> Result<Option<Permit>, RequestError> {
+        self.is_client.then(|| self.reserve(Slot::Request)).transpose()
+    }
+}
+
+const _: () = assert!(Slot::Request.total_max() < rialto_locks::replica::PENDING_MAX);
