@@ -8,6 +8,7 @@ use crate::model::hardware::Host;
 use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
+use crate::rights::RightsResponse;
 use crate::wire::Message;
 
 /// One input to [`crate::Brain::handle`].
@@ -35,6 +36,8 @@ pub enum Event {
     TasksFound,
     /// A report about a task's lease. These arrive from [`crate::Effect::Acquire`] until [`crate::Effect::Release`].
     Lease { claim: ClaimId, word: LeaseReport },
+    /// The result of [`crate::Effect::Rights`].
+    Rights { namespace: String, result: Result<RightsResponse, String> },
     /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
     /// The recent CPU use of this machine's [autoscaled tasks](crate::view::View::own_autoscaled_tasks), in millicores.

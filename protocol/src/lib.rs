@@ -35,6 +35,7 @@
 //! | [`membership`] | Failure detection and the mass-failure guard |
 //! | [`market`] | Auctions and bids |
 //! | [`steward`] | Reconciliation, rolling updates and schedules |
+//! | [`rights`] | Rights under hard limits |
 //! | [`lease`] | Leases for tasks that must not run twice |
 //! | [`event`], [`effect`] | The inputs and outputs of a brain |
 //! | [`api`] | The types of the HTTP API |
@@ -56,6 +57,7 @@ pub mod market;
 pub mod membership;
 pub mod model;
 pub mod placement;
+pub mod rights;
 pub mod steward;
 pub mod view;
 pub mod wire;

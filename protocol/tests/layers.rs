@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "membership",
     "market",
     "steward",
+    "rights",
     "lease",
     "event",
     "effect",

@@ -61,6 +61,12 @@ impl Run {
         }
     }
 
+    /// Frees the capacity that the phase has filled.
+    pub(super) fn end_contention(&mut self) {
+        self.scale_filler(0);
+        self.pass(KNOWN_MS);
+    }
+
     /// Counts the tasks of this size that fit on the machines.
     fn rooms(&self, millis: u64) -> usize {
         let of = |at: usize| {

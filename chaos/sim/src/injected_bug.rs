@@ -242,6 +242,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
     ),
     ("ignore-lost-keys", InjectedBug::IgnoreLostKeys, "strict-apart", "a singleton keeps running without its lock key"),
     (
+        "spend-undrawn",
+        InjectedBug::Brain(BrainBug::SpendUndrawn),
+        "hard-limit",
+        "a machine accepts tasks without rights",
+    ),
+    (
         "shrink-at-once",
         InjectedBug::Brain(BrainBug::ShrinkAtOnce),
         "autoscale-steady",

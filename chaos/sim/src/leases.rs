@@ -12,6 +12,7 @@ use rialto_protocol::lease::{
     LeaseAction, LeaseRenewer, LeaseReport, LockRequest, LockResponse, Need, TTL_SECONDS, kill_at, term_at,
 };
 use rialto_protocol::model::{Guard, TaskSpec};
+use rialto_protocol::rights::Book;
 
 use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
@@ -46,6 +47,8 @@ pub struct LockGroup {
     queues: BTreeMap<String, Vec<Place>>,
     runs: BTreeMap<(String, String), (i64, String)>,
     floors: BTreeMap<String, String>,
+    /// The rights under hard limits, by namespace.
+    pub(super) rights: BTreeMap<String, Book>,
 }
 
 /// The lease renewers of one daemon. They die with it.
@@ -127,6 +130,7 @@ impl LockGroup {
                     Some(_) => LockResponse::Behind { holder: queue[0].holder.clone() },
                 }
             }
+            LockRequest::Rights(_) => unreachable!("the module `rights` delivers these requests"),
             LockRequest::Revoke { lease } => {
                 self.revoke(*lease);
                 LockResponse::Gone
@@ -313,7 +317,7 @@ impl World {
     }
 
     /// Returns the group's leader, if this machine can reach it.
-    fn leader_for(&mut self, machine: usize) -> Option<usize> {
+    pub(super) fn leader_for(&mut self, machine: usize) -> Option<usize> {
         let voters = self.lock_voters();
         let reaches = |from: usize, to: usize| from == to || self.network.open_both(from, to);
         let leads = |at: usize| self.may_lead_locks(at, &voters);

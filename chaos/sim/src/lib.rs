@@ -9,8 +9,9 @@
 //! | Role | Modules |
 //! |---|---|
 //! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `autoscaling` |
+//! | The hard-limit phase, also as a run of its own | [`hard_limits`] |
 //! | Many runs | [`parallel`] |
-//! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases` |
+//! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `rights` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
@@ -27,6 +28,7 @@ mod disk_faults;
 pub mod executor;
 pub mod faults;
 pub mod foresee;
+pub mod hard_limits;
 mod hostile;
 pub mod injected_bug;
 pub mod invariants;
@@ -42,6 +44,7 @@ mod perform;
 pub mod preparation;
 mod queue;
 mod restore;
+mod rights;
 pub mod rng;
 mod rollouts;
 pub mod run;

@@ -48,6 +48,7 @@ impl World {
                 }
                 Effect::Acquire { claim, need } => self.acquire(machine, claim, need),
                 Effect::Release { claim } => self.release(machine, claim),
+                Effect::Rights { request } => self.send_rights(machine, request),
                 Effect::LockTraffic { allowed } => self.machines[machine].lock_traffic = allowed,
                 Effect::Forget { claim } => self.machines[machine].executor.forget(claim),
                 Effect::Reply { request, reply } => match self.machines[machine].asked.remove(&request) {
@@ -286,6 +287,8 @@ impl World {
             self.promises.judge(VOLUMES, now_ms, result);
             let result = self.promises.strict.made(machine, claim, &spec);
             self.promises.judge(STRICT, now_ms, result);
+            let result = self.promises.hard_limits.check(&spec.task.app.namespace, &self.machines);
+            self.promises.judge(crate::invariants::HARD_LIMIT, now_ms, result);
             if let Some(until_ms) = self.machines[machine].keepers.until_of(&claim) {
                 self.lease_until(machine, claim, until_ms);
             }

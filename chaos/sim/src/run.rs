@@ -187,6 +187,9 @@ pub fn run(settings: &Settings) -> Outcome {
         }
         if run.world.promises.is_kept() && SimRng::new(*seed, "has invitations").chance(0.4) {
             run.world.exercise_invitations(*seed);
+        } else if run.world.promises.is_kept() && SimRng::new(*seed, "has hard limits").chance(0.3) {
+            run.end_contention();
+            run.world.exercise_hard_limits(*seed);
         } else if run.world.promises.is_kept() && run.plan.earlier.is_empty() {
             run.check_autoscaling(*seed);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::model::TaskSpec;
+use rialto_protocol::rights::RightsRequest;
 use rialto_protocol::wire::Message;
 use tokio::sync::oneshot;
 
@@ -41,6 +42,9 @@ pub trait Tasks: Send + Sync {
 pub trait Leases: Send + Sync {
     fn acquire(&self, claim: ClaimId, need: Need);
     fn release(&self, claim: ClaimId);
+
+    /// Sends a request about the rights under a hard limit. Without a response, the machine gets no rights.
+    fn rights(&self, _request: RightsRequest) {}
 }
 
 /// The ports of one peer.

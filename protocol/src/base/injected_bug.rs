@@ -54,6 +54,8 @@ pub enum InjectedBug {
     ForgetVolumes,
     /// A task starts without the lease or lock that it needs.
     StartUnleased,
+    /// A machine accepts an award that its rights do not cover.
+    SpendUndrawn,
     /// A service starts without waiting for its dependencies.
     JumpGates,
     /// A rollout stops all tasks of the service at once.

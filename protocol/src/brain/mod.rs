@@ -195,6 +195,7 @@ impl Brain {
             Event::Prepared { job, result } => self.job_finished(job, result),
             Event::TasksFound => self.tasks_found(),
             Event::Lease { claim, word } => self.handle_lease(claim, word),
+            Event::Rights { namespace, result } => self.handle_rights(&namespace, result),
             Event::Measured { load_millis, images, disk_full } => self.measured(load_millis, images, disk_full),
             Event::CpuMeasured { tasks } => self.report_cpu(tasks),
             Event::Request { id, request } => self.requested(id, request),

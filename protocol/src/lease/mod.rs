@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::model::schedule::slot_of;
 use crate::model::singleton::Guard;
+use crate::rights::{RightsRequest, RightsResponse};
 use crate::steward::array;
 
 /// The lifetime of a task's lease, in seconds. Another machine can acquire it this long after its holder fails.
@@ -150,6 +151,8 @@ pub enum LockRequest {
     Revoke {
         lease: i64,
     },
+    /// Reads or changes the rights under a hard limit.
+    Rights(RightsRequest),
     /// Claims an exactly-once run.
     Claim {
         name: String,
@@ -177,6 +180,8 @@ pub enum LockResponse {
     Behind {
         holder: String,
     },
+    /// The result of [`LockRequest::Rights`]. An error is a message for users.
+    Rights(Result<RightsResponse, String>),
     /// The requester has claimed the run, now or earlier.
     Mine {
         token: i64,

@@ -45,6 +45,7 @@ impl Kind {
     pub const VOLUME: Kind = Kind(8);
     pub const IMAGE: Kind = Kind(9);
     pub const QUOTA: Kind = Kind(10);
+    pub(crate) const SHORTAGE: Kind = Kind(58);
     pub const EVENT: Kind = Kind(11);
     pub const RELEASE: Kind = Kind(21);
     pub(crate) const AWAITED_VOLUME: Kind = Kind(48);
@@ -75,6 +76,7 @@ impl Kind {
             Kind::IMAGE => "image",
             Kind::NAMESPACE => "namespace",
             Kind::QUOTA => "quota",
+            Kind::SHORTAGE => "shortage",
             Kind::EVENT => "event",
             Kind::RELEASE => "release",
             Kind::AWAITED_VOLUME => "awaited volume",

@@ -21,6 +21,7 @@ mod machines;
 mod namespaces;
 pub mod network;
 mod rebalance;
+mod rights;
 pub mod snapshot;
 mod tasks;
 mod versions;

@@ -114,6 +114,8 @@ pub enum DeclineReason {
     },
     /// The free capacity is reserved for work that is ahead in the queue.
     Queued,
+    /// The namespace has a hard limit, and the machine lacks the rights.
+    Rights(Shortfall),
     /// The machine has been isolated for longer than the service allows.
     Isolated,
     /// The machine cannot run tasks, for this reason.
@@ -122,6 +124,20 @@ pub enum DeclineReason {
     NoImage(String),
     /// The machine does not support the request, because it belongs to another cluster or version.
     Unsupported(String),
+}
+
+/// The amounts of the dimension in which a machine lacks rights under a hard limit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Shortfall {
+    pub dimension: String,
+    /// The task's need.
+    pub need: u64,
+    /// The machine's unused rights.
+    pub spare: u64,
+    pub limit: u64,
+    /// The rights of all machines. `None` if the machine cannot reach a quorum of the lock group.
+    pub held: Option<u64>,
 }
 
 /// Values of [`DeclineReason::Full`] that are not resource names. They are part of the wire format.
@@ -149,6 +165,8 @@ impl std::fmt::Display for DeclineReason {
             DeclineReason::Volume { volume, on: Some(machine) } => write!(f, "volume {volume} is on {machine}"),
             DeclineReason::Volume { volume, on: None } => write!(f, "there is no volume {volume}"),
             DeclineReason::Queued => f.write_str("capacity is reserved for tasks ahead in the queue"),
+            DeclineReason::Rights(Shortfall { dimension, held: Some(_), .. }) => write!(f, "hard limit: {dimension}"),
+            DeclineReason::Rights(_) => f.write_str("hard limit: no spare rights, and no quorum of the lock group"),
             DeclineReason::Isolated => f.write_str("isolated from all other machines"),
             DeclineReason::NoExecutor(reason) => write!(f, "cannot run tasks: {reason}"),
             DeclineReason::NoImage(image) => write!(f, "image {image} not found"),

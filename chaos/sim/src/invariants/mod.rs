@@ -8,6 +8,7 @@
 //! | Recovery (P4) | [`settles`], [`convergence`], [`finished`], [`resurrection`], [`stop_authority`] |
 //! | Membership | `admissions` |
 //! | Singletons (P5) | [`strict`] |
+//! | Hard limits | `hard_limits` |
 //! | Availability (P7) | [`survivors`] |
 //! | Scheduling | [`priority`], [`gangs`], [`graph`], [`cron`], [`volumes`], [`addresses`] |
 //! | Rollouts | [`rollout`], [`rollout_ends`] |
@@ -25,6 +26,7 @@ pub mod cron;
 pub mod finished;
 pub mod gangs;
 pub mod graph;
+pub(crate) mod hard_limits;
 pub mod history;
 pub mod owners;
 pub mod priority;
@@ -111,6 +113,8 @@ pub const AUTOSCALE: &str = "autoscale-steady";
 pub const PRIORITY: &str = "priority-order";
 /// P5: the runs of a strict singleton never overlap.
 pub const STRICT: &str = "strict-apart";
+/// A namespace never exceeds its hard limit, and can use all of it.
+pub const HARD_LIMIT: &str = "hard-limit";
 /// P7: any surviving subset of machines keeps working.
 pub const SURVIVORS: &str = "survivors";
 /// The brain does not panic, spin or respond twice to a request.
@@ -133,6 +137,7 @@ pub struct Invariants {
     pub volumes: Volumes,
     pub graph: Graph,
     pub strict: Strict,
+    pub(crate) hard_limits: hard_limits::HardLimits,
     pub owners: Owners,
     pub budget: Budget,
     pub history: History,
@@ -150,6 +155,7 @@ impl Invariants {
             volumes: Volumes::default(),
             graph: Graph::default(),
             strict: Strict::default(),
+            hard_limits: hard_limits::HardLimits::default(),
             owners: Owners::default(),
             budget: Budget::default(),
             history: History::default(),

@@ -254,6 +254,7 @@ impl Block {
                 | Effect::Reply { .. }
                 | Effect::Changed { .. }
                 | Effect::Acquire { .. }
+                | Effect::Rights { .. }
                 | Effect::Release { .. }
                 | Effect::Note { .. } => {}
             }

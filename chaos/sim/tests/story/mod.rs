@@ -10,6 +10,7 @@ mod foresee;
 mod gc;
 mod gossip;
 mod handover;
+mod hard_limits;
 mod invitations;
 mod kinds;
 mod losses;

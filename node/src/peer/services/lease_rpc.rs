@@ -9,6 +9,7 @@ use rialto_locks_service::once::Claimed;
 use rialto_locks_service::queue::{QueuePosition, queue};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::lease::{LockRequest, LockResponse};
+use rialto_protocol::rights::{RightsRequest, RightsResponse};
 use rialto_protocol::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -36,6 +37,14 @@ impl Locks {
         };
         let late = |_| Err("the request timed out".to_string());
         timeout(REQUEST_TIMEOUT + waits, self.lease_request_any(&ask)).await.unwrap_or_else(late)
+    }
+
+    /// Sends a request about the rights under a hard limit.
+    pub async fn rights_request(&self, request: RightsRequest) -> Result<RightsResponse, String> {
+        match self.lease_request(LockRequest::Rights(request)).await? {
+            LockResponse::Rights(result) => result,
+            _ => Err("a voter sent an unexpected response".into()),
+        }
     }
 
     async fn lease_request_any(&self, ask: &LockRequest) -> LeaseResult {
@@ -141,6 +150,9 @@ async fn execute(group: &Group, ask: &LockRequest) -> Result<LockResponse, Reque
                 Ok(first) => first.map(|_| LockResponse::First),
                 Err(_) => current_holder(group, place).await,
             }
+        }
+        LockRequest::Rights(request) => {
+            Ok(LockResponse::Rights(super::rights::execute(group, request).await?.map_err(|error| error.to_string())))
         }
         LockRequest::Revoke { lease } => group.revoke(*lease).await.map(|()| LockResponse::Gone),
         LockRequest::Claim { name, run, floor, holder } => {

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockResponse, Need};
+use rialto_protocol::rights::RightsRequest;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -28,12 +29,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 enum Command {
     Acquire(ClaimId, Need),
     Release(ClaimId),
+    Rights(RightsRequest),
 }
 
 /// The driver's handle for acquiring and releasing leases. It is created before the lock group starts.
 #[derive(Clone)]
 pub struct LeaseManager {
-    // The queue is bounded by this machine's claims, which the market limits.
+    // The queue is bounded by this machine's claims, which the market limits, and one request per namespace.
     commands: mpsc::UnboundedSender<Command>,
     keepers: TaskTracker,
 }
@@ -49,6 +51,10 @@ impl Leases for LeaseManager {
 
     fn release(&self, claim: ClaimId) {
         let _ = self.commands.send(Command::Release(claim));
+    }
+
+    fn rights(&self, request: RightsRequest) {
+        let _ = self.commands.send(Command::Rights(request));
     }
 }
 
@@ -92,6 +98,20 @@ impl LeaseManager {
                     self.keepers.spawn(async move {
                         let keeper = LeaseRenewer::new(&claim, need);
                         closing.run_until_cancelled(kept.keep(keeper, released)).await;
+                    });
+                }
+                Command::Rights(request) => {
+                    let (locks, events, namespace) = (locks.clone(), events.clone(), request.namespace.clone());
+                    tokio::spawn(async move {
+                        let result = match locks {
+                            Some(locks) => locks.rights_request(request).await,
+                            None => Err("this peer's replica has failed".into()),
+                        };
+                        if let Err(error) = &result {
+                            tracing::debug!(namespace, error, "cannot settle the rights under a hard limit");
+                        }
+                        // Sending fails only during shutdown.
+                        let _ = events.send(Event::Rights { namespace, result }).await;
                     });
                 }
                 Command::Release(claim) => {

@@ -8,6 +8,7 @@
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
 //!   hash checks.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
+//! - `rights` stores the rights under hard limits in the lock group.
 
 pub mod cpu_monitor;
 mod hardware;
@@ -17,6 +18,7 @@ mod lease_rpc;
 pub mod leases;
 mod lock_monitor;
 pub mod locks;
+mod rights;
 pub mod secrets;
 pub mod short_names;
 pub mod task_network;

@@ -89,7 +89,8 @@ impl Brain {
             self.agent.bidder.mix = self.state.refresh_mix();
         }
         let images = Images { known, present, name: &solicit.image };
-        self.agent.bidder.solicited(self.cx.now(), steward, solicit, until_ms, images, bid)
+        let response = self.agent.bidder.solicited(self.cx.now(), steward, solicit, until_ms, images, bid);
+        self.within_rights(solicit, response)
     }
 
     /// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
@@ -134,6 +135,9 @@ impl Brain {
         if !self.agent.bidder.still_fits(&reservation, award.slots.len()) {
             self.released(&Release { auction, bid });
             return self.cx.send(from, nack(NackReason::NoRoom));
+        }
+        if !self.has_rights_for(from, award, &reservation) {
+            return;
         }
         if award.container.mounts.has_named() && !self.knows_of(&award.app, &award.service) {
             // The change that defines the service determines which old tasks must release its volumes first. That

@@ -8,6 +8,7 @@
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
+//! - `rights`: draws and returns the rights that tasks need under a hard limit.
 //! - `global`: stops the tasks of global services last when the machine drains.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
@@ -20,6 +21,7 @@ mod leases;
 mod offers;
 mod prepare;
 mod repair;
+mod rights;
 mod start_rate;
 mod stop;
 mod tasks;
@@ -44,6 +46,7 @@ pub(super) struct Agent {
     start_rate: start_rate::StartRate,
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,
+    rights: rights::Rights,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The disk is full, so new tasks would fail.
@@ -82,6 +85,7 @@ impl Agent {
             .chain([self.cleanup_ms])
             .chain(self.overdue_ms)
             .chain(self.preparations.deadline())
+            .chain(self.rights.deadline())
             .chain(self.bidder.deadline())
             .min()
     }

@@ -105,6 +105,9 @@ impl Brain {
         {
             return Err(reason);
         }
+        if let Some(reason) = self.decline_without_rights(task, prepare) {
+            return Err(reason);
+        }
         let (known, present) = self.agent.images_of(&self.state, &solicit.image);
         let images = Images { known, present, name: &solicit.image };
         let (now, bidder) = (self.cx.now(), &mut self.agent.bidder);

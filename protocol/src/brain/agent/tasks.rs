@@ -231,6 +231,7 @@ impl Brain {
     pub(super) fn end(&mut self, claim: &Claim) {
         let freed = self.agent.bidder.ended(&claim.id);
         self.agent.release_lease(&mut self.cx, &claim.id);
+        self.rights_freed(&claim.task.app.namespace);
         let local = Local { key: spec_key(&claim.id), value: None };
         self.cx.write_local(local, Urgency::Ordinary);
         let text = match (claim.state, claim.exit_code) {
@@ -277,6 +278,7 @@ impl Brain {
             }
         }
         self.agent.bidder.recount_inherited();
+        self.agent.rights.restore(local);
         self.agent.resume_leases(&mut self.cx, &self.state);
         self.update_availability(false);
         self.agent.cleanup_ms = self.cx.now().ms + CLEANUP_MS;
@@ -289,12 +291,14 @@ impl Brain {
             return;
         }
         self.agent.found = true;
+        self.resume_rights();
         self.inject_revival();
         self.update_availability(self.drains());
         let open: Vec<ClaimId> =
             self.agent.bidder.claims.values().filter(|m| !m.claim.state.has_ended()).map(|m| m.claim.id).collect();
         let is_confirmed = self.changed_hardware().is_none();
         for id in open {
+            let has_rights = self.has_rights_to_resume(&id);
             let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { continue };
             let state = mine.claim.state;
             if mine.started {
@@ -306,7 +310,7 @@ impl Brain {
             }
             // A task that held its lease may have run, and must not run again under the same lease.
             let may_start = mine.spec.as_ref().is_some_and(|spec| is_confirmed || spec.volumes.is_empty());
-            if state <= ClaimState::Starting && may_start && mine.claim.fence.is_none() {
+            if state <= ClaimState::Starting && may_start && has_rights && mine.claim.fence.is_none() {
                 // The gang's start command may have been lost in the restart. Its steward will repeat it.
                 if state == ClaimState::Accepted && mine.claim.gang {
                     self.agent.bidder.hold(&id, self.cx.now().ms + GANG_HOLD_MS);
@@ -384,6 +388,7 @@ impl Brain {
         self.stop_deferred();
         self.stop_drained();
         self.stop_overdue();
+        self.rights_tick();
         if std::mem::take(&mut self.agent.capacity_freed) {
             self.offer_capacity();
         }

@@ -97,6 +97,11 @@ impl Identity {
         self.own.as_ref().is_some_and(Instance::is_held)
     }
 
+    /// Identifies this boot and this data directory, once the driver has identified the host.
+    pub(super) fn place(&self) -> Option<u64> {
+        self.own.as_ref()?.check_in.place
+    }
+
     /// Whether to ignore a message because it may be meant for another daemon of this identity. The sender retries.
     pub(super) fn ignores(&self, message: &Message) -> bool {
         let is_work = matches!(message, Message::Award(_) | Message::Keep { .. } | Message::Go { .. });

@@ -224,6 +224,7 @@ impl Brain {
             Kind::INVITATION | Kind::REVOCATION | Kind::CUTOFF => self.read_invitation(owner, key, value.bytes()),
             Kind::NAMESPACE => self.read_namespace(owner, &key.id, value.bytes()),
             Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
+            Kind::SHORTAGE => self.read_shortage(owner, &key.id, value.bytes().is_some()),
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),
             Kind::RELEASE => self.read_release(owner, &key.id, value.bytes()),
             Kind::AWAITED_VOLUME => self.read_awaited(owner, &key.id, value.bytes()),
@@ -256,6 +257,7 @@ impl Brain {
         let Some(departure) = self.typed::<Departure>(owner, value) else { return };
         let peer = departure.peer;
         self.cluster.record_departure(self.cx.now(), &peer);
+        self.forfeit_rights(owner, peer);
         self.cluster.admissions_changed();
         // Images can no longer be fetched from that machine.
         self.state.index.images.retain(|_, machines| {

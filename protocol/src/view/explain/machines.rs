@@ -182,6 +182,10 @@ fn declined(reason: DeclineReason) -> Why {
         DeclineReason::Apart(other) => say("apart", format!("runs a task of {other}, which apart_from excludes")),
         DeclineReason::Volume { .. } => say("volume", reason.to_string()),
         DeclineReason::Queued => say("queued", reason.to_string()),
+        DeclineReason::Rights(shortfall) => {
+            let (code, text) = super::rights::describe(&shortfall);
+            say(code, text)
+        }
         DeclineReason::Isolated => say("isolated", reason.to_string()),
         DeclineReason::Forbidden(ask) => {
             let text = format!("does not allow {ask}; add it to 'allow' in the machine's rialtod.toml");

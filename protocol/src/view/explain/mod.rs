@@ -6,6 +6,7 @@
 
 mod format;
 mod machines;
+mod rights;
 mod tasks;
 mod volumes;
 

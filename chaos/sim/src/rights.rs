@@ -1,0 +1,58 @@
+//! The lock group's side of hard limits. The accounting is the production code; the store is the model in `leases`.
+
+use rialto_protocol::Event;
+use rialto_protocol::rights::{RightsRequest, RightsResponse};
+
+use crate::world::{SimEvent, World};
+
+/// The timeout of a request, in µs.
+const REQUEST_TIMEOUT_US: u64 = 2_000_000;
+/// The longest time for which a stalled voter keeps a request before it performs it, in µs.
+const STALLED_US_MAX: u64 = 10_000_000;
+
+impl World {
+    /// Sends a brain's request to the lock group.
+    pub(super) fn send_rights(&mut self, machine: usize, request: RightsRequest) {
+        let target = &self.machines[machine];
+        let (process, is_allowed) = (target.process, target.lock_traffic && !target.departed);
+        let loss = self.network.weather.loss;
+        if !is_allowed || self.network.dice.chance(loss) || self.leader_for(machine).is_none() {
+            return self.time_out(machine, process, request.namespace);
+        }
+        let is_late = self.network.dice.chance(loss);
+        let delay_us = if is_late { self.network.dice.below(STALLED_US_MAX) } else { self.network.delay() };
+        if is_late {
+            self.time_out(machine, process, request.namespace.clone());
+        }
+        let reply_to = (!is_late).then_some((machine, process));
+        self.schedule(self.now_us + delay_us, SimEvent::Rights { request, reply_to });
+    }
+
+    /// Performs a request that has reached the leader. It takes effect even if its sender has crashed since.
+    pub(super) fn serve_rights(&mut self, request: RightsRequest, reply_to: Option<(usize, u64)>) {
+        let result = Ok(self.transact(&request));
+        let (Some((machine, process)), namespace) = (reply_to, request.namespace) else { return };
+        if self.network.dice.chance(self.network.weather.loss) {
+            return self.time_out(machine, process, namespace);
+        }
+        let at_us = self.now_us + self.network.delay();
+        self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::Rights { namespace, result } });
+    }
+
+    /// Performs an operator's request at a machine. Returns `None` if that machine reaches no quorum.
+    pub fn request_rights(&mut self, machine: usize, request: &RightsRequest) -> Option<RightsResponse> {
+        self.leader_for(machine).map(|_| self.transact(request))
+    }
+
+    fn transact(&mut self, request: &RightsRequest) -> RightsResponse {
+        let book = self.locks.rights.entry(request.namespace.clone()).or_default();
+        let response = book.apply(&request.operation);
+        self.promises.hard_limits.observe(&request.namespace, &book.pool);
+        response
+    }
+
+    fn time_out(&mut self, machine: usize, process: u64, namespace: String) {
+        let event = Event::Rights { namespace, result: Err("too few voters can be reached".into()) };
+        self.schedule(self.now_us + REQUEST_TIMEOUT_US, SimEvent::Feed { machine, process, event });
+    }
+}
