@@ -1,12 +1,14 @@
 //! Events: the inputs of a brain.
 
-use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, VolumeId};
+use crate::api::TokenBody;
+use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, TokenId, VolumeId};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
 use crate::model::hardware::Host;
 use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
+use crate::model::token::{Authority, Grant};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::rights::RightsResponse;
 use crate::wire::Message;
@@ -112,6 +114,10 @@ pub enum Request {
     InviteReusable { invitation: InvitationId, secret_hash: [u8; 32], ttl_ms: u64 },
     /// Revokes an invitation. Admissions with it that this peer has not seen are undone.
     Revoke { invitation: InvitationId, inviter: PeerId },
+    /// Records a user's token, which the driver then signs.
+    CreateToken { id: TokenId, body: TokenBody, by: Authority },
+    /// Revokes a user's token whose record or signature the driver has seen.
+    RevokeToken { grant: Grant, by: Authority },
     /// Admits a joining machine that presented an invitation in `hello`.
     Admit { key: PeerId, cluster: ClusterId, invitation: InvitationId, secret_hash: [u8; 32] },
     /// Reports that the machine has an image, or no longer has it.

@@ -1,14 +1,14 @@
 //! `GET /v1/dependents`: reports the users of an object, so that a client can warn before it removes the object.
 
 use axum::Json;
-use rialto_protocol::api::{Dependents, Envelope, ObjectKind};
+use rialto_protocol::api::{Dependents, Envelope, ErrorCode, ObjectKind};
 use serde::Deserialize;
 
 use super::Shared;
 use super::cluster::machines::removal_target;
 use super::http::error::Problem;
 use super::http::extract::{Options, switch};
-use super::http::principal::{Identity, Permission};
+use super::http::principal::Identity;
 
 /// The query. `machine` and `force` select the object as they do in the request that removes it.
 #[derive(Deserialize)]
@@ -26,7 +26,9 @@ pub async fn list(
     identity: Identity,
     Options(Object { kind, name, machine, force }): Options<Object>,
 ) -> Result<Json<Envelope<Dependents>>, Problem> {
-    identity.may(Permission::Look)?;
+    if kind == ObjectKind::Machine && !api.caller.is_cluster_admin {
+        return Err(Problem::new(ErrorCode::Denied, "only a cluster administrator can list a machine's dependents"));
+    }
     api.answer(move |view| match kind {
         ObjectKind::App => Ok(view.app_dependents(&name)),
         ObjectKind::Image => Ok(view.image_dependents(&name)),

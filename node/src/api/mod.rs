@@ -3,16 +3,19 @@
 //! A peer fills in a [`State`], builds the [`router`] and serves it on a Unix socket ([`serve_socket`]), optionally on
 //! TCP ([`serve_tcp`]), and on each stream that another peer opens ([`serve_stream`]).
 //!
-//! The transport determines the caller's [`Identity`], and each handler checks a permission with [`Identity::may`]. A
-//! successful response is a [`rialto_protocol::api::Envelope`], and an error is a [`rialto_protocol::api::ErrorBody`]. A
-//! request that only another machine can serve is forwarded to it through [`Peers`].
+//! The transport and the token determine the caller, and one middleware checks it against the request's row in the
+//! route table. A successful response is a [`rialto_protocol::api::Envelope`], and an error is a
+//! [`rialto_protocol::api::ErrorBody`]. A request that only another machine can serve is forwarded to it through
+//! [`Peers`], together with its caller.
 //!
 //! When `closing` is cancelled, the listeners close, streaming clients are notified, and open requests get five seconds
 //! to finish.
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `http` | Listeners, authentication, extractors, errors and forwarding |
+//! | `routes` | The route table, with the access that each route needs |
+//! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
+//! | `tokens` | Users' tokens |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
@@ -27,8 +30,10 @@ mod dependents;
 mod http;
 mod images;
 mod locks;
+mod routes;
 mod secrets;
 mod tasks;
+mod tokens;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -38,7 +43,7 @@ use std::sync::{Arc, Mutex};
 use axum::extract::{FromRequestParts, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::routing::{delete, get, post, put};
+use axum::middleware::from_fn_with_state;
 use axum::{Json, Router};
 use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::base::ids::PeerId;
@@ -58,7 +63,9 @@ pub use cluster::doctor::LocalInfo;
 pub use cluster::events::Events;
 pub use cluster::invitations::{Invitation, Inviter};
 pub use cluster::metrics::{Metric, MetricKind, MetricSource};
+pub(crate) use http::auth::OverTls;
 pub use http::auth::Transport;
+pub use http::caller::Credential;
 pub use http::error::Problem;
 pub use http::forward::{CallError, Duplex, Forward, Open, Peers};
 pub use http::listeners::{bind_socket, serve_socket, serve_stream, serve_tcp};
@@ -69,12 +76,16 @@ pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_pu
 pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
 pub use rialto_protocol::base::time::rfc3339;
+pub use routes::routes;
 pub use secrets::SecretStore;
 pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;
+pub use tokens::with_token_signer;
 
 use http::auth::Authenticator;
-use http::caller::Caller;
+use http::authorize::Authorizer;
+use http::caller::{Caller, OnBehalf};
+use http::validity::Validity;
 use tasks::watch::Watches;
 
 /// Maximum number of concurrent streaming or waiting requests on one peer.
@@ -119,6 +130,7 @@ pub struct State {
 struct Api {
     state: State,
     watches: Watches,
+    validity: Arc<Validity>,
     followers: Arc<Semaphore>,
 }
 
@@ -165,9 +177,21 @@ impl Api {
 struct Shared {
     api: Arc<Api>,
     caller: Arc<Caller>,
+    /// Sends requests to other peers on the caller's behalf. It hides [`State::peers`], which acts for this peer.
+    peers: Arc<dyn Peers>,
 }
 
 impl Shared {
+    fn new(api: Arc<Api>, caller: Arc<Caller>) -> Self {
+        let peers = Arc::new(OnBehalf { peers: api.peers.clone(), caller: caller.clone() });
+        Self { api, caller, peers }
+    }
+
+    /// Completes with the reason when the caller's token or task ends.
+    async fn caller_ended(&self) -> Problem {
+        http::lifetime::ended(&self.caller, &self.validity).await
+    }
+
     /// Builds a response from the brain's current view of the caller's namespace.
     async fn answer<T: Send + 'static>(
         &self,
@@ -197,93 +221,31 @@ impl FromRequestParts<Shared> for Shared {
 
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Infallible> {
         let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
-        Ok(Shared { api: shared.api.clone(), caller: caller.clone() })
+        Ok(Shared::new(shared.api.clone(), caller.clone()))
     }
 }
 
 /// Builds the router of one peer. Must be called within a tokio runtime.
 pub fn router(state: State) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
+    let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
-    let api = Arc::new(Api { state, watches, followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)) });
-    let api = Shared { api, caller: Arc::new(Caller::anonymous()) };
-    let locks = Router::new()
-        .route("/v1/locks/sessions", post(locks::sessions::grant))
-        .route("/v1/locks/sessions/{session}", delete(locks::sessions::end))
-        .route("/v1/locks/sessions/{session}/renew", post(locks::sessions::renew))
-        .route("/v1/locks/queues", get(locks::queues::list))
-        .route("/v1/locks/queues/{name}", get(locks::queues::one).post(locks::queues::wait).delete(locks::queues::end))
-        .layer(axum::middleware::from_fn_with_state(api.clone(), locks::proxy::proxy_to_voter));
-    Router::new()
-        .merge(locks)
-        .route("/metrics", get(cluster::metrics::metrics))
-        .route("/v1/healthz", get(cluster::machines::healthz))
-        .route("/v1/version", get(cluster::machines::version))
-        .route("/v1/status", get(cluster::machines::status))
-        .route("/v1/machines", get(cluster::machines::list))
-        .route("/v1/machines/unfreeze", post(cluster::machines::unfreeze))
-        .route("/v1/machines/{machine}", delete(cluster::machines::remove))
-        .route("/v1/machines/{machine}/drain", post(cluster::machines::drain))
-        .route("/v1/machines/{machine}/confirm", post(cluster::hardware::confirm))
-        .route("/v1/machines/{machine}/undrain", post(cluster::machines::undrain))
-        .route("/v1/invitations", get(cluster::invitations::list).post(cluster::invitations::create))
-        .route("/v1/invitations/{invitation}", delete(cluster::invitations::revoke))
-        .route("/v1/dependents", get(dependents::list))
-        .route("/v1/tasks", get(tasks::list))
-        .route("/v1/tasks/{task}", get(tasks::one))
-        .route("/v1/apps", get(apps::list))
-        .route("/v1/apps/{app}", get(apps::one).put(apps::deploy).delete(apps::remove))
-        .route("/v1/apps/{app}/images", post(apps::resolve::resolve))
-        .route("/v1/apps/{app}/scale", post(apps::scale))
-        .route("/v1/apps/{app}/restart", post(apps::restart))
-        .route("/v1/apps/{app}/wait", get(apps::wait))
-        .route("/v1/apps/{app}/history", get(apps::history))
-        .route("/v1/apps/{app}/secrets", get(secrets::outdated))
-        .route("/v1/apps/{app}/rollback", post(apps::rollback))
-        .route("/v1/apps/{app}/rollout", get(apps::rollouts::list).post(apps::rollouts::order))
-        .route("/v1/apps/{app}/events", get(apps::events::list))
-        .route("/v1/apps/{app}/run", post(apps::rollouts::run))
-        .route("/v1/runs", post(apps::runs::run))
-        .route("/v1/logs/{name}", get(tasks::logs::read))
-        .route("/v1/tasks/{task}/restart", post(tasks::restart::restart))
-        .route("/v1/tasks/{task}/exec", get(tasks::sessions::exec))
-        .route("/v1/tasks/{task}/copy", get(tasks::sessions::copy))
-        .route("/v1/tasks/{task}/attach", get(tasks::sessions::attach))
-        .route("/v1/stats", get(tasks::stats::read))
-        .route("/v1/images", get(images::list).post(images::import))
-        .route("/v1/images/{name}", get(images::inspect::inspect).delete(images::pulls::remove))
-        .route("/v1/images/{name}/pull", post(images::pulls::pull))
-        .route("/v1/pulls", get(images::pull_progress::list))
-        .route("/v1/images/{name}/manifest", get(images::manifest))
-        .route("/v1/blobs/gc", post(images::pulls::collect))
-        .route("/v1/blobs/{digest}", get(images::blob))
-        .route("/v1/blobs/{digest}/turn", post(images::turn))
-        .route("/v1/registries/gate", post(images::gate::decide))
-        .route("/v1/volumes", get(volumes::list).post(volumes::make))
-        .route("/v1/volumes/{name}", get(volumes::one).delete(volumes::remove))
-        .route("/v1/volumes/{name}/release", post(volumes::release))
-        .route("/v1/volumes/{name}/copy", get(volumes::copy))
-        .route("/v1/logins", get(images::logins::list))
-        .route("/v1/logins/{registry}", put(images::logins::set).delete(images::logins::remove))
-        .route("/v1/secrets", get(secrets::list))
-        .route("/v1/secrets/{name}", put(secrets::set).delete(secrets::remove))
-        .route("/v1/secrets/{name}/compare", post(secrets::compare))
-        .route("/v1/events", get(cluster::events::list))
-        .route("/v1/explain/{name}", get(apps::explain::explain))
-        .route("/v1/rebalance", get(cluster::rebalance::plan).post(cluster::rebalance::begin))
-        .route("/v1/locks", get(locks::status))
-        .route("/v1/locks/force-new-group", post(locks::force))
-        .route("/v1/ledger", get(apps::explain::ledger))
-        .route("/v1/backup", post(cluster::backup::create))
-        .route("/v1/backup/position", get(cluster::backup::position))
-        .route("/v1/backup/locks", get(cluster::backup::locks))
-        .route("/v1/doctor", get(cluster::doctor::examine))
+    let api = Arc::new(Api {
+        state,
+        watches,
+        validity: validity.clone(),
+        followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+    });
+    let api = Shared::new(api, Arc::new(Caller::anonymous()));
+    let (routes, rules) = routes::build(&api);
+    let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });
+    routes
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)
-        .layer(axum::middleware::from_fn_with_state(api.clone(), http::stamp::stamp))
-        .layer(axum::middleware::from_fn(http::caller::attach))
+        .layer(from_fn_with_state(authorizer, http::authorize::authorize))
+        .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
-        .layer(axum::middleware::from_fn_with_state(authenticator, http::auth::authenticate))
+        .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
 }
 
 async fn unknown_path(request: Request) -> Problem {

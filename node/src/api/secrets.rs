@@ -11,7 +11,6 @@ use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 use super::Shared;
 use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment};
-use super::http::principal::{Identity, Permission};
 
 /// Encrypts and stores secrets.
 pub trait SecretStore: Send + Sync + 'static {
@@ -24,19 +23,16 @@ pub trait SecretStore: Send + Sync + 'static {
     }
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Secrets>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<Secrets>>, Problem> {
     api.answer(|view| Ok(Secrets { secrets: view.secrets() })).await
 }
 
 pub async fn set(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let changed = api.secrets.put(name.clone(), Some(value_of(&body)?)).await?;
     api.answer_with(SecretSet { name, changed }).await
@@ -45,12 +41,10 @@ pub async fn set(
 /// Reports whether setting this value would change the secret.
 pub async fn compare(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let value = value_of(&body)?;
     // Setting a secret replaces a value that cannot be read.
@@ -59,22 +53,15 @@ pub async fn compare(
 }
 
 /// Lists the secrets that changed after an app's services were rolled out.
-pub async fn outdated(
-    api: Shared,
-    identity: Identity,
-    Segment(app): Segment,
-) -> Result<Json<Envelope<OutdatedSecrets>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn outdated(api: Shared, Segment(app): Segment) -> Result<Json<Envelope<OutdatedSecrets>>, Problem> {
     api.answer(move |view| view.outdated_secrets(&app).ok_or_else(|| super::apps::no_such_app(&app))).await
 }
 
 pub async fn remove(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check(&name)?;
     let changed = api.secrets.put(name.clone(), None).await?;
     api.answer_with(SecretSet { name, changed }).await

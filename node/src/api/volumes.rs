@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment, switch};
 use super::http::forward::Duplex;
-use super::http::principal::{Identity, Permission};
+use super::http::principal::Identity;
 use super::tasks::sessions::{bridge, require_upgrade, session_at};
 use super::{Api, Shared};
 
@@ -40,8 +40,7 @@ pub struct VolumeOptions {
     force: bool,
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Volumes>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<Volumes>>, Problem> {
     api.answer(|view| Ok(Volumes { volumes: view.volumes() })).await
 }
 
@@ -52,7 +51,6 @@ pub async fn one(
     Segment(name): Segment,
     Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Look).or_else(|_| identity.may(Permission::Operate))?;
     let at = find(&api, &name, which.machine.as_deref()).await?;
     if at.owner != api.me && at.reachable && !matches!(identity, Identity::Peer(_)) {
         let path = format!("/v1/volumes/{}?machine={}", at.volume.id.hex(), at.owner.hex());
@@ -83,7 +81,6 @@ pub async fn make(
     _: Options<NoOptions>,
     extract::Json(VolumeBody { name, machine }): extract::Json<VolumeBody>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Operate)?;
     let asked = machine.unwrap_or_else(|| api.me.hex());
     let found = api.handle.read(move |brain, now| brain.view(now).find_machine(&asked, Eligible::Up));
     let (peer, row) = found.await.ok_or_else(Problem::going_down)??;
@@ -115,7 +112,6 @@ pub async fn remove(
     Segment(name): Segment,
     Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Operate)?;
     let at = match (find(&api, &name, which.machine.as_deref()).await, awaited(&api, &name).await?) {
         (Err(problem), Some(row)) if problem.body().code == ErrorCode::NotFound => {
             if let Some(service) = row.services.first().filter(|_| !which.force) {
@@ -162,7 +158,6 @@ pub async fn release(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::ChangeApps)?;
     if let Some(row) = awaited(&api, &name).await? {
         return end_wait(&api, identity, row).await;
     }
@@ -186,7 +181,7 @@ async fn awaited(api: &Api, name: &str) -> Result<Option<VolumeRow>, Problem> {
 
 /// Lets the tasks of an awaited volume start.
 async fn end_wait(api: &Api, identity: Identity, row: VolumeRow) -> Result<Response, Problem> {
-    identity.may(Permission::ChangeApps)?;
+    identity.require_client()?;
     api.handle.request(event::Request::VolumeRelease { name: row.name.clone() }).await?;
     Ok(api.answer_with(row).await?.into_response())
 }
@@ -199,7 +194,6 @@ pub async fn copy(
     Options(which): Options<VolumeOptions>,
     request: Request,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Enter)?;
     require_upgrade(&request)?;
     let permit = api.follower()?;
     let at = find(&api, &name, which.machine.as_deref()).await?;

@@ -240,6 +240,7 @@ impl Peer {
         let (leases, leases_wanted) = LeaseManager::new();
         let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
         images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
+        let token_key = identity.clone();
         let ports = Ports {
             me,
             sign: Arc::new(move |bytes| identity.sign(bytes)),
@@ -305,6 +306,7 @@ impl Peer {
             token: listeners.token(),
             closing: closing.clone(),
         });
+        let router = api::with_token_signer(router, token_key);
         tokio::spawn(adapters::network::carry(
             mesh.clone(),
             mesh_events,

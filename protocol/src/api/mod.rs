@@ -12,6 +12,7 @@ mod machines;
 pub mod plan;
 pub mod session;
 mod tasks;
+mod tokens;
 mod typed;
 mod volumes;
 
@@ -25,6 +26,7 @@ pub use invitations::*;
 pub use locks::*;
 pub use machines::*;
 pub use tasks::*;
+pub use tokens::*;
 pub(crate) use typed::HOLD_PREFIX;
 pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
 pub use volumes::*;

@@ -122,6 +122,10 @@ bytes16! {
     KeyId
 }
 bytes16! {
+    /// Identifies a user's API token. It is not secret.
+    TokenId
+}
+bytes16! {
     /// Identifies an invitation to join. Only the inviting peer can check the invitation's secret.
     InvitationId
 }

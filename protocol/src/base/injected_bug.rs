@@ -50,6 +50,8 @@ pub enum InjectedBug {
     AnyoneStops,
     /// An admission that was made without knowledge of a revocation or a removal stays in force.
     KeepVoidAdmissions,
+    /// A token's revocation disappears with the discarded records of a stolen key.
+    LoseRevocations,
     /// Placement ignores the location of volumes.
     ForgetVolumes,
     /// A task starts without the lease or lock that it needs.

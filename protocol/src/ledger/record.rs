@@ -56,6 +56,8 @@ impl Kind {
     pub(crate) const INVITATION: Kind = Kind(41);
     pub(crate) const REVOCATION: Kind = Kind(42);
     pub(crate) const CUTOFF: Kind = Kind(43);
+    pub(crate) const TOKEN: Kind = Kind(52);
+    pub(crate) const TOKEN_REVOCATION: Kind = Kind(53);
     pub(crate) const NAMESPACE: Kind = Kind(51);
 
     /// The name of the kind, or `unknown` for a kind from a later version.
@@ -72,6 +74,8 @@ impl Kind {
             Kind::INVITATION => "invitation",
             Kind::REVOCATION => "revocation",
             Kind::CUTOFF => "cutoff",
+            Kind::TOKEN => "token",
+            Kind::TOKEN_REVOCATION => "token revocation",
             Kind::VOLUME => "volume",
             Kind::IMAGE => "image",
             Kind::NAMESPACE => "namespace",

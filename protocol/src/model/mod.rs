@@ -30,6 +30,7 @@ pub mod schedule;
 pub mod secret;
 pub mod singleton;
 pub mod task;
+pub mod token;
 pub mod volume;
 
 pub use app::{AppSpec, OnLost, PortSpec, PullPolicy, Restart, ServiceSpec};

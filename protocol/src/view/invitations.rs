@@ -86,7 +86,8 @@ impl View<'_> {
         self.brain.revoked_by_removal(peer).into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Warnings about the invitations that a machine could still present after its removal.
+    /// Warnings about the invitations that a machine could still present after its removal, and about the tokens
+    /// that the removal invalidates.
     pub(super) fn removal_warnings(&self, peer: &PeerId) -> Vec<String> {
         let (name, state) = (self.name_of(peer), self.brain.state());
         let own: Vec<InvitationId> =
@@ -108,6 +109,7 @@ impl View<'_> {
                 listed(others.iter().map(InvitationId::hex))
             ));
         }
+        warnings.extend(self.token_warning(peer));
         let older = state.older_than(PROTOCOL_SAFETY);
         let revoked = self.brain.revoked_by_removal(peer);
         for (_, inviter) in revoked.iter().filter(|(_, inviter)| older.contains(inviter)) {

@@ -24,6 +24,7 @@ mod rebalance;
 mod rights;
 pub mod snapshot;
 mod tasks;
+mod tokens;
 mod versions;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub use endpoints::{Endpoint, Endpoints};
 pub use lookup::{Eligible, LookupError};
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
+pub use tokens::{TokenChecker, TokenFault};
 
 /// A read-only view of a brain at one moment.
 #[derive(Clone, Copy, Debug)]

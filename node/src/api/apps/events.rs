@@ -21,7 +21,6 @@ use super::validate::check_app_name;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::http::principal::{Identity, Permission};
 use crate::api::tasks::watch::Watcher;
 use crate::api::{Api, Shared};
 
@@ -37,12 +36,10 @@ pub struct ListOptions {
 
 pub async fn list(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     Options(options): Options<ListOptions>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Look)?;
     check_app_name(&app)?;
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let sse = header(header::ACCEPT.as_str()).is_some_and(|kinds| kinds.contains(SSE));

@@ -10,14 +10,13 @@ use rialto_protocol::view::explain::{ExplainError, Subject};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::{encode, error_response};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 
 /// Content type of a ledger snapshot: CBOR (RFC 8949).
 const CBOR: HeaderValue = HeaderValue::from_static("application/cbor");
 
 pub async fn explain(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
-    identity.may(Permission::Explain)?;
     let subject = Subject::of(&name);
     let asked = subject.clone();
     let steward = api.handle.read(move |brain, now| {
@@ -64,8 +63,7 @@ async fn explain_locally(
     .await
 }
 
-pub async fn ledger(api: Shared, identity: Identity) -> Result<Response, Problem> {
-    identity.may(Permission::ReadLedger)?;
+pub async fn ledger(api: Shared) -> Result<Response, Problem> {
     let snapshot = api.handle.read(|brain, now| brain.view(now).snapshot());
     let snapshot = snapshot.await.ok_or_else(Problem::going_down)?;
     // The snapshot shares its records with the brain. Encode it here, off the brain's thread.

@@ -27,7 +27,7 @@ use serde::Deserialize;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::tasks::progress::{Target, is_finished, is_running};
 use crate::api::tasks::{Until, wait as wait_for};
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
@@ -35,13 +35,11 @@ use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 /// The pseudo-image that runs the host's own programs. Every machine has it.
 pub const HOST: &str = "host";
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Apps>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<Apps>>, Problem> {
     api.answer(|view| Ok(Apps { apps: view.apps() })).await
 }
 
-pub async fn one(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn one(api: Shared, Segment(name): Segment) -> Result<Json<Envelope<App>>, Problem> {
     api.answer(move |view| view.app(&name).ok_or_else(|| no_such_app(&name))).await
 }
 
@@ -52,7 +50,6 @@ pub async fn deploy(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<DeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&body.spec)?;
     let DeployBody { change, spec, resolve, asked } = body;
@@ -86,7 +83,6 @@ pub async fn remove(
     Segment(app): Segment,
     Options(options): Options<ChangeOptions>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let change = options.change.ok_or_else(|| {
         Problem::invalid("removing an app requires a change id, which makes retries safe")
@@ -103,7 +99,6 @@ pub async fn scale(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<ScaleBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_replicas(body.replicas)?;
     if let Some(service) = &body.service {
@@ -129,7 +124,6 @@ pub async fn restart(
     Segment(app): Segment,
     Options(RestartOptions { change, service }): Options<RestartOptions>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     if let Some(service) = &service {
         check_service_name(service)?;
@@ -151,7 +145,6 @@ pub async fn history(
     Segment(app): Segment,
     Options(HistoryOptions { all }): Options<HistoryOptions>,
 ) -> Result<Json<Envelope<TypedHistory>>, Problem> {
-    identity.may(Permission::Look)?;
     api.answer(move |view| view.typed_history(&app, all).ok_or_else(|| no_such_app(&app))).await
 }
 
@@ -162,7 +155,6 @@ pub async fn rollback(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<RollbackBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     let RollbackBody { change, to } = body;
     let is_beginning = (4..=32).contains(&to.len()) && to.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -184,11 +176,9 @@ pub struct WaitOptions {
 
 pub async fn wait(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Envelope<Tasks>>, Problem> {
-    identity.may(Permission::Look)?;
     let WaitOptions { service, until, timeout_ms } = options;
     let (asked, meant) = (app.clone(), service.clone());
     let placement_error = api.handle.read(move |brain, now| {

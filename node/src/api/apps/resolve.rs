@@ -15,7 +15,7 @@ use super::HOST;
 use super::validate::{check_app_name, check_spec};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, Options, Segment, switch};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 use crate::executor::images::LookupError;
 
@@ -42,7 +42,6 @@ pub async fn resolve(
     Options(ResolveOptions { check }): Options<ResolveOptions>,
     extract::Json(ImagesBody { spec, resolve }): extract::Json<ImagesBody>,
 ) -> Result<Json<Envelope<Resolved>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check_app_name(&app)?;
     check_spec(&spec)?;
     if check {

@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, switch};
 use crate::api::http::forward::{self, CallError};
-use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 use crate::backup::{Backup, BackupError, Key, Origin, PlainSecret};
 
@@ -47,11 +46,9 @@ static RUNNING: Semaphore = Semaphore::const_new(1);
 
 pub async fn create(
     api: Shared,
-    identity: Identity,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<BackupBody>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::ChangeApps)?;
     let BackupBody { passphrase, allow_stale, .. } = body;
     if passphrase.is_empty() {
         return Err(Problem::invalid("the passphrase is empty").at("passphrase"));
@@ -89,8 +86,7 @@ pub async fn create(
 }
 
 /// `GET /v1/backup/position`: how far this peer has read each member's records.
-pub async fn position(api: Shared, identity: Identity) -> Result<Json<Vec<(String, u64)>>, Problem> {
-    identity.may(Permission::Operate)?;
+pub async fn position(api: Shared) -> Result<Json<Vec<(String, u64)>>, Problem> {
     let position = view(&api, |view| view.ledger_position()).await?;
     Ok(Json(position.into_iter().map(|(owner, seq)| (owner.hex(), seq)).collect()))
 }
@@ -104,12 +100,7 @@ pub struct LocksOptions {
 }
 
 /// `GET /v1/backup/locks`: this voter's copy of the lock store, as CBOR.
-pub async fn locks(
-    api: Shared,
-    identity: Identity,
-    Options(options): Options<LocksOptions>,
-) -> Result<Vec<u8>, Problem> {
-    identity.may(Permission::Lock)?;
+pub async fn locks(api: Shared, Options(options): Options<LocksOptions>) -> Result<Vec<u8>, Problem> {
     let unreachable = |why: String| Problem::new(ErrorCode::Unreachable, why);
     let group = voter(&api).ok_or_else(|| unreachable("it is no longer a voter".into()))?;
     let store = local_store(group, options.stale).await.map_err(unreachable)?;

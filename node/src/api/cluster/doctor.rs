@@ -8,7 +8,6 @@ use axum::Json;
 use rialto_protocol::api::{Check, Doctor, Envelope};
 
 use crate::api::http::error::Problem;
-use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 use crate::dns;
 use crate::executor::process::mask;
@@ -33,8 +32,7 @@ const DISK_BYTES_LOW: u64 = 1 << 30;
 /// The start of 2025, in Unix milliseconds. A clock that shows an earlier time is wrong.
 const CLOCK_EARLIEST: u64 = 1_735_689_600_000;
 
-pub async fn examine(api: Shared, identity: Identity) -> Result<Json<Envelope<Doctor>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
     let data = api.here.data.clone();
     let local = tokio::task::spawn_blocking(move || vec![privileges(), kernel(), cgroups(), disk(&data)]);
     let mut checks = local.await.unwrap_or_default();

@@ -11,7 +11,6 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 
 /// The API's interface to the local event log.
@@ -31,12 +30,7 @@ pub struct ListOptions {
     after: u64,
 }
 
-pub async fn list(
-    api: Shared,
-    identity: Identity,
-    Options(options): Options<ListOptions>,
-) -> Result<Response, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result<Response, Problem> {
     if !options.follow {
         let events = api.events.after(options.after);
         return Ok(api.answer_with(EventRows { events }).await?.into_response());

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 
 /// The response to a confirmation.
 #[derive(Serialize)]
@@ -27,7 +27,6 @@ pub async fn confirm(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Operate)?;
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| {
         let (peer, row) = brain.view(now).find_machine(&asked, Eligible::Up)?;

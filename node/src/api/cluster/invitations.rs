@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 use crate::invitation;
 
@@ -50,7 +50,6 @@ pub async fn create(
     _: Options<NoOptions>,
     extract::Json(CreateBody { ttl_seconds, uses, reusable }): extract::Json<CreateBody>,
 ) -> Result<Json<Envelope<IssuedInvitation>>, Problem> {
-    identity.may(Permission::Invite)?;
     if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
         return Err(Problem::invalid("the invitation TTL must be between one second and one year").at("ttl_seconds"));
     }
@@ -75,23 +74,16 @@ pub async fn create(
     Ok(answer)
 }
 
-pub async fn list(
-    api: Shared,
-    identity: Identity,
-    _: Options<NoOptions>,
-) -> Result<Json<Envelope<Invitations>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Invitations>>, Problem> {
     api.answer(|view| Ok(view.invitations())).await
 }
 
 /// Revokes an invitation that is given by its id, a prefix of that, or its token.
 pub async fn revoke(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<RevokedInvitation>>, Problem> {
-    identity.may(Permission::Invite)?;
     catch_up(&api).await?;
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);

@@ -12,10 +12,10 @@ use rialto_protocol::event;
 use rialto_protocol::view::{Eligible, View};
 use serde::{Deserialize, Serialize};
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment, switch};
-use crate::api::http::principal::{Identity, Permission};
-use crate::api::{Api, Shared};
+use crate::api::http::principal::Identity;
 
 /// The health check fails if the brain does not respond within this time.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,15 +54,13 @@ pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
     answer.map_err(|problem| problem.with_status(axum::http::StatusCode::SERVICE_UNAVAILABLE))
 }
 
-pub async fn version(api: Shared, identity: Identity) -> Result<Json<Envelope<Version>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
     let version = env!("CARGO_PKG_VERSION").to_string();
     let protocol = rialto_protocol::wire::PROTOCOL;
     api.answer_with(Version { version, protocol, machine: api.machine.clone() }).await
 }
 
-pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<TypedStatus>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem> {
     let mut warnings = super::disk::warnings(&api).await;
     warnings.extend(super::disk::unrecorded_volumes(&api).await);
     warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
@@ -84,8 +82,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<Typ
     .await
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Machines>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<Machines>>, Problem> {
     let me = api.me.hex();
     api.answer(move |view| {
         let mut machines = view.machines();
@@ -122,12 +119,7 @@ pub struct Unfrozen {
     pub released: u32,
 }
 
-pub async fn unfreeze(
-    api: Shared,
-    identity: Identity,
-    _: Options<NoOptions>,
-) -> Result<Json<Envelope<Unfrozen>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
+pub async fn unfreeze(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Unfrozen>>, Problem> {
     let held = api.handle.read(|brain, now| brain.view(now).status().holding_back);
     let released = held.await.ok_or_else(Problem::going_down)?;
     api.handle.request(event::Request::Unfreeze).await?;
@@ -161,7 +153,6 @@ pub async fn remove(
     Segment(name): Segment,
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Removed>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     super::invitations::catch_up(&api).await?;
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
@@ -194,8 +185,7 @@ pub fn removal_target(view: View<'_>, name: &str, force: bool) -> Result<(PeerId
 }
 
 /// Starts or ends a drain. The request is forwarded to the machine, which is the only writer of its record.
-async fn set_draining(api: &Api, identity: Identity, name: String, on: bool) -> Result<Response, Problem> {
-    identity.may(Permission::Operate)?;
+async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) -> Result<Response, Problem> {
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| brain.view(now).find_machine(&asked, Eligible::Up));
     let (peer, row) = found.await.ok_or_else(Problem::going_down)??;

@@ -16,7 +16,6 @@ use rialto_protocol::base::time::Now;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
-use crate::api::http::principal::{Identity, Permission};
 
 /// The response's content type: OpenMetrics text.
 const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -60,8 +59,7 @@ impl Metric {
     }
 }
 
-pub async fn metrics(api: Shared, identity: Identity) -> Result<Response, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn metrics(api: Shared) -> Result<Response, Problem> {
     let mut figures = api.handle.read(brain_metrics).await.ok_or_else(Problem::going_down)?;
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let name = "rialto_refused";

@@ -7,21 +7,14 @@ use rialto_protocol::event;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options};
-use crate::api::http::principal::{Identity, Permission};
 
 /// Returns the planned moves and their expected effect.
-pub async fn plan(api: Shared, identity: Identity) -> Result<Json<Envelope<Rebalance>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn plan(api: Shared) -> Result<Json<Envelope<Rebalance>>, Problem> {
     api.answer(|view| Ok(view.rebalance().0)).await
 }
 
 /// Starts the planned moves. Each steward moves one task of an app at a time.
-pub async fn begin(
-    api: Shared,
-    identity: Identity,
-    _: Options<NoOptions>,
-) -> Result<Json<Envelope<Rebalance>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
+pub async fn begin(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Rebalance>>, Problem> {
     let planned = api.handle.read(|brain, now| brain.view(now).rebalance());
     let (mut plan, moves) = planned.await.ok_or_else(Problem::going_down)?;
     if !moves.is_empty() {

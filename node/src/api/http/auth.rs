@@ -4,15 +4,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State as Shared};
-use axum::http::{HeaderMap, Uri, header};
+use axum::http::{Extensions, HeaderMap, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::token::{Authority, TOKEN_PREFIX};
+use rialto_protocol::view::TokenFault;
+use tokio_util::sync::CancellationToken;
 
+use super::caller::Credential;
 use super::error::Problem;
+use super::lifetime::task_ended;
 use super::principal::Identity;
 use super::token::Token;
+use super::validity::{Validity, verified};
 
 /// The transport that a request arrived on. The listener stores it in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +29,11 @@ pub enum Transport {
     Mesh(PeerId),
 }
 
+/// Marks a TCP request that arrived over TLS, in the request's extensions. Its `Host` may be any name, because the
+/// client has checked that name against the certificate.
+#[derive(Clone, Copy, Debug)]
+pub struct OverTls;
+
 /// The settings for authenticating TCP requests.
 #[derive(Debug)]
 pub struct Authenticator {
@@ -31,48 +42,82 @@ pub struct Authenticator {
     pub token: Option<Token>,
 }
 
-/// Attaches an [`Identity`] to the request, or rejects the request.
+/// Attaches an [`Identity`] and a valid [`Credential`] to the request, or rejects the request.
 pub async fn authenticate(
-    Shared(authenticator): Shared<Arc<Authenticator>>,
+    Shared((authenticator, validity)): Shared<(Arc<Authenticator>, Arc<Validity>)>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let transport = request.extensions().get::<Transport>().copied();
-    match authenticator.identify(transport, request.uri(), request.headers()) {
-        Ok(identity) => {
-            if let Some(identity) = identity {
-                request.extensions_mut().insert(identity);
+    match authenticator.identify(request.extensions(), request.uri(), request.headers()) {
+        Ok(Some((identity, credential))) => {
+            if let Err(problem) = validity.check(&credential.authority, None).await {
+                return problem.into_response();
             }
-            next.run(request).await
+            request.extensions_mut().insert(identity);
+            request.extensions_mut().insert(credential);
         }
-        Err(problem) => problem.into_response(),
+        Ok(None) => {}
+        Err(problem) => return problem.into_response(),
     }
+    next.run(request).await
+}
+
+/// The credential of a party that may do everything.
+fn operator(identity: Identity) -> (Identity, Credential) {
+    (identity, Credential::new(Authority::Operator { user: identity.name() }))
+}
+
+/// The credential of a signed token. Only its signature is checked here.
+fn token_holder(text: &str) -> Result<(Identity, Credential), Problem> {
+    let grant = verified(text).ok_or(TokenFault::Invalid)?;
+    Ok((Identity::Token, Credential::new(Authority::Token(Arc::new(grant)))))
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 impl Authenticator {
+    /// Returns `None` for the health check over TCP, which needs no credentials.
     fn identify(
         &self,
-        transport: Option<Transport>,
+        extensions: &Extensions,
         uri: &Uri,
         headers: &HeaderMap,
-    ) -> Result<Option<Identity>, Problem> {
-        match transport {
-            None => Err(Problem::new(ErrorCode::Unauthorized, "the request is not authenticated")),
-            Some(Transport::Socket(user)) => Ok(Some(Identity::Administrator(user))),
-            Some(Transport::Mesh(peer)) => Ok(Some(Identity::Peer(peer))),
-            Some(Transport::Tcp) => {
-                self.check_host(uri, headers)?;
-                if uri.path() == "/v1/healthz" {
-                    return Ok(None);
-                }
-                self.check_token(headers).map(|()| Some(Identity::Token))
-            }
+    ) -> Result<Option<(Identity, Credential)>, Problem> {
+        if let Some(credential) = extensions.get::<Credential>() {
+            return match credential.ended.as_ref().is_some_and(CancellationToken::is_cancelled) {
+                true => Err(task_ended()),
+                false => Ok(Some((Identity::Token, credential.clone()))),
+            };
         }
+        let signed = bearer(headers).filter(|token| token.starts_with(TOKEN_PREFIX));
+        let found = match extensions.get::<Transport>().copied() {
+            None => return Err(Problem::new(ErrorCode::Unauthorized, "the request is not authenticated")),
+            Some(Transport::Socket(user)) => match signed {
+                Some(token) => token_holder(token)?,
+                None => operator(Identity::Administrator(user)),
+            },
+            Some(Transport::Mesh(peer)) => match Credential::forwarded(headers)? {
+                Some(credential) => (Identity::Peer(peer), credential),
+                None => operator(Identity::Peer(peer)),
+            },
+            Some(Transport::Tcp) => {
+                self.check_host(uri, headers, extensions.get::<OverTls>().is_some())?;
+                match signed {
+                    _ if uri.path() == "/v1/healthz" => return Ok(None),
+                    Some(token) => token_holder(token)?,
+                    None => self.check_token(headers).map(|()| operator(Identity::Token))?,
+                }
+            }
+        };
+        Ok(Some(found))
     }
 
     /// Checks `Host` and `Origin`. This blocks DNS rebinding, and cross-origin requests from the browser of a user who
     /// holds the token.
-    fn check_host(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    fn check_host(&self, uri: &Uri, headers: &HeaderMap, is_tls: bool) -> Result<(), Problem> {
         let one = |name| {
             let mut values = headers.get_all(name).iter();
             match (values.next(), values.next()) {
@@ -92,7 +137,7 @@ impl Authenticator {
             (None, Ok(Some(host))) => host,
             _ => return denied("Host", ""),
         };
-        if !self.is_this_machine(host) {
+        if !is_tls && !self.is_this_machine(host) {
             return denied("Host", host);
         }
         match one(header::ORIGIN) {
@@ -126,15 +171,11 @@ impl Authenticator {
     }
 
     fn check_token(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let presented = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let presented = presented.and_then(|value| value.split_once(' '));
-        let presented =
-            presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
-        match (presented, &self.token) {
+        match (bearer(headers), &self.token) {
             (Some(presented), Some(token)) if token.is(presented) => Ok(()),
             (Some(_), _) => Err(Problem::new(ErrorCode::Unauthorized, "the API token is not valid for this peer")),
             (None, _) => Err(Problem::new(ErrorCode::Unauthorized, "requests over TCP require an API token")
-                .hint("send `Authorization: Bearer TOKEN` with the contents of the peer's DATA/api-token")),
+                .hint("send `Authorization: Bearer TOKEN` with a token from `rialto token create`, or the peer's DATA/api-token")),
         }
     }
 }
@@ -149,6 +190,21 @@ mod tests {
 
     fn authenticator() -> Authenticator {
         Authenticator { machine: "m1".into(), token: Some(Token::of("secret").unwrap()) }
+    }
+
+    impl Authenticator {
+        fn identity(
+            &self,
+            transport: Option<Transport>,
+            uri: &Uri,
+            headers: &HeaderMap,
+        ) -> Result<Option<Identity>, Problem> {
+            let mut extensions = Extensions::new();
+            if let Some(transport) = transport {
+                extensions.insert(transport);
+            }
+            Ok(self.identify(&extensions, uri, headers)?.map(|(identity, _)| identity))
+        }
     }
 
     fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
@@ -167,11 +223,11 @@ mod tests {
         ];
         for (transport, identity) in cases {
             assert_eq!(
-                authenticator().identify(transport, &"/v1/status".parse().unwrap(), &HeaderMap::new()),
+                authenticator().identity(transport, &"/v1/status".parse().unwrap(), &HeaderMap::new()),
                 Ok(identity)
             );
         }
-        assert!(authenticator().identify(None, &"/v1/status".parse().unwrap(), &HeaderMap::new()).is_err());
+        assert!(authenticator().identity(None, &"/v1/status".parse().unwrap(), &HeaderMap::new()).is_err());
     }
 
     #[test]
@@ -205,7 +261,7 @@ mod tests {
             ("http://evil.example/v1/status", &[host, ok], 403),
         ];
         for (uri, pairs, status) in cases {
-            let got = authenticator().identify(Some(Transport::Tcp), &uri.parse().unwrap(), &headers(pairs));
+            let got = authenticator().identity(Some(Transport::Tcp), &uri.parse().unwrap(), &headers(pairs));
             assert_eq!(got.map_or_else(|problem| problem.status().as_u16(), |_| 200), *status, "{uri} {pairs:?}");
         }
     }
@@ -214,6 +270,6 @@ mod tests {
     fn tcp_is_closed_without_a_configured_token() {
         let authenticator = Authenticator { machine: "m1".into(), token: None };
         let headers = headers(&[("host", "localhost"), ("authorization", "Bearer ")]);
-        assert!(authenticator.identify(Some(Transport::Tcp), &"/v1/status".parse().unwrap(), &headers).is_err());
+        assert!(authenticator.identity(Some(Transport::Tcp), &"/v1/status".parse().unwrap(), &headers).is_err());
     }
 }

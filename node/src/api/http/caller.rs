@@ -1,42 +1,109 @@
-//! The caller of a request: the user, the role and the namespace that the request acts in.
+//! The caller of a request: its credential, and the namespace that the request acts in.
 
-use axum::extract::Request;
-use axum::http::Uri;
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::future::BoxFuture;
+use rialto_protocol::base::codec::{decode, encode};
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::namespace_fault;
+use rialto_protocol::model::token::Authority;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 
 use super::error::Problem;
-use super::principal::Identity;
+use super::forward::{CallError, Peers};
 
-/// The authenticated caller of a request.
+/// The header in which a peer names the caller that it acts for. Only requests from the mesh are searched for it.
+const CALLER_HEADER: HeaderName = HeaderName::from_static("rialto-caller");
+
+/// The result of authentication. A listener that knows its client puts one in the request's extensions, and the
+/// request then needs no token.
+#[derive(Clone, Debug)]
+pub struct Credential {
+    pub(super) authority: Authority,
+    /// The namespace of a forwarded request.
+    pub(super) namespace: Option<String>,
+    /// Cancelled when the credential ends.
+    pub(super) ended: Option<CancellationToken>,
+}
+
+impl Credential {
+    pub(super) fn new(authority: Authority) -> Self {
+        Self { authority, namespace: None, ended: None }
+    }
+
+    /// The credential of a task. Cancelling `ended` refuses its requests and ends its streams and sessions.
+    pub fn of_task(scope: Scope, ended: CancellationToken) -> Self {
+        Self { ended: Some(ended), ..Self::new(Authority::Task(scope)) }
+    }
+
+    /// Reads the credential that a peer forwarded. A peer sends none if it acts for itself or is of release 0.1.0.
+    pub(super) fn forwarded(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+        let Some(value) = headers.get(CALLER_HEADER) else { return Ok(None) };
+        let forwarded = URL_SAFE_NO_PAD.decode(value.as_bytes()).ok().and_then(|bytes| decode(&bytes).ok());
+        let Forwarded { authority, namespace } =
+            forwarded.ok_or_else(|| Problem::invalid("cannot parse the caller of the forwarded request"))?;
+        Ok(Some(Self { namespace: Some(namespace), ..Self::new(authority) }))
+    }
+}
+
+/// The value of [`CALLER_HEADER`], which is CBOR in base64. It holds no signature, so it is useless as a token.
+#[derive(Serialize, Deserialize)]
+struct Forwarded {
+    authority: Authority,
+    namespace: String,
+}
+
+/// The authorized caller of a request.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub scope: Scope,
     /// Whether the caller administers the whole cluster, rather than some namespaces.
     pub is_cluster_admin: bool,
+    pub authority: Authority,
+    /// Whether the request named its namespace.
+    pub names_namespace: bool,
+    pub(super) ended: Option<CancellationToken>,
 }
 
 impl Caller {
     /// A caller who has not authenticated.
     pub fn anonymous() -> Self {
-        Self { scope: Scope::new(NAMESPACE, "anonymous", Role::Viewer), is_cluster_admin: false }
+        Self::new(Credential::new(Authority::Task(Scope::new(NAMESPACE, "anonymous", Role::Viewer))), NAMESPACE.into())
+    }
+
+    pub(super) fn new(Credential { authority, namespace: named, ended }: Credential, namespace: String) -> Self {
+        let (scope, is_cluster_admin) =
+            (Scope::new(namespace, authority.user(), authority.role()), authority.is_cluster_admin());
+        Self { scope, is_cluster_admin, authority, names_namespace: named.is_some(), ended }
     }
 }
 
-/// Attaches the [`Caller`] to an authenticated request.
-pub async fn attach(mut request: Request, next: Next) -> Response {
-    let namespace = match take_namespace(request.uri_mut()) {
-        Ok(namespace) => namespace.unwrap_or_else(|| NAMESPACE.into()),
-        Err(problem) => return problem.into_response(),
-    };
-    if let Some(identity) = request.extensions().get::<Identity>() {
-        let caller = Caller { scope: Scope::new(namespace, identity.name(), Role::Admin), is_cluster_admin: true };
-        request.extensions_mut().insert(std::sync::Arc::new(caller));
+/// Sends requests to other peers on behalf of a caller.
+pub struct OnBehalf {
+    pub peers: Arc<dyn Peers>,
+    pub caller: Arc<Caller>,
+}
+
+impl Peers for OnBehalf {
+    fn call_within(
+        &self,
+        time: Duration,
+        peer: PeerId,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
+        let (authority, namespace) = (self.caller.authority.clone(), self.caller.scope.namespace.clone());
+        let text = URL_SAFE_NO_PAD.encode(encode(&Forwarded { authority, namespace }));
+        request.headers_mut().insert(CALLER_HEADER, HeaderValue::try_from(text).expect("base64 is valid in a header"));
+        self.peers.call_within(time, peer, request)
     }
-    next.run(request).await
 }
 
 /// Removes the parameter `namespace` from a query and returns its value. A valid name needs no percent-encoding.

@@ -1,19 +1,24 @@
 //! The HTTP layer that all endpoints share.
 //!
 //! - `listeners` accepts connections.
-//! - `auth` authenticates requests with the API `token`, and `principal` authorizes them.
+//! - `auth` authenticates requests by their transport (`principal`), the peer's API `token` or a signed token.
+//! - `validity` checks signed tokens, and `lifetime` ends the requests whose token is no longer valid.
+//! - `authorize` checks a request against its route's rule and attaches the `caller`.
 //! - `extract` and `upload` read requests.
 //! - `error`, `stamp` and `ndjson` build responses.
 //! - `forward` sends requests to other peers.
 
 pub mod auth;
+pub mod authorize;
 pub mod caller;
 pub mod error;
 pub mod extract;
 pub mod forward;
+pub mod lifetime;
 pub mod listeners;
 pub mod ndjson;
 pub mod principal;
 pub mod stamp;
 pub mod token;
 pub mod upload;
+pub mod validity;

@@ -11,6 +11,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::error::Problem;
 
+/// The content type of a streaming response.
+pub const MEDIA_TYPE: &str = "application/x-ndjson";
 /// Maximum number of lines queued for a slow client.
 pub const LINES_MAX: usize = 64;
 
@@ -54,7 +56,7 @@ pub fn stream_of(lines: mpsc::Receiver<Bytes>) -> Response {
 /// Builds a response with one JSON value per line.
 fn ndjson(body: Body) -> Response {
     let mut response = Response::new(body);
-    let kind = axum::http::HeaderValue::from_static("application/x-ndjson");
+    let kind = axum::http::HeaderValue::from_static(MEDIA_TYPE);
     response.headers_mut().insert(axum::http::header::CONTENT_TYPE, kind);
     response
 }

@@ -1,4 +1,4 @@
-//! Authorization: the identity of a caller and its permissions.
+//! The kind of party that sent a request: a local user, a client with a token, or another peer.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -29,13 +29,13 @@ static LOOK_UP: Semaphore = Semaphore::const_new(1);
 pub enum Identity {
     /// A user who may open the peer's Unix socket, with the user's name.
     Administrator(&'static str),
-    /// A client that presented the API token over TCP.
+    /// A client that presented a token, or a task with a workload identity.
     Token,
     /// An admitted peer, over the mesh. It acts for users whom it has authenticated.
     Peer(PeerId),
 }
 
-/// The permission that an endpoint requires.
+/// The permissions of release 0.1.0. The router does not use them; its route table states who may call each route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// Read listings, status, documents, events and checks.
@@ -66,11 +66,16 @@ impl Identity {
     /// container access, explanations, locks, machine operations and image downloads.
     pub fn may(self, permission: Permission) -> Result<(), Problem> {
         use Permission::{Enter, Explain, FetchImage, Lock, Operate, ReadLogs};
+        match permission {
+            ReadLogs | Enter | Explain | Lock | Operate | FetchImage => Ok(()),
+            _ => self.require_client(),
+        }
+    }
+
+    /// Rejects a request from another peer.
+    pub(crate) fn require_client(self) -> Result<(), Problem> {
         match self {
             Identity::Administrator(_) | Identity::Token => Ok(()),
-            Identity::Peer(_) if matches!(permission, ReadLogs | Enter | Explain | Lock | Operate | FetchImage) => {
-                Ok(())
-            }
             Identity::Peer(_) => {
                 Err(Problem::new(ErrorCode::Denied, format!("{} is not permitted to make this request", self.name())))
             }

@@ -13,7 +13,6 @@ use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract;
 use crate::api::http::forward::{CallError, Peers, SMALL_BYTES_MAX, succeeded};
-use crate::api::http::principal::{Identity, Permission};
 use crate::executor::images::gate::{Decision, Query};
 
 /// The timeout of a query. It is short because a deploy may be waiting.
@@ -21,10 +20,8 @@ const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub async fn decide(
     api: Shared,
-    identity: Identity,
     extract::Json(query): extract::Json<Query>,
 ) -> Result<Json<Envelope<Decision>>, Problem> {
-    identity.may(Permission::FetchImage)?;
     api.answer_with(api.turns.gate.handle(query, Instant::now())).await
 }
 

@@ -11,12 +11,11 @@ use super::check_new_name;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::encode;
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{ImageError, Shared};
 
 /// `GET /v1/images/{name}`. The request is forwarded if this machine does not have the image.
 pub async fn inspect(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
-    identity.may(Permission::Look).or_else(|_| identity.may(Permission::FetchImage))?;
     check_new_name(&name)?;
     // Never forward a peer's request: two peers that lack the image would loop.
     let is_forwarded = matches!(identity, Identity::Peer(_));

@@ -8,13 +8,11 @@ use serde::Deserialize;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, switch};
-use crate::api::http::principal::{Identity, Permission};
 
 /// Maximum length of a user name or password. It is large because a password may be a token.
 const BYTES_MAX: usize = 16 << 10;
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<Logins>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<Logins>>, Problem> {
     api.answer(|view| Ok(Logins { logins: view.logins() })).await
 }
 
@@ -29,12 +27,10 @@ pub struct Setting {
 
 pub async fn set(
     api: Shared,
-    identity: Identity,
     Segment(registry): Segment,
     Options(setting): Options<Setting>,
     extract::Json(body): extract::Json<LoginBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     if let Some(fault) = login_fault(&registry) {
         let next_step = "use an address that every machine can reach, or set 'registries.credentials' on each machine";
         return Err(Problem::invalid(fault).at("registry").hint(next_step));
@@ -56,11 +52,9 @@ pub async fn set(
 
 pub async fn remove(
     api: Shared,
-    identity: Identity,
     Segment(registry): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<LoginRow>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
     check(&registry)?;
     let registry = canonical_registry(&registry).to_string();
     let asked = registry.clone();

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use crate::api::apps::validate::check_image_name;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::http::upload::Upload;
 use crate::api::{Api, Shared};
 use crate::executor::images::{Digest, LookupError};
@@ -145,8 +145,7 @@ impl From<ImageError> for Problem {
     }
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<ImageRows>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<ImageRows>>, Problem> {
     api.answer(|view| Ok(ImageRows { images: view.images() })).await
 }
 
@@ -165,7 +164,6 @@ pub async fn import(
     body: Body,
 ) -> Result<Json<Envelope<ImageRow>>, Problem> {
     let archive = Upload::new(body);
-    identity.may(Permission::ImportImage)?;
     for name in [&name, &fallback].into_iter().flatten() {
         check_new_name(name)?;
     }
@@ -194,8 +192,7 @@ pub async fn announce_image(api: &Api, image: Imported) -> Result<ImageRow, Prob
     Ok(ImageRow { name, digest, bytes, machines: vec![api.machine.clone()] })
 }
 
-pub async fn manifest(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
-    identity.may(Permission::FetchImage)?;
+pub async fn manifest(api: Shared, Segment(name): Segment) -> Result<Response, Problem> {
     check_image_name(&name)?;
     let Manifest { digest, media_type, bytes } = api.images.manifest(name).await?;
     Ok(([(header::CONTENT_TYPE.as_str(), media_type), ("digest", digest)], bytes).into_response())
@@ -214,7 +211,6 @@ pub async fn blob(
     Segment(digest): Segment,
     Options(BlobOptions { image, bytes }): Options<BlobOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::FetchImage)?;
     Digest::parse(&digest).ok_or_else(no_digest)?;
     let Blob { bytes, data } = match (image, bytes) {
         (Some(image), Some(bytes)) => {
@@ -242,7 +238,6 @@ pub async fn turn(
     Segment(digest): Segment,
     Options(TurnOptions { failed }): Options<TurnOptions>,
 ) -> Result<Json<Envelope<BlobDownloader>>, Problem> {
-    identity.may(Permission::FetchImage)?;
     let digest = Digest::parse(&digest).ok_or_else(no_digest)?;
     let requester = match identity {
         Identity::Peer(peer) => peer,

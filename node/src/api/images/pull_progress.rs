@@ -11,7 +11,7 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
 use crate::api::http::forward::read;
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 
 /// Maximum number of machines queried, all concurrently. A longer list would not be useful.
@@ -29,7 +29,6 @@ pub async fn list(
     identity: Identity,
     Options(ListOptions { app }): Options<ListOptions>,
 ) -> Result<Json<Envelope<Pulls>>, Problem> {
-    identity.may(Permission::ReadLogs)?;
     let pulls = match app {
         Some(app) => of_app(&api, app).await?,
         None => here(&api),

@@ -20,7 +20,7 @@ use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment, switch};
 use crate::api::http::forward::encode;
 use crate::api::http::ndjson::{Lines, stream_of};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 
 /// Interval between progress lines for a layer.
@@ -38,13 +38,7 @@ pub struct Machine {
 }
 
 /// `POST /v1/images/{name}/pull`: pulls an image to this machine and streams the progress.
-pub async fn pull(
-    api: Shared,
-    identity: Identity,
-    Segment(name): Segment,
-    _: Options<NoOptions>,
-) -> Result<Response, Problem> {
-    identity.may(Permission::ImportImage)?;
+pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Response, Problem> {
     check_new_name(&name)?;
     let permit = api.follower()?;
     let (me, whole) = (api.me, api.images.whole_name(&name));
@@ -131,14 +125,13 @@ pub async fn remove(
     Segment(name): Segment,
     Options(RemoveOptions { here, force }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Freed>>, Problem> {
-    identity.may(Permission::Operate)?;
     check_new_name(&name)?;
     if here {
         let row = announce_removed(&api, api.images.remove(name).await?).await?;
         return api.answer_with(Freed { machines: vec![row] }).await;
     }
     // Only users may fan out. A peer must contact each machine itself.
-    identity.may(Permission::ChangeApps)?;
+    identity.require_client()?;
     let asked = name.clone();
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
@@ -173,14 +166,13 @@ pub async fn collect(
     identity: Identity,
     Options(CollectOptions { here, unused_ms }): Options<CollectOptions>,
 ) -> Result<Json<Envelope<Freed>>, Problem> {
-    identity.may(Permission::Operate)?;
     let unused_for = unused_ms.map(Duration::from_millis);
     if here {
         let row = announce_removed(&api, api.images.collect(unused_for).await?).await?;
         return api.answer_with(Freed { machines: vec![row] }).await;
     }
     // Only users may fan out. A peer must contact each machine itself.
-    identity.may(Permission::ChangeApps)?;
+    identity.require_client()?;
     let all = api.handle.read(|brain, now| {
         let view = brain.view(now);
         let keeping = view.machines().into_iter().filter(|row| !matches!(row.state.as_str(), "down" | "left"));

@@ -16,7 +16,6 @@ use serde::Deserialize;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
-use crate::api::http::principal::{Identity, Permission};
 
 /// The query of `POST /v1/locks/force-new-group`.
 #[derive(Deserialize)]
@@ -27,8 +26,7 @@ pub struct Force {
 }
 
 /// Reports the group's leader, voters and size, as this peer knows them.
-pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<Locks>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn status(api: Shared) -> Result<Json<Envelope<Locks>>, Problem> {
     let locks = api.locks.clone().ok_or_else(no_group)?;
     let status = locks.told();
     let look = locks.look(|replica| {
@@ -62,8 +60,7 @@ pub async fn status(api: Shared, identity: Identity) -> Result<Json<Envelope<Loc
 }
 
 /// Creates a new group from this peer's state, with this peer as the only voter.
-pub async fn force(api: Shared, identity: Identity, options: Options<Force>) -> Result<Json<Envelope<()>>, Problem> {
-    identity.may(Permission::ChangeApps)?;
+pub async fn force(api: Shared, options: Options<Force>) -> Result<Json<Envelope<()>>, Problem> {
     if !options.0.lose_leases {
         let message =
             "a new lock group loses the grants that this peer has not seen, so two clients may hold the same lock";

@@ -1,7 +1,7 @@
 //! Forwards lock requests from a non-voting peer to a voter of the lock group.
 
 use axum::body::{Body, to_bytes};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -21,7 +21,7 @@ pub trait Voters: Send + Sync + 'static {
 }
 
 /// Middleware that serves a request locally on a voter, and otherwise forwards it to one.
-pub async fn proxy_to_voter(State(api): State<Shared>, request: Request, next: Next) -> Response {
+pub async fn proxy_to_voter(api: Shared, request: Request, next: Next) -> Response {
     if api.locks.as_ref().is_some_and(|locks| locks.told().votes()) {
         return next.run(request).await;
     }

@@ -20,7 +20,6 @@ use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::http::principal::{Identity, Permission};
 
 /// Maximum length of a lock name. The rest of the key holds the lease id.
 const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 17;
@@ -43,8 +42,7 @@ pub struct EndOptions {
     token: Option<i64>,
 }
 
-pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<LockQueues>>, Problem> {
-    identity.may(Permission::Lock)?;
+pub async fn list(api: Shared) -> Result<Json<Envelope<LockQueues>>, Problem> {
     let group = group(&api)?;
     group.fresh().await.map_err(lock_problem)?;
     let look = group.look(|replica| {
@@ -61,11 +59,9 @@ pub async fn list(api: Shared, identity: Identity) -> Result<Json<Envelope<LockQ
 
 pub async fn one(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     Options(options): Options<OneOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let name = named(name)?;
     group.fresh().await.map_err(lock_problem)?;
@@ -91,12 +87,10 @@ pub async fn one(
 /// Joins a queue and streams the progress. A client that disconnects leaves the queue.
 pub async fn wait(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<LockEntryBody>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let (name, lease) = (named(name)?, lease_id(&body.session)?);
     group.permit_enqueue(&name, lease).await.map_err(rejected)?;
@@ -118,11 +112,9 @@ pub async fn wait(
 /// how an administrator breaks a lock, so it accepts reserved names too.
 pub async fn end(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     Options(options): Options<EndOptions>,
 ) -> Result<Json<Envelope<LockEntry>>, Problem> {
-    identity.may(Permission::Lock)?;
     let group = group(&api)?;
     let name = named(name)?;
     let (_, oldest) = group.oldest(&name).await.map_err(lock_problem)?;

@@ -10,18 +10,15 @@ use rialto_protocol::api::{Envelope, ErrorCode, LockSession, LockSessionBody};
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
-use crate::api::http::principal::{Identity, Permission};
 
 /// Maximum lease TTL. It bounds how long a dead holder can block a lock to one day.
 const TTL_SECONDS_MAX: u32 = 86_400;
 
 pub async fn grant(
     api: Shared,
-    identity: Identity,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<LockSessionBody>,
 ) -> Result<Json<Envelope<LockSession>>, Problem> {
-    identity.may(Permission::Lock)?;
     if !(1..=TTL_SECONDS_MAX).contains(&body.ttl_seconds) {
         return Err(Problem::invalid(format!("the lease TTL must be 1 to {TTL_SECONDS_MAX} seconds")).at("ttl_seconds"));
     }
@@ -31,24 +28,16 @@ pub async fn grant(
 
 pub async fn renew(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<LockSession>>, Problem> {
-    identity.may(Permission::Lock)?;
     let (group, id) = (group(&api)?, lease_id(&name)?);
     group.permit_leases(vec![id]).await.map_err(rejected)?;
     let state = group.renew(id).await.map_err(lock_problem)?;
     api.answer_with(session(state.id, state.granted_seconds)).await
 }
 
-pub async fn end(
-    api: Shared,
-    identity: Identity,
-    Segment(name): Segment,
-    _: Options<NoOptions>,
-) -> Result<Json<Envelope<()>>, Problem> {
-    identity.may(Permission::Lock)?;
+pub async fn end(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Json<Envelope<()>>, Problem> {
     let (group, id) = (group(&api)?, lease_id(&name)?);
     group.permit_write(&Op::Revoke { id, expired: false }).await.map_err(rejected)?;
     match group.revoke(id).await {

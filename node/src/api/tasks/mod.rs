@@ -21,7 +21,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
-use crate::api::http::principal::{Identity, Permission};
 use crate::api::{Api, Shared};
 use progress::{Target, is_final, is_up, present};
 use watch::AppSnapshot;
@@ -49,12 +48,7 @@ pub struct ListOptions {
     all: bool,
 }
 
-pub async fn list(
-    api: Shared,
-    identity: Identity,
-    Options(options): Options<ListOptions>,
-) -> Result<Json<Envelope<Tasks>>, Problem> {
-    identity.may(Permission::Look)?;
+pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result<Json<Envelope<Tasks>>, Problem> {
     let ListOptions { app, service, slot, all } = options;
     if service.is_some() && app.is_none() || slot.is_some() && service.is_none() {
         return Err(Problem::invalid("`service` requires `app`, and `slot` requires `service`").at("query"));
@@ -76,11 +70,9 @@ pub struct WaitOptions {
 
 pub async fn one(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Envelope<TaskRow>>, Problem> {
-    identity.may(Permission::Look)?;
     let target = Target::of(&name);
     let Target::Tasks { slot: Some(_), .. } = target else {
         return Err(Problem::invalid(format!("`{name}` is not a task name"))

@@ -14,7 +14,7 @@ use super::sessions::running;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 
 /// Timeout for the remote machine's state change to reach this peer.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,6 @@ pub async fn restart(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Operate)?;
     let claim = running(&api, &name).await?;
     if claim.owner == api.me {
         api.handle.request(event::Request::Restart(claim.claim)).await?;

@@ -24,7 +24,7 @@ use super::progress::has_ended;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::{Duplex, error_response};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 use crate::executor::Usage;
 
@@ -82,7 +82,6 @@ async fn open(
     kind: Kind,
     request: Request,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::Enter)?;
     require_upgrade(&request)?;
     let permit = api.follower()?;
     let claim = running(api, &name).await?;
@@ -109,13 +108,13 @@ pub fn require_upgrade(request: &Request) -> Result<(), Problem> {
 
 /// Accepts the upgrade and relays bytes between the client and `remote` until either side closes.
 pub fn bridge(
-    api: &Api,
+    api: &Shared,
     identity: Identity,
     permit: OwnedSemaphorePermit,
     request: Request,
     mut remote: Box<dyn Duplex>,
 ) -> Response {
-    let (closing, handle) = (api.closing.clone(), api.handle.clone());
+    let api = api.clone();
     tokio::spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
         let mut client = TokioIo::new(upgraded);
@@ -123,8 +122,9 @@ pub fn bridge(
             // A failure on one side closes the other, so both notice it.
             _ = copy_bidirectional(&mut client, &mut remote) => {}
             // An upgraded connection has left its listener, so it must be closed here.
-            () = identity.departure(&handle) => {}
-            () = closing.cancelled() => {}
+            () = identity.departure(&api.handle) => {}
+            _ = api.caller_ended() => {}
+            () = api.closing.cancelled() => {}
         }
         drop(permit);
     });

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
 use crate::api::http::forward::{encode, read as read_of};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 use crate::executor::Usage;
 
@@ -32,7 +32,6 @@ pub async fn read(
     identity: Identity,
     Options(options): Options<ReadOptions>,
 ) -> Result<Json<Envelope<Stats>>, Problem> {
-    identity.may(Permission::ReadLogs)?;
     let ReadOptions { app, service, here } = options;
     if service.is_some() && app.is_none() {
         return Err(Problem::invalid("`service` requires `app`").at("query"));

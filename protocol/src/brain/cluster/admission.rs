@@ -109,7 +109,9 @@ impl Brain {
             self.cluster.admissions.collect_ms = self.cx.now().ms + COLLECT_MS;
             self.collect_invitations();
             self.collect_revocations();
+            self.collect_tokens();
         }
+        self.restore_token_revocations();
     }
 
     /// How much longer a peer that has just started may lack admissions that the other members know, in ms.

@@ -7,6 +7,7 @@
 //! - `removal`: permanent removal of a machine.
 //! - `revocation`: revokes invitations, and undoes the admissions that were made without knowledge of that.
 //! - `shutdown`: graceful shutdown, and the wait for other machines after a restart.
+//! - `tokens`: creates and revokes users' tokens.
 //! - `versions`: refuses features that older members would misread.
 
 mod admission;
@@ -16,6 +17,7 @@ mod members;
 mod removal;
 mod revocation;
 mod shutdown;
+mod tokens;
 mod versions;
 
 use self::admission::Admissions;
@@ -42,6 +44,7 @@ pub(super) struct Cluster {
     /// This machine was shut down, and stops draining once the executor has reported its tasks.
     resuming: bool,
     admissions: Admissions,
+    lost_revocations: tokens::LostRevocations,
 }
 
 impl Cluster {
@@ -54,6 +57,7 @@ impl Cluster {
             awaited: Awaited::default(),
             resuming: false,
             admissions: Admissions::default(),
+            lost_revocations: tokens::LostRevocations::new(),
         }
     }
 

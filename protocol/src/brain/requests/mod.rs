@@ -139,6 +139,8 @@ impl Brain {
                 self.invite(id, invitation, secret_hash, None, ttl_ms)
             }
             Request::Revoke { invitation, inviter } => self.revoke(id, invitation, inviter),
+            Request::CreateToken { id: token, body, by } => self.create_token(id, token, body, &by),
+            Request::RevokeToken { grant, by } => self.revoke_token(id, &grant, &by),
             Request::Admit { key, cluster, invitation, secret_hash } => {
                 self.admit(id, key, cluster, invitation, secret_hash)
             }

@@ -223,6 +223,8 @@ impl Brain {
             Kind::DEPARTURE => self.read_departure(owner, value.bytes()),
             Kind::INVITATION | Kind::REVOCATION | Kind::CUTOFF => self.read_invitation(owner, key, value.bytes()),
             Kind::NAMESPACE => self.read_namespace(owner, &key.id, value.bytes()),
+            Kind::TOKEN => self.read_token(owner, &key.id, value.bytes()),
+            Kind::TOKEN_REVOCATION => self.read_token_revocation(owner, &key.id, value.bytes()),
             Kind::IMAGE => self.read_image(owner, &key.id, value.bytes()),
             Kind::SHORTAGE => self.read_shortage(owner, &key.id, value.bytes().is_some()),
             Kind::VOLUME => self.read_volume(owner, &key.id, value.bytes()),

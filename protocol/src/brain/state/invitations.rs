@@ -98,7 +98,7 @@ impl State {
 }
 
 /// Decodes a record's key and value. The inner `None` is a deletion.
-fn decoded<K, V: DeserializeOwned>(key: Option<K>, value: Option<&[u8]>) -> Option<(K, Option<V>)> {
+pub(super) fn decoded<K, V: DeserializeOwned>(key: Option<K>, value: Option<&[u8]>) -> Option<(K, Option<V>)> {
     Some((key?, value.map(decode).transpose().ok()?))
 }
 

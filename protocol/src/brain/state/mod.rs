@@ -10,6 +10,7 @@
 mod apply;
 mod invitations;
 mod queries;
+mod tokens;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -7,6 +7,7 @@ pub(crate) mod awaited;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
 pub mod secrets;
+pub(crate) mod tokens;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -227,6 +228,8 @@ pub struct LedgerIndex {
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
     /// Invitations, their revocations, and the admission cutoffs of departed peers.
     pub(crate) invitations: Arc<Invitations>,
+    /// Users' tokens and their revocations.
+    pub(crate) tokens: tokens::Tokens,
     /// Departed peers, each with its last valid sequence number if one was given.
     pub departed: BTreeMap<PeerId, Option<u64>>,
     /// The services that stewards report as waiting for capacity, in priority order.

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{Lines, stream_of};
-use crate::api::http::principal::{Identity, Permission};
+use crate::api::http::principal::Identity;
 use crate::api::tasks::progress::Target;
 use crate::api::{Api, Shared};
 use cursor::LogCursor;
@@ -50,7 +50,6 @@ pub async fn read(
     Segment(name): Segment,
     Options(options): Options<ReadOptions>,
 ) -> Result<Response, Problem> {
-    identity.may(Permission::ReadLogs)?;
     let ReadOptions { follow: following, tail, since, until, states, previous } = options;
     let part = LogRange { tail: tail.map(|tail| tail.min(TAIL_MAX)), since, until };
     // An earlier attempt and a range that ends in the past cannot be followed.

@@ -1,0 +1,212 @@
+//! Creates and revokes users' tokens, and collects their records after they expire.
+//!
+//! A revocation is never undone. If its record disappears before the token expires, for example with the discarded
+//! records of a stolen key, each peer that held it writes it again as its own.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use crate::api::TokenBody;
+use crate::base::codec::encode;
+use crate::base::ids::TokenId;
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::brain::context::Urgency;
+use crate::effect::{Reply, RequestError};
+use crate::ledger::index::tokens::{TokenRecord, TokenRevocation};
+use crate::ledger::record::Kind;
+use crate::model::access::Role;
+use crate::model::namespace::namespace_fault;
+use crate::model::token::{Authority, Grant, user_fault};
+use crate::view::{TokenChecker, TokenFault};
+use crate::wire::PROTOCOL_SAFETY;
+
+const TTL_SECONDS_DEFAULT: u64 = 30 * 86_400;
+const TTL_SECONDS_MAX: u64 = 3_650 * 86_400;
+/// Maximum number of namespaces in one token.
+const NAMESPACES_MAX: usize = 32;
+/// Maximum length of the chain of tokens through which a token was created.
+const ANCESTORS_MAX: usize = 8;
+/// Maximum number of unexpired tokens that the admins of one namespace create, including revoked ones.
+const DELEGATED_MAX: usize = 1_000;
+/// Maximum number of unexpired tokens that one peer signs for cluster administrators, including revoked ones.
+const SIGNED_MAX: usize = 10_000;
+/// How long records outlive their token, in ms. A peer whose clock is less far behind never accepts a revoked token.
+const RETENTION_MS: u64 = 3_600_000;
+
+/// Revocations whose record has just disappeared, each with the expiry of its token.
+pub(super) type LostRevocations = BTreeMap<TokenId, u64>;
+
+fn invalid<T>(message: impl Into<String>) -> Result<T, RequestError> {
+    Err(RequestError::Invalid(message.into()))
+}
+
+fn denied<T>(message: impl Into<String>) -> Result<T, RequestError> {
+    Err(RequestError::Denied(message.into()))
+}
+
+/// Checks the parts of a request that depend on no state. Returns the role and the lifetime in ms.
+fn terms(body: &TokenBody) -> Result<(Role, u64), RequestError> {
+    if let Some(fault) = user_fault(&body.user).or_else(|| body.namespaces.iter().find_map(|one| namespace_fault(one)))
+    {
+        return invalid(fault);
+    }
+    let ttl_seconds = body.ttl_seconds.unwrap_or(TTL_SECONDS_DEFAULT);
+    if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
+        return invalid("the token's TTL must be between one second and 3650 days");
+    }
+    let role = match (body.cluster_admin, body.role, body.namespaces.len()) {
+        (true, None | Some(Role::Admin), 0) => Role::Admin,
+        (true, ..) => {
+            return invalid("a cluster administrator's token covers everything; omit its role and namespaces");
+        }
+        (false, None, _) => return invalid("the token has no role; use viewer, deployer or admin"),
+        (false, Some(role), 1..=NAMESPACES_MAX) => role,
+        (false, ..) => return invalid(format!("a token must have 1 to {NAMESPACES_MAX} namespaces")),
+    };
+    Ok((role, ttl_seconds * 1000))
+}
+
+/// Checks that a caller may create a token, whether or not the token's namespaces exist.
+fn permit(checker: &TokenChecker, by: &Authority, body: &TokenBody) -> Result<(), RequestError> {
+    match by {
+        Authority::Task(_) => return denied("a task cannot create tokens, because they would outlive it"),
+        Authority::Token(parent) if parent.ancestors.len() >= ANCESTORS_MAX => {
+            return denied(format!(
+                "this token was created through {ANCESTORS_MAX} others and cannot create more; use an earlier one"
+            ));
+        }
+        Authority::Token(parent) => checker.check(parent, 0).or_else(|fault| denied(fault.to_string()))?,
+        Authority::Operator { .. } => {}
+    }
+    if by.is_cluster_admin() {
+        return Ok(());
+    }
+    if body.cluster_admin || body.user.eq_ignore_ascii_case("root") {
+        return denied("only a cluster administrator can create a token for a cluster administrator or for root");
+    }
+    let own = checker.namespaces_of(by);
+    match body.namespaces.iter().find(|name| by.role() < Role::Admin || !own.contains(name)) {
+        Some(name) => denied(format!("{} is not an admin of namespace {name}; ask one for the token", by.user())),
+        None => Ok(()),
+    }
+}
+
+impl Brain {
+    /// Records a new token, which the driver then signs. It expires no later than the token that created it.
+    pub(in crate::brain) fn create_token(
+        &mut self,
+        request: u64,
+        id: TokenId,
+        body: TokenBody,
+        by: &Authority,
+    ) -> Result<(), RequestError> {
+        let (role, ttl_ms) = terms(&body)?;
+        let view = self.view(self.cx.now());
+        permit(&view.token_checker(), by, &body)?;
+        let mut namespaces = BTreeMap::new();
+        for name in body.namespaces {
+            let namespace = view.namespace(&name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))?;
+            namespaces.insert(name, namespace.incarnation);
+        }
+        if view.has_departed(&self.cx.me()) {
+            return denied("this machine was removed from the cluster; create the token on a member");
+        }
+        let (created, parent) = (self.majority_now().wall, by.grant());
+        let grant = Grant {
+            id,
+            cluster: self.cx.config().cluster,
+            issuer: self.cx.me(),
+            user: body.user,
+            role,
+            namespaces,
+            cluster_admin: body.cluster_admin,
+            expires: created.saturating_add(ttl_ms).min(parent.map_or(u64::MAX, |parent| parent.expires)),
+            ancestors: parent.into_iter().flat_map(Grant::lineage).collect(),
+        };
+        let record = TokenRecord { grant, creator: by.user().into(), delegated: !by.is_cluster_admin(), created };
+        self.require_token_capacity(&record)?;
+        self.require_protocol(PROTOCOL_SAFETY, "a user's token")?;
+        self.write_and_read(Kind::TOKEN, &id.hex(), Some(encode(&record)), Urgency::Now);
+        self.note("token", id.hex(), format!("{} created token {id} for {}", by.user(), record.grant.user));
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    /// Keeps the admins of a namespace from filling the ledger with tokens and revocations.
+    fn require_token_capacity(&self, new: &TokenRecord) -> Result<(), RequestError> {
+        let held = || {
+            let all = self.state.index().tokens.issued.iter().map(|(_, _, record)| record);
+            all.filter(|record| record.delegated == new.delegated && new.created < record.grant.expires)
+        };
+        if !new.delegated {
+            return match held().filter(|record| record.grant.issuer == new.grant.issuer).count() < SIGNED_MAX {
+                true => Ok(()),
+                false => denied(format!("this peer has signed its limit of {SIGNED_MAX} tokens; use another machine")),
+            };
+        }
+        let count =
+            |name, incarnation| held().filter(|one| one.grant.namespaces.get(name) == Some(incarnation)).count();
+        match new.grant.namespaces.iter().find(|(name, incarnation)| count(*name, *incarnation) >= DELEGATED_MAX) {
+            Some((name, _)) => denied(format!(
+                "the admins of namespace {name} have created their limit of {DELEGATED_MAX} tokens; wait until one \
+                 expires, or ask a cluster administrator"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Revokes a token, and so every token that was created through it. This peer need not hold its record.
+    pub(in crate::brain) fn revoke_token(
+        &mut self,
+        request: u64,
+        grant: &Grant,
+        by: &Authority,
+    ) -> Result<(), RequestError> {
+        let checker = self.view(self.cx.now()).token_checker();
+        if checker.check(grant, 0) == Err(TokenFault::Invalid) || !checker.managed_by(by)(grant) {
+            return Err(RequestError::NotFound("token".into()));
+        }
+        if self.state.index().departed.contains_key(&self.cx.me()) {
+            return denied("this machine was removed from the cluster; revoke the token on a member");
+        }
+        if !self.state.index().tokens.revoked.contains(&grant.id) {
+            self.write_token_revocation(grant.id, grant.expires);
+            self.note("token", grant.id.hex(), format!("{} revoked token {} of {}", by.user(), grant.id, grant.user));
+        }
+        self.cx.reply_when_durable(request, Reply::Done);
+        Ok(())
+    }
+
+    fn write_token_revocation(&mut self, id: TokenId, expires: u64) {
+        let value = encode(&TokenRevocation { expires });
+        self.write_and_read(Kind::TOKEN_REVOCATION, &id.hex(), Some(value), Urgency::Now);
+    }
+
+    /// Notes that a revocation's record was deleted or discarded.
+    pub(in crate::brain) fn token_revocation_lost(&mut self, id: TokenId, expires: u64) {
+        self.cluster.lost_revocations.insert(id, expires);
+    }
+
+    /// Writes the lost revocations of unexpired tokens again, unless another peer already has.
+    pub(super) fn restore_token_revocations(&mut self) {
+        for (id, expires) in take(&mut self.cluster.lost_revocations) {
+            let is_needed = self.majority_now().wall < expires && !self.state.index().tokens.revoked.contains(&id);
+            if is_needed && !self.cx.has(InjectedBug::LoseRevocations) {
+                self.write_token_revocation(id, expires);
+            }
+        }
+    }
+
+    /// Deletes this peer's records about tokens that have expired.
+    pub(super) fn collect_tokens(&mut self) {
+        let (me, tokens) = (self.cx.me(), &self.state.index().tokens);
+        let horizon = self.majority_now().wall.saturating_sub(RETENTION_MS);
+        let issued = tokens.issued.of(me).map(|(id, record)| (Kind::TOKEN, id, record.grant.expires));
+        let revoked = tokens.revoked.of(me).map(|(id, record)| (Kind::TOKEN_REVOCATION, id, record.expires));
+        let old: Vec<_> = issued.chain(revoked).filter(|(_, _, expires)| *expires < horizon).collect();
+        for (kind, id, _) in old {
+            self.write_and_read(kind, &id.hex(), None, Urgency::Ordinary);
+        }
+    }
+}
