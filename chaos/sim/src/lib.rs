@@ -13,7 +13,7 @@
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `rights` |
 //! | Simulated parts | [`machine`], [`disk`], [`executor`], [`preparation`], [`network`], [`signing`], [`rng`] |
-//! | Inputs | [`workload`], [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
+//! | Inputs | [`workload`], `tenants`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
 //! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
@@ -52,6 +52,7 @@ pub mod scenario;
 pub mod signing;
 pub mod size;
 mod steps;
+mod tenants;
 pub mod test_cluster;
 pub mod trace;
 mod trace_format;

@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::namespace::{Quota, qualify};
 use rialto_protocol::model::{AppSpec, Resources, ServiceSpec};
 use rialto_protocol::view::View;
 use rialto_protocol::wire::Message;
 
-use crate::World;
 use crate::executor::{Container, Phase};
 use crate::invariants::settles;
 use crate::network::NetworkConditions;
+use crate::oracle::AppEdit;
+use crate::{World, tenants};
 
 /// A simulated cluster, and the machine to which the client sends requests.
 #[derive(Debug)]
@@ -64,6 +66,33 @@ impl TestCluster {
         let spec = AppSpec { services, single_run: false };
         let (change, author) = (self.change(), "test".to_string());
         self.ask(Request::Deploy { change, author, app: app.into(), spec });
+    }
+
+    /// Creates a namespace or replaces its quota, and waits until every running peer knows.
+    pub fn set_quota(&mut self, namespace: &str, quota: Quota) {
+        let reply = self.world.call(self.at, tenants::set_quota(namespace, quota.clone()));
+        assert!(matches!(reply, Some(Ok(_))), "cannot set the quota of {namespace}: {reply:?}");
+        self.wait("all peers know the quota", 30_000, |cluster| tenants::is_known(&cluster.world, namespace, &quota));
+    }
+
+    /// Like [`TestCluster::deploy`], in a namespace.
+    pub fn deploy_in(&mut self, namespace: &str, app: &str, services: Vec<(&str, ServiceSpec)>) {
+        for (name, service) in services.iter().filter(|(_, service)| service.gang) {
+            self.world.promises.gangs.expect(&qualify(namespace, app), name, service.replicas);
+        }
+        let services = services.into_iter().map(|(name, service)| (name.to_string(), service)).collect();
+        self.edit_in(namespace, app, &AppEdit::Deploy(AppSpec { services, single_run: false }));
+    }
+
+    /// Deploys, scales or removes an app of a namespace.
+    pub fn edit_in(&mut self, namespace: &str, app: &str, edit: &AppEdit) {
+        let change = self.change();
+        self.ask(tenants::scoped(namespace, edit.request(change, app)));
+    }
+
+    /// Counts the running containers of a namespace.
+    pub fn running_in(&self, namespace: &str) -> usize {
+        tenants::running(&self.world, namespace).count()
     }
 
     pub fn scale(&mut self, app: &str, replicas: u32) {

@@ -284,7 +284,8 @@ impl World {
 
     /// Sends a request to a brain. The response appears in [`World::answers`] with the same ticket.
     pub fn ask(&mut self, machine: usize, ticket: u64, request: Request) {
-        let change = match &request {
+        let inner = if let Request::Scoped { request, .. } = &request { &**request } else { &request };
+        let change = match inner {
             Request::Deploy { change, .. } | Request::Scale { change, .. } | Request::Remove { change, .. } => {
                 Some(*change)
             }

@@ -16,6 +16,7 @@
 //! | `gossip` | broadcast of records, anti-entropy and clock reports |
 //! | `cluster` | membership, clock offsets, admission and removal |
 //! | `identity` | the hardware identity, and the choice between a machine and its clones |
+//! | `shares` | each namespace's allocation and share of the cluster |
 //! | `agent` | this machine's bids, claims and tasks |
 //! | `steward` | reconciliation and auctions for the apps that this peer stewards |
 //! | `resources` | volumes, secrets and subnets |
@@ -38,6 +39,7 @@ mod repair;
 mod requests;
 mod resources;
 mod retention;
+mod shares;
 mod sim_support;
 mod state;
 mod steward;
@@ -57,6 +59,7 @@ use self::repair::Repaired;
 use self::requests::Requests;
 use self::resources::ResourceState;
 use self::retention::Retention;
+use self::shares::Accounts;
 use self::state::State;
 use self::steward::Steward;
 use crate::base::ids::{ClusterId, PeerId};
@@ -105,6 +108,7 @@ pub struct Brain {
     gossip: Gossip,
     cluster: Cluster,
     identity: Identity,
+    accounts: Option<Accounts>,
     agent: Agent,
     steward: Steward,
     resources: ResourceState,
@@ -150,6 +154,7 @@ impl Brain {
             gossip,
             cluster: Cluster::new(members),
             identity: Identity::default(),
+            accounts: None,
             agent: Agent::default(),
             steward: Steward::new(now),
             resources: ResourceState::default(),
@@ -227,6 +232,7 @@ impl Brain {
     fn tick(&mut self) {
         self.admissions_tick();
         self.members_tick();
+        self.accounts_tick();
         self.identity_tick();
         self.gossip_tick();
         self.subnets_tick();

@@ -94,6 +94,10 @@ pub struct Claim {
     /// The service's priority at the time of the award. Work with a priority at least ten higher may preempt the claim.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
+    /// Whether no other namespace can preempt the task, because it must not run twice. It is set only in a cluster that
+    /// uses namespaces or quotas.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pinned: bool,
     /// Claims on this machine whose resources this one takes over. It starts after they have ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub takes_over: Vec<ClaimId>,

@@ -4,9 +4,11 @@
 //! - [`spread`] counts a service's tasks per machine and failure domain.
 //! - [`preemption`] chooses the tasks to stop for work of a higher priority.
 //! - [`rebalance`] plans moves that even out the load.
+//! - `shares` accounts for quotas, and orders namespaces by guarantee and fair share.
 
 pub mod mix;
 pub mod preemption;
 pub mod rebalance;
 pub mod score;
+pub(crate) mod shares;
 pub mod spread;

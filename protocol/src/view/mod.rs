@@ -22,6 +22,7 @@ mod namespaces;
 pub mod network;
 mod rebalance;
 mod rights;
+mod shares;
 pub mod snapshot;
 mod tasks;
 mod tokens;
@@ -38,6 +39,7 @@ use crate::model::app::NAMESPACE;
 
 pub use endpoints::{Endpoint, Endpoints};
 pub use lookup::{Eligible, LookupError};
+pub use shares::NamespaceShare;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
 pub use tokens::{TokenChecker, TokenFault};

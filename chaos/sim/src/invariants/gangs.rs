@@ -59,7 +59,7 @@ impl Gangs {
         let Some(name) = self.members.get(&claim) else { return Ok(()) };
         let Some(gang) = self.gangs.get(name) else { return Ok(()) };
         let (app, service, _) = name;
-        let Some(size) = self.sizes.get(&(app.name.clone(), service.clone())) else { return Ok(()) };
+        let Some(size) = self.sizes.get(&(super::key(app), service.clone())) else { return Ok(()) };
         match gang.gathered >= *size {
             true => Ok(()),
             false => {

@@ -28,7 +28,7 @@ impl Graph {
 
     /// Checks a new container. Tasks that a hostile machine claimed count as done, because their state is unknowable.
     pub fn made(&self, task: &TaskId, history: &History, forged: &BTreeSet<TaskId>) -> Result<(), String> {
-        let Some(waits) = self.0.get(&(task.app.name.clone(), task.service.clone())) else { return Ok(()) };
+        let Some(waits) = self.0.get(&(super::key(&task.app), task.service.clone())) else { return Ok(()) };
         for (service, tasks, condition) in waits {
             let held = |slot: u32| {
                 let other = TaskId { app: task.app.clone(), service: service.clone(), slot: slot.to_string() };

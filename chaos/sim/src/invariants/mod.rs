@@ -43,9 +43,10 @@ pub mod volumes;
 use std::collections::BTreeSet;
 
 use rialto_protocol::base::codec;
-use rialto_protocol::base::ids::{ClaimId, PeerId, TaskId};
+use rialto_protocol::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use rialto_protocol::effect::BadInput;
 use rialto_protocol::ledger::record::{Draft, Kind, Signature, Stored};
+use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::{Claim, Resources};
 use rialto_protocol::wire::Message;
 
@@ -119,6 +120,11 @@ pub const HARD_LIMIT: &str = "hard-limit";
 pub const SURVIVORS: &str = "survivors";
 /// The brain does not panic, spin or respond twice to a request.
 pub const BRAIN: &str = "brain";
+
+/// The name under which the invariants know an app in all its generations. It includes the namespace.
+fn key(app: &AppId) -> String {
+    qualify(&app.namespace, &app.name)
+}
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::api::{App, TaskRow};
 use rialto_protocol::base::ids::{AppId, TaskId};
+use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::schedule::instant_of;
 use rialto_protocol::model::{Guard, Mode, Restart, ServiceSpec};
 use rialto_protocol::view::{TaskFilter, View};
@@ -87,7 +88,8 @@ fn containers(world: &World, reader: usize, drained: Option<usize>) -> Vec<Strin
     let Some(view) = look(world, reader) else { return found };
     let mut live: BTreeMap<TaskId, Vec<(usize, &Container)>> = BTreeMap::new();
     for (at, machine) in world.machines.iter().enumerate().filter(|(_, machine)| !machine.dead) {
-        for container in machine.executor.live.values() {
+        // The tasks of other namespaces may wait because of their quota, so the tenants have their own checks.
+        for container in machine.executor.live.values().filter(|one| one.spec.task.app.namespace == NAMESPACE) {
             live.entry(container.spec.task.clone()).or_default().push((at, container));
         }
     }
@@ -216,7 +218,7 @@ pub fn batch_tasks(view: &View<'_>) -> Vec<(TaskId, ServiceSpec)> {
 }
 
 fn app_id(app: &App) -> AppId {
-    AppId { namespace: "default".into(), name: app.app.clone(), generation: app.generation }
+    AppId { namespace: NAMESPACE.into(), name: app.app.clone(), generation: app.generation }
 }
 
 /// Describes each machine's view of the stewards and the tasks that are not running, to help debug a violation.

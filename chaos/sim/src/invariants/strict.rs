@@ -43,7 +43,7 @@ impl Strict {
     }
 
     fn made_alone(&mut self, machine: usize, claim: ClaimId, spec: &TaskSpec) -> Result<(), String> {
-        let name = (spec.task.app.name.clone(), spec.task.service.clone());
+        let name = (super::key(&spec.task.app), spec.task.service.clone());
         let task = &spec.task;
         if let Some((_, other)) = self.live.get(&name) {
             return Err(format!("m{machine} started the strict singleton {task} while it was running on m{other}"));

@@ -108,6 +108,7 @@ impl Brain {
     }
 
     fn member_changed(&mut self, peer: PeerId, state: membership::State) {
+        self.recount_machines();
         if state >= membership::State::Down {
             self.identity.machine_down(self.cx.now().ms, &peer);
         }
@@ -145,6 +146,7 @@ impl Brain {
 
     /// Passes a new machine record to the failure detector.
     pub(in crate::brain) fn member_read(&mut self, peer: PeerId) {
+        self.recount_machines();
         self.dirty.mark_subnets();
         let Some(machine) = self.state.index().machines.get(&peer) else { return };
         let wall =

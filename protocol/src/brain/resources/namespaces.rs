@@ -100,6 +100,7 @@ impl Brain {
     /// Makes stewards and watchers apply a namespace's new settings.
     pub(in crate::brain) fn namespace_changed(&mut self, name: &str) {
         self.limit_changed(name);
+        self.follow_quota(name);
         let apps = self.state.documents().keys().filter(|app| app.namespace == name);
         for app in apps.cloned().collect::<Vec<_>>() {
             self.dirty.touch(app);

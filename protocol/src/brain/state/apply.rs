@@ -315,6 +315,7 @@ impl Brain {
         };
         let ends = claim.as_ref().is_none_or(|claim| claim.state.has_ended());
         let frees = ends && self.state.index.find(&owner, &id).is_some_and(|held| !held.claim.state.has_ended());
+        self.account_for(&owner, &id, claim.as_deref());
         let shared = if let Value::Stored(stored) = value { Some(&stored.posting) } else { None };
         let shared = shared.filter(|_| self.state.shared);
         if let Some(app) = self.state.index.claim_shared(self.cx.now().ms, owner, id, claim, shared) {

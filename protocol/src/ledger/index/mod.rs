@@ -6,6 +6,7 @@
 pub(crate) mod awaited;
 pub(crate) mod invitations;
 pub(crate) mod namespaces;
+mod queues;
 pub mod secrets;
 pub(crate) mod tokens;
 pub mod volumes;
@@ -234,6 +235,8 @@ pub struct LedgerIndex {
     pub departed: BTreeMap<PeerId, Option<u64>>,
     /// The services that stewards report as waiting for capacity, in priority order.
     pub queue: BTreeSet<Queued>,
+    /// The same entries by namespace.
+    pub(crate) queues: queues::NamespaceQueues,
     /// Queue entries whose steward is gone: see [`LedgerIndex::pass_over`].
     passed_over: BTreeSet<Queued>,
     /// The [`crate::membership::Membership::epoch`] at the last check for returned stewards.
@@ -293,10 +296,16 @@ impl LedgerIndex {
             for pending in old.pending {
                 let waited = (pending.rank, app.clone(), pending.service, owner);
                 self.queue.remove(&waited);
+                self.queues.remove(&waited);
                 self.passed_over.remove(&waited);
             }
         }
-        self.queue.extend(waits.into_iter().map(|(rank, service)| (rank, app.clone(), service, owner)));
+        waits.into_iter().for_each(|(rank, service)| self.enqueue((rank, app.clone(), service, owner)));
+    }
+
+    fn enqueue(&mut self, entry: Queued) {
+        self.queues.insert(&entry);
+        self.queue.insert(entry);
     }
 
     /// Sets aside the queue entries of stewards that are gone. Those stewards cannot withdraw them, and as the entries
@@ -304,6 +313,7 @@ impl LedgerIndex {
     pub fn pass_over(&mut self, waits: Vec<Queued>) {
         for one in &waits {
             self.queue.remove(one);
+            self.queues.remove(one);
         }
         self.passed_over.extend(waits);
     }
@@ -315,7 +325,7 @@ impl LedgerIndex {
         }
         let all = std::mem::take(&mut self.passed_over).into_iter();
         let (back, gone): (BTreeSet<_>, _) = all.partition(|(.., steward)| is_there(steward));
-        self.queue.extend(back);
+        back.into_iter().for_each(|entry| self.enqueue(entry));
         self.passed_over = gone;
     }
 
