@@ -99,7 +99,7 @@ pub fn addresses(config: &Config, listen: SocketAddr) -> Vec<String> {
 }
 
 /// Returns the addresses of interfaces that are up, excluding loopback, link-local and container bridge addresses.
-fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
+pub(crate) fn interface_addresses(with_v6: bool) -> Vec<IpAddr> {
     let Ok(interfaces) = getifaddrs() else { return Vec::new() };
     let mut seen = HashSet::new();
     interfaces

@@ -6,6 +6,7 @@ use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::access::Scope;
 use crate::model::hardware::Host;
+use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
 use crate::model::token::{Authority, Grant};
@@ -143,6 +144,8 @@ pub enum Request {
     /// Describes this machine. It must precede all other input after startup, and is repeated whenever the description
     /// changes.
     Describe(Description),
+    /// Publishes this machine's addresses and ports.
+    SetListeners(Listeners),
     /// Asks whether a feature outside the brain may use `protocol`. If so, older peers can no longer join.
     RequireProtocol { protocol: u32, feature: String },
     /// Announces a restart that will finish by `until`, in ms since the Unix epoch. The reply follows once the

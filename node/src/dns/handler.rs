@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hickory_proto::op::{Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
 use tokio::sync::Semaphore;
 
 use super::forward::Forwarder;
+use super::namespaces::{self, InProgress, Sender};
 use super::zone::{self, Answer, Directory, Lookup, Question, Zone, ZoneName};
+use crate::executor::network::{Source, Sources};
 
 /// Maximum number of concurrent queries. Further queries get SERVFAIL.
 const QUESTIONS_MAX: usize = 512;
@@ -20,7 +22,7 @@ pub struct Request {
     pub question: Option<Question>,
     pub op_code: OpCode,
     pub edns_version: Option<u8>,
-    pub from: IpAddr,
+    pub from: Sender,
 }
 
 /// The result of a query.
@@ -40,16 +42,31 @@ impl Resolution {
 pub struct Handler {
     directory: Arc<dyn Directory>,
     zone: Zone,
+    sources: Sources,
     slots: Semaphore,
+    in_progress: InProgress,
     offset: AtomicUsize,
     /// Resolves names outside the zone.
     forwarder: Option<Forwarder>,
 }
 
 impl Handler {
-    pub fn new(directory: Arc<dyn Directory>, machine: &str, forwarder: Option<Forwarder>) -> Self {
+    pub fn new(directory: Arc<dyn Directory>, machine: &str, forwarder: Option<Forwarder>, sources: Sources) -> Self {
         let slots = Semaphore::new(QUESTIONS_MAX);
-        Self { directory, zone: Zone::new(machine), slots, offset: AtomicUsize::new(0), forwarder }
+        Self {
+            directory,
+            zone: Zone::new(machine),
+            sources,
+            slots,
+            in_progress: InProgress::default(),
+            offset: AtomicUsize::new(0),
+            forwarder,
+        }
+    }
+
+    /// Identifies the sender of a query.
+    pub fn sender(&self, address: IpAddr) -> Sender {
+        Sender { address, source: self.sources.of(address) }
     }
 
     /// Returns the next round-robin offset. All sockets share the counter.
@@ -65,36 +82,73 @@ impl Handler {
             return Resolution::nothing(ResponseCode::NotImp);
         }
         let Some(question) = &asked.question else { return Resolution::nothing(ResponseCode::FormErr) };
-        let Ok(_slot) = self.slots.try_acquire() else { return Resolution::nothing(ResponseCode::ServFail) };
-        let place = match self.zone.place(question) {
-            Ok(place) => place,
-            Err(code) => return self.forward(question, asked.from, code).await,
+        let from = &asked.from;
+        let share = from.tenant().map(|namespace| self.in_progress.enter(namespace));
+        let (None | Some(Some(_)), Ok(_slot)) = (&share, self.slots.try_acquire()) else {
+            return Resolution::nothing(ResponseCode::ServFail);
         };
-        match self.directory.find(place.clone()).await {
+        let (named, place) = match namespaces::split(&question.name) {
+            Some((namespace, name)) => (Some(namespace), self.zone.place(&Question { name, ..question.clone() })),
+            None => (None, self.zone.place(question)),
+        };
+        let place = match place {
+            Ok(place) => place,
+            Err(code) => return self.forward(question, from, code).await,
+        };
+        match (self.find(from, named.as_deref(), &place).await, &place) {
             // An upstream server may know this address.
-            Some(Lookup::Nothing) if matches!(place, ZoneName::Reverse(_)) => {
-                self.forward(question, asked.from, ResponseCode::Refused).await
+            (Some(Lookup::Nothing), ZoneName::Reverse(_)) => self.forward(question, from, ResponseCode::Refused).await,
+            (Some(found), _) => {
+                let (zone, offset) = (named.map(|namespace| self.zone.naming(namespace)), self.next_offset());
+                let answer = zone.as_ref().unwrap_or(&self.zone).answer(question, &place, found, offset);
+                Resolution { answer, offset: Some(offset) }
             }
-            Some(found) => {
-                let offset = self.next_offset();
-                Resolution { answer: self.zone.answer(question, &place, found, offset), offset: Some(offset) }
+            (None, _) => Resolution::nothing(ResponseCode::ServFail),
+        }
+    }
+
+    /// Looks up a name as the sender sees it. `named` is the namespace in the name.
+    async fn find(&self, from: &Sender, named: Option<&str>, place: &ZoneName) -> Option<Lookup> {
+        let namespace = named.unwrap_or(from.home()?);
+        match place {
+            _ if !from.sees(namespace) => Some(Lookup::Nothing),
+            ZoneName::Machine(_) if named.is_some() => Some(Lookup::Nothing),
+            ZoneName::Reverse(address) if from.source == Source::Machine => {
+                self.directory.find_anywhere(*address).await
             }
-            None => Resolution::nothing(ResponseCode::ServFail),
+            _ => self.directory.find_in(namespace, place.clone()).await,
         }
     }
 
     /// Forwards a query that is outside the zone, if forwarding is enabled. Otherwise responds with `code`.
-    async fn forward(&self, question: &Question, from: IpAddr, code: ResponseCode) -> Resolution {
+    async fn forward(&self, question: &Question, from: &Sender, code: ResponseCode) -> Resolution {
         let whole = matches!(question.kind, RecordType::AXFR | RecordType::IXFR);
-        match &self.forwarder {
-            Some(forwarder) if question.class == DNSClass::IN && !whole && !zone::is_inside(&question.name) => {
-                match forwarder.ask(question, from).await {
-                    Ok(answer) => Resolution { answer, offset: None },
-                    Err(code) => Resolution::nothing(code),
-                }
-            }
-            _ => Resolution::nothing(code),
+        let is_outside = question.class == DNSClass::IN && !whole && !zone::is_inside(&question.name);
+        let Some(forwarder) = self.forwarder.as_ref().filter(|_| is_outside) else { return Resolution::nothing(code) };
+        if self.is_withheld(&question.name, from) {
+            return Resolution::nothing(ResponseCode::NXDomain);
         }
+        let mut answer = match forwarder.ask(question, from.address).await {
+            Ok(answer) => answer,
+            Err(code) => return Resolution::nothing(code),
+        };
+        let leads_inside = |data: &RData| matches!(data, RData::CNAME(alias) if self.is_withheld(&alias.0, from));
+        if answer.answers.iter().any(|record| leads_inside(&record.data)) {
+            answer.answers.retain(|record| !self.is_withheld(&record.name, from));
+            answer = Answer { code: ResponseCode::NoError, authority: vec![], additional: vec![], ..answer };
+        }
+        Resolution { answer, offset: None }
+    }
+
+    /// Whether an upstream server must not resolve a name for the sender. That server may query this machine in turn,
+    /// and would then see every namespace.
+    fn is_withheld(&self, name: &Name, from: &Sender) -> bool {
+        from.source != Source::Machine
+            && match zone::place(name) {
+                Some(ZoneName::Reverse(address)) => self.sources.is_private(address),
+                Some(_) => from.tenant().is_some() || namespaces::split(name).is_some(),
+                None => false,
+            }
     }
 
     /// Builds the response header.

@@ -1,6 +1,6 @@
 //! Tests that malformed datagrams get a short, well-formed response or none.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use rialto_protocol::model::PortBinding;
 use rialto_protocol::view::{Endpoint, Endpoints};
 
 use super::handler::Handler;
+use super::namespaces::Sender;
 use super::packet::{PLAIN_BYTES_MAX, UDP_BYTES_MAX};
 use super::udp::resolve_message;
 use super::zone::{Directory, Lookup, ZoneName};
+use crate::executor::network::{Source, Sources};
 
-const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 4711);
+const CLIENT: Sender = Sender { address: IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), source: Source::Outside };
 
 /// A directory that resolves every name to one large service.
 struct LargeService;
@@ -36,7 +38,7 @@ impl Directory for LargeService {
 }
 
 fn handler() -> Arc<Handler> {
-    Arc::new(Handler::new(Arc::new(LargeService), "m1", None))
+    Arc::new(Handler::new(Arc::new(LargeService), "m1", None, Sources::default()))
 }
 
 fn question(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {

@@ -6,6 +6,7 @@
 //! - `udp` and `tcp` receive queries on the sockets from `sockets`. `packet` is the UDP fast path, and `source_address`
 //!   picks the reply address.
 //! - `handler` resolves a query with `zone` (and `reverse`), or with `forward` (and `cache`).
+//! - `namespaces` decides which names a client sees.
 //! - `limits` rate-limits clients.
 
 mod cache;
@@ -15,6 +16,7 @@ mod handler;
 mod limits;
 #[cfg(test)]
 mod malformed_tests;
+mod namespaces;
 mod packet;
 mod reverse;
 mod sockets;
@@ -35,6 +37,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::executor::network::Sources;
 use forward::Forwarder;
 #[doc(hidden)]
 pub use fuzz_entry::responses_to;
@@ -48,6 +51,7 @@ pub struct Dns {
     address: SocketAddr,
     /// The task subnet whose external queries are forwarded to the host's name servers.
     forwards_for: Option<Subnet>,
+    sources: Sources,
 }
 
 impl Dns {
@@ -61,12 +65,17 @@ impl Dns {
     pub fn share(address: SocketAddr) -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (udp, tcp) = sockets::share(address, cores)?;
-        Ok(Self { udp, tcp, address, forwards_for: None })
+        Ok(Self { udp, tcp, address, forwards_for: None, sources: Sources::default() })
     }
 
     /// Enables forwarding of external names for the given task subnet.
     pub fn forwarding(self, tasks: Subnet) -> Self {
         Self { forwards_for: Some(tasks), ..self }
+    }
+
+    /// Sets the table that gives the namespace of each client.
+    pub(crate) fn identifying(self, sources: Sources) -> Self {
+        Self { sources, ..self }
     }
 
     /// Returns the bound address.
@@ -79,7 +88,7 @@ impl Dns {
         let local = LocalClients { own: self.address.ip(), tasks: self.forwards_for };
         let guard = Arc::new(Guard::new(local));
         let forwarder = local.tasks.map(|_| Forwarder::new(local));
-        let handler = Arc::new(handler::Handler::new(directory, &machine, forwarder));
+        let handler = Arc::new(handler::Handler::new(directory, &machine, forwarder, self.sources));
         // Each socket has its own task. Dropping the set aborts them all.
         let mut sockets = JoinSet::new();
         sockets.spawn(tcp::serve(self.tcp, handler.clone(), closing.clone()));

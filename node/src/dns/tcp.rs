@@ -1,9 +1,9 @@
-//! Serves DNS over TCP, which clients use after a truncated UDP response. Connections are limited in total and per
-//! client.
+//! Serves DNS over TCP, which clients use after a truncated UDP response. Connections are limited in total, per
+//! client and per namespace.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Handler;
+use super::namespaces::Sender;
 use super::udp::resolve_message;
 
 /// Idle connections are closed after this time.
@@ -22,13 +23,15 @@ const IDLE: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 256;
 /// Maximum number of connections per client address. Further ones are closed immediately.
 const CONNECTIONS_EACH_MAX: usize = 32;
+/// The same limit for all tasks of a namespace, except the default one.
+const CONNECTIONS_NAMESPACE_MAX: usize = 64;
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves until `closing` is cancelled.
 pub async fn serve(listener: TcpListener, handler: Arc<Handler>, closing: CancellationToken) {
     let mut connections = JoinSet::new();
-    let mut clients: HashMap<Id, IpAddr> = HashMap::new();
+    let mut clients: HashMap<Id, Sender> = HashMap::new();
     loop {
         tokio::select! {
             () = closing.cancelled() => return,
@@ -38,8 +41,8 @@ pub async fn serve(listener: TcpListener, handler: Arc<Handler>, closing: Cancel
             }
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, from)) => {
-                    let client = from.ip().to_canonical();
-                    if clients.values().filter(|other| **other == client).count() < CONNECTIONS_EACH_MAX {
+                    let client = handler.sender(from.ip().to_canonical());
+                    if is_within_limits(&client, &clients) {
                         let handler = handler.clone();
                         // Errors need no handling: the client sees the connection close.
                         let answering = async move { drop(answer(stream, from, &handler).await) };
@@ -55,6 +58,12 @@ pub async fn serve(listener: TcpListener, handler: Arc<Handler>, closing: Cancel
     }
 }
 
+fn is_within_limits(client: &Sender, clients: &HashMap<Id, Sender>) -> bool {
+    let own = clients.values().filter(|other| other.address == client.address);
+    let tenant = clients.values().filter(|other| other.tenant().is_some() && other.tenant() == client.tenant());
+    own.count() < CONNECTIONS_EACH_MAX && tenant.count() < CONNECTIONS_NAMESPACE_MAX
+}
+
 /// Serves the queries of one connection in order (RFC 1035, 4.2.2).
 async fn answer(mut stream: TcpStream, from: SocketAddr, handler: &Handler) -> io::Result<()> {
     loop {
@@ -63,7 +72,8 @@ async fn answer(mut stream: TcpStream, from: SocketAddr, handler: &Handler) -> i
             stream.read_exact(&mut question).await?;
             io::Result::Ok(question)
         });
-        let Some((answer, _)) = resolve_message(&question.await??, handler, from, u16::MAX).await else {
+        let Some((answer, _)) = resolve_message(&question.await??, handler, handler.sender(from.ip()), u16::MAX).await
+        else {
             return Ok(());
         };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;

@@ -1,7 +1,6 @@
 //! Serves DNS over UDP, which carries nearly all queries. Recent responses are cached as bytes and reused.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::handler::{Handler, Request};
 use super::limits::Guard;
+use super::namespaces::Sender;
 use super::packet::{PLAIN_BYTES_MAX, Packet, Rotation, UDP_BYTES_MAX};
 use super::source_address::{Client, Socket};
 use super::zone::{Answer, Question};
@@ -80,8 +80,10 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                         }
                         continue;
                     }
+                    let from = handler.sender(client.from.ip());
                     if let Some(packet) = &packet {
                         packet.key(&mut key);
+                        from.extend_key(&mut key);
                         if let Some(kept) = kept.get(&key).filter(|kept| kept.until > now) {
                             answer.clear();
                             answer.extend_from_slice(&kept.bytes);
@@ -98,7 +100,7 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
                     let key = packet.is_some().then(|| key.clone());
                     let (question, handler) = (question.to_vec(), handler.clone());
                     tokio::spawn(async move {
-                        let answer = resolve_message(&question, &handler, client.from, PLAIN_BYTES_MAX).await;
+                        let answer = resolve_message(&question, &handler, from, PLAIN_BYTES_MAX).await;
                         let Some((bytes, offset)) = answer else { return };
                         slot.send(Done { again: key.zip(offset), end, bytes, to: client });
                     });
@@ -113,7 +115,7 @@ pub async fn serve(socket: UdpSocket, handler: Arc<Handler>, guard: Arc<Guard>, 
 pub(super) async fn resolve_message(
     bytes: &[u8],
     handler: &Handler,
-    from: SocketAddr,
+    from: Sender,
     max_bytes: u16,
 ) -> Option<(Vec<u8>, Option<usize>)> {
     let Ok(request) = Message::from_vec(bytes) else { return Some((malformed(bytes)?, None)) };
@@ -129,7 +131,7 @@ pub(super) async fn resolve_message(
         },
         op_code: request.metadata.op_code,
         edns_version: request.edns.as_ref().map(Edns::version),
-        from: from.ip(),
+        from,
     };
     let resolution = handler.answer(&asked).await;
     let offset = resolution.offset;

@@ -8,9 +8,10 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{A, AAAA, NS, PTR, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use rialto_protocol::model::PortSpec;
+use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::view::{Endpoint, Endpoints, View};
 
-use super::reverse;
+use super::{namespaces, reverse};
 use crate::handle::Handle;
 
 /// The TTL of positive and negative responses, in seconds.
@@ -73,12 +74,36 @@ pub enum Lookup {
 
 /// The server's source of data. A lookup returns `None` if the peer is shutting down.
 pub trait Directory: Send + Sync + 'static {
+    /// Looks up a name in the default namespace.
     fn find(&self, place: ZoneName) -> BoxFuture<'_, Option<Lookup>>;
+
+    /// Looks up a name in a namespace. By default, only the default namespace has names.
+    fn find_in(&self, namespace: &str, place: ZoneName) -> BoxFuture<'_, Option<Lookup>> {
+        if namespace == NAMESPACE { self.find(place) } else { Box::pin(async { Some(Lookup::Nothing) }) }
+    }
+
+    /// Looks up the name of an address in all namespaces.
+    fn find_anywhere(&self, address: IpAddr) -> BoxFuture<'_, Option<Lookup>> {
+        self.find(ZoneName::Reverse(address))
+    }
 }
 
 impl Directory for Handle {
     fn find(&self, place: ZoneName) -> BoxFuture<'_, Option<Lookup>> {
-        Box::pin(self.read(move |brain, now| find(brain.view(now), &place)))
+        self.find_in(NAMESPACE, place)
+    }
+
+    fn find_in(&self, namespace: &str, place: ZoneName) -> BoxFuture<'_, Option<Lookup>> {
+        let namespace = namespace.to_owned();
+        Box::pin(self.read(move |brain, now| find(brain.view(now).in_namespace(&namespace), &place)))
+    }
+
+    fn find_anywhere(&self, address: IpAddr) -> BoxFuture<'_, Option<Lookup>> {
+        Box::pin(self.read(move |brain, now| match brain.view(now).whose_anywhere(address) {
+            Some((name, None | Some(NAMESPACE))) => Lookup::Name(name),
+            Some((name, Some(namespace))) => Lookup::Name(format!("{name}.{namespace}.{}", namespaces::LABEL)),
+            None => Lookup::Nothing,
+        }))
     }
 }
 
@@ -138,12 +163,25 @@ pub struct Answer {
 pub struct Zone {
     /// `NAME.machine.rialto.internal`.
     server: Name,
+    /// The namespace that the names of services and tasks in responses carry. `None` gives short names.
+    namespace: Option<String>,
 }
 
 impl Zone {
     /// Creates the zone. If the machine's name is not a valid label, the server is named `ns`.
     pub fn new(machine: &str) -> Self {
-        Self { server: machine_name(machine).unwrap_or_else(|| child(&["ns"]).unwrap_or_else(apex)) }
+        Self { server: machine_name(machine).unwrap_or_else(|| child(&["ns"]).unwrap_or_else(apex)), namespace: None }
+    }
+
+    /// This zone for responses to questions that name a namespace.
+    pub fn naming(&self, namespace: String) -> Self {
+        Self { server: self.server.clone(), namespace: Some(namespace) }
+    }
+
+    /// The full name of a service or a task.
+    fn name_of<'a>(&'a self, short: impl IntoIterator<Item = &'a str>) -> Option<Name> {
+        let namespace = self.namespace.iter().flat_map(|namespace| [namespace.as_str(), namespaces::LABEL]);
+        child(&short.into_iter().chain(namespace).collect::<Vec<_>>())
     }
 
     /// Parses a question's name, or returns the code for a question that this zone does not serve.
@@ -183,7 +221,7 @@ impl Zone {
                 rotate(&mut addresses, offset);
                 // A port name has no address record; its SRV target is the service.
                 let target = match place {
-                    ZoneName::Port { app, service, .. } => child(&[service, app]),
+                    ZoneName::Port { app, service, .. } => self.name_of([service.as_str(), app.as_str()]),
                     _ => {
                         answer.answers.extend(records_of(&question.name, addresses, asks));
                         Some(question.name.clone())
@@ -220,7 +258,8 @@ impl Zone {
         let mut seen = BTreeSet::new();
         let mut targets = Vec::new();
         for endpoint in endpoints {
-            let target = if endpoint.own { task_name(&endpoint.task) } else { machine_name(&endpoint.machine) };
+            let target =
+                if endpoint.own { self.name_of(endpoint.task.rsplit('.')) } else { machine_name(&endpoint.machine) };
             let Some(target) = target else { continue };
             for port in &endpoint.ports {
                 let number = if endpoint.own { port.container } else { port.host };
@@ -265,13 +304,6 @@ fn machine_name(machine: &str) -> Option<Name> {
     child(&[machine, MACHINE])
 }
 
-/// Converts `APP.SERVICE.SLOT` into the task's DNS name.
-fn task_name(task: &str) -> Option<Name> {
-    let mut labels: Vec<&str> = task.split('.').collect();
-    labels.reverse();
-    child(&labels)
-}
-
 /// Returns the SRV records of a service's ports at its virtual address.
 fn whole_targets(name: &Name, address: Ipv4Addr, ports: &[PortSpec]) -> (Vec<RData>, Vec<Record>) {
     let numbers: BTreeSet<u16> = ports.iter().map(|port| port.container).filter(|number| *number > 0).collect();
@@ -282,7 +314,7 @@ fn whole_targets(name: &Name, address: Ipv4Addr, ports: &[PortSpec]) -> (Vec<RDa
 }
 
 /// Parses a name. Returns `None` if it is not in the zone.
-fn place(name: &Name) -> Option<ZoneName> {
+pub fn place(name: &Name) -> Option<ZoneName> {
     let text = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
     let labels: Vec<String> = name.iter().map(text).collect();
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();

@@ -262,8 +262,13 @@ impl Peer {
         handle.tell(Request::Describe(describe.now())).await;
         bootstrap::log_changed_hardware(me, &config.name, &handle).await;
         tokio::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
-        let kept =
-            network.clone().map(|network| task_network::keep(network, handle.clone(), closing.clone(), &config.name));
+        let sources = network.as_ref().map(Network::sources).unwrap_or_default();
+        tokio::spawn(services::addresses::follow(listeners.ports(), sources.clone(), handle.clone()));
+        listeners.identify_dns_clients(sources.clone());
+        let kept = network.clone().map(|network| {
+            let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
+            task_network::keep(network, handle.clone(), closing.clone(), &config.name, ports, etcd)
+        });
         tokio::spawn(executor::carry(reports, brain_events.clone()));
 
         let locks =

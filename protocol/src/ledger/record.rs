@@ -53,6 +53,7 @@ impl Kind {
     pub const SEAL: Kind = Kind(23);
     pub const FORGOTTEN: Kind = Kind(31);
     pub(crate) const FLOOR: Kind = Kind(40);
+    pub(crate) const LISTENERS: Kind = Kind(63);
     pub(crate) const INVITATION: Kind = Kind(41);
     pub(crate) const REVOCATION: Kind = Kind(42);
     pub(crate) const CUTOFF: Kind = Kind(43);
@@ -76,6 +77,7 @@ impl Kind {
             Kind::CUTOFF => "cutoff",
             Kind::TOKEN => "token",
             Kind::TOKEN_REVOCATION => "token revocation",
+            Kind::LISTENERS => "listeners",
             Kind::VOLUME => "volume",
             Kind::IMAGE => "image",
             Kind::NAMESPACE => "namespace",

@@ -2,7 +2,7 @@
 //!
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
-//! - Actual state: [`machine`], [`hardware`], [`task`] and [`event_log`].
+//! - Actual state: [`machine`], [`listeners`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`] and [`access`].
 //! - Queue order: [`rank`].
@@ -18,6 +18,7 @@ pub mod hardware;
 pub mod health;
 pub mod kind;
 pub mod limits;
+pub mod listeners;
 pub mod machine;
 pub mod namespace;
 pub mod network;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::View;
-use crate::base::ids::PeerId;
+use crate::base::ids::{AppId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, PortBinding, PortSpec};
@@ -58,23 +58,33 @@ impl View<'_> {
     }
 
     /// The DNS name of an address, without the zone: `1.web.shop` for a running task, `web.shop` for a service, or
-    /// `m1.machine` for a machine.
+    /// `m1.machine` for a machine. Tasks and services of other namespaces have no name.
     pub fn whose(&self, address: IpAddr) -> Option<String> {
+        self.whose_among(address, |app| app.namespace == self.namespace).map(|(name, _)| name)
+    }
+
+    /// Like [`View::whose`] for all namespaces. It also returns the namespace of a task or a service.
+    pub fn whose_anywhere(&self, address: IpAddr) -> Option<(String, Option<&str>)> {
+        self.whose_among(address, |_| true)
+    }
+
+    fn whose_among(&self, address: IpAddr, is_visible: impl Fn(&AppId) -> bool) -> Option<(String, Option<&str>)> {
         if let IpAddr::V4(own) = address {
-            for (app, document) in self.living() {
+            for (app, document) in self.living().filter(|(app, _)| is_visible(app)) {
                 if let Some((name, _)) = document.spec.services.iter().find(|(_, spec)| spec.address == Some(own)) {
-                    return Some(format!("{name}.{}", app.name));
+                    return Some((format!("{name}.{}", app.name), Some(app.namespace.as_str())));
                 }
             }
             let runs = |entry: &&ClaimEntry| {
                 entry.claim.address == Some(own)
+                    && is_visible(&entry.claim.task.app)
                     && entry.claim.state == ClaimState::Running
                     && self.absence(entry).is_none()
             };
             if let Some(entry) = self.brain.index().all_claims().find(runs) {
                 let task = entry.claim.task.to_string();
                 let labels: Vec<&str> = task.split('.').rev().collect();
-                return Some(labels.join("."));
+                return Some((labels.join("."), Some(entry.claim.task.app.namespace.as_str())));
             }
         }
         let at = |peer: &&PeerId| {
@@ -82,6 +92,6 @@ impl View<'_> {
                 && self.brain.state().address_of(peer).and_then(|text| text.parse().ok()) == Some(address)
         };
         let peer = self.brain.index().machines.keys().find(at)?;
-        Some(format!("{}.machine", self.brain.state().machine_name(peer)))
+        Some((format!("{}.machine", self.brain.state().machine_name(peer)), None))
     }
 }

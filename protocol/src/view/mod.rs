@@ -20,6 +20,7 @@ mod lookup;
 mod machines;
 mod namespaces;
 pub mod network;
+pub mod network_tenancy;
 mod rebalance;
 mod rights;
 mod shares;

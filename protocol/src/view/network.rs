@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
+use crate::model::namespace::qualify;
 use crate::model::{ClaimState, PortBinding, Range, Subnet};
 use crate::view::View;
 
@@ -81,12 +82,14 @@ impl View<'_> {
         Machines { own: own.and_then(|own| Some((own.range, own.subnet?))), others: others.collect() }
     }
 
-    /// The network state of the named apps, or of all apps. Apps that do not exist are omitted.
+    /// The network state of the named apps, or of all apps. Apps that do not exist are omitted. The names in `only` and
+    /// in the result come from [`qualify`].
     pub fn network_apps(&self, only: Option<&BTreeSet<String>>) -> BTreeMap<String, AppNet> {
         let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
-        let wanted = |app: &&AppId| only.is_none_or(|only| only.contains(&app.name));
+        let wanted = |app: &&AppId| is_selected(only, app);
+        let key = |app: &AppId| qualify(&app.namespace, &app.name);
         for app in self.brain.index().claims.keys().filter(wanted) {
-            self.add_members(app, apps.entry(app.name.clone()).or_default());
+            self.add_members(app, apps.entry(key(app)).or_default());
         }
         for (app, document) in self.living() {
             for (name, service) in document.spec.services.iter().filter(|_| wanted(&app)) {
@@ -104,7 +107,7 @@ impl View<'_> {
                 if document.spec.single_run && tasks.is_empty() {
                     continue;
                 }
-                let net = apps.entry(app.name.clone()).or_default();
+                let net = apps.entry(key(app)).or_default();
                 net.services.push(ServiceNet { name: name.clone(), address: service.address, tasks, ingress });
             }
         }
@@ -114,6 +117,7 @@ impl View<'_> {
     fn add_members(&self, app: &AppId, net: &mut AppNet) {
         let services = self.brain.index().claims.get(app);
         let claims = services.into_iter().flat_map(|services| services.values()).flat_map(|slots| slots.values());
+        let named = |kind: &str, name: &str| format!("{kind} {}", qualify(&app.namespace, name));
         for entry in claims.flatten() {
             let claim = &entry.claim;
             let Some(address) = claim.address.filter(|_| !claim.state.has_ended()) else { continue };
@@ -122,8 +126,8 @@ impl View<'_> {
             }
             let document = self.brain.documents().get(app);
             let service = document.and_then(|document| document.spec.services.get(&claim.task.service));
-            let shared = service.into_iter().flat_map(|service| &service.networks).map(|name| format!("shared {name}"));
-            let networks: Vec<String> = std::iter::once(format!("app {}", app.name)).chain(shared).collect();
+            let shared = service.into_iter().flat_map(|service| &service.networks).map(|name| named("shared", name));
+            let networks: Vec<String> = std::iter::once(named("app", &app.name)).chain(shared).collect();
             for network in &networks {
                 net.members.entry(network.clone()).or_default().insert(address);
             }
@@ -150,6 +154,11 @@ impl View<'_> {
         }
         if sure.is_empty() { doubtful } else { sure }
     }
+}
+
+/// Whether `only` is absent or has the app's name.
+pub(super) fn is_selected(only: Option<&BTreeSet<String>>, app: &AppId) -> bool {
+    only.is_none_or(|only| only.contains(&qualify(&app.namespace, &app.name)))
 }
 
 fn runs(entry: &ClaimEntry) -> bool {

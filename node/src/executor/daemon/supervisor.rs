@@ -201,7 +201,7 @@ impl Supervisor {
     ) {
         self.emit(ExecutorEvent::Task { claim, report: TaskReport::Starting }).await;
         let ready = tokio::select! {
-            ready = self.prepare(&spec) => ready,
+            ready = async { self.admit(claim, &spec).await?; self.prepare(&spec).await } => ready,
             _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
         };
         let launched = match ready {
@@ -291,6 +291,12 @@ impl Supervisor {
         let units = devices::units(classes, &spec.takes, &used).map_err(io::Error::other)?;
         held.insert(claim, units.clone());
         Ok(units)
+    }
+
+    /// Waits for the network rules of a task that has its own address.
+    async fn admit(&self, claim: ClaimId, spec: &TaskSpec) -> Result<(), String> {
+        let Some((network, address)) = self.config.network.as_ref().zip(spec.address) else { return Ok(()) };
+        network.admit(claim, &spec.task.app.namespace, address).await
     }
 
     /// Creates the network namespace of a task that has its own address.

@@ -71,10 +71,19 @@ pub fn forget_others(range: Range, there: &BTreeSet<Ipv4Addr>) -> io::Result<usi
 
 /// Deletes the flows that `access` rejects, so that the rules check their next packet. Returns their number.
 pub fn forget_rejected(access: &Access) -> io::Result<usize> {
+    forget_matching(|flow| access.rejects(flow))
+}
+
+/// Deletes the flows from and to these addresses. Returns their number.
+pub fn forget_addresses(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
+    forget_matching(|flow| addresses.contains(&flow.from) || addresses.contains(&flow.to))
+}
+
+fn forget_matching(matches: impl Fn(Flow) -> bool) -> io::Result<usize> {
     let socket = nfnetlink::open()?;
     let mut rejected = Vec::new();
     request(&socket, GET, NLM_F_DUMP, &[], |entry| {
-        if flow(entry).is_some_and(|flow| access.rejects(flow)) {
+        if flow(entry).is_some_and(&matches) {
             rejected.extend(find(entry, ORIGINAL).map(<[u8]>::to_vec));
         }
     })?;

@@ -7,8 +7,9 @@
 //! cluster.
 //!
 //! Kernel objects carry a prefix of the peer ID: the bridge `rialto-XXXXXXXX`, the tunnel `rialtox-XXXXXXX` with an
-//! nftables table that guards it, and the table `rialto_XXXXXXXX` for all other rules. The bridge ports of tasks are
-//! named `rt` and a prefix of the claim ID.
+//! nftables table that guards it, and the table `rialto_XXXXXXXX` for all other rules. While the cluster separates
+//! namespaces, a table of that name also exists in the bridge family. The bridge ports of tasks are named `rt` and a
+//! prefix of the claim ID.
 //!
 //! | Modules | Purpose |
 //! |---|---|
@@ -16,6 +17,8 @@
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `reconciler` | Applies the desired state |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
+//! | `confinement`, `ports` | Generates the rules that separate namespaces: routes to machines, and source addresses |
+//! | `owners`, `sources` | Tracks the namespace of each address, and tells it to DNS and etcd |
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
 //! | `conntrack`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
@@ -23,6 +26,7 @@
 //! | `firewall` | Opens the host's firewall |
 
 mod access;
+mod confinement;
 mod conntrack;
 mod firewall;
 mod monitor;
@@ -30,11 +34,14 @@ pub mod namespace;
 mod netlink;
 mod nfnetlink;
 mod nft;
+mod owners;
 pub mod path;
+mod ports;
 mod published_ports;
 mod reconciler;
 mod rules;
 mod ruleset;
+mod sources;
 mod tables;
 mod udp_relay;
 
@@ -53,10 +60,12 @@ use rialto_protocol::model::{Range, Subnet};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub(crate) use confinement::Separation;
 use namespace::Namespace;
 use netlink::{Link, Netlink, Route};
 pub use path::Overlay;
 pub use reconciler::Reconciler;
+pub(crate) use sources::{Source, Sources};
 
 /// How long a starting task waits for the first setup of the network. After a boot, the kernel must load modules for it.
 const SET_UP_WITHIN: Duration = Duration::from_secs(300);
@@ -88,6 +97,7 @@ struct Inner {
     machine: Namespace,
     netlink: Netlink,
     local_net: watch::Sender<Option<LocalNetwork>>,
+    sources: Sources,
     /// The routes to other machines and the current warnings, for status output.
     seen: Mutex<Status>,
 }
@@ -104,6 +114,8 @@ struct Names {
     bridge: String,
     tunnel: String,
     table: String,
+    /// The interface group of the bridge ports.
+    group: u32,
 }
 
 /// The machine's subnet and the index of its bridge.
@@ -151,9 +163,12 @@ impl Network {
             bridge: format!("{BRIDGE}{}", &id[..8]),
             tunnel: format!("{TUNNEL}{}", &id[..7]),
             table: format!("rialto_{}", &id[..8]),
+            // Small numbers are left to the administrator.
+            group: u32::from_be_bytes([0x52, settings.me.0[0], settings.me.0[1], settings.me.0[2]]),
         };
         let (machine, netlink) = (Namespace::own()?, Netlink::open()?);
         Ok(Self(Arc::new(Inner {
+            sources: Sources::new(settings.range),
             settings,
             _liveness_socket: take_name(&names.tunnel).ok(),
             names,
@@ -184,6 +199,17 @@ impl Network {
         Gateway(self.0.local_net.subscribe())
     }
 
+    /// Returns the table that identifies the clients of this machine's servers.
+    pub(crate) fn sources(&self) -> Sources {
+        self.0.sources.clone()
+    }
+
+    /// Waits a limited time until the rules confine a task and its address identifies it.
+    pub(super) async fn admit(&self, claim: ClaimId, namespace: &str, address: Ipv4Addr) -> Result<(), String> {
+        let admitted = timeout(SET_UP_WITHIN, self.0.sources.admitted(claim, namespace, address)).await;
+        admitted.map_err(|_| "the network rules for the task are not loaded; see the peer's log on its machine".into())
+    }
+
     /// Waits a limited time until the bridge and the rules exist.
     pub(super) async fn wait_until_set_up(&self) {
         set_up(self.0.local_net.subscribe()).await;
@@ -196,7 +222,7 @@ impl Network {
         let made = async {
             self.0.netlink.delete(&link).await?;
             let made = Namespace::with_link(&self.0.machine, &link, address, local_net.subnet.gateway()).await?;
-            self.0.netlink.port(&link, local_net.bridge, !bridge_is_filtered()).await?;
+            self.0.netlink.port(&link, local_net.bridge, self.0.names.group, !bridge_is_filtered()).await?;
             Ok(made)
         };
         made.await.map_err(|error: io::Error| format!("cannot set up the task's network: {error}"))
@@ -220,13 +246,14 @@ impl Network {
         Ok(())
     }
 
-    /// Turns isolation on or off for all bridge ports.
-    async fn isolate(&self, bridge: u32, isolated: bool) -> io::Result<()> {
-        let links = self.0.netlink.links().await?;
-        for link in links.iter().filter(|link| link.bridge == Some(bridge)) {
-            self.0.netlink.port(&link.name, bridge, isolated).await?;
+    /// Turns isolation on or off for all bridge ports, and adds them to the peer's group. Returns their names.
+    async fn isolate(&self, bridge: u32, isolated: bool) -> io::Result<BTreeSet<String>> {
+        let mut links = self.0.netlink.links().await?;
+        links.retain(|link| link.bridge == Some(bridge));
+        for link in &links {
+            self.0.netlink.port(&link.name, bridge, self.0.names.group, isolated).await?;
         }
-        Ok(())
+        Ok(links.into_iter().map(|link| link.name).collect())
     }
 
     /// Removes the tunnels of peers that are no longer running. The kernel allows only one tunnel per VNI and port.
@@ -266,6 +293,9 @@ impl Network {
         }
         let table = &names.table;
         failed.extend(nft::run(&format!("table ip {table}\ndelete table ip {table}\n")).await.err());
+        if nft::shown("bridge", table).await.is_some() {
+            failed.extend(nft::run(&ports::removal(names)).await.err());
+        }
         failed.extend(firewall::close(&names.bridge).await.err());
         for error in failed {
             tracing::warn!(%error, "cannot remove part of the task network");

@@ -251,14 +251,16 @@ impl Netlink {
         self.route(Route { to, prefix: 0, via, link, on_link: true, mtu: None }).await
     }
 
-    /// Adds an interface to a bridge. An isolated port cannot reach other ports directly. A port that is not isolated
+    /// Adds an interface to a bridge and a group. An isolated port cannot reach other ports directly. A port that is not isolated
     /// also gets hairpin mode.
-    pub async fn port(&self, link: &str, bridge: u32, isolated: bool) -> io::Result<()> {
+    pub async fn port(&self, link: &str, bridge: u32, group: u32, isolated: bool) -> io::Result<()> {
         let index = self
             .index(link)
             .await?
             .ok_or_else(|| io::Error::other(format!("network interface {link} does not exist")))?;
-        let port = LinkUnspec::new_with_index(index).controller(bridge).up().build();
+        // The kernel sets the group before the port can carry a frame.
+        let port = LinkUnspec::new_with_index(index).append_extra_attribute(LinkAttribute::Group(group));
+        let port = port.controller(bridge).up().build();
         self.handle.link().set(port).execute().await.map_err(to_io_error)?;
         let way = LinkBridgePort::new(index).isolated(isolated).hairpin(!isolated).build();
         self.handle.link().set_port(way).execute().await.map_err(to_io_error)
@@ -267,7 +269,7 @@ impl Netlink {
 
 /// Derives a task's MAC address from its IP address, so that cached neighbour entries stay valid when the address is
 /// reused.
-fn mac_of(address: Ipv4Addr) -> Mac {
+pub fn mac_of(address: Ipv4Addr) -> Mac {
     let [a, b, c, d] = address.octets();
     // A locally administered unicast address.
     [0x02, 0x52, a, b, c, d]

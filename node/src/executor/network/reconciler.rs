@@ -10,14 +10,16 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rialto_protocol::api::LinkRow;
 use rialto_protocol::model::{Range, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet, Machines};
+use rialto_protocol::view::network_tenancy::Tenancy;
 use tokio::task::spawn_blocking;
 
 use super::netlink::{Address, Route};
+use super::owners::Owners;
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
 use super::published_ports::PublishedPorts;
 use super::rules::{self, Desired};
 use super::tables::Tables;
-use super::{LocalNetwork, Network, bridge_is_filtered, conntrack, firewall};
+use super::{LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, firewall, link_of};
 
 /// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
 const PACKET_MIN: u32 = 576;
@@ -41,6 +43,8 @@ pub struct Reconciler {
     /// The tasks that the rules forward to, or `None` if the rules of an earlier run may have had others.
     behind: Option<BTreeSet<Ipv4Addr>>,
     machines: Option<Machines>,
+    /// Present once the rules separate namespaces.
+    owners: Option<Owners>,
 }
 
 impl Reconciler {
@@ -58,11 +62,22 @@ impl Reconciler {
             published_ports: PublishedPorts::default(),
             behind: None,
             machines: None,
+            owners: None,
         }
     }
 
     /// Applies the desired state. A step that fails is retried on the next call.
     pub async fn update(&mut self, machines: &Machines, apps: &BTreeMap<String, AppNet>) -> io::Result<()> {
+        self.apply(machines, apps, None).await
+    }
+
+    /// Like [`Reconciler::update`], and separates namespaces if `separation` is present.
+    pub(crate) async fn apply(
+        &mut self,
+        machines: &Machines,
+        apps: &BTreeMap<String, AppNet>,
+        separation: Option<Separation<'_>>,
+    ) -> io::Result<()> {
         let Some((range, subnet)) = machines.own else { return Ok(()) };
         if self.local_net.is_none_or(|local_net| local_net.subnet != subnet) {
             self.set_up_bridge(range, subnet).await?;
@@ -77,8 +92,16 @@ impl Reconciler {
         let desired_ports = rules::published_ports(apps);
         self.published_ports.open(&desired_ports, &self.own);
         let held = self.published_ports.held();
-        let desired = Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own };
+        let desired =
+            Desired { range, subnet, machines: &machines.others, apps, held: &held, own: &self.own, separation };
         self.tables.load(&desired).await?;
+        match separation {
+            Some(separation) => self.admit(subnet, apps, separation.tenancy).await?,
+            None => {
+                self.owners = None;
+                self.network.0.sources.publish(subnet, None);
+            }
+        }
         self.leave(range, rules::behind(apps, &desired_ports)).await;
         self.show();
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
@@ -97,7 +120,7 @@ impl Reconciler {
         let filtered = bridge_is_filtered();
         if let Some(local_net) = self.local_net.filter(|_| filtered != self.filtered) {
             match self.network.isolate(local_net.bridge, !filtered).await {
-                Ok(()) => self.filtered = filtered,
+                Ok(_) => self.filtered = filtered,
                 Err(error) => tracing::warn!(%error, "cannot update the isolation of the bridge ports"),
             }
         }
@@ -245,6 +268,26 @@ impl Reconciler {
             return Ok(());
         }
         self.tables.guard_tunnel(rules::tunnel(&self.network.0.names.tunnel, others)).await
+    }
+
+    /// Ends the connections of addresses that have passed to another namespace, and then lets the new tasks start.
+    async fn admit(&mut self, subnet: Subnet, apps: &BTreeMap<String, AppNet>, tenancy: &Tenancy) -> io::Result<()> {
+        let mut changes = self.owners.as_ref().unwrap_or(&Owners::default()).changes(subnet, apps, tenancy);
+        if let (None, Some(local_net)) = (&self.owners, self.local_net) {
+            // An earlier version may have created ports outside the group. Tasks that have a port keep their
+            // connections.
+            let ports = self.network.isolate(local_net.bridge, !self.filtered).await?;
+            for task in apps.values().flat_map(|app| &app.here).filter(|task| ports.contains(&link_of(task.claim))) {
+                changes.reused.remove(&task.address);
+            }
+        }
+        let reused = std::mem::take(&mut changes.reused);
+        if !reused.is_empty() {
+            spawn_blocking(move || conntrack::forget_addresses(&reused)).await.map_err(io::Error::other).flatten()?;
+        }
+        let tasks = self.owners.get_or_insert_default().record(changes, apps, tenancy);
+        self.network.0.sources.publish(subnet, Some(tasks));
+        Ok(())
     }
 
     /// Redirects UDP flows and unanswered TCP connections away from tasks that the rules no longer forward to.

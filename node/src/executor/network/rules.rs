@@ -6,9 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::{Range, Subnet};
 use rialto_protocol::view::network::{AppNet, MachineNet};
 
+use super::confinement::{self, Separation};
 use super::path::{VXLAN_NUMBER, VXLAN_PORT};
 use super::ruleset::Ruleset;
 
@@ -27,6 +29,8 @@ pub struct Desired<'a> {
     pub held: &'a BTreeSet<(u16, String)>,
     /// This machine's own addresses.
     pub own: &'a [IpAddr],
+    /// Present if the cluster separates namespaces.
+    pub separation: Option<Separation<'a>>,
 }
 
 /// The published ports of this machine and the backends of each.
@@ -34,17 +38,19 @@ pub type PortMap = BTreeMap<(u16, String), Vec<(Ipv4Addr, u16)>>;
 
 /// Returns the ports published on this machine: ingress ports, and the host ports of local tasks.
 ///
-/// If two apps want the same port, the first by name gets it. A peer that knew of the first app would have rejected the
+/// If two apps want the same port, the first by namespace and name gets it. A peer that knew of the first app would have rejected the
 /// second.
 pub fn published_ports(apps: &BTreeMap<String, AppNet>) -> PortMap {
     let mut published_ports = PortMap::new();
-    for service in apps.values().flat_map(|app| &app.services) {
+    let mut apps: Vec<(&String, &AppNet)> = apps.iter().collect();
+    apps.sort_by_key(|(key, _)| unqualify(key));
+    for service in apps.iter().flat_map(|(_, app)| &app.services) {
         for (port, protocol, own) in &service.ingress {
             let tasks = service.tasks.iter().map(|task| (*task, *own)).collect();
             published_ports.entry((*port, protocol.clone())).or_insert(tasks);
         }
     }
-    for task in apps.values().flat_map(|app| &app.here) {
+    for task in apps.iter().flat_map(|(_, app)| &app.here) {
         for port in &task.lent {
             published_ports
                 .entry((port.host, port.protocol.clone()))
@@ -180,6 +186,9 @@ pub fn rules(wanted: &Desired<'_>) -> Ruleset {
     let here = wanted.apps.values().flat_map(|app| &app.here);
     let itself = here.map(|task| format!("{} . {}", task.address, task.address)).collect();
     rules.sets.insert("itself".into(), ("ipv4_addr . ipv4_addr", itself));
+    if let Some(separation) = wanted.separation {
+        confinement::add(wanted, separation, &mut rules);
+    }
     rules
 }
 
@@ -232,12 +241,17 @@ fn published(wanted: &Desired<'_>, rules: &mut Ruleset) {
             continue;
         }
         let chain = format!("door_{protocol}_{port}");
-        let tasks: Vec<String> = tasks.iter().map(|(task, own)| format!("{task} . {own}")).collect();
-        let mark = format!("ct mark set ct mark or {PUBLISHED_MARK}");
-        rules.chains.insert(chain.clone(), vec![mark, format!("meta l4proto {protocol} {}", to_one_of(&tasks))]);
+        rules.chains.insert(chain.clone(), to_published(&protocol, &tasks));
         map.insert(format!("{protocol} . {port}"), format!("goto {chain}"));
     }
     rules.maps.insert("doors", map);
+}
+
+/// Returns the rules that mark a connection to a published port and send it to one of its backends.
+pub fn to_published(protocol: &str, tasks: &[(Ipv4Addr, u16)]) -> Vec<String> {
+    let tasks: Vec<String> = tasks.iter().map(|(task, own)| format!("{task} . {own}")).collect();
+    let mark = format!("ct mark set ct mark or {PUBLISHED_MARK}");
+    vec![mark, format!("meta l4proto {protocol} {}", to_one_of(&tasks))]
 }
 
 /// Returns the rule that sends a new connection to a random backend. Each backend is `ADDRESS` or `ADDRESS . PORT`.
@@ -277,7 +291,7 @@ fn guards(wanted: &Desired<'_>, rules: &mut Ruleset) {
 }
 
 /// Hashes a long name into a short one.
-fn digest(text: &str) -> String {
+pub fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..12].to_string()
 }
 
@@ -329,7 +343,15 @@ mod tests {
         let range = Range::DEFAULT;
         let held = held.iter().map(|port| (*port, "tcp".to_string())).collect();
         let machines = [other(&["192.0.2.2:7400"])];
-        rules(&Desired { range, subnet: range.subnet(1), machines: &machines, apps, held: &held, own: &[] })
+        rules(&Desired {
+            range,
+            subnet: range.subnet(1),
+            machines: &machines,
+            apps,
+            held: &held,
+            own: &[],
+            separation: None,
+        })
     }
 
     #[test]

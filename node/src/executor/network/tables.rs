@@ -15,7 +15,7 @@ use super::access::Access;
 use super::monitor::Monitor;
 use super::rules::{self, Desired};
 use super::ruleset::Ruleset;
-use super::{Names, conntrack, nft};
+use super::{Names, confinement, conntrack, nft, ports};
 
 /// The pause after each round of notifications. It bounds the work that another program can cause.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -49,12 +49,25 @@ struct State {
     unchecked: bool,
 }
 
-/// The desired content of the main table.
+/// The desired content of the main table and of the table for bridge ports.
 struct Main {
-    /// The script that replaces the table with its fixed part.
+    /// The script that replaces the tables with their fixed parts.
     frame: String,
     rules: Ruleset,
+    /// Present if the cluster separates namespaces.
+    ports: Option<Ruleset>,
     access: Access,
+}
+
+impl Main {
+    /// Returns the script that loads this content into tables that have the given content.
+    fn script(&self, names: &Names, rules: &Ruleset, ports: Option<&Ruleset>) -> String {
+        let mut script = self.rules.script(&format!("ip {}", names.table), rules);
+        if let Some(wanted) = &self.ports {
+            script += &wanted.script(&format!("bridge {}", names.table), ports.unwrap_or(&Ruleset::default()));
+        }
+        script
+    }
 }
 
 impl Tables {
@@ -74,11 +87,23 @@ impl Tables {
     pub async fn load(&mut self, desired: &Desired<'_>) -> io::Result<()> {
         let shared = &self.shared;
         self.job.get_or_insert_with(|| tokio::spawn(shared.clone().restore_on_change()));
-        let frame = rules::table(&shared.names.table, &shared.names.bridge, desired.range, desired.subnet);
-        let main = Main { frame, rules: rules::rules(desired), access: Access::of(desired) };
+        let names = &shared.names;
+        let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
+        if let Some(separation) = desired.separation {
+            frame += &confinement::table(names, desired, separation);
+            frame += &ports::table(names);
+        }
+        let ports = desired.separation.map(|_| ports::rules(desired));
+        let main = Main { frame, rules: rules::rules(desired), ports, access: Access::of(desired) };
         let mut state = shared.state.lock().await;
+        let may_remain = main.ports.is_none() && state.main.as_ref().is_none_or(|before| before.ports.is_some());
+        if may_remain && nft::shown("bridge", &names.table).await.is_some() {
+            shared.run(&mut state, &ports::removal(names)).await?;
+        }
         let script = match &state.main {
-            Some(before) if before.frame == main.frame => Some(main.rules.script(&shared.table(), &before.rules)),
+            Some(before) if before.frame == main.frame => {
+                Some(main.script(names, &before.rules, before.ports.as_ref()))
+            }
             Some(_) => None,
             None => {
                 // The table may have been removed while no peer was running.
@@ -135,10 +160,6 @@ impl Drop for Tables {
 }
 
 impl Shared {
-    fn table(&self) -> String {
-        format!("ip {}", self.names.table)
-    }
-
     async fn restore_on_change(self: Arc<Self>) {
         loop {
             let notified = async { self.monitor.as_ref()?.wait().await.ok() };
@@ -166,7 +187,7 @@ impl Shared {
             // The reload also undoes the changes that are still queued.
             self.read_changes(state);
             let Some(main) = &state.main else { return Ok(()) };
-            let content = main.rules.script(&self.table(), &rules::bare());
+            let content = main.script(&self.names, &rules::bare(), None);
             let script = [main.frame.as_str(), &content, state.guard.as_deref().unwrap_or_default()].concat();
             state.damaged = false;
             if let Err(error) = self.run(state, &script).await {

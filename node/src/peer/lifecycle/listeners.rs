@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
+use rialto_protocol::model::listeners::Listeners as MachineListeners;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -12,8 +13,10 @@ use super::data_dir::DataDir;
 use crate::api::{self, Token};
 use crate::config::Config;
 use crate::dns::Dns;
+use crate::executor::network::Sources;
 use crate::handle::Handle;
 use crate::peer::PeerError;
+use crate::peer::services::addresses::over_ipv4;
 use crate::peer::warnings::{Warnings, warn};
 
 /// Sockets that are bound but not yet served.
@@ -79,6 +82,20 @@ impl Listeners {
     /// The address of the etcd listener.
     pub fn etcd(&self) -> Option<SocketAddr> {
         self.etcd.as_ref().and_then(|listener| listener.local_addr().ok())
+    }
+
+    /// The listeners that tasks could reach, for the rules that confine them.
+    pub fn ports(&self) -> MachineListeners {
+        let api = self.tcp.as_ref().and_then(|(listener, _)| listener.local_addr().ok());
+        let mut ports = MachineListeners::default();
+        ports.open = over_ipv4(api);
+        ports.closed = over_ipv4(self.dns().into_iter().chain(self.etcd()));
+        ports
+    }
+
+    /// Makes the DNS server answer each client for its namespace.
+    pub fn identify_dns_clients(&mut self, sources: Sources) {
+        self.dns = self.dns.take().map(|dns| dns.identifying(sources));
     }
 
     /// The token of the TCP listener.

@@ -3,13 +3,15 @@
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `cpu_monitor` reports the CPU use of autoscaled tasks.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
-//! - `task_network` reconciles the task network and serves DNS to tasks.
+//! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
+//!   ports that confine the tasks of other machines.
 //! - `secrets` encrypts secrets and distributes their keys.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
 //!   hash checks.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 //! - `rights` stores the rights under hard limits in the lock group.
 
+pub mod addresses;
 pub mod cpu_monitor;
 mod hardware;
 pub mod host_monitor;

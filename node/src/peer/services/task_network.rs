@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
 use rialto_protocol::view::network::{AppNet, Machines};
 use tokio::task::JoinHandle;
@@ -12,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::dns::Dns;
-use crate::executor::network::{Network, Reconciler};
+use crate::executor::network::{Network, Reconciler, Separation};
 use crate::handle::Handle;
 use crate::updates::Scope;
 
@@ -23,21 +24,30 @@ const FIREWALL_DELAY: Duration = Duration::from_millis(300);
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the reconciler and the tasks' DNS server. Both run until `closing` is cancelled.
-pub fn keep(network: Network, handle: Handle, closing: CancellationToken, machine: &str) -> JoinHandle<()> {
+/// Starts the reconciler and the tasks' DNS server. Both run until `closing` is cancelled. `etcd` is the port
+/// at which tasks reach the etcd API.
+pub fn keep(
+    network: Network,
+    handle: Handle,
+    closing: CancellationToken,
+    machine: &str,
+    listeners: Listeners,
+    etcd: Option<u16>,
+) -> JoinHandle<()> {
     tokio::spawn(serve_dns(network.clone(), handle.clone(), closing.clone(), machine.to_owned()));
     tokio::spawn(async move {
-        closing.run_until_cancelled(follow(network, handle)).await;
+        closing.run_until_cancelled(follow(network, handle, listeners, etcd)).await;
     })
 }
 
-async fn follow(network: Network, handle: Handle) {
+async fn follow(network: Network, handle: Handle, listeners: Listeners, etcd: Option<u16>) {
     let mut reconciler = Reconciler::new(network);
     let mut changes = handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let mut scope = Scope::Everything;
     let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
-    let mut machines = Machines::default();
+    let mut host_ports = BTreeMap::new();
+    let (mut machines, mut tenancy) = (Machines::default(), None);
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // A failure is retried every second but logged only once.
@@ -50,18 +60,22 @@ async fn follow(network: Network, handle: Handle) {
         };
         let look = move |brain: &rialto_protocol::Brain, now| {
             let view = brain.view(now);
-            (only.is_none().then(|| view.network_machines()), view.network_apps(only.as_ref()))
+            let cluster = only.is_none().then(|| (view.network_machines(), view.network_tenancy()));
+            (cluster, view.network_apps(only.as_ref()), view.network_host_ports(only.as_ref()))
         };
-        let Some((seen, looked)) = handle.watch(look).await else { return };
-        match &scope {
-            Scope::Everything => apps = looked,
-            Scope::Apps(names) => {
-                apps.retain(|name, _| !names.contains(name));
-                apps.extend(looked);
-            }
+        let Some((cluster, changed_apps, changed_ports)) = handle.watch(look).await else { return };
+        replace(&mut apps, &scope, changed_apps);
+        replace(&mut host_ports, &scope, changed_ports);
+        if let Some(cluster) = cluster {
+            (machines, tenancy) = cluster;
         }
-        machines = seen.unwrap_or(machines);
-        let failed = reconciler.update(&machines, &apps).await.err().map(|error| error.to_string());
+        let separation = tenancy.as_ref().map(|tenancy| Separation {
+            tenancy,
+            host_ports: &host_ports,
+            listeners: &listeners,
+            etcd,
+        });
+        let failed = reconciler.apply(&machines, &apps, separation).await.err().map(|error| error.to_string());
         if let Some(error) = failed.as_ref().filter(|_| failed != last_error) {
             tracing::warn!(error, "cannot configure the task network; retrying");
         }
@@ -84,14 +98,21 @@ async fn follow(network: Network, handle: Handle) {
     }
 }
 
+/// Replaces the entries of the apps in `scope`.
+fn replace<T>(entries: &mut BTreeMap<String, T>, scope: &Scope, changed: BTreeMap<String, T>) {
+    entries.retain(|key, _| !scope.holds(key));
+    entries.extend(changed);
+}
+
 /// Serves DNS to tasks on port 53 of the gateway address.
 async fn serve_dns(network: Network, handle: Handle, closing: CancellationToken, machine: String) {
     const PORT: u16 = 53;
     let directory = Arc::new(handle);
     let serving = network.gateway().serve(|gateway| {
         let (directory, machine, closing) = (directory.clone(), machine.clone(), closing.clone());
+        let sources = network.sources();
         async move {
-            let dns = bind((gateway, PORT).into()).await;
+            let dns = bind((gateway, PORT).into()).await.identifying(sources);
             dns.forwarding(Subnet::of(gateway)).serve(directory, machine, closing).await;
         }
     });

@@ -159,6 +159,7 @@ impl Brain {
             Request::Identify(host) => self.identify(id, host),
             Request::ConfirmHardware => self.confirm_hardware(id),
             Request::Describe(description) => self.describe(id, description),
+            Request::SetListeners(listeners) => self.set_listeners(id, listeners),
             Request::RequireProtocol { protocol, feature } => {
                 self.require_protocol(protocol, &feature).map(|()| self.cx.reply_when_durable(id, Reply::Done))
             }

@@ -2,11 +2,13 @@
 //!
 //! - `volumes`: creates named volumes and pins the tasks that use them to their machine.
 //! - `awaited`: holds back the tasks of a restored cluster until their volumes have come back.
+//! - `listeners`: publishes the addresses and ports of this machine.
 //! - `namespaces`: stores namespaces and applies their policies.
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
 //! - `subnets`: assigns subnets and virtual addresses, and detects port conflicts.
 
 mod awaited;
+mod listeners;
 mod namespaces;
 mod secrets;
 mod subnets;

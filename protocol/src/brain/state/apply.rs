@@ -26,6 +26,7 @@ use crate::ledger::{ChangeValue, Document, Edit};
 use crate::model::app::{NAMESPACE, STEWARD};
 use crate::model::change::ChangeClass;
 use crate::model::event_log::{EVENTS_MAX, EventRecord};
+use crate::model::listeners::Listeners;
 use crate::model::secret::{Seal, Secret};
 use crate::model::volume::{Released, whole_name_fault};
 use crate::model::{Machine, Volume};
@@ -203,6 +204,7 @@ impl Brain {
                 _ => self.cx.report(Some(owner), BadInput::Unreadable),
             },
             Kind::HARDWARE => self.read_hardware(owner),
+            Kind::LISTENERS => self.read_listeners(owner, value.bytes()),
             Kind::CLAIM => self.read_claim(owner, &key.id, value),
             Kind::VERDICT => {
                 if let Some(verdict) = self.typed::<SuspicionRecord>(owner, value.bytes()) {
@@ -304,6 +306,16 @@ impl Brain {
         }
         Arc::make_mut(&mut self.state.index.namespaces).apply(owner, name, record);
         self.namespace_changed(name);
+    }
+
+    fn read_listeners(&mut self, owner: PeerId, value: Option<&[u8]>) {
+        let read = self.typed::<Listeners>(owner, value);
+        let all = Arc::make_mut(&mut self.state.index.listeners);
+        match read {
+            Some(listeners) => all.insert(owner, listeners.bounded()),
+            None => all.remove(&owner),
+        };
+        self.dirty.notify_machines();
     }
 
     fn read_claim(&mut self, owner: PeerId, id: &str, value: Value<'_>) {

@@ -227,6 +227,8 @@ pub struct LedgerIndex {
     pub(crate) namespaces: Arc<Namespaces>,
     pub stewardships: Table<AppId, Arc<BTreeMap<PeerId, Stewardship>>>,
     pub admissions: Arc<BTreeMap<PeerId, (PeerId, Admission)>>,
+    /// The addresses and ports of each machine.
+    pub(crate) listeners: Arc<BTreeMap<PeerId, crate::model::listeners::Listeners>>,
     /// Invitations, their revocations, and the admission cutoffs of departed peers.
     pub(crate) invitations: Arc<Invitations>,
     /// Users' tokens and their revocations.

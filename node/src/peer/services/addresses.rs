@@ -1,0 +1,50 @@
+//! Follows this machine's addresses. Once the cluster separates namespaces, it also publishes them with the ports of
+//! the peer's listeners.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
+
+use rialto_protocol::event::Request;
+use rialto_protocol::model::listeners::Listeners;
+use tokio::time::timeout;
+
+use crate::executor::network::Sources;
+use crate::handle::Handle;
+use crate::machine;
+use crate::updates::Scope;
+
+/// Interval between checks of the machine's interfaces.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns the listeners that a task could reach. Tasks have no IPv6, but a socket at `[::]` also serves IPv4.
+pub fn over_ipv4(listeners: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddrV4> {
+    let convert = |listener: SocketAddr| match listener.ip().to_canonical() {
+        IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, listener.port())),
+        IpAddr::V6(ip) => ip.is_unspecified().then(|| SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, listener.port())),
+    };
+    listeners.into_iter().filter_map(convert).collect()
+}
+
+/// Runs until the brain stops.
+pub async fn follow(mut listeners: Listeners, sources: Sources, handle: Handle) {
+    let mut changes = handle.changes();
+    let mut published = None;
+    loop {
+        let count = changes.borrow().count();
+        let own = machine::interface_addresses(true);
+        listeners.addresses =
+            own.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None }).collect();
+        listeners.addresses.sort_unstable();
+        sources.set_own(own.into_iter().collect());
+        let Some(is_needed) = handle.read(|brain, now| brain.view(now).separates_namespaces()).await else { return };
+        if is_needed && published.as_ref() != Some(&listeners) {
+            let written = handle.request(Request::SetListeners(listeners.clone())).await;
+            published = written.is_ok().then(|| listeners.clone());
+        }
+        // A new namespace is reported as a change to everything.
+        let created = changes.wait_for(|updates| !is_needed && updates.since(count) == Scope::Everything);
+        if matches!(timeout(CHECK_INTERVAL, created).await, Ok(Err(_))) {
+            return;
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The part of the task network's desired state that separates namespaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::View;
+use super::network::is_selected;
+use crate::base::ids::PeerId;
+use crate::membership::State;
+use crate::model::ClaimState;
+use crate::model::app::NAMESPACE;
+use crate::model::listeners::Listeners;
+use crate::model::namespace::{Namespace, qualify};
+use crate::model::policy::MACHINE_ADDRESSES;
+
+/// The namespaces, and the machines from which their tasks are kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tenancy {
+    pub namespaces: BTreeMap<String, NamespaceNet>,
+    /// The other members, including those that are down. The addresses include the advertised ones.
+    pub machines: BTreeMap<PeerId, Listeners>,
+}
+
+/// The network settings of a namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceNet {
+    pub incarnation: u32,
+    /// Whether its tasks may reach machine and link-local addresses.
+    pub reaches_machines: bool,
+}
+
+/// A port that a running task publishes on its own machine only.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HostPort {
+    /// The task's machine, or `None` for this one.
+    pub machine: Option<PeerId>,
+    pub port: u16,
+    pub protocol: String,
+    /// The task's address and port, or `None` if the task listens on the machine's network.
+    pub backend: Option<(Ipv4Addr, u16)>,
+}
+
+impl View<'_> {
+    /// Whether the task network must tell namespaces apart. A removed namespace counts, because a machine that was cut
+    /// off may still run its tasks.
+    pub fn separates_namespaces(&self) -> bool {
+        let is_confined = |namespace: &Namespace| namespace.name != NAMESPACE || !reaches_machines(namespace);
+        self.namespaces().any(is_confined) || self.removed_namespaces().next().is_some()
+    }
+
+    /// The state for separating namespaces, or `None` if that is not needed.
+    pub fn network_tenancy(&self) -> Option<Tenancy> {
+        if !self.separates_namespaces() {
+            return None;
+        }
+        let namespaces = self.namespaces().map(|namespace| {
+            let net =
+                NamespaceNet { incarnation: namespace.incarnation, reaches_machines: reaches_machines(namespace) };
+            (namespace.name.clone(), net)
+        });
+        let index = self.brain.index();
+        let others = index.machines.iter().filter(|(peer, _)| **peer != self.brain.me() && !self.has_departed(peer));
+        let machines = others.map(|(peer, machine)| {
+            let mut listeners = index.listeners.get(peer).cloned().unwrap_or_default();
+            listeners.addresses.extend(machine.addresses.iter().filter_map(|address| match address.parse() {
+                Ok(SocketAddr::V4(address)) => Some(*address.ip()),
+                _ => None,
+            }));
+            listeners.addresses.sort_unstable();
+            listeners.addresses.dedup();
+            (*peer, listeners)
+        });
+        Some(Tenancy { namespaces: namespaces.collect(), machines: machines.collect() })
+    }
+
+    /// The host ports of the named apps, or of all apps, with the keys of [`View::network_apps`]. It is empty unless
+    /// the network separates namespaces.
+    pub fn network_host_ports(&self, only: Option<&BTreeSet<String>>) -> BTreeMap<String, Vec<HostPort>> {
+        let mut found: BTreeMap<String, Vec<HostPort>> = BTreeMap::new();
+        if !self.separates_namespaces() {
+            return found;
+        }
+        for (app, services) in self.brain.index().claims.iter().filter(|(app, _)| is_selected(only, app)) {
+            for entry in services.values().flat_map(|slots| slots.values()).flatten() {
+                let claim = &entry.claim;
+                if claim.state != ClaimState::Running || self.brain.members().state(&entry.owner) > State::Suspect {
+                    continue;
+                }
+                for port in claim.ports.iter().filter(|port| !port.ingress || claim.address.is_none()) {
+                    found.entry(qualify(&app.namespace, &app.name)).or_default().push(HostPort {
+                        machine: Some(entry.owner).filter(|owner| *owner != self.brain.me()),
+                        port: port.host,
+                        protocol: port.protocol.clone(),
+                        backend: claim.address.map(|address| (address, port.container)),
+                    });
+                }
+            }
+        }
+        found
+    }
+}
+
+fn reaches_machines(namespace: &Namespace) -> bool {
+    namespace.policy.allows(MACHINE_ADDRESSES)
+}
