@@ -16,6 +16,7 @@ mod machines;
 mod reference;
 mod rollouts;
 mod scheduling;
+mod tokens;
 mod volumes;
 
 use std::ffi::OsString;
@@ -38,6 +39,7 @@ pub use logins::{Login, Logout};
 pub use machines::{Invite, InviteAction, Machine};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use scheduling::{Explain, Foresee, Rebalance};
+pub use tokens::{Token, TokenCreate, Whoami};
 pub use volumes::{OneVolume, Secret, Volume};
 
 /// Run containers on a masterless cluster. Every command works through any peer.
@@ -109,6 +111,9 @@ pub enum CliCommand {
     #[command(subcommand)]
     Machine(Machine),
     Invite(Invite),
+    #[command(subcommand)]
+    Token(Token),
+    Whoami(Whoami),
     Backup(Backup),
     #[command(subcommand)]
     Image(Image),

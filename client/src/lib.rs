@@ -22,6 +22,7 @@ mod invitations;
 mod lines;
 mod namespace;
 mod session;
+mod tokens;
 mod transport;
 
 use rialto_protocol::base::ids::ChangeId;

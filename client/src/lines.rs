@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use bytes::{Buf, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use rialto_protocol::api::{ErrorCode, LogLine};
 use serde::de::DeserializeOwned;
 
 use crate::Error;
@@ -32,7 +33,8 @@ impl<T: DeserializeOwned> Lines<T> {
     ///
     /// # Errors
     ///
-    /// [`Error::BrokeOff`] if the stream was interrupted, and [`Error::Unreadable`] if a line cannot be parsed.
+    /// [`Error::BrokeOff`] if the stream was interrupted, [`Error::Unreadable`] if a line cannot be parsed, and
+    /// [`Error::Refused`] if the peer ended the stream because the token is no longer valid.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
         loop {
             while let Some(at) = self.unread[self.searched..].iter().position(|byte| *byte == b'\n') {
@@ -69,6 +71,12 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 
     fn value(&self, line: &[u8]) -> Result<T, Error> {
+        if line.starts_with(br#"{"failed":"#)
+            && let Ok(LogLine::Failed(error)) = serde_json::from_slice(line)
+            && error.code == ErrorCode::Unauthorized
+        {
+            return Err(Error::Refused(error));
+        }
         serde_json::from_slice(line).map_err(|error| self.unreadable(&error.to_string()))
     }
 

@@ -15,6 +15,7 @@ use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
+use rialto_protocol::model::token::TOKEN_PREFIX;
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
@@ -79,7 +80,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client that tries `endpoints` in order. `token` is sent only to TCP endpoints.
+    /// Creates a client that tries `endpoints` in order. A user's signed `token` is sent to all of them, and limits the
+    /// client on a Unix socket too. A peer's own API token is not sent to sockets.
     pub fn new(endpoints: Vec<Endpoint>, token: Option<String>) -> Self {
         Self { endpoints: endpoints.into(), namespace: None, token: token.map(Into::into) }
     }
@@ -165,7 +167,8 @@ impl Client {
 
     fn request(&self, to: &Endpoint, method: &Method, path: &str, body: Body) -> Result<Request<Body>, Error> {
         let mut request = Request::builder().method(method).uri(path).header(header::HOST, to.authority());
-        if let (Endpoint::Tcp { .. }, Some(token)) = (to, &self.token) {
+        let is_sent = |token: &&str| !matches!(to, Endpoint::Socket(_)) || token.trim().starts_with(TOKEN_PREFIX);
+        if let Some(token) = self.token.as_deref().filter(is_sent) {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
         // Only the token can be invalid here, because this crate builds the paths.

@@ -15,6 +15,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Tasks", &["run", "job", "ps", "logs", "exec", "attach", "cp", "port", "stats"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
     ("Cluster", &["status", "machine", "invite", "events", "explain", "foresee", "rebalance", "backup", "doctor"]),
+    ("Users", &["token", "whoami"]),
     ("Locks and elections", &["lock", "elect", "locks"]),
     ("Other", &["version", "completion"]),
 ];
@@ -47,7 +48,7 @@ pub(super) const CHILD_EXIT_CODES: &[(&str, &str)] = &[
 pub(super) const VARIABLES: &[(&str, &str)] = &[
     ("RIALTO_API", "Default for `--api`; comma-separated addresses are tried in order"),
     ("RIALTO_SOCKET", "Default for `--socket`; ignored if `RIALTO_API` is set"),
-    ("RIALTO_API_TOKEN", "Token for `--api`, from the file `api-token` in the peer's data directory"),
+    ("RIALTO_API_TOKEN", "Token from `rialto token create`, or a peer's `DATA/api-token`"),
     ("RIALTO_NAMESPACE", "Default for `--namespace`"),
     ("RIALTO_BACKUP_PASSPHRASE", "Passphrase for `backup`, instead of a prompt"),
     ("XDG_RUNTIME_DIR", "Non-root users try `rialto/rialto.sock` here before `/run/rialto/rialto.sock`"),

@@ -59,8 +59,8 @@ Examples:
   rialto machine rm --force --last 4711 m2    # its key was stolen after record 4711
 
 The machine's tasks are replaced, and the invitation that it joined with is revoked unless it is
-reusable. If two machines share the name and only one is down, that one is removed. With --force, a
-shared name is rejected.")]
+reusable. The users' tokens that it signed become invalid. If two machines share the name and only
+one is down, that one is removed. With --force, a shared name is rejected.")]
     Rm {
         /// Name or ID of the machine.
         machine: String,

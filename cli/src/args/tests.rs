@@ -46,6 +46,17 @@ fn global_flags_may_follow_the_command() {
 }
 
 #[test]
+fn a_token_takes_the_global_namespace_or_several() {
+    for (line, namespaces) in [
+        ("--namespace a token create --user u --role viewer", vec!["a"]),
+        ("token create --user u --role viewer --namespace a,b --namespace c", vec!["a", "b", "c"]),
+    ] {
+        let CliCommand::Token(Token::Create(create)) = read(line).unwrap().subcommand else { panic!("{line}") };
+        assert_eq!(create.namespace, namespaces);
+    }
+}
+
+#[test]
 fn invalid_arguments_are_rejected() {
     for line in [
         "",
@@ -93,6 +104,10 @@ fn invalid_arguments_are_rejected() {
         "invite --reusable --uses 2",
         "invite revoke",
         "invite --ttl forever",
+        "token create --user ada",
+        "token create --user ada --role owner",
+        "token create --user ada --cluster-admin --role viewer",
+        "token revoke",
         "image import",
         "completion cmd",
     ] {

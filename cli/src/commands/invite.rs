@@ -1,15 +1,13 @@
 //! `rialto invite`: creates, lists and revokes invitations.
 
 use rialto_client::Client;
-use rialto_protocol::api::{InvitationRow, listed};
+use rialto_protocol::api::{InvitationRow, RevokedInvitation, listed};
 
+use super::ids::{revoke_each, short};
 use crate::args::{Invite, InviteAction};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 use crate::{human, table};
-
-/// The number of digits shown of an invitation's ID.
-const ID_DIGITS: usize = 12;
 
 pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), Failure> {
     match &invite.action {
@@ -22,7 +20,9 @@ pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), 
             }
             out.data(&all.invitations, || rows(&all.invitations))
         }
-        Some(InviteAction::Revoke { invitations }) => revoke(client, out, invitations).await,
+        Some(InviteAction::Revoke { invitations }) => {
+            revoke_each(out, invitations, async |one: &str| revoke(client, one).await).await
+        }
     }
 }
 
@@ -53,35 +53,16 @@ async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Fai
     out.data(&issued, || issued.token.clone())
 }
 
-/// Revokes each invitation. A failure does not keep the others from being revoked.
-async fn revoke(client: &Client, out: Output, invitations: &[String]) -> Result<(), Failure> {
-    let (mut all, mut exit) = (Vec::new(), None);
-    for invitation in invitations {
-        match client.revoke_invitation(invitation.trim()).await {
-            Ok(answer) => {
-                let revoked = answer.data;
-                report(match revoked.changed {
-                    true => format!("revoked invitation {}", short(&revoked.id)),
-                    false => format!("invitation {} was already revoked", short(&revoked.id)),
-                });
-                if !revoked.machines.is_empty() {
-                    report(format!("the machines that joined with it stay: {}", listed(revoked.machines.clone())));
-                }
-                all.push(revoked);
-            }
-            Err(error) => {
-                let failure = Failure::from(error);
-                failure.print();
-                exit = exit.or(Some(failure.exit));
-            }
-        }
+async fn revoke(client: &Client, invitation: &str) -> Result<RevokedInvitation, Failure> {
+    let revoked = client.revoke_invitation(invitation).await?.data;
+    report(match revoked.changed {
+        true => format!("revoked invitation {}", short(&revoked.id)),
+        false => format!("invitation {} was already revoked", short(&revoked.id)),
+    });
+    if !revoked.machines.is_empty() {
+        report(format!("the machines that joined with it stay: {}", listed(revoked.machines.clone())));
     }
-    out.data(&all, String::new)?;
-    exit.map_or(Ok(()), |exit| Err(Failure::silent(exit)))
-}
-
-fn short(id: &str) -> &str {
-    id.get(..ID_DIGITS).unwrap_or(id)
+    Ok(revoked)
 }
 
 fn rows(invitations: &[InvitationRow]) -> String {

@@ -4,6 +4,7 @@
 //!
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
+//! `ids` serves `invite` and `token`.
 
 mod backup;
 mod cp;
@@ -17,6 +18,7 @@ mod exec;
 mod explain;
 mod foresee;
 mod history;
+mod ids;
 mod image;
 mod in_use;
 mod invite;
@@ -41,6 +43,7 @@ mod secret;
 mod stats;
 mod status;
 mod stop;
+mod token;
 mod version;
 mod volume;
 mod wait;
@@ -100,9 +103,9 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Job(job) => rollout::job(&client, out, job).await?,
         CliCommand::Ps(ps) => ps::ps(&client, out, ps).await?,
         CliCommand::Logs(logs) => return logs::logs(&client, out, logs).await,
-        CliCommand::Exec(exec) => return exec::exec(&client, exec).await,
-        CliCommand::Attach(attach) => return exec::attach(&client, attach).await,
-        CliCommand::Cp(cp) => cp::cp(&client, cp).await?,
+        CliCommand::Exec(exec) => return token::explain_closed(&client, exec::exec(&client, exec).await).await,
+        CliCommand::Attach(attach) => return token::explain_closed(&client, exec::attach(&client, attach).await).await,
+        CliCommand::Cp(cp) => token::explain_closed(&client, cp::cp(&client, cp).await).await?,
         CliCommand::Port(port) => port::port(&client, out, port).await?,
         CliCommand::Stats(stats) => stats::stats(&client, out, stats).await?,
         CliCommand::Stop(stop) => {
@@ -119,6 +122,8 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Status(status) => status::status(&client, out, &status).await?,
         CliCommand::Machine(machine) => machine::machine(&client, out, machine).await?,
         CliCommand::Invite(invite) => invite::invite(&client, out, invite).await?,
+        CliCommand::Token(token) => token::token(&client, out, token).await?,
+        CliCommand::Whoami(_) => token::whoami(&client, out).await?,
         CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,
         CliCommand::Image(image) => image::image(&client, out, image).await?,
         CliCommand::Login(login) => login::login(&client, out, login).await?,

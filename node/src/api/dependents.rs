@@ -8,7 +8,6 @@ use super::Shared;
 use super::cluster::machines::removal_target;
 use super::http::error::Problem;
 use super::http::extract::{Options, switch};
-use super::http::principal::Identity;
 
 /// The query. `machine` and `force` select the object as they do in the request that removes it.
 #[derive(Deserialize)]
@@ -23,7 +22,6 @@ pub struct Object {
 
 pub async fn list(
     api: Shared,
-    identity: Identity,
     Options(Object { kind, name, machine, force }): Options<Object>,
 ) -> Result<Json<Envelope<Dependents>>, Problem> {
     if kind == ObjectKind::Machine && !api.caller.is_cluster_admin {

@@ -8,7 +8,7 @@ use axum::routing::{self, MethodRouter};
 use rialto_protocol::model::access::Role;
 
 use super::http::authorize::{Access, Rule, Rules};
-use super::{Shared, apps, cluster, dependents, images, locks, secrets, tasks, volumes};
+use super::{Shared, apps, cluster, dependents, images, locks, secrets, tasks, tokens, volumes};
 
 /// Needs no credentials.
 const PUBLIC: Access = Access::Public;
@@ -18,6 +18,8 @@ const ANY_USER: Access = Access::AnyNamespace(Role::Viewer);
 const VIEWER: Access = Access::Namespace(Role::Viewer);
 /// Changes something in the request's namespace, or enters a task or a volume.
 const DEPLOYER: Access = Access::Namespace(Role::Deployer);
+/// Open to the admins of any namespace. The handler must confine the request to their namespaces.
+const ANY_ADMIN: Access = Access::AnyNamespace(Role::Admin);
 /// Open to cluster administrators only.
 const CLUSTER: Access = Access::Cluster;
 
@@ -46,6 +48,11 @@ fn table() -> Vec<Route> {
         get("/v1/backup/locks", CLUSTER, cluster::backup::locks).for_peers(),
         get("/v1/doctor", CLUSTER, cluster::doctor::examine),
         get("/metrics", CLUSTER, cluster::metrics::metrics),
+        // Users
+        get("/v1/whoami", ANY_USER, tokens::whoami),
+        get("/v1/tokens", ANY_ADMIN, tokens::list),
+        post("/v1/tokens", ANY_ADMIN, tokens::create),
+        delete("/v1/tokens/{token}", ANY_ADMIN, tokens::revoke),
         // Apps
         get("/v1/apps", VIEWER, apps::list),
         get("/v1/apps/{app}", VIEWER, apps::one),

@@ -34,7 +34,7 @@ pub async fn create(
     let Some(Extension(Signer(key))) = signer else {
         return Err(Problem::new(ErrorCode::NotSupported, "this peer has no key to sign tokens with"));
     };
-    if body.namespaces.is_empty() && (api.caller.names_namespace || !body.cluster_admin) {
+    if body.namespaces.is_empty() && !body.cluster_admin {
         let is_ambiguous = api.caller.authority.grant().is_some_and(|own| own.namespaces.len() > 1);
         if is_ambiguous && !api.caller.names_namespace {
             return Err(Problem::invalid("the new token has no namespace; name one with --namespace").at("namespaces"));

@@ -141,7 +141,6 @@ pub struct HistoryOptions {
 
 pub async fn history(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     Options(HistoryOptions { all }): Options<HistoryOptions>,
 ) -> Result<Json<Envelope<TypedHistory>>, Problem> {

@@ -15,7 +15,6 @@ use super::HOST;
 use super::validate::{check_app_name, check_spec};
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, Options, Segment, switch};
-use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 use crate::executor::images::LookupError;
 
@@ -37,7 +36,6 @@ pub struct ResolveOptions {
 /// `POST /v1/apps/{app}/images`.
 pub async fn resolve(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     Options(ResolveOptions { check }): Options<ResolveOptions>,
     extract::Json(ImagesBody { spec, resolve }): extract::Json<ImagesBody>,

@@ -12,7 +12,6 @@ use serde::Deserialize;
 
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
-use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 use crate::invitation;
 
@@ -46,7 +45,6 @@ pub struct CreateBody {
 
 pub async fn create(
     api: Shared,
-    identity: Identity,
     _: Options<NoOptions>,
     extract::Json(CreateBody { ttl_seconds, uses, reusable }): extract::Json<CreateBody>,
 ) -> Result<Json<Envelope<IssuedInvitation>>, Problem> {

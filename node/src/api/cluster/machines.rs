@@ -149,7 +149,6 @@ pub struct Removed {
 
 pub async fn remove(
     api: Shared,
-    identity: Identity,
     Segment(name): Segment,
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Removed>>, Problem> {

@@ -159,7 +159,6 @@ pub struct ImportOptions {
 
 pub async fn import(
     api: Shared,
-    identity: Identity,
     Options(ImportOptions { name, fallback }): Options<ImportOptions>,
     body: Body,
 ) -> Result<Json<Envelope<ImageRow>>, Problem> {
@@ -207,7 +206,6 @@ pub struct BlobOptions {
 
 pub async fn blob(
     api: Shared,
-    identity: Identity,
     Segment(digest): Segment,
     Options(BlobOptions { image, bytes }): Options<BlobOptions>,
 ) -> Result<Response, Problem> {

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
 use crate::api::http::forward::read;
-use crate::api::http::principal::Identity;
 use crate::api::{Api, Shared};
 
 /// Maximum number of machines queried, all concurrently. A longer list would not be useful.
@@ -26,7 +25,6 @@ pub struct ListOptions {
 
 pub async fn list(
     api: Shared,
-    identity: Identity,
     Options(ListOptions { app }): Options<ListOptions>,
 ) -> Result<Json<Envelope<Pulls>>, Problem> {
     let pulls = match app {
