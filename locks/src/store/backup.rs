@@ -45,11 +45,6 @@ impl StoreBackup {
         self.keys.len() + self.spaces.values().map(StoreBackup::key_count).sum::<usize>()
     }
 
-    /// Leaves out the key spaces, other than the default one, that `keep` rejects.
-    pub fn retain_spaces(&mut self, keep: impl Fn(&KeySpace) -> bool) {
-        self.spaces.retain(|space, _| keep(space));
-    }
-
     fn to_store(&self) -> Store {
         Store {
             revision: self.revision,

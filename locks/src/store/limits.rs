@@ -14,8 +14,8 @@ struct Share {
     pool: usize,
 }
 
-const BYTES: Share = Share { guaranteed: 256 << 10, max: 8 << 20, pool: 96 << 20 };
-const LEASES: Share = Share { guaranteed: 256, max: 4_096, pool: 65_536 };
+const BYTES: Share = Share { guaranteed: 64 << 10, max: 8 << 20, pool: 96 << 20 };
+const LEASES: Share = Share { guaranteed: 64, max: 4_096, pool: 65_536 };
 const TENANT_HISTORY_BYTES_MAX: usize = 4 << 20;
 /// Rialto's own writes may exceed the maximum of a key space by one part in this many.
 const RESERVE_DIVISOR: usize = 4;

@@ -67,3 +67,94 @@ impl Store {
         self.spaces.values_mut().for_each(|store| store.jump_to(revision));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cbor;
+    use crate::kv::{Delete, LEASES_MAX, Put, Span, VALUE_BYTES_MAX};
+
+    fn put(key: impl ToString, bytes: usize) -> Op {
+        Op::Put(Put { key: key.to_string().into(), value: vec![0; bytes], ..Put::default() })
+    }
+
+    fn grant(id: usize) -> Op {
+        Op::Grant { id: id as i64 + 1, ttl_seconds: 9 }
+    }
+
+    /// Applies operations until the key space is full. Returns how many succeeded.
+    fn fill(store: &mut Store, space: &KeySpace, op: impl Fn(usize) -> Op) -> usize {
+        let (count, error) = (0..).find_map(|at| Some((at, store.apply(&op(at).within(space)).err()?))).unwrap();
+        assert_eq!(error, RequestError::NoSpace);
+        count
+    }
+
+    #[test]
+    fn the_encoding_is_pinned() {
+        let empty = b"\x68revision\x01\x64keys\xa0\x66leases\xa0\
+                      \x67history\xa3\x67changes\x80\x65bytes\x00\x69compacted\x00\x6alive_bytes\x00";
+        let name = b"\xa2\x64name\x64team\x6bincarnation\x02";
+        let (mut store, team) = (Store::default(), KeySpace::of("team", 2));
+        store.spaces.insert(team.clone(), Store::default());
+        let encoded = [&b"\xa6"[..], empty, b"\x66spaces\xa1", name, b"\xa5", empty].concat();
+        assert_eq!((store.encode(), Store::decode(&encoded)), (encoded.clone(), Ok(store.clone())));
+        let backup = b"\x68revision\x01\x64keys\x80";
+        assert_eq!(
+            cbor::encode(&store.backup()),
+            [&b"\xa3"[..], backup, b"\x66spaces\xa1", name, b"\xa2", backup].concat()
+        );
+
+        let remove = Op::RemoveSpace(team.clone());
+        assert_eq!(cbor::encode(&remove), [&b"\xa1\x6bRemoveSpace"[..], name].concat());
+        let nested = Op::Reserved(Box::new(Op::Compact { revision: 1 })).within(&team);
+        let inner = b"\x62op\xa1\x68Reserved\xa1\x67Compact\xa1\x68revision\x01";
+        assert_eq!(cbor::encode(&nested), [&b"\xa1\x62In\xa2\x65space"[..], name, inner].concat());
+
+        store.apply(&remove).unwrap();
+        assert_eq!(store.apply(&put("", 0).within(&team)), Err(RequestError::EmptyKey));
+        assert_eq!(store.encode(), [&b"\xa5"[..], empty].concat(), "the encoding of release 0.1.0");
+    }
+
+    #[test]
+    fn full_namespaces_leave_room_for_the_others_and_for_rialto() {
+        let mut store = Store::default();
+        let tenants: Vec<KeySpace> = (0..20).map(|at| KeySpace::of(&format!("team-{at}"), 0)).collect();
+        let large = |at| put(at, VALUE_BYTES_MAX - 100);
+        let keys: Vec<usize> = tenants.iter().map(|space| fill(&mut store, space, large)).collect();
+        let leases: Vec<usize> = tenants.iter().map(|space| fill(&mut store, space, grant)).collect();
+        assert_eq!((keys[0], keys[11], keys[19]), (8, 8, 0));
+        assert_eq!((leases[0], leases[15], leases[19]), (4_096, 4_096, 64));
+        assert!(fill(&mut store, &tenants[19], |at| put(at, 1_000)) >= 60, "the guarantee needs no pool");
+        assert_eq!(fill(&mut store, &KeySpace::default(), large), 64);
+        assert_eq!(fill(&mut store, &KeySpace::default(), grant), LEASES_MAX);
+        store.apply(&large(0).within(&KeySpace::internal())).unwrap();
+
+        for space in [&KeySpace::default(), &tenants[0], &tenants[19]] {
+            for op in [put("_rialto/key", 100_000), grant(LEASES_MAX)] {
+                assert_eq!(store.apply(&op.clone().within(space)), Err(RequestError::NoSpace));
+                store.apply(&Op::Reserved(Box::new(op)).within(space)).unwrap();
+            }
+            store.apply(&Op::Delete(Delete { span: Span::one("0"), want_previous: false }).within(space)).unwrap();
+        }
+        store.apply(&Op::RemoveSpace(tenants[1].clone())).unwrap();
+        assert!(fill(&mut store, &tenants[18], large) >= 7, "a removal returns room to the pool");
+    }
+
+    #[test]
+    fn tokens_grow_across_a_restore_and_a_forced_group_even_in_a_lost_key_space() {
+        let (kept, lost) = (KeySpace::of("kept", 1), KeySpace::of("lost", 0));
+        let mut store = Store::default();
+        let token = |store: &mut Store, space| store.apply(&put("key", 1).within(space)).unwrap().revision;
+        token(&mut store, &kept);
+        let backup = cbor::decode(&cbor::encode(&store.backup())).unwrap();
+        let restored = Store::from_backup(&backup, 1_780_000_000_000);
+        assert_eq!((backup.key_count(), restored.space(&kept).size()), (1, store.space(&kept).size()));
+        for mut later in [store.clone().reborn(), restored] {
+            for space in [&kept, &lost] {
+                let before = token(&mut store, space);
+                assert_eq!(later.space(space).changes(before, 1), Err(RequestError::Compacted));
+                assert!(token(&mut later, space) > before.max(EPOCH_STRIDE));
+            }
+        }
+    }
+}

@@ -1,10 +1,12 @@
 //! Tests etcd compatibility by running Debian's etcdctl and curl against three replicas on loopback.
 //!
 //! `differential` compares the responses with those of a real etcd, `reserved` tests the protection of Rialto's own keys
-//! and leases, and `watches` tests watch streams. They use the client in `gateway`.
+//! and leases, `watches` tests watch streams, and `namespaces` tests isolation and limits. They use the client in
+//! `gateway`.
 
 mod differential;
 mod gateway;
+mod namespaces;
 mod reserved;
 mod watches;
 
@@ -17,6 +19,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rialto_locks::KeySpace;
 use rialto_locks::voters::{Candidate, PeerStatus};
 use rialto_locks::wire::{Body, Envelope};
 use rialto_locks_service::{Group, Settings, Transport, bootstrap, etcd, start};
@@ -73,6 +76,20 @@ impl Transport for Wire {
     }
 }
 
+/// Serves a key space on a new port.
+async fn listen(group: Group, space: KeySpace, closing: CancellationToken) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            stream.set_nodelay(true).unwrap();
+            let Ok(group) = group.in_key_space(space.clone()).await else { continue };
+            tokio::spawn(etcd::serve(group, stream, closing.clone()));
+        }
+    });
+    address
+}
+
 /// Three voters, each with a client listener.
 struct TestCluster {
     wires: Wires,
@@ -96,15 +113,7 @@ impl TestCluster {
             let wire = Wire { from: node, wires: wires.clone(), conditions: conditions.clone() };
             let group = start(settings, Arc::new(wire), stop.clone()).unwrap();
             wires.lock().unwrap().insert(node, group.clone());
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            listeners.push(listener.local_addr().unwrap());
-            let closing = stop.clone();
-            tokio::spawn(async move {
-                while let Ok((stream, _)) = listener.accept().await {
-                    stream.set_nodelay(true).unwrap();
-                    tokio::spawn(etcd::serve(group.clone(), stream, closing.clone()));
-                }
-            });
+            listeners.push(listen(group, KeySpace::default(), stop.clone()).await);
             stops.push(stop);
             dirs.push(folder);
         }
@@ -123,6 +132,17 @@ impl TestCluster {
             tokio::time::timeout(Duration::from_secs(10), voted).await.expect("three voters in time").unwrap();
         }
         cluster
+    }
+
+    /// The same replicas, with listeners for another key space.
+    async fn serving(&self, space: &KeySpace) -> Self {
+        let mut listeners = vec![];
+        for (node, stop) in (1..).zip(&self.stops) {
+            let group = self.wires.lock().unwrap()[&node].clone();
+            listeners.push(listen(group, space.clone(), stop.clone()).await);
+        }
+        let (wires, conditions) = (self.wires.clone(), self.conditions.clone());
+        Self { wires, conditions, listeners, stops: self.stops.clone(), _dirs: vec![] }
     }
 
     fn ctl(&self, at: usize, arguments: &[&str]) -> Command {
