@@ -61,6 +61,10 @@ pub struct Config {
     /// The backup from which to create a cluster.
     pub restore: Option<PathBuf>,
     pub api: Option<SocketAddr>,
+    /// The listen address of the API over TLS.
+    pub api_tls: Option<SocketAddr>,
+    /// The operator's certificate for that address. With `None`, the cluster issues one.
+    pub api_tls_files: Option<CertificateFiles>,
     pub socket: PathBuf,
     pub dns: Option<SocketAddr>,
     /// The listen address of the etcd API.
@@ -97,6 +101,14 @@ pub struct Config {
     /// Whether `--stop-tasks` was on the command line. The process then stops the peer that uses the data directory,
     /// and its tasks, instead of starting a peer.
     pub stop_other: bool,
+}
+
+/// The PEM files of a certificate chain and its private key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateFiles {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
 }
 
 /// The process environment, passed in so that tests can substitute it.
@@ -146,6 +158,7 @@ Examples:
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1
                                              Advertise a different address to other peers
   rialtod --api 10.0.0.1:7401                Also serve the API on TCP, with the token in DATA/api-token
+  rialtod --api-tls 0.0.0.0:7443             Also serve the API over TLS, for `rialto context`
   rialtod --cpus 2 --memory 4g --label zone=a --label disk=ssd --dns none
                                              Set capacity and labels, and disable DNS
   rialtod --gpu 4:a100 --resource licence=3  Offer GPUs and a countable resource
@@ -195,6 +208,17 @@ impl Layer {
                  machine and join the others to it";
             return Err(ConfigError::Invalid(message.into()));
         }
+        let api_tls_files = match (self.api_tls_cert, self.api_tls_key) {
+            (None, None) => None,
+            (Some(certificate), Some(key)) if self.api_tls.is_some() => {
+                Some(CertificateFiles { certificate: absolute(certificate), key: absolute(key) })
+            }
+            _ => {
+                let message = "api-tls-cert and api-tls-key need each other and api-tls; set all three, or set only \
+                     api-tls to let the cluster issue the certificate";
+                return Err(ConfigError::Invalid(message.into()));
+            }
+        };
         Ok(Config {
             name,
             listen: self.listen.unwrap_or_else(|| SocketAddr::new(machine::everywhere(), LISTEN_PORT)),
@@ -202,6 +226,8 @@ impl Layer {
             join: self.join,
             restore: self.restore.map(absolute),
             api: self.api.and_then(|api| api.0),
+            api_tls: self.api_tls.and_then(|api| api.0),
+            api_tls_files,
             socket: absolute(socket),
             dns: self.dns.map_or(Some(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT)), |dns| dns.0),
             etcd: self.etcd.and_then(|etcd| etcd.0),

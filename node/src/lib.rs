@@ -12,10 +12,12 @@
 //! | [`executor`] | Containers, images and the task network |
 //! | [`api`], [`dns`] | The HTTP API and the DNS server |
 //! | [`identity`], [`invitation`], [`verify`], `sealing` | Keys, join tokens, signatures and secret encryption |
+//! | `certificates` | The certificates of the API's TLS listener |
 //! | [`machine`] | The host's capacity, addresses and load |
 
 pub mod api;
 mod backup;
+mod certificates;
 pub mod config;
 pub mod dns;
 pub mod driver;

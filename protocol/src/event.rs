@@ -9,6 +9,7 @@ use crate::model::hardware::Host;
 use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
+use crate::model::tls::TlsListener;
 use crate::model::token::{Authority, Grant};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::rights::RightsResponse;
@@ -146,6 +147,8 @@ pub enum Request {
     Describe(Description),
     /// Publishes this machine's addresses and ports.
     SetListeners(Listeners),
+    /// Publishes this machine's TLS listener, or withdraws it.
+    AdvertiseTls(Option<TlsListener>),
     /// Asks whether a feature outside the brain may use `protocol`. If so, older peers can no longer join.
     RequireProtocol { protocol: u32, feature: String },
     /// Announces a restart that will finish by `until`, in ms since the Unix epoch. The reply follows once the

@@ -28,6 +28,7 @@ fn table() -> Vec<Route> {
     vec![
         // The cluster and its machines
         get("/v1/healthz", PUBLIC, cluster::machines::healthz).for_peers(),
+        get("/v1/tls", PUBLIC, cluster::tls::info),
         get("/v1/version", ANY_USER, cluster::machines::version),
         get("/v1/status", ANY_USER, cluster::machines::status),
         get("/v1/events", VIEWER, cluster::events::list),

@@ -39,6 +39,15 @@ pub struct Layer {
     /// Also serve the HTTP API on this TCP address, with token authentication [default: none]
     #[arg(long, value_name = "IP:PORT|none")]
     pub api: Option<Address>,
+    /// Also serve the HTTP API over TLS on this address, with token authentication [default: none]
+    #[arg(long, value_name = "IP:PORT|none")]
+    pub api_tls: Option<Address>,
+    /// PEM certificate chain for --api-tls, reloaded when it changes [default: issued by the cluster]
+    #[arg(long, value_name = "FILE")]
+    pub api_tls_cert: Option<PathBuf>,
+    /// PEM private key of --api-tls-cert
+    #[arg(long, value_name = "FILE")]
+    pub api_tls_key: Option<PathBuf>,
     /// Unix socket of the HTTP API [default: /run/rialto/rialto.sock; for other users than root, in XDG_RUNTIME_DIR or
     /// the data directory]
     #[arg(long, value_name = "PATH")]
@@ -121,6 +130,9 @@ const VARIABLES: &[(&str, &str, bool)] = &[
     ("JOIN", "join", false),
     ("RESTORE", "restore", false),
     ("API", "api", false),
+    ("API_TLS", "api-tls", false),
+    ("API_TLS_CERT", "api-tls-cert", false),
+    ("API_TLS_KEY", "api-tls-key", false),
     ("SOCKET", "socket", false),
     ("DNS", "dns", false),
     ("ETCD", "etcd", false),
@@ -180,6 +192,9 @@ impl Layer {
             join: self.join.or(lower.join),
             restore: self.restore.or(lower.restore),
             api: self.api.or(lower.api),
+            api_tls: self.api_tls.or(lower.api_tls),
+            api_tls_cert: self.api_tls_cert.or(lower.api_tls_cert),
+            api_tls_key: self.api_tls_key.or(lower.api_tls_key),
             socket: self.socket.or(lower.socket),
             dns: self.dns.or(lower.dns),
             etcd: self.etcd.or(lower.etcd),

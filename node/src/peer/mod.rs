@@ -288,6 +288,8 @@ impl Peer {
             adapters::containers::sweep_volumes(sessions, handle.clone());
             tokio::spawn(services::cpu_monitor::run(sessions.clone(), handle.clone(), brain_events.clone()));
         }
+        listeners.start_tls(&handle, &secrets, warnings.clone(), &closing).await;
+        let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
         let logs = LogsForApi { store: logs, described, handle: handle.clone() };
         let router = api::router(api::State {
             handle: handle.clone(),
@@ -329,6 +331,9 @@ impl Peer {
             tokio::spawn(locks.serve(listener));
         }
         let serving = listeners.open(&router, &handle, &config.name, &closing);
+        if let Some(sockets) = workload_sockets {
+            serving.spawn(api::serve_workloads(router.clone(), sockets, closing.clone()));
+        }
         let counted = mesh.clone();
         let count = move || counters.set(counted.counters().refused());
         if let Some(images) = &images {

@@ -68,6 +68,7 @@ use crate::effect::Effect;
 use crate::event::Event;
 use crate::ledger::record::Stored;
 use crate::membership::{Membership, Tuning};
+pub use cluster::tls::TlsRoots;
 pub use repair::{LedgerRepair, RepairError};
 pub use retention::FORGET_AFTER_MS;
 pub(crate) use steward::{AutoscaleHold, PlacementAttempts, revision_of};

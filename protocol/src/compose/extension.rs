@@ -30,6 +30,12 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         };
         service.singleton = reader.value(&entry.value, &join(path, "singleton"), read).unwrap_or_default();
     }
+    if let Some(entry) = level.remove("api") {
+        let read = |text: &str| {
+            text.parse().map_err(|_| format!("invalid role '{}'; expected viewer, deployer or admin", shown(text)))
+        };
+        service.api = reader.value(&entry.value, &join(path, "api"), read);
+    }
     if let Some(entry) = level.remove("disk")
         && let Some(bytes) = reader.value(&entry.value, &join(path, "disk"), quantity::memory)
     {

@@ -36,6 +36,7 @@ pub struct Kind(pub u8);
 impl Kind {
     pub const MACHINE: Kind = Kind(1);
     pub(crate) const HARDWARE: Kind = Kind(44);
+    pub(crate) const TLS_LISTENER: Kind = Kind(55);
     pub const CLAIM: Kind = Kind(2);
     pub const VERDICT: Kind = Kind(3);
     pub const CHANGE: Kind = Kind(4);
@@ -66,6 +67,7 @@ impl Kind {
         match self {
             Kind::MACHINE => "machine",
             Kind::HARDWARE => "hardware",
+            Kind::TLS_LISTENER => "tls listener",
             Kind::CLAIM => "claim",
             Kind::VERDICT => "verdict",
             Kind::CHANGE => "change",

@@ -2,7 +2,7 @@
 //!
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
-//! - Actual state: [`machine`], [`listeners`], [`hardware`], [`task`] and [`event_log`].
+//! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`] and [`access`].
 //! - Queue order: [`rank`].
@@ -31,6 +31,7 @@ pub mod schedule;
 pub mod secret;
 pub mod singleton;
 pub mod task;
+pub mod tls;
 pub mod token;
 pub mod volume;
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{KeyId, PeerId};
+use crate::model::tls::RootName;
 use crate::model::volume::{SECRET_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
 
 /// The maximum size of an encrypted secret, in bytes.
@@ -132,6 +133,9 @@ pub fn registry_of(name: &str) -> Option<&str> {
 
 /// Returns an error message if `name` is not a valid secret name.
 pub fn name_fault(name: &str) -> Option<String> {
+    if RootName::parse(name).is_some() {
+        return None;
+    }
     match registry_of(name) {
         Some(registry) => registry_fault(registry),
         None => whole_name_fault(name),

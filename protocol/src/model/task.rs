@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use super::access::Role;
 use super::app::PullPolicy;
 use super::container::Container;
 use super::health::Health;
@@ -167,6 +168,9 @@ pub struct TaskSpec {
     /// Container options.
     #[serde(default, skip_serializing_if = "Container::is_usual")]
     pub container: Container,
+    /// The role of the task's workload identity, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<Role>,
     /// The time between SIGTERM and SIGKILL, in ms.
     pub grace_ms: u64,
     /// Stops the task when its machine has had no contact with any other for this long, in ms.

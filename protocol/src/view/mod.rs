@@ -26,6 +26,7 @@ mod rights;
 mod shares;
 pub mod snapshot;
 mod tasks;
+mod tls;
 mod tokens;
 mod versions;
 

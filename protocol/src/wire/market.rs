@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
+use crate::model::access::Role;
 use crate::model::constraint::Constraint;
 use crate::model::rank::Rank;
 use crate::model::{Container, Guard, NetworkMode, OnLost, PortSpec, PullPolicy, Resources, ServiceRef};
@@ -217,6 +218,9 @@ pub struct Award {
     pub network_mode: NetworkMode,
     #[serde(default)]
     pub drain_ms: u64,
+    /// The role of the task's workload identity, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<Role>,
     /// The number of tasks in a run of the service.
     #[serde(default)]
     pub count: u32,

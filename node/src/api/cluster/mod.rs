@@ -3,6 +3,7 @@
 //! `machines` serves status and membership changes, and `rebalance` moves tasks between machines.
 //! `events`, `doctor` and `metrics` report on this peer, and `disk` checks its disks. `backup` writes backups.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
+//! `tls` serves the root certificate.
 
 pub mod backup;
 mod disk;
@@ -13,3 +14,4 @@ pub mod invitations;
 pub mod machines;
 pub mod metrics;
 pub mod rebalance;
+pub mod tls;

@@ -79,7 +79,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 impl Authenticator {
-    /// Returns `None` for the health check over TCP, which needs no credentials.
+    /// Returns `None` for the health check and the TLS root over TCP, which need no credentials.
     fn identify(
         &self,
         extensions: &Extensions,
@@ -107,6 +107,7 @@ impl Authenticator {
                 self.check_host(uri, headers, extensions.get::<OverTls>().is_some())?;
                 match signed {
                     _ if uri.path() == "/v1/healthz" => return Ok(None),
+                    _ if uri.path() == "/v1/tls" => return Ok(None),
                     Some(token) => token_holder(token)?,
                     None => self.check_token(headers).map(|()| operator(Identity::Token))?,
                 }

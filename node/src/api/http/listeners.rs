@@ -1,4 +1,4 @@
-//! Serves the API on the Unix socket, on TCP and on mesh streams.
+//! Serves the API on the Unix socket, on TCP, on TLS and on mesh streams.
 
 use std::future::ready;
 use std::io;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::Request;
+use axum::http::{Extensions, Request};
 use axum::serve::{Listener, ListenerExt};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -24,8 +24,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-use super::auth::Transport;
+use super::auth::{OverTls, Transport};
 use super::principal::user_name;
+use super::tls::TlsListener;
+use crate::certificates::CurrentCertificates;
 
 /// Maximum number of open connections per listener.
 const CONNECTIONS_MAX: usize = 1024;
@@ -39,6 +41,21 @@ const KEEPALIVE_INTERVAL_S: u32 = 10;
 const PROBES_MAX: u32 = 3;
 /// Time that open requests get to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The API as one listener serves it.
+#[derive(Clone)]
+pub(super) struct Service {
+    pub router: Router,
+    /// The listener adds these to every request.
+    pub extensions: Extensions,
+    pub connections_max: usize,
+}
+
+impl From<Router> for Service {
+    fn from(router: Router) -> Self {
+        Self { router, extensions: Extensions::new(), connections_max: CONNECTIONS_MAX }
+    }
+}
 
 /// Binds the API's Unix socket with mode 0660. A stale socket is replaced; a socket that is in use is an error.
 pub fn bind_socket(path: &Path) -> io::Result<UnixListener> {
@@ -80,20 +97,34 @@ pub async fn serve_socket(router: Router, listener: UnixListener, closing: Cance
         let uid = stream.peer_cred().map_or(u32::MAX, |user| user.uid());
         async move { Transport::Socket(user_name(uid).await) }
     };
-    serve(router, transport, listener, closing).await;
+    serve(router.into(), transport, listener, closing).await;
 }
 
 /// Serves the API on TCP until `closing` is cancelled. Clients need the API token.
 pub async fn serve_tcp(router: Router, listener: TcpListener, closing: CancellationToken) {
-    let listener = listener.tap_io(|stream| {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY; small responses may be delayed");
-        }
-        if let Err(error) = enable_keepalive(stream) {
-            tracing::debug!(%error, "cannot enable TCP keepalive; a dead client will not be detected");
-        }
-    });
-    serve(router, |_: &TcpStream| ready(Transport::Tcp), listener, closing).await;
+    serve(router.into(), |_: &TcpStream| ready(Transport::Tcp), listener.tap_io(tune), closing).await;
+}
+
+/// Like [`serve_tcp`], with TLS.
+pub async fn serve_tls(
+    router: Router,
+    listener: TcpListener,
+    certificates: CurrentCertificates,
+    closing: CancellationToken,
+) {
+    let mut service = Service::from(router);
+    service.extensions.insert(OverTls);
+    serve(service, |_| ready(Transport::Tcp), TlsListener::new(listener, certificates), closing).await;
+}
+
+/// Sets the options of an accepted connection.
+pub(super) fn tune(stream: &mut TcpStream) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY; small responses may be delayed");
+    }
+    if let Err(error) = enable_keepalive(stream) {
+        tracing::debug!(%error, "cannot enable TCP keepalive; a dead client will not be detected");
+    }
 }
 
 /// Enables TCP keepalive. Otherwise a dead streaming client would hold its slot forever.
@@ -109,16 +140,20 @@ pub async fn serve_stream<S>(router: Router, stream: S, peer: PeerId, closing: C
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    serve_connection(router, Transport::Mesh(peer), stream, closing).await;
+    serve_connection(router.into(), Transport::Mesh(peer), stream, closing).await;
 }
 
-async fn serve<L, D>(router: Router, transport: impl Fn(&L::Io) -> D, mut listener: L, closing: CancellationToken)
-where
+pub(super) async fn serve<L, D>(
+    service: Service,
+    transport: impl Fn(&L::Io) -> D,
+    mut listener: L,
+    closing: CancellationToken,
+) where
     L: Listener,
     L::Io: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     D: Future<Output = Transport> + Send + 'static,
 {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Arc::new(Semaphore::new(service.connections_max));
     let open = TaskTracker::new();
     loop {
         let accepted = async {
@@ -129,9 +164,9 @@ where
             accepted = accepted => accepted,
             () = closing.cancelled() => break,
         };
-        let (router, transport, closing) = (router.clone(), transport(&stream), closing.clone());
+        let (service, transport, closing) = (service.clone(), transport(&stream), closing.clone());
         open.spawn(async move {
-            serve_connection(router, transport.await, stream, closing).await;
+            serve_connection(service, transport.await, stream, closing).await;
             drop(slot);
         });
     }
@@ -140,12 +175,14 @@ where
     open.wait().await;
 }
 
-async fn serve_connection<S>(router: Router, transport: Transport, stream: S, closing: CancellationToken)
+async fn serve_connection<S>(service: Service, transport: Transport, stream: S, closing: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
+    let Service { router, extensions, .. } = service;
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(transport);
+        request.extensions_mut().extend(extensions.clone());
         router.clone().oneshot(request.map(Body::new))
     });
     let mut http = http1::Builder::new();

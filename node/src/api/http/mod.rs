@@ -1,6 +1,6 @@
 //! The HTTP layer that all endpoints share.
 //!
-//! - `listeners` accepts connections.
+//! - `listeners` accepts connections, with `tls` for handshakes and `workloads` for the sockets of tasks.
 //! - `auth` authenticates requests by their transport (`principal`), the peer's API `token` or a signed token.
 //! - `validity` checks signed tokens, and `lifetime` ends the requests whose token is no longer valid.
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
@@ -19,6 +19,8 @@ pub mod listeners;
 pub mod ndjson;
 pub mod principal;
 pub mod stamp;
+pub mod tls;
 pub mod token;
 pub mod upload;
 pub mod validity;
+pub mod workloads;

@@ -12,6 +12,7 @@
 //! | `deadlines` | Lease deadlines on their way to shims |
 //! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
 //! | `etc`, `resolv_conf` | The files that tasks see in `/etc` |
+//! | `workload` | The API sockets of tasks with a workload identity |
 //! | `null` | An executor that runs nothing |
 
 mod adopt;
@@ -30,6 +31,7 @@ mod shim_client;
 pub(super) mod stats;
 mod supervisor;
 mod task_table;
+pub(super) mod workload;
 
 use std::io;
 use std::sync::Arc;

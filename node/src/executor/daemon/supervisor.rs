@@ -63,6 +63,7 @@ pub(super) struct Supervisor {
     reports: mpsc::Sender<ExecutorEvent>,
     pub table: Arc<TaskTable>,
     pub preparations: super::prepare::Jobs,
+    pub sockets: super::workload::SocketQueue,
     pub hierarchies: Arc<Hierarchies>,
     /// Limits concurrent starts. More would only compete for the same CPUs.
     starts: Semaphore,
@@ -115,6 +116,7 @@ impl Supervisor {
             reports,
             table: Arc::default(),
             preparations: Default::default(),
+            sockets: Default::default(),
             hierarchies,
             starts: Semaphore::new((2 * cores).max(4)),
             quit: CancellationToken::new(),
@@ -331,6 +333,7 @@ impl Supervisor {
         if let Some(address) = spec.address {
             plan.names = Some(resolv_conf::write(dir.path(), spec, &plan.hostname, address)?);
         }
+        self.add_workload(claim, spec, &mut plan)?;
         dir.write_plan(&plan)?;
         if plan.leased {
             let none = || io::Error::other("the task needs a lease and has none");
@@ -396,6 +399,7 @@ impl Supervisor {
             log_bytes_max: LOG_BYTES_MAX,
             listens: spec.listens.clone(),
             leased: spec.guard == Some(Guard::Lease),
+            workload: None,
         }
     }
 

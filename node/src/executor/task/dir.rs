@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use nix::libc;
 use nix::sys::signal::Signal;
 use rialto_protocol::event::TaskReport;
+use rialto_protocol::model::access::Role;
 use rialto_protocol::model::health::HealthCheck;
 use rialto_protocol::model::{Container, Health};
 use rialto_storage::state_file::{self, Integrity};
@@ -27,6 +28,9 @@ use crate::executor::sys::remove_tree::remove_tree;
 
 /// The version of the files and of the [control protocol](super::control).
 pub const VERSION: u32 = 1;
+
+/// The name of the socket in [`TaskDir::api`].
+pub const API_SOCKET: &str = "rialto.sock";
 
 /// The space reserved for `exit.json`. It is enough for a reason of a few sentences.
 const EXIT_BYTES: usize = 4_096;
@@ -78,6 +82,18 @@ pub struct Plan {
     /// Whether the task may run only while it has a lease.
     #[serde(default)]
     pub leased: bool,
+    /// The identity with which the task calls the API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload: Option<Workload>,
+}
+
+/// A task's workload identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    pub namespace: String,
+    /// The task's name, `APP.SERVICE.SLOT`.
+    pub task: String,
+    pub role: Role,
 }
 
 /// A task's lease (`lease.json`). The daemon writes it on each renewal, before it notifies the shim.
@@ -281,6 +297,24 @@ impl TaskDir {
         self.with_short_path("control.sock", UnixListener::bind)
     }
 
+    /// Returns the directory that holds only the task's API socket.
+    pub fn api(&self) -> PathBuf {
+        self.0.join("api")
+    }
+
+    /// Binds the task's API socket, replacing an earlier one. Every user in the container may connect to it. The task
+    /// directory's mode keeps the host's users out.
+    pub fn listen_api(&self) -> io::Result<UnixListener> {
+        let (dir, draft) = (self.api(), self.0.join("api.sock.new"));
+        fs::create_dir_all(&dir)?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
+        let _ = fs::remove_file(&draft);
+        let listener = self.with_short_path("api.sock.new", UnixListener::bind)?;
+        fs::set_permissions(&draft, fs::Permissions::from_mode(0o666))?;
+        fs::rename(&draft, dir.join(API_SOCKET))?;
+        Ok(listener)
+    }
+
     /// Connects to the control socket. Fails if no shim is running.
     pub fn connect(&self) -> io::Result<UnixStream> {
         self.with_short_path("control.sock", UnixStream::connect)
@@ -356,7 +390,7 @@ impl TaskDir {
 
     /// Removes the files that only a running task needs. The log and the exit record stay.
     pub fn clear(&self) {
-        for dir in ["upper", "work", "volumes"] {
+        for dir in ["upper", "work", "volumes", "api"] {
             let _ = remove_tree(&self.0.join(dir));
         }
         let _ = fs::remove_file(self.0.join("control.sock"));

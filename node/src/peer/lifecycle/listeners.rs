@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
+use rialto_protocol::event::Request;
 use rialto_protocol::model::listeners::Listeners as MachineListeners;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
@@ -11,18 +12,26 @@ use tokio_util::task::TaskTracker;
 
 use super::data_dir::DataDir;
 use crate::api::{self, Token};
+use crate::certificates::CurrentCertificates;
 use crate::config::Config;
 use crate::dns::Dns;
 use crate::executor::network::Sources;
 use crate::handle::Handle;
 use crate::peer::PeerError;
 use crate::peer::services::addresses::over_ipv4;
+use crate::peer::services::secrets::SecretManager;
+use crate::peer::services::tls::TlsService;
 use crate::peer::warnings::{Warnings, warn};
 
 /// Sockets that are bound but not yet served.
 pub struct Listeners {
     socket: UnixListener,
-    tcp: Option<(TcpListener, Token)>,
+    tcp: Option<TcpListener>,
+    tls: Option<(TcpListener, CurrentCertificates)>,
+    /// The source of the certificates for `tls`, until it is started.
+    tls_service: Option<TlsService>,
+    /// The token of `tcp` and `tls`.
+    token: Option<Token>,
     dns: Option<Dns>,
     etcd: Option<TcpListener>,
 }
@@ -35,14 +44,25 @@ impl Listeners {
             PeerError::Door(format!("cannot serve the API on {what}: {error}; choose another address with {flag}"))
         };
         let socket = api::bind_socket(path).map_err(|e| taken(path.display().to_string(), "--socket", e))?;
+        let given = std::env::var("RIALTO_API_TOKEN").ok();
+        let token = config.api.or(config.api_tls).map(|_| Token::load(data_dir.path(), given.as_deref()));
+        let token =
+            token.transpose().map_err(|error| PeerError::Door(format!("cannot load the API token: {error}")))?;
         let tcp = match config.api {
             None => None,
             Some(address) => {
-                let given = std::env::var("RIALTO_API_TOKEN").ok();
-                let token = Token::load(data_dir.path(), given.as_deref())
-                    .map_err(|error| PeerError::Door(format!("cannot load the API token: {error}")))?;
-                let listener = TcpListener::bind(address).await.map_err(|e| taken(address.to_string(), "--api", e))?;
-                Some((listener, token))
+                Some(TcpListener::bind(address).await.map_err(|e| taken(address.to_string(), "--api", e))?)
+            }
+        };
+        let (tls, tls_service) = match config.api_tls {
+            None => (None, None),
+            Some(address) => {
+                let listener =
+                    TcpListener::bind(address).await.map_err(|e| taken(address.to_string(), "--api-tls", e))?;
+                let (sender, certificates) = tokio::sync::watch::channel(None);
+                let service = TlsService::new(config, listener.local_addr().unwrap_or(address), sender)
+                    .map_err(|error| PeerError::Door(format!("cannot load the certificate of --api-tls: {error}")))?;
+                (Some((listener, certificates)), Some(service))
             }
         };
         let dns = match config.dns {
@@ -71,7 +91,7 @@ impl Listeners {
                 }
             },
         };
-        Ok(Self { socket, tcp, dns, etcd })
+        Ok(Self { socket, tcp, tls, tls_service, token, dns, etcd })
     }
 
     /// Takes the listener for etcd clients.
@@ -86,7 +106,8 @@ impl Listeners {
 
     /// The listeners that tasks could reach, for the rules that confine them.
     pub fn ports(&self) -> MachineListeners {
-        let api = self.tcp.as_ref().and_then(|(listener, _)| listener.local_addr().ok());
+        let tls = self.tls.as_ref().map(|(listener, _)| listener);
+        let api = self.tcp.iter().chain(tls).filter_map(|listener| listener.local_addr().ok());
         let mut ports = MachineListeners::default();
         ports.open = over_ipv4(api);
         ports.closed = over_ipv4(self.dns().into_iter().chain(self.etcd()));
@@ -98,9 +119,21 @@ impl Listeners {
         self.dns = self.dns.take().map(|dns| dns.identifying(sources));
     }
 
-    /// The token of the TCP listener.
+    /// The token of the TCP and TLS listeners.
     pub fn token(&self) -> Option<Token> {
-        self.tcp.as_ref().map(|(_, token)| token.clone())
+        self.token.clone()
+    }
+
+    /// Starts supplying the TLS listener with certificates. Without a listener, withdraws that of an earlier run.
+    pub async fn start_tls(
+        &mut self,
+        handle: &Handle,
+        secrets: &Arc<SecretManager>,
+        warnings: Warnings,
+        closing: &CancellationToken,
+    ) {
+        let Some(service) = self.tls_service.take() else { return handle.tell(Request::AdvertiseTls(None)).await };
+        tokio::spawn(closing.clone().run_until_cancelled_owned(service.run(handle.clone(), secrets.clone(), warnings)));
     }
 
     /// The address of the DNS server.
@@ -112,8 +145,11 @@ impl Listeners {
     pub fn open(self, router: &Router, handle: &Handle, machine: &str, closing: &CancellationToken) -> TaskTracker {
         let serving = TaskTracker::new();
         serving.spawn(api::serve_socket(router.clone(), self.socket, closing.clone()));
-        if let Some((listener, _)) = self.tcp {
+        if let Some(listener) = self.tcp {
             serving.spawn(api::serve_tcp(router.clone(), listener, closing.clone()));
+        }
+        if let Some((listener, certificates)) = self.tls {
+            serving.spawn(api::serve_tls(router.clone(), listener, certificates, closing.clone()));
         }
         if let Some(dns) = self.dns {
             serving.spawn(dns.serve(Arc::new(handle.clone()), machine.to_owned(), closing.clone()));

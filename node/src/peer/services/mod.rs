@@ -6,6 +6,7 @@
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
 //! - `secrets` encrypts secrets and distributes their keys.
+//! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
 //!   hash checks.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
@@ -24,3 +25,4 @@ mod rights;
 pub mod secrets;
 pub mod short_names;
 pub mod task_network;
+pub mod tls;

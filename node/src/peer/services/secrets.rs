@@ -12,6 +12,7 @@ use rialto_protocol::base::ids::KeyId;
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::secret::{KeyMaintenance, Seal, Sealed, Secret, login_name};
+use rialto_protocol::model::tls::RootName;
 use tokio_util::sync::CancellationToken;
 
 use crate::api;
@@ -35,7 +36,7 @@ pub struct SecretManager {
 
 /// The reason why a secret cannot be read or set.
 #[derive(Debug, thiserror::Error)]
-enum SecretError {
+pub enum SecretError {
     #[error(transparent)]
     Seal(#[from] SealError),
     #[error(transparent)]
@@ -179,6 +180,35 @@ impl SecretManager {
         let text = self.key(secret.key).await?.unseal(&secret.name, sealed)?;
         let sealed = Some(key.seal(&secret.name, &text)?);
         self.handle.request(Request::Secret { secret: Secret { key: id, sealed, ..secret }, anew: true }).await?;
+        Ok(())
+    }
+}
+
+/// The cluster's TLS roots, which are stored as secrets.
+impl SecretManager {
+    /// Returns the ID of the current encryption key, creating one if none exists.
+    pub async fn current_key_id(&self) -> Result<KeyId, SecretError> {
+        Ok(self.current().await?.0)
+    }
+
+    pub async fn root(&self, name: &RootName) -> Result<Vec<u8>, SecretError> {
+        self.get(&name.to_string()).await
+    }
+
+    /// Stores a root under the key that its name records.
+    pub async fn add_root(&self, name: RootName, root: &[u8]) -> Result<(), SecretError> {
+        let sealed = self.key(name.key).await?.seal(&name.to_string(), root)?;
+        self.write_root(name, Some(sealed)).await
+    }
+
+    pub async fn remove_root(&self, name: RootName) -> Result<(), SecretError> {
+        self.write_root(name, None).await
+    }
+
+    async fn write_root(&self, name: RootName, sealed: Option<Vec<u8>>) -> Result<(), SecretError> {
+        let key = if sealed.is_some() { name.key } else { KeyId::default() };
+        let secret = Secret { name: name.to_string(), at: 0, key, sealed };
+        self.handle.request(Request::Secret { secret, anew: false }).await?;
         Ok(())
     }
 }

@@ -376,6 +376,7 @@ impl Brain {
             reserved_cpu_millis: claim.need.get(CPU_MILLIS),
             container: award.container.clone(),
             grace_ms: award.grace_ms,
+            api: award.api,
             stop_when_isolated_ms: award.stop_when_isolated_ms,
             address: claim.address,
             drain_ms: award.drain_ms,

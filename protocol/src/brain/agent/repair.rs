@@ -31,6 +31,7 @@ impl Brain {
             stop_when_isolated_ms: service.stop_when_isolated_ms,
             deadline_ms: service.batch.deadline_ms,
             guard: service.guard(),
+            api: service.api,
             container: service.container,
             ..TaskSpec::default()
         };

@@ -8,6 +8,7 @@
 //! - `revocation`: revokes invitations, and undoes the admissions that were made without knowledge of that.
 //! - `shutdown`: graceful shutdown, and the wait for other machines after a restart.
 //! - `tokens`: creates and revokes users' tokens.
+//! - `tls`: this machine's TLS listener, and the replacement of the cluster's TLS root.
 //! - `versions`: refuses features that older members would misread.
 
 mod admission;
@@ -17,6 +18,7 @@ mod members;
 mod removal;
 mod revocation;
 mod shutdown;
+pub(super) mod tls;
 mod tokens;
 mod versions;
 

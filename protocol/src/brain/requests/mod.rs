@@ -160,6 +160,7 @@ impl Brain {
             Request::ConfirmHardware => self.confirm_hardware(id),
             Request::Describe(description) => self.describe(id, description),
             Request::SetListeners(listeners) => self.set_listeners(id, listeners),
+            Request::AdvertiseTls(listener) => self.advertise_tls(id, listener),
             Request::RequireProtocol { protocol, feature } => {
                 self.require_protocol(protocol, &feature).map(|()| self.cx.reply_when_durable(id, Reply::Done))
             }

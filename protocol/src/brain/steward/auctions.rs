@@ -492,6 +492,7 @@ impl Brain {
             network_mode: spec.network_mode,
             drain_ms: spec.drain_ms(),
             count: spec.run_size(),
+            api: spec.api,
             deadline_ms: spec.batch.deadline_ms,
             guard: spec.guard(),
         }

@@ -263,6 +263,11 @@ pub const EXTENSION: Level = Level {
             Integer(-(PRIORITY_MAX as i64), PRIORITY_MAX as i64),
             "higher priorities are placed first; a task may preempt tasks that are at least 10 lower",
         ),
+        supported(
+            "api",
+            OneOf(&["viewer", "deployer", "admin"]),
+            "the task's role for the API at `RIALTO_SOCKET`, within its namespace",
+        ),
         supported("disk", Text, "disk space to reserve for the task, such as `20g`"),
         supported("gang", Switch, "all tasks start together or not at all"),
         supported("apart_from", Words, "never share a machine with these services (`SERVICE` or `APP/SERVICE`)"),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{KeyId, PeerId};
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Sealed, Secret};
+use crate::model::tls::{ROOT_PREFIX, RootName};
 
 /// How long the removal of a secret is remembered: 30 days, in ms.
 const REMOVED_MS: u64 = 30 * 86_400_000;
@@ -44,9 +45,20 @@ impl Secrets {
         self.last(name).map(|(_, secret)| secret).filter(|secret| secret.sealed.is_some())
     }
 
-    /// All secrets that are set, in name order.
+    /// All secrets that are set, in name order, except the cluster's TLS roots.
     pub fn iter(&self) -> impl Iterator<Item = &Secret> {
+        self.with_tls_roots().filter(|secret| !secret.name.starts_with(ROOT_PREFIX))
+    }
+
+    fn with_tls_roots(&self) -> impl Iterator<Item = &Secret> {
         self.secrets.keys().filter_map(|name| self.get(name))
+    }
+
+    /// The cluster's TLS roots, each with its creation time.
+    pub(crate) fn tls_roots(&self) -> impl Iterator<Item = (RootName, u64)> {
+        let names = self.secrets.range(ROOT_PREFIX.to_string()..).map(|(name, _)| name);
+        let names = names.take_while(|name| name.starts_with(ROOT_PREFIX));
+        names.filter_map(|name| Some((RootName::parse(name)?, self.get(name)?.at)))
     }
 
     /// The lowest timestamp that wins over every known record for this name.
@@ -81,7 +93,8 @@ impl Secrets {
         self.keys.get(key)?.values().find_map(|seal| seal.sealed.get(peer))
     }
 
-    fn readers(&self, key: &KeyId) -> BTreeSet<PeerId> {
+    /// The peers for which a key is encrypted.
+    pub(crate) fn readers(&self, key: &KeyId) -> BTreeSet<PeerId> {
         let seals = self.keys.get(key).into_iter().flat_map(BTreeMap::values);
         seals.flat_map(|seal| seal.sealed.keys().copied()).collect()
     }
@@ -108,7 +121,7 @@ impl Secrets {
             duty.newcomers = members.difference(&readers).copied().collect();
         }
         let mut mine: BTreeMap<KeyId, bool> = BTreeMap::new();
-        for secret in self.iter().filter(|secret| secret.key != current) {
+        for secret in self.with_tls_roots().filter(|secret| secret.key != current) {
             let both = || self.readers(&secret.key).intersection(&readers).copied().collect::<BTreeSet<PeerId>>();
             if *mine.entry(secret.key).or_insert_with(|| is_first(both().iter())) {
                 duty.stale.push(secret.clone());

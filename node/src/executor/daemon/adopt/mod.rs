@@ -115,6 +115,7 @@ fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
     let stop_requests = supervisor.table.enter(claim, phase, report.clone()).ok()?;
     if shim.is_some() {
         damage::stop_if_damaged(supervisor, claim, phase == Phase::Live);
+        supervisor.restore_workload(claim);
     }
     Some(Adopted { claim, stop_requests, report, shim, ended })
 }

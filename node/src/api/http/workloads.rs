@@ -1,0 +1,52 @@
+//! Serves the API to tasks that have a workload identity, each on its own socket.
+
+use std::future::ready;
+
+use axum::Router;
+use axum::http::Extensions;
+use rialto_protocol::model::access::Scope;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::auth::Transport;
+use super::caller::Credential;
+use super::listeners::{Service, serve};
+use crate::executor::WorkloadSocket;
+
+/// Maximum number of open connections per task. Further ones wait in the socket's backlog.
+const CONNECTIONS_MAX: usize = 64;
+
+/// Serves each socket until its task ends or `closing` is cancelled.
+pub async fn serve_workloads(
+    router: Router,
+    mut sockets: mpsc::UnboundedReceiver<WorkloadSocket>,
+    closing: CancellationToken,
+) {
+    let serving = TaskTracker::new();
+    while let Some(Some(socket)) = closing.run_until_cancelled(sockets.recv()).await {
+        serving.spawn(serve_workload(router.clone(), socket, closing.child_token()));
+    }
+    serving.close();
+    serving.wait().await;
+}
+
+async fn serve_workload(router: Router, socket: WorkloadSocket, closing: CancellationToken) {
+    let WorkloadSocket { listener, workload, ended } = socket;
+    let listener = match listener.set_nonblocking(true).and_then(|()| UnixListener::from_std(listener)) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::warn!(%error, task = workload.task, "cannot serve the task's API socket"),
+    };
+    // No user's name contains a space.
+    let scope = Scope::new(workload.namespace, format!("task {}", workload.task), workload.role);
+    let mut extensions = Extensions::new();
+    extensions.insert(Credential::of_task(scope, ended.clone()));
+    let service = Service { router, extensions, connections_max: CONNECTIONS_MAX };
+    let close_at_end = async {
+        closing.run_until_cancelled(ended.cancelled()).await;
+        closing.cancel();
+    };
+    // The transport grants nothing by itself.
+    tokio::join!(serve(service, |_: &UnixStream| ready(Transport::Tcp), listener, closing.clone()), close_at_end);
+}

@@ -1,0 +1,90 @@
+//! The API sockets of tasks that have a workload identity.
+//!
+//! Each such task has its own directory with one socket, which is mounted read-only in its container. Mounting the
+//! directory lets a restarted daemon bind a new socket that the running container sees.
+
+use std::io;
+use std::os::unix::net::UnixListener;
+use std::sync::{Mutex, PoisonError};
+
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::TaskSpec;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::sessions::Sessions;
+use super::supervisor::Supervisor;
+use super::task_table::Phase;
+use crate::executor::task::dir::{API_SOCKET, Plan, Workload};
+use crate::executor::task::mounts::{Mounted, Source};
+
+/// The directory of the socket in the container. The CLI also looks there by default.
+const MOUNT_POINT: &str = "/run/rialto";
+/// The environment variable that gives a task the path of its socket.
+const VARIABLE: &str = "RIALTO_SOCKET";
+
+/// A bound socket for the API to serve.
+pub struct WorkloadSocket {
+    pub listener: UnixListener,
+    pub workload: Workload,
+    /// Cancelled when the task has ended.
+    pub ended: CancellationToken,
+}
+
+/// The queue of sockets on their way to the API. The number of tasks bounds it.
+pub(super) struct SocketQueue {
+    sender: mpsc::UnboundedSender<WorkloadSocket>,
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<WorkloadSocket>>>,
+}
+
+impl Default for SocketQueue {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        Self { sender, receiver: Mutex::new(Some(receiver)) }
+    }
+}
+
+impl Sessions {
+    /// Returns the sockets of adopted tasks and of all later ones. Only the first call gets them.
+    pub(crate) fn workload_sockets(&self) -> Option<mpsc::UnboundedReceiver<WorkloadSocket>> {
+        self.0.sockets.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+impl Supervisor {
+    /// If a new task has a workload identity, binds its socket and adds the socket to its plan.
+    pub(super) fn add_workload(&self, claim: ClaimId, spec: &TaskSpec, plan: &mut Plan) -> io::Result<()> {
+        let Some(role) = spec.api else { return Ok(()) };
+        let workload = Workload { namespace: spec.task.app.namespace.clone(), task: spec.task.to_string(), role };
+        self.bind_workload(claim, workload.clone())?;
+        let from = self.dir(claim).api();
+        plan.mounts.push(Mounted { from, at: MOUNT_POINT.into(), read_only: true, fill: false, source: Source::Own });
+        plan.environment.insert(VARIABLE.into(), format!("{MOUNT_POINT}/{API_SOCKET}"));
+        plan.workload = Some(workload);
+        Ok(())
+    }
+
+    /// Binds the socket of an adopted task again.
+    pub(super) fn restore_workload(&self, claim: ClaimId) {
+        let Some(workload) = self.dir(claim).read_plan().ok().and_then(|plan| plan.workload) else { return };
+        if let Err(error) = self.bind_workload(claim, workload) {
+            warn!(%claim, %error, "cannot serve the task's API socket; restart the task");
+        }
+    }
+
+    fn bind_workload(&self, claim: ClaimId, workload: Workload) -> io::Result<()> {
+        let listener = self.dir(claim).listen_api()?;
+        let mut phase = self.table.watch(claim).ok_or(io::ErrorKind::NotFound)?;
+        let ended = CancellationToken::new();
+        let guard = ended.clone().drop_guard();
+        self.job(async move {
+            let _guard = guard;
+            // An error means that the task was removed from the table.
+            let _ = phase.wait_for(|phase| *phase == Phase::Ended).await;
+        });
+        // The receiver is gone only when the peer is shutting down.
+        let _ = self.sockets.sender.send(WorkloadSocket { listener, workload, ended });
+        Ok(())
+    }
+}
