@@ -7,6 +7,7 @@
 mod apps;
 mod backup;
 mod containers;
+mod contexts;
 mod help;
 mod images;
 mod locks;
@@ -25,12 +26,14 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args as Group, Parser, Subcommand, ValueEnum};
 use rialto_protocol::compose;
+use rialto_protocol::model::access::Role;
 use rialto_protocol::model::{NetworkMode, PortSpec};
 
 use crate::human;
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Until, Wait};
 pub use backup::Backup;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
+pub use contexts::{ConnectOptions, Context};
 pub use help::parse;
 pub use images::Image;
 use images::image;
@@ -61,12 +64,18 @@ pub struct Args {
 /// The options that select the peer to connect to.
 #[derive(Debug, Group)]
 pub struct EndpointArgs {
-    /// Connect to the peer at `http://HOST:PORT`; requires `RIALTO_API_TOKEN`.
+    /// Connect to the peer at `http://HOST:PORT` or `https://HOST:PORT`; requires `RIALTO_API_TOKEN`.
     #[arg(long, global = true, display_order = 100, value_name = "URL", conflicts_with = "socket")]
     pub api: Option<String>,
     /// Connect to the peer at this Unix socket [default: the local peer].
     #[arg(long, global = true, display_order = 100, value_name = "PATH")]
     pub socket: Option<PathBuf>,
+    /// Connect through this context [default: the current context].
+    #[arg(long, global = true, display_order = 100, value_name = "NAME")]
+    pub context: Option<String>,
+    /// Trust the certificates in this PEM file for `--api https://…` [default: the system's].
+    #[arg(long, global = true, display_order = 100, value_name = "FILE")]
+    pub ca_cert: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -125,6 +134,8 @@ pub enum CliCommand {
     Secret(Secret),
     Events(Events),
     Doctor(Doctor),
+    #[command(subcommand)]
+    Context(Context),
     Version(Version),
     Completion(Completion),
 }
@@ -174,6 +185,9 @@ pub struct Run {
     /// Without retries, a lost machine gives exit code 125.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub retries: u32,
+    /// Give the task the API at `RIALTO_SOCKET` with this role: `viewer`, `deployer` or `admin`.
+    #[arg(long, value_name = "ROLE")]
+    pub api_role: Option<Role>,
     /// Print the task's name and return without waiting.
     #[arg(short, long)]
     pub detach: bool,
@@ -471,7 +485,7 @@ pub fn names_runner(mut words: impl Iterator<Item = OsString>) -> bool {
     words.next();
     while let Some(word) = words.next() {
         match word.to_str() {
-            Some("--api" | "--socket" | "-o" | "--output") => drop(words.next()),
+            Some("--api" | "--socket" | "--context" | "--ca-cert" | "-o" | "--output") => drop(words.next()),
             Some(flag) if flag.starts_with('-') => {}
             subcommand => return matches!(subcommand, Some("run" | "exec" | "lock" | "elect")),
         }

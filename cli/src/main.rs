@@ -1,11 +1,13 @@
 //! `rialto`, the command-line client of a Rialto cluster.
 //!
 //! `args` defines the grammar and the help, `commands` implements each command, and `peer` selects the peer to connect
-//! to. `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names. The other
+//! to, which may be one of the stored `contexts`.
+//! `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names. The other
 //! modules handle terminal input and output.
 
 mod args;
 mod commands;
+mod contexts;
 mod credentials;
 mod exit;
 mod human;

@@ -2,54 +2,122 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use rialto_client::{Client, Endpoint};
+use rialto_client::{Client, Endpoint, Trust};
 
 use crate::args::EndpointArgs;
-use crate::exit::Failure;
+use crate::contexts::{Contexts, DEFAULT};
+use crate::exit::{Exit, Failure};
+use crate::output::report;
 
 const ROOT_SOCKET: &str = "/run/rialto/rialto.sock";
 
-/// Creates a client from the flags, then `RIALTO_API`, then `RIALTO_SOCKET`, then the local sockets.
+/// Returns an environment variable. An empty one counts as unset.
+pub fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// Creates a client from the selected context, else from the flags, `RIALTO_API`, `RIALTO_SOCKET` or the local sockets.
 ///
 /// # Errors
 ///
-/// An address is invalid.
-pub fn client(endpoint: &EndpointArgs) -> Result<Client, Failure> {
-    let set = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
-    let token = set("RIALTO_API_TOKEN").and_then(|token| token.into_string().ok());
+/// An address, the context or the trusted certificates are invalid.
+pub async fn client(endpoint: &EndpointArgs) -> Result<Client, Failure> {
+    let token = variable("RIALTO_API_TOKEN").and_then(|token| token.into_string().ok());
+    if let Some(name) = selected_context(endpoint)? {
+        return of_context(&name, token).await;
+    }
     let endpoints = if let Some(socket) = &endpoint.socket {
         vec![Endpoint::Socket(socket.clone())]
-    } else if let Some(api) = &endpoint.api {
-        named(api)?
-    } else if let Some(api) = set("RIALTO_API") {
-        named(&api.to_string_lossy())?
-    } else if let Some(socket) = set("RIALTO_SOCKET") {
+    } else if let Some(api) = endpoint.api.clone().map(OsString::from).or_else(|| variable("RIALTO_API")) {
+        return named(&api.to_string_lossy(), endpoint, token);
+    } else if let Some(socket) = variable("RIALTO_SOCKET") {
         vec![Endpoint::Socket(socket.into())]
     } else {
-        local(set("XDG_RUNTIME_DIR"), set("XDG_DATA_HOME"), set("HOME"))
+        local().into_iter().map(Endpoint::Socket).collect()
     };
     Ok(Client::new(endpoints, token))
 }
 
-fn named(api: &str) -> Result<Vec<Endpoint>, Failure> {
-    let addresses = api.split(',').map(str::trim).filter(|address| !address.is_empty());
-    let read: Result<Vec<Endpoint>, _> = addresses.map(str::parse).collect();
-    match read {
-        Ok(endpoints) if endpoints.is_empty() => {
-            Err(Failure::usage("the peer address is empty").hint("expected http://HOST:PORT"))
+/// Returns the name of the context to use, if any. Flags override variables, which override the current context.
+pub fn selected_context(endpoint: &EndpointArgs) -> Result<Option<String>, Failure> {
+    let has_address = endpoint.api.is_some() || endpoint.socket.is_some();
+    let name = match (&endpoint.context, variable("RIALTO_CONTEXT")) {
+        (Some(_), _) if has_address => return Err(Failure::usage("--context cannot be used with --api or --socket")),
+        (Some(name), _) => Some(name.clone()),
+        _ if has_address => None,
+        (None, Some(name)) => Some(name.to_string_lossy().into_owned()),
+        _ if variable("RIALTO_API").or_else(|| variable("RIALTO_SOCKET")).is_some() => None,
+        _ => Contexts::load()?.current,
+    };
+    Ok(name.filter(|name| name != DEFAULT))
+}
+
+/// Connects through a context, and stores the root and the addresses that the cluster reports.
+async fn of_context(name: &str, token: Option<String>) -> Result<Client, Failure> {
+    let stored = Contexts::load()?.get(name)?.clone();
+    let mut context = stored.clone();
+    context.token = token.unwrap_or(context.token);
+    let client = context.connect().await.map_err(|error| {
+        Failure::new(Exit::Failed, format!("context {name}: {error}"))
+            .hint("add it again with `rialto context add --force`")
+    })?;
+    context.token.clone_from(&stored.token);
+    if context != stored {
+        let saved = Contexts::update(|all| {
+            // Another command may have replaced or removed the context.
+            if let Some(entry) = all.contexts.get_mut(name).filter(|entry| **entry == stored) {
+                *entry = context;
+            }
+            Ok(())
+        });
+        if let Err(failure) = saved {
+            report(format!("warning: context {name} is out of date: {}", failure.message));
         }
-        read => read.map_err(|error| Failure::usage(error.to_string())),
     }
+    Ok(client)
+}
+
+fn named(api: &str, endpoint: &EndpointArgs, token: Option<String>) -> Result<Client, Failure> {
+    let addresses: Vec<&str> = api.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
+    if addresses.is_empty() {
+        return Err(Failure::usage("the peer address is empty").hint("expected http://HOST:PORT"));
+    }
+    // If one address has TLS, all must: a failover would otherwise send the token in the clear.
+    let is_secure = addresses.iter().any(|address| address.starts_with("https://"));
+    let parse = |address: &str| if is_secure { Endpoint::parse_https(address) } else { address.parse() };
+    let endpoints: Result<Vec<Endpoint>, _> = addresses.into_iter().map(parse).collect();
+    let endpoints = endpoints.map_err(|error| Failure::usage(error.to_string()))?;
+    if !is_secure {
+        return Ok(Client::new(endpoints, token));
+    }
+    let trust = match endpoint.ca_cert.clone().or_else(|| variable("RIALTO_CA_CERT").map(PathBuf::from)) {
+        Some(path) => Trust::from_pem(&read_certificates(&path)?),
+        None => Trust::of_system(),
+    };
+    let trust = trust.map_err(|error| Failure::usage(error.to_string()).hint("pass the root with --ca-cert FILE"))?;
+    Ok(Client::over_tls(endpoints, trust, token))
+}
+
+/// Reads the certificates of a PEM file. Everything else in the file, such as a private key, is left out.
+pub fn read_certificates(path: &Path) -> Result<String, Failure> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let failed = |why: String| Failure::usage(format!("cannot read the certificates in {}: {why}", path.display()));
+    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+    let bodies = text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
+    let pem: String = bodies.map(|(body, _)| format!("{BEGIN}{body}{END}\n")).collect();
+    Trust::from_pem(&pem).map_err(|error| failed(error.to_string()))?;
+    Ok(pem)
 }
 
 /// Returns the local sockets: the user's own peer, except for root, and then the system peer. Without a runtime
 /// directory, a peer's socket is in its data directory.
-fn local(runtime: Option<OsString>, data: Option<OsString>, home: Option<OsString>) -> Vec<Endpoint> {
-    let home = home.map(|home| PathBuf::from(home).join(".local/share"));
-    let dir = runtime.or(data).map(PathBuf::from).or(home).filter(|dir| dir.is_absolute());
-    let own = dir.map(|dir| dir.join("rialto/rialto.sock"));
+pub fn local() -> Vec<PathBuf> {
+    let home = variable("HOME").map(|home| PathBuf::from(home).join(".local/share"));
+    let dir = variable("XDG_RUNTIME_DIR").or_else(|| variable("XDG_DATA_HOME")).map(PathBuf::from).or(home);
+    let own = dir.filter(|dir| dir.is_absolute()).map(|dir| dir.join("rialto/rialto.sock"));
     let own = own.filter(|_| !nix::unistd::geteuid().is_root());
-    own.into_iter().chain([ROOT_SOCKET.into()]).map(Endpoint::Socket).collect()
+    own.into_iter().chain([ROOT_SOCKET.into()]).collect()
 }

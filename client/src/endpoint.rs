@@ -26,6 +26,19 @@ pub struct BadEndpoint {
 }
 
 impl Endpoint {
+    /// Parses `https://HOST[:PORT]`, for [`crate::Client::over_tls`].
+    ///
+    /// # Errors
+    ///
+    /// The text has another form.
+    pub fn parse_https(text: &str) -> Result<Self, BadEndpoint> {
+        let bad = |why| BadEndpoint { text: text.to_string(), why };
+        let rest = text.strip_prefix("https://").ok_or_else(|| bad("expected https://HOST:PORT"))?;
+        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let port = if rest.ends_with(']') || !rest.contains(':') { ":443" } else { "" };
+        format!("http://{rest}{port}").parse().map_err(|error: BadEndpoint| bad(error.why))
+    }
+
     /// Returns the value of the `Host` header.
     pub(crate) fn authority(&self) -> String {
         match self {
@@ -50,7 +63,7 @@ impl FromStr for Endpoint {
             return Ok(Self::Socket(text.into()));
         }
         if text.starts_with("https://") {
-            return Err(bad("HTTPS is not supported; use http://HOST:PORT, through a tunnel on untrusted networks"));
+            return Err(bad("an HTTPS address needs Endpoint::parse_https and Client::over_tls"));
         }
         let rest = text.strip_prefix("http://").ok_or_else(|| bad("expected http://HOST:PORT or unix:PATH"))?;
         let rest = rest.strip_suffix('/').unwrap_or(rest);
@@ -117,6 +130,16 @@ mod tests {
             "unix:",
         ] {
             assert!(text.parse::<Endpoint>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn https_addresses_have_a_default_port() {
+        for (text, host, port) in [("https://a:1/", "a", 1), ("https://a", "a", 443), ("https://[::1]", "::1", 443)] {
+            assert_eq!(Endpoint::parse_https(text), Ok(Endpoint::Tcp { host: host.into(), port }));
+        }
+        for text in ["http://a:1", "https://", "https://a/b", "/run/r.sock"] {
+            assert!(Endpoint::parse_https(text).is_err(), "{text}");
         }
     }
 

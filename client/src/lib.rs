@@ -1,8 +1,9 @@
-//! A client for the HTTP API of a Rialto peer, over a Unix socket or over TCP with a token.
+//! A client for the HTTP API of a Rialto peer, over a Unix socket, or over TCP or TLS with a token.
 //!
 //! A [`Client`] has one or more endpoints and uses the first that is reachable, because any peer can serve the whole
-//! cluster. An interrupted request is retried on the next endpoint. Changes to apps carry a [change ID](new_change)
-//! that the caller generates, so a retry does not apply them twice.
+//! cluster. An interrupted request is retried on the next endpoint if it is idempotent. Changes to apps carry a
+//! [change ID](new_change) that the caller generates, so a retry does not apply them twice. A [`Context`] creates a
+//! client from a connect string.
 //!
 //! Streaming calls return [`Lines`]. Sessions with containers use a [`SessionReader`] and a [`SessionWriter`].
 //!
@@ -16,12 +17,15 @@
 
 mod backup;
 mod calls;
+mod context;
 mod endpoint;
 mod error;
 mod invitations;
 mod lines;
 mod namespace;
+mod repeat;
 mod session;
+mod tls;
 mod tokens;
 mod transport;
 
@@ -29,11 +33,13 @@ use rialto_protocol::base::ids::ChangeId;
 
 pub use backup::BackupDownload;
 pub use calls::{Naming, Part, Wait};
+pub use context::{BadContext, Context};
 pub use endpoint::{BadEndpoint, Endpoint};
 pub use error::{Error, Tried};
 pub use lines::Lines;
 pub use rialto_protocol::api::RunBody;
 pub use session::{SessionReader, SessionWriter};
+pub use tls::{BadTrust, Trust};
 pub use transport::Client;
 
 /// Generates the idempotency key of a change. IDs sort by creation time (UUID version 7, RFC 9562).

@@ -72,6 +72,8 @@ impl SessionReader {
             }
             match self.read.read(&mut self.buffer).await {
                 Ok(0) => return Ok(None),
+                // TLS reports a close without notice as an error. The frames show whether the session was complete.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
                 Ok(count) => self.decoder.push(&self.buffer[..count]),
                 Err(error) => return Err(broke(error.to_string())),
             }

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use crate::namespace::Selected;
-use crate::{Endpoint, Error, Lines, Tried};
+use crate::{Endpoint, Error, Lines, Tried, Trust};
 
 /// A peer that takes longer to accept a connection is considered unreachable.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
@@ -77,13 +78,62 @@ pub struct Client {
     pub(crate) endpoints: Arc<[Endpoint]>,
     pub(crate) namespace: Option<Arc<Selected>>,
     token: Option<Arc<str>>,
+    /// Set if TCP endpoints use TLS.
+    trust: Option<Trust>,
+    /// The index of the endpoint to try first.
+    first: Arc<AtomicUsize>,
 }
 
 impl Client {
     /// Creates a client that tries `endpoints` in order. A user's signed `token` is sent to all of them, and limits the
     /// client on a Unix socket too. A peer's own API token is not sent to sockets.
     pub fn new(endpoints: Vec<Endpoint>, token: Option<String>) -> Self {
-        Self { endpoints: endpoints.into(), namespace: None, token: token.map(Into::into) }
+        Self {
+            endpoints: endpoints.into(),
+            namespace: None,
+            token: token.map(Into::into),
+            trust: None,
+            first: Arc::default(),
+        }
+    }
+
+    /// Like [`Client::new`], but connects to TCP endpoints with TLS.
+    pub fn over_tls(endpoints: Vec<Endpoint>, trust: Trust, token: Option<String>) -> Self {
+        Self { trust: Some(trust), ..Self::new(endpoints, token) }
+    }
+
+    /// Whether the client has several remote peers, so that an interrupted stream can continue at another.
+    pub fn can_fail_over(&self) -> bool {
+        self.endpoints.len() > 1 && self.endpoints.iter().all(|endpoint| matches!(endpoint, Endpoint::Tcp { .. }))
+    }
+
+    /// Returns the endpoints in the order in which to try them, each with its index.
+    fn candidates(&self) -> impl Iterator<Item = (usize, &Endpoint)> {
+        let (first, count) = (self.first.load(Ordering::Relaxed), self.endpoints.len());
+        (first..first + count).map(move |index| (index % count, &self.endpoints[index % count]))
+    }
+
+    /// Makes later calls start after an endpoint that failed, so that each does not wait for it again.
+    fn skip(&self, index: usize) {
+        if self.can_fail_over() {
+            self.first.store(index + 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns an endpoint as messages show it.
+    fn name_of(&self, endpoint: &Endpoint) -> String {
+        match (endpoint, &self.trust) {
+            (Endpoint::Tcp { .. }, Some(_)) => format!("https://{}", endpoint.authority()),
+            _ => endpoint.to_string(),
+        }
+    }
+
+    async fn connect(&self, index: usize, endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
+        connect(endpoint, self.trust.as_ref()).await.map_err(|error| {
+            self.skip(index);
+            let forbidden = error.kind() == io::ErrorKind::PermissionDenied;
+            Tried { endpoint: self.name_of(endpoint), forbidden, why: plain(&error) }
+        })
     }
 
     /// Sends a request to the first reachable peer and parses its JSON response.
@@ -108,15 +158,15 @@ impl Client {
     /// Sends a body that can be read only once, so there is no retry after connecting.
     pub(crate) async fn send<T: DeserializeOwned>(&self, path: &str, body: Body) -> Result<T, Error> {
         let mut tried = Vec::new();
-        for endpoint in self.endpoints.iter() {
-            let mut connection = match connect(endpoint).await {
+        for (index, endpoint) in self.candidates() {
+            let mut connection = match self.connect(index, endpoint).await {
                 Ok(connection) => connection,
                 Err(why) => {
                     tried.push(why);
                     continue;
                 }
             };
-            let peer = endpoint.to_string();
+            let peer = self.name_of(endpoint);
             let path = self.path_in_namespace(endpoint, path).await?;
             let request = self.request(endpoint, &Method::POST, &path, body);
             let response = connection.send_request(request?).await.map_err(|error| broke_off(&peer, &error))?;
@@ -129,15 +179,15 @@ impl Client {
     pub(crate) async fn open(&self, call: Call) -> Result<(String, Response<Incoming>), Error> {
         let mut tried = Vec::new();
         let mut failed = None;
-        for endpoint in self.endpoints.iter() {
-            let mut connection = match connect(endpoint).await {
+        for (index, endpoint) in self.candidates() {
+            let mut connection = match self.connect(index, endpoint).await {
                 Ok(connection) => connection,
                 Err(why) => {
                     tried.push(why);
                     continue;
                 }
             };
-            let peer = endpoint.to_string();
+            let peer = self.name_of(endpoint);
             let path = match self.path_in_namespace(endpoint, &call.path).await {
                 Ok(path) => path,
                 Err(error) => {
@@ -161,6 +211,11 @@ impl Client {
                 Ok(Err(error)) => failed = Some(broke_off(&peer, &error)),
                 Err(_) => failed = Some(Error::Silent { peer, seconds: call.response_timeout.as_secs() }),
             }
+            self.skip(index);
+            // The peer may have applied the request.
+            if !call.is_repeatable() {
+                break;
+            }
         }
         Err(failed.unwrap_or(Error::NoPeer(tried)))
     }
@@ -176,7 +231,7 @@ impl Client {
     }
 }
 
-async fn connect(endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
+async fn connect(endpoint: &Endpoint, trust: Option<&Trust>) -> io::Result<SendRequest<Body>> {
     let opened = async {
         match endpoint {
             Endpoint::Socket(path) => handshake(UnixStream::connect(path).await?).await,
@@ -185,18 +240,16 @@ async fn connect(endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
                 stream.set_nodelay(true)?;
                 // If this fails, the kernel's default timeouts apply.
                 let _ = enable_keepalive(&stream);
-                handshake(stream).await
+                match trust {
+                    Some(trust) => handshake(trust.secure(host, stream).await?).await,
+                    None => handshake(stream).await,
+                }
             }
         }
     };
     // Boxed so that every caller's future does not have to hold both stream types.
     let opened: Pin<Box<dyn Future<Output = io::Result<_>> + Send>> = Box::pin(opened);
-    let result = timeout(CONNECT_MAX, opened).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    result.map_err(|error| Tried {
-        endpoint: endpoint.to_string(),
-        forbidden: error.kind() == io::ErrorKind::PermissionDenied,
-        why: plain(&error),
-    })
+    timeout(CONNECT_MAX, opened).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Enables TCP keepalive. Without it, a stream from a machine that died would never end.
@@ -224,7 +277,7 @@ where
 /// Returns the message of an OS error without its number.
 fn plain(error: &io::Error) -> String {
     let text = error.to_string();
-    text.split(" (os error").next().unwrap_or(&text).to_lowercase()
+    text.split_once(" (os error").map_or_else(|| text.clone(), |(message, _)| message.to_lowercase())
 }
 
 fn broke_off(peer: &str, error: &hyper::Error) -> Error {

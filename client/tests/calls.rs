@@ -71,6 +71,18 @@ async fn a_namespace_is_sent_only_to_peers_that_support_it() {
 }
 
 #[tokio::test]
+async fn a_request_that_is_not_idempotent_is_never_sent_twice() {
+    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let breaks = Peer::start(one.path(), |_, response| drop(response));
+    let works = Peer::start(two.path(), |_, response| response.refuse(404, "not_found", "no such task"));
+    let error = client(&[&breaks.socket, &works.socket]).restart("a.b.1").await.unwrap_err();
+    assert!(matches!(error, Error::BrokeOff { .. }) && works.requests().is_empty(), "{error:?}");
+    // A peer that accepted no connection has not seen the request.
+    let error = client(&[&one.path().join("absent.sock"), &works.socket]).restart("a.b.1").await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::NotFound));
+}
+
+#[tokio::test]
 async fn unreachable_peers_have_their_own_error() {
     let dir = tempfile::tempdir().unwrap();
     let nobody = dir.path().join("nobody.sock");

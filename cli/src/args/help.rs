@@ -17,7 +17,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Cluster", &["status", "machine", "invite", "events", "explain", "foresee", "rebalance", "backup", "doctor"]),
     ("Users", &["token", "whoami"]),
     ("Locks and elections", &["lock", "elect", "locks"]),
-    ("Other", &["version", "completion"]),
+    ("Other", &["context", "version", "completion"]),
 ];
 
 /// The exit codes of most commands.
@@ -46,13 +46,16 @@ pub(super) const CHILD_EXIT_CODES: &[(&str, &str)] = &[
 
 /// The environment variables that `rialto` reads.
 pub(super) const VARIABLES: &[(&str, &str)] = &[
+    ("RIALTO_CONTEXT", "Default for `--context`; overrides `RIALTO_API` and `RIALTO_SOCKET`"),
     ("RIALTO_API", "Default for `--api`; comma-separated addresses are tried in order"),
     ("RIALTO_SOCKET", "Default for `--socket`; ignored if `RIALTO_API` is set"),
     ("RIALTO_API_TOKEN", "Token from `rialto token create`, or a peer's `DATA/api-token`"),
     ("RIALTO_NAMESPACE", "Default for `--namespace`"),
+    ("RIALTO_CA_CERT", "Default for `--ca-cert`"),
     ("RIALTO_BACKUP_PASSPHRASE", "Passphrase for `backup`, instead of a prompt"),
     ("XDG_RUNTIME_DIR", "Non-root users try `rialto/rialto.sock` here before `/run/rialto/rialto.sock`"),
     ("XDG_DATA_HOME", "Used if `XDG_RUNTIME_DIR` is not set; defaults to `$HOME/.local/share`"),
+    ("XDG_CONFIG_HOME", "Contexts are in `rialto/contexts.json` here; defaults to `$HOME/.config`"),
     ("COMPOSE_FILE", "Default for `--file`"),
     ("COMPOSE_PROJECT_NAME", "Default for `--app`"),
     ("COMPOSE_PROFILES", "Default for `--profile`"),

@@ -50,7 +50,8 @@ pub async fn elect(client: &Client, out: Output, elect: Elect) -> Result<Exit, F
 async fn observe(client: &Client, out: Output, name: &str) -> Result<Exit, Failure> {
     let mut lines = client.follow_lock_queue(name).await?;
     let mut last: Option<Option<LockEntry>> = None;
-    while let Some(LockQueue { holder, .. }) = lines.next().await? {
+    let reopen = async || client.follow_lock_queue(name).await;
+    while let Some(LockQueue { holder, .. }) = super::resume::next(client, &mut lines, &reopen).await? {
         if last.as_ref() != Some(&holder) {
             print_leader(out, name, holder.as_ref())?;
             last = Some(holder);

@@ -3,6 +3,7 @@
 use rialto_client::Client;
 use rialto_protocol::api::{AppEvent, EventRow};
 
+use super::resume;
 use crate::args::{Events, Format};
 use crate::exit::Failure;
 use crate::name::Name;
@@ -46,8 +47,12 @@ async fn of_app(client: &Client, out: Output, name: Name<'_>, events: &Events) -
         }
         return out.data(&rows, || rows.iter().map(app_line).collect());
     }
-    let mut lines = client.follow_app_events(name.app, events.after.as_deref()).await?;
-    while let Some(row) = lines.next().await? {
+    let mut after = events.after.clone();
+    let mut lines = client.follow_app_events(name.app, after.as_deref()).await?;
+    loop {
+        let reopen = async || client.follow_app_events(name.app, after.as_deref()).await;
+        let Some(row) = resume::next(client, &mut lines, reopen).await? else { break };
+        after = row.next.clone().or(after);
         match out.format {
             _ if !name.concerns(&row) => {}
             Format::Json => out.json_line(&row)?,

@@ -10,6 +10,7 @@ use rialto_client::{Client, Part};
 use rialto_protocol::api::LogLine;
 use tokio::time::{Instant, timeout_at};
 
+use super::resume::LogPosition;
 use crate::args::{Format, Logs};
 use crate::exit::{self, Exit, Failure};
 use crate::human;
@@ -43,6 +44,7 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
         false => Merger::until_the_end(),
     };
     let backlog_deadline = Instant::now() + BACKLOG_TIMEOUT;
+    let mut position = (follows && client.can_fail_over()).then(|| LogPosition::new(part, now));
     let mut worst = Exit::Done;
     let ended = loop {
         let awaits_backlog = follows && merger.holds;
@@ -50,6 +52,20 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
             _ if awaits_backlog => timeout_at(backlog_deadline, lines.next()).await,
             true if is_json && !whole.is_empty() => timeout_at(Instant::now() + IDLE_MAX, lines.next()).await,
             _ => Ok(lines.next().await),
+        };
+        let next = match (next, &mut position) {
+            (Ok(next), Some(position)) if LogPosition::is_interruption(&next) => {
+                match position.reopen(client, &logs.name).await {
+                    Ok(reopened) => lines = reopened,
+                    Err(error) => break Err(error),
+                }
+                continue;
+            }
+            (Ok(Ok(Some(line))), Some(position)) => match position.advance(line) {
+                Some(new) => Ok(Ok(Some(new))),
+                None => continue,
+            },
+            (next, _) => next,
         };
         let ready = match next {
             Err(_) if awaits_backlog => merger.release(),

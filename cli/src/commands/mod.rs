@@ -5,8 +5,10 @@
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
 //! `ids` serves `invite` and `token`.
+//! `resume` continues a followed stream at another peer.
 
 mod backup;
+mod context;
 mod cp;
 mod deadline;
 mod deploy;
@@ -34,6 +36,7 @@ mod port;
 mod ps;
 mod rebalance;
 mod restart;
+mod resume;
 mod rm;
 mod rollback;
 mod rollout;
@@ -72,7 +75,10 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     {
         return plan::offline(out, plan).map(|()| Exit::Done);
     }
-    let client = peer::client(&args.endpoint)?;
+    if let CliCommand::Context(context) = args.subcommand {
+        return context::context(&args.endpoint, out, context).await.map(|()| Exit::Done);
+    }
+    let client = peer::client(&args.endpoint).await?;
     let client = crate::namespace::select(client, args.namespace)?;
     match disk_watch::may_wait(&args.subcommand) {
         true => disk_watch::during(&client, dispatch(client.clone(), out, args.subcommand)).await,
@@ -133,7 +139,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Events(events) => events::events(&client, out, events).await?,
         CliCommand::Doctor(_) => return doctor::doctor(&client, out).await,
         CliCommand::Version(_) => version::version(&client, out).await?,
-        CliCommand::Completion(_) => {}
+        CliCommand::Completion(_) | CliCommand::Context(_) => {}
     }
     Ok(Exit::Done)
 }

@@ -3,7 +3,7 @@
 //! `signals` and `stopping` stop the task early, `cursor` resumes its output after a reconnect, and `outcome` chooses
 //! the exit code.
 
-mod cursor;
+pub(super) mod cursor;
 mod outcome;
 mod signals;
 mod stopping;
@@ -114,6 +114,7 @@ fn spec(run: Run) -> AppSpec {
         reservations: resources.clone(),
         limits: resources,
         on_lost: OnLost::Retry(run.retries),
+        api: run.api_role,
         ..ServiceSpec::default()
     };
     AppSpec { services: BTreeMap::from([(SERVICE.into(), service)]), single_run: true }

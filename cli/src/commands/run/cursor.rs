@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 /// A position in a stream: the latest printed timestamp (ms), and the number of bytes printed with that timestamp.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Cursor {
     at: u64,
     bytes: usize,
