@@ -180,6 +180,8 @@ impl Machine {
             command.env_remove(name);
         }
         let (dns, dns_port) = self.dns();
+        let dns =
+            (!self.flags.iter().any(|flag| flag == "--dns")).then(|| ["--dns".into(), format!("{dns}:{dns_port}")]);
         command
             .arg("--data")
             .arg(self.data())
@@ -190,7 +192,7 @@ impl Machine {
             .args(["--name", &self.name])
             .args(["--listen", &format!("{}:7400", self.address)])
             .args(["--advertise", &format!("{}:7400", self.address)])
-            .args(["--dns", &format!("{dns}:{dns_port}")])
+            .args(dns.iter().flatten())
             .args(&self.flags)
             .stdin(Stdio::null())
             .stdout(log)

@@ -29,6 +29,7 @@ mod lab_kinds;
 mod lab_locks;
 mod lab_logs;
 mod lab_market;
+mod lab_namespace_network;
 mod lab_network;
 mod lab_overload;
 mod lab_partition;

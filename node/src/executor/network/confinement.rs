@@ -34,8 +34,8 @@ pub(crate) struct Separation<'a> {
 /// Returns the script that adds the fixed rules to the main table.
 ///
 /// - `before_nat` leaves the service addresses of other namespaces untranslated, so that they refuse connections as
-///   unused ones do. It also translates the published ports of other machines here. A task therefore never reaches
-///   another program that holds such a port there.
+///   unused ones do. For confined tasks, it also translates the published ports of other machines here. Such a task
+///   therefore never reaches another program that holds one of these ports there.
 /// - `confine` accepts what a task may do, denies machine addresses, and returns for all others. No task may send
 ///   tunnel packets, which would carry any source address.
 pub fn table(names: &Names, desired: &Desired<'_>, separation: Separation<'_>) -> String {
@@ -60,6 +60,8 @@ pub fn table(names: &Names, desired: &Desired<'_>, separation: Separation<'_>) -
   chain before_nat {{
     ip daddr {services}/{prefix} ip saddr vmap @namespaces
     ip saddr @exempt return
+    ip saddr @trusted return
+    {socket} @open_ports return
     ip daddr @members meta l4proto . th dport vmap @ingress_ports
     {socket} vmap @host_ports
   }}

@@ -125,6 +125,12 @@ impl Brain {
             // Fast path: most apps publish no port, and there may be thousands of apps.
             return None;
         }
+        let tunnel = mine.iter().find(|(_, (port, protocol, _))| (*port, *protocol) == (TUNNEL_PORT, "udp"));
+        if let Some((name, _)) = tunnel.filter(|_| app.namespace != crate::model::app::NAMESPACE) {
+            return Some(format!(
+                "port {TUNNEL_PORT}/udp of {name} is reserved for the tunnels between machines; choose another port"
+            ));
+        }
         for (other, published) in self.publishers().filter(|(other, _)| *other != app) {
             for (theirs, service) in &published.services {
                 // Two ports conflict only if at least one is published on every machine.
@@ -185,6 +191,8 @@ impl Brain {
     }
 }
 
+/// The UDP port of VXLAN. A task that published it would receive the tunnel packets of all namespaces.
+const TUNNEL_PORT: u16 = 4789;
 /// Maximum number of virtual addresses tried for one service.
 const PROBES_MAX: u64 = 4_096;
 
