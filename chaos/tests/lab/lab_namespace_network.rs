@@ -1,10 +1,9 @@
 //! Namespaces are separated in DNS and in the task network, and their tasks are kept away from machines.
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_protocol::api::TaskRow;
@@ -213,6 +212,41 @@ fn namespaces_are_separated_in_dns_and_in_the_network() {
     let restored = || shell(lab.machine(0), "nft list tables").contains("bridge").then_some(()).ok_or("missing".into());
     until("the rules", TIMEOUT, restored).unwrap();
     red.expect("web", &[("db:8080".into(), "red db"), (format!("{}:8080", address(&blue.web)), UNREACHABLE)]);
+
+    let released = address(&red.web);
+    a_reused_address_inherits_no_connection(&mut lab, released);
+}
+
+/// Gives the address of `web` in `red` to a task of `blue`. A restarted peer assigns the lowest free address.
+fn a_reused_address_inherits_no_connection(lab: &mut Lab, released: Ipv4Addr) {
+    let (socket, outside) = (receiver(lab, PORT), lab.machine(2).address());
+    let open = "$s = IO::Socket::IP->new(Proto => q(udp), LocalPort => 7000";
+    let send = format!("{open}, PeerAddr => q({outside}:{PORT})); $s->send(1)");
+    Shop::running(lab, "red").exec("web", &["perl", "-MIO::Socket::IP", "-e", &send]);
+    socket.connect(socket.recv_from(&mut [0; 8]).unwrap().1).unwrap();
+    lab.machine(0).done(&["--namespace", "red", "rm", "shop"]).unwrap();
+    let tasks = |lab: &Lab, namespace| lab.machine(0).json::<Vec<TaskRow>>(&["--namespace", namespace, "ps"]).unwrap();
+    let has_ended = || live(&tasks(lab, "red"), "shop").is_empty().then_some(()).ok_or("running".into());
+    until("the end of the app", TIMEOUT, has_ended).unwrap();
+    lab.machine_mut(0).kill_peer();
+    lab.machine_mut(0).start(&[]).unwrap();
+
+    let echo =
+        format!("{open}); $| = 1; print qq(ready\\n); $s->send($_) while defined $s->recv($_, 9)").replace('$', "$$");
+    let service = format!("image: host, command: [perl, -MIO::Socket::IP, -e, '{echo}']");
+    let text =
+        format!("services: {{echo: {{{service}, deploy: {{placement: {{constraints: [node.hostname == m1]}}}}}}}}");
+    let file = app_file(lab, "echo", &text);
+    let blue =
+        |arguments: &[&str]| lab.machine(0).done(&[&["--namespace", "blue"], arguments].concat()).unwrap().stdout;
+    blue(&["deploy", "--app", "echo", "-f", &file.to_string_lossy()]);
+    until("the server", TIMEOUT, || blue(&["logs", "echo"]).contains("ready").then_some(()).ok_or("silent".into()))
+        .unwrap();
+    assert_eq!(address(live(&tasks(lab, "blue"), "echo")[0]), released);
+    socket.send(b"?").unwrap();
+    assert_eq!(socket.recv(&mut [0; 8]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionRefused));
+    // The restarted peer knows the namespace of the tasks that it has adopted.
+    Shop::running(lab, "blue").expect("web", &[("db:8080".into(), "blue db")]);
 }
 
 fn tasks_reach_only_their_namespace(own: &Shop<'_>, others: [&Shop<'_>; 2], service: &str) {

@@ -38,6 +38,8 @@ pub(crate) struct Separation<'a> {
 ///   therefore never reaches another program that holds one of these ports there.
 /// - `confine` accepts what a task may do, denies machine addresses, and returns for all others. No task may send
 ///   tunnel packets, which would carry any source address.
+/// - `after_nat` keeps a task from taking the tunnel's port as its translated source. Tunnel packets would count as
+///   replies to that task.
 pub fn table(names: &Names, desired: &Desired<'_>, separation: Separation<'_>) -> String {
     let Names { table, bridge, .. } = names;
     let (gateway, (services, prefix)) = (desired.subnet.gateway(), desired.range.services());
@@ -88,6 +90,10 @@ pub fn table(names: &Names, desired: &Desired<'_>, separation: Separation<'_>) -
   chain confine_forward {{
     type filter hook forward priority -10; policy accept;
     iifname "{bridge}" jump confine
+  }}
+  chain after_nat {{
+    type filter hook postrouting priority 110; policy accept;
+    udp sport {VXLAN_PORT} ip daddr @members ct direction original ct status snat drop
   }}
 }}
 insert rule ip {table} prerouting iifname "{bridge}" jump before_nat
