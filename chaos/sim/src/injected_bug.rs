@@ -253,6 +253,12 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "autoscale-steady",
         "an autoscaled service shrinks in every dip of its load",
     ),
+    (
+        "lose-revocations",
+        InjectedBug::Brain(BrainBug::LoseRevocations),
+        "tokens-valid",
+        "a token's revocation is discarded with the records of a stolen key",
+    ),
 ];
 
 impl InjectedBug {

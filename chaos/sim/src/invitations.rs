@@ -34,13 +34,29 @@ struct Phase<'a> {
 }
 
 impl World {
-    /// Runs the invitation phase on a settled cluster. Any violation is added to [`World::promises`].
-    pub fn exercise_invitations(&mut self, seed: u64) {
+    /// Runs the invitation phase on a settled cluster. Any violation is added to [`World::promises`]. Returns the
+    /// machines that were members throughout.
+    pub fn exercise_invitations(&mut self, seed: u64) -> Vec<usize> {
         let mut stable: Vec<usize> = settles::honest(self).collect();
         let spare = stable.split_off(stable.len().saturating_sub(2).max(2).min(stable.len()));
         spare.iter().for_each(|at| self.reinstall(*at));
         let rng = SimRng::new(seed, "invitations");
-        Phase { world: self, rng, stable, spare, tokens: Vec::new(), oracle: AdmissionOracle::default() }.run();
+        let oracle = AdmissionOracle::default();
+        Phase { world: self, rng, stable: stable.clone(), spare, tokens: Vec::new(), oracle }.run();
+        stable
+    }
+
+    /// Replaces any partition with a new one, which separates the first two of `members`.
+    pub(crate) fn split_randomly(&mut self, rng: &mut SimRng, members: &[usize]) {
+        self.network.mend_all();
+        let mut sides: Vec<bool> = self.machines.iter().map(|_| rng.chance(0.5)).collect();
+        if let [first, second, ..] = members[..] {
+            sides[second] = !sides[first];
+        }
+        for (from, side) in sides.iter().enumerate() {
+            (0..sides.len()).filter(|to| sides[*to] != *side).for_each(|to| self.network.cut(from, to));
+        }
+        self.notice_cuts();
     }
 }
 
@@ -91,17 +107,8 @@ impl Phase<'_> {
         self.join();
     }
 
-    /// Replaces any partition with a new one, which separates the first two stable machines.
     fn partition(&mut self) {
-        self.world.network.mend_all();
-        let mut sides: Vec<bool> = self.world.machines.iter().map(|_| self.rng.chance(0.5)).collect();
-        if let [first, second, ..] = self.stable[..] {
-            sides[second] = !sides[first];
-        }
-        for (from, side) in sides.iter().enumerate() {
-            (0..sides.len()).filter(|to| sides[*to] != *side).for_each(|to| self.world.network.cut(from, to));
-        }
-        self.world.notice_cuts();
+        self.world.split_randomly(&mut self.rng, &self.stable);
     }
 
     /// Picks a running peer, preferring those that joined in this phase.

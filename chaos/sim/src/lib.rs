@@ -8,7 +8,7 @@
 //!
 //! | Role | Modules |
 //! |---|---|
-//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `autoscaling` |
+//! | One run and its phases | [`mod@run`], `steps`, `rollouts`, `deploys`, `contention`, `invitations`, `tokens`, `autoscaling` |
 //! | The hard-limit phase, also as a run of its own | [`hard_limits`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `joining`, `links`, `leases`, `rights` |
@@ -54,6 +54,7 @@ pub mod size;
 mod steps;
 mod tenants;
 pub mod test_cluster;
+mod tokens;
 pub mod trace;
 mod trace_format;
 pub mod workload;

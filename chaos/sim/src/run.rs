@@ -186,7 +186,10 @@ pub fn run(settings: &Settings) -> Outcome {
             run.check_priority_order();
         }
         if run.world.promises.is_kept() && SimRng::new(*seed, "has invitations").chance(0.4) {
-            run.world.exercise_invitations(*seed);
+            let members = run.world.exercise_invitations(*seed);
+            if run.world.promises.is_kept() {
+                run.world.exercise_tokens(*seed, members);
+            }
         } else if run.world.promises.is_kept() && SimRng::new(*seed, "has hard limits").chance(0.3) {
             run.end_contention();
             run.world.exercise_hard_limits(*seed);

@@ -44,6 +44,7 @@ mod lab_run;
 mod lab_singleton;
 mod lab_soak;
 mod lab_terminal;
+mod lab_tokens;
 mod lab_volumes;
 mod permit;
 mod registry;

@@ -166,7 +166,12 @@ mod tests {
     #[test]
     fn the_format_is_pinned() {
         let (grant, text) = token();
-        assert_eq!(text, "PINNED");
+        let pinned = "\
+            rialto-token1.qGJpZFABAQEBAQEBAQEBAQEBAQEBZ2NsdXN0ZXJQAgICAgICAgICAgICAgICAmZpc3N1ZXJYIAMDAwMDAwMDAw\
+            MDAwMDAwMDAwMDAwMDAwMDAwMDAwMDZHVzZXJjYWRhZHJvbGVoZGVwbG95ZXJqbmFtZXNwYWNlc6FkdGVhbQRnZXhwaXJlcwVpYW\
+            5jZXN0b3JzgYJQBgYGBgYGBgYGBgYGBgYGBlggBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwdg7uVXNUmeKqvudYXkiD\
+            4HNA-TBrV7-0PRzifNmIZtxwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD";
+        assert_eq!(text, pinned);
         assert_eq!(parse(&text), Some(grant));
     }
 

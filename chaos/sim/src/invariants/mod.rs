@@ -6,7 +6,7 @@
 //! | Resources (P1) | [`capacity`], [`release_order`] |
 //! | Ledger (P2, P3) | [`acknowledged`], [`owners`], [`budget`], [`backups`] |
 //! | Recovery (P4) | [`settles`], [`convergence`], [`finished`], [`resurrection`], [`stop_authority`] |
-//! | Membership | `admissions` |
+//! | Membership and access | `admissions`, `tokens` |
 //! | Singletons (P5) | [`strict`] |
 //! | Hard limits | `hard_limits` |
 //! | Availability (P7) | [`survivors`] |
@@ -38,6 +38,7 @@ pub mod settles;
 pub mod stop_authority;
 pub mod strict;
 pub mod survivors;
+pub(crate) mod tokens;
 pub mod volumes;
 
 use std::collections::BTreeSet;
@@ -90,6 +91,8 @@ pub const ADDRESSES: &str = "addresses-apart";
 pub const STEWARDS: &str = "stewards-only";
 /// Admissions after a revocation or a removal are undone, and earlier ones stay.
 pub const ADMISSIONS: &str = "admissions-valid";
+/// All members refuse revoked tokens and those of removed machines, and accept the others.
+pub const TOKENS: &str = "tokens-valid";
 /// No task of a gang starts before all are claimed.
 pub const GANGS: &str = "gang-atomic";
 /// A task with a volume runs on the machine that has the volume.

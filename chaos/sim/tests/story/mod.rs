@@ -26,4 +26,5 @@ mod shutdown;
 mod sim;
 mod size;
 mod strict;
+mod tokens;
 mod volumes;

@@ -11,6 +11,7 @@ mod idle;
 mod placement;
 mod propagation;
 mod results;
+mod revocation;
 mod runs;
 mod stream;
 
@@ -23,7 +24,7 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 9] = ["run", "place", "stream", "graph", "rest", "crowd", "death", "exit", "names"];
+const PARTS: [&str; 10] = ["run", "place", "stream", "graph", "rest", "crowd", "death", "exit", "revoke", "names"];
 
 /// Measures Rialto on real peers.
 #[derive(Parser)]
@@ -31,7 +32,7 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, names.
+    /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, revoke, names.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
 }
@@ -84,6 +85,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("exit") {
         exits::measure(&mut results, arguments.samples(3, 30))?;
+    }
+    if arguments.wants("revoke") {
+        revocation::measure(&mut results, arguments.samples(10, 50))?;
     }
     if arguments.wants("names") {
         dns::measure(&mut results, arguments.samples(1, 5), arguments.samples(2, 5) as u64)?;

@@ -1,7 +1,5 @@
 //! Invitation endpoints: create, list and revoke.
 
-use std::time::Duration;
-
 use axum::Json;
 use rialto_protocol::api::{Envelope, ErrorCode, Invitations, IssuedInvitation, RevokedInvitation};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
@@ -10,9 +8,10 @@ use rialto_protocol::event::Request;
 use rialto_protocol::view::{LookupError, View};
 use serde::Deserialize;
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
-use crate::api::{Api, Shared};
+use crate::api::http::validity::catch_up;
 use crate::invitation;
 
 /// Maximum validity of an invitation: one year.
@@ -82,7 +81,7 @@ pub async fn revoke(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<RevokedInvitation>>, Problem> {
-    catch_up(&api).await?;
+    catch_up(&api.handle).await?;
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
         find(view, &name).map(|(id, inviter)| (id, inviter, !view.is_revoked(&id)))
@@ -116,11 +115,4 @@ fn find(view: View<'_>, name: &str) -> Result<(InvitationId, PeerId), Problem> {
         return Err(Problem::invalid(format!("the token is for another cluster, {}", token.cluster)).at("invitation"));
     }
     Ok((token.invitation, token.inviter))
-}
-
-/// Waits until a peer that has just started has had time to fetch the admissions that it missed.
-pub async fn catch_up(api: &Api) -> Result<(), Problem> {
-    let wait_ms = api.handle.read(|brain, now| brain.view(now).catch_up_ms()).await;
-    tokio::time::sleep(Duration::from_millis(wait_ms.ok_or_else(Problem::going_down)?)).await;
-    Ok(())
 }

@@ -16,6 +16,7 @@ use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment, switch};
 use crate::api::http::principal::Identity;
+use crate::api::http::validity::catch_up;
 
 /// The health check fails if the brain does not respond within this time.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -152,7 +153,7 @@ pub async fn remove(
     Segment(name): Segment,
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Removed>>, Problem> {
-    super::invitations::catch_up(&api).await?;
+    catch_up(&api.handle).await?;
     let found = api.handle.read(move |brain, now| {
         let view = brain.view(now);
         let (peer, row) = removal_target(view, &name, force || last.is_some())?;

@@ -9,7 +9,7 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::token::{Authority, Grant};
 use rialto_protocol::view::{TokenChecker, TokenFault};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::error::Problem;
 use crate::handle::Handle;
@@ -22,6 +22,13 @@ const AGE_MAX: Duration = Duration::from_millis(200);
 /// Parses a token and verifies its issuer's signature.
 pub fn verified(text: &str) -> Option<Grant> {
     Grant::from_text(text, |issuer, hash, signature| PeerKey::verify(issuer, hash, &Signature(*signature)))
+}
+
+/// Waits until a peer that has just started has had time to fetch the admissions and revocations that it missed.
+pub async fn catch_up(handle: &Handle) -> Result<(), Problem> {
+    let wait_ms = handle.read(|brain, now| brain.view(now).catch_up_ms()).await;
+    tokio::time::sleep(Duration::from_millis(wait_ms.ok_or_else(Problem::going_down)?)).await;
+    Ok(())
 }
 
 impl From<TokenFault> for Problem {
@@ -39,16 +46,19 @@ pub struct Validity {
     handle: Handle,
     /// The copy and the time of its arrival. The lock is held while it is renewed, so callers share one call.
     copy: Mutex<Option<(Arc<TokenChecker>, Instant)>>,
+    /// Set once this peer has had time to fetch the revocations that it missed while it was down.
+    caught_up: OnceCell<()>,
 }
 
 impl Validity {
     pub fn new(handle: Handle) -> Self {
-        Self { handle, copy: Mutex::default() }
+        Self { handle, copy: Mutex::default(), caught_up: OnceCell::new() }
     }
 
     /// Checks a token whose signature is correct. With `namespace`, the token must also still cover that namespace.
     pub async fn check(&self, authority: &Authority, namespace: Option<&str>) -> Result<(), Problem> {
         let Some(grant) = authority.grant() else { return Ok(()) };
+        self.caught_up.get_or_try_init(|| catch_up(&self.handle)).await?;
         self.decide(|checker, elapsed_ms| {
             checker.check(grant, elapsed_ms)?;
             let covers = |name| grant.cluster_admin || checker.namespaces_of(authority).iter().any(|own| own == name);

@@ -1,6 +1,8 @@
 //! Tests of the HTTP API with real brains.
 
+mod access;
 mod calls;
 mod explain;
 mod fixture;
 mod follow;
+mod tokens;

@@ -1,0 +1,68 @@
+//! Users' tokens on real peers: roles, and the end of streams, sessions and lock waits after a revocation.
+
+use std::thread;
+
+use rialto_chaos::netns::{Machine, Output, run_within, until};
+use rialto_protocol::api::TokenRow;
+
+use crate::{TIMEOUT, cluster_of};
+
+/// Runs `rialto` with a token.
+fn with(token: &str, machine: &Machine, arguments: &[&str]) -> Output {
+    run_within(machine.cli_command(arguments).env("RIALTO_API_TOKEN", token), 2 * TIMEOUT).unwrap()
+}
+
+fn assert_refused(output: &Output, reason: &str) {
+    assert!(output.code != 0 && output.stderr.contains(reason), "expected `{reason}`: {output:?}");
+}
+
+fn wait_for(what: &str, machine: &Machine, arguments: &[&str], is_so: impl Fn(&str) -> bool) {
+    let probe = || match machine.cli(arguments) {
+        Ok(output) if is_so(&output.stdout) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    until(what, TIMEOUT, probe).unwrap();
+}
+
+#[test]
+fn a_token_works_at_every_peer_until_it_is_revoked_or_its_signer_is_removed() {
+    let Some((_permit, lab)) = cluster_of(2, 2) else { return };
+    let (first, second) = (lab.machine(0), lab.machine(1));
+    let create = |machine: &Machine, role: &str| {
+        let created = machine.done(&["token", "create", "--user", "ada", "--namespace", "default", "--role", role]);
+        created.unwrap().stdout.trim().to_string()
+    };
+    let (deployer, viewer) = (create(first, "deployer"), create(second, "viewer"));
+    with(&deployer, second, &["run", "-d", "--name", "job", "host", "sh", "-c", "echo up; sleep 600"]).ok().unwrap();
+    for machine in lab.machines() {
+        wait_for("the task runs", machine, &["ps", "job"], |text| text.contains("running"));
+        assert!(with(&viewer, machine, &["history", "job"]).stdout.contains("ada"));
+        assert_refused(&with(&viewer, machine, &["exec", "job", "true"]), "needs the role deployer");
+        assert_refused(&with(&deployer, machine, &["invite"]), "needs a cluster administrator");
+    }
+
+    // One peer serves each request itself, and the other forwards it.
+    thread::scope(|scope| {
+        let open = |machine, arguments: &'static [&'static str]| {
+            let token = &deployer;
+            scope.spawn(move || with(token, machine, arguments))
+        };
+        let mut clients = Vec::new();
+        for machine in lab.machines() {
+            clients.push(open(machine, &["logs", "-f", "job"]));
+            clients.push(open(machine, &["events", "-f"]));
+            clients.push(open(machine, &["exec", "job", "sh", "-c", "echo entered > /proc/1/fd/1; sleep 600"]));
+            clients.push(open(machine, &["lock", "turn", "--", "sleep", "600"]));
+        }
+        wait_for("both sessions are open", first, &["logs", "job"], |text| text.matches("entered").count() == 2);
+        wait_for("the lock is held", first, &["locks", "ls"], |text| text.contains("turn"));
+        second.done(&["token", "revoke", &deployer]).unwrap();
+        clients.into_iter().for_each(|client| assert_refused(&client.join().unwrap(), "the API token was revoked"));
+    });
+    let listed: Vec<TokenRow> = first.json(&["token", "ls", "--all"]).unwrap();
+    assert_eq!(listed.iter().map(|row| row.state.as_str()).collect::<Vec<_>>(), ["revoked", "active"]);
+
+    let removed = first.done(&["machine", "rm", second.name(), "--force", "--yes"]).unwrap();
+    assert!(removed.stderr.contains("invalidates the tokens that it signed, for ada"), "{removed:?}");
+    assert_refused(&with(&viewer, first, &["ps"]), "the machine that signed it was removed");
+}

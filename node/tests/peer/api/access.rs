@@ -1,0 +1,219 @@
+//! Checks every route for every role, namespace and transport. The expectations are written independently of the
+//! route table.
+
+use std::collections::BTreeSet;
+
+use axum::body::Body;
+use axum::http::Request;
+use axum::http::request::Builder;
+use rialto_node::api::{Credential, Transport, routes};
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::access::{Role, Scope};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+
+use super::fixture::cluster::TestMesh;
+use super::fixture::users::{Issuer, forwarded, json_of, with_token};
+
+/// Each line has a method, a path, the least caller that may use the route, and `peer` if other peers may.
+///
+/// `viewer` and `deployer` need that role in the request's namespace. `user` and `admin` need no particular namespace.
+const EXPECTED: &str = "
+    GET    /metrics                           cluster
+    GET    /v1/apps                           viewer
+    GET    /v1/apps/{app}                     viewer
+    PUT    /v1/apps/{app}                     deployer
+    DELETE /v1/apps/{app}                     deployer
+    GET    /v1/apps/{app}/events              viewer
+    GET    /v1/apps/{app}/history             viewer
+    POST   /v1/apps/{app}/images              deployer
+    POST   /v1/apps/{app}/restart             deployer
+    POST   /v1/apps/{app}/rollback            deployer
+    GET    /v1/apps/{app}/rollout             viewer
+    POST   /v1/apps/{app}/rollout             deployer
+    POST   /v1/apps/{app}/run                 deployer
+    POST   /v1/apps/{app}/scale               deployer
+    GET    /v1/apps/{app}/secrets             viewer
+    GET    /v1/apps/{app}/wait                viewer
+    POST   /v1/backup                         cluster
+    GET    /v1/backup/locks                   cluster  peer
+    GET    /v1/backup/position                cluster  peer
+    POST   /v1/blobs/gc                       cluster  peer
+    GET    /v1/blobs/{digest}                 cluster  peer
+    POST   /v1/blobs/{digest}/turn            cluster  peer
+    GET    /v1/dependents                     viewer
+    GET    /v1/doctor                         cluster
+    GET    /v1/events                         viewer
+    GET    /v1/explain/{name}                 viewer   peer
+    GET    /v1/healthz                        anyone   peer
+    GET    /v1/images                         viewer
+    POST   /v1/images                         deployer
+    GET    /v1/images/{name}                  viewer   peer
+    DELETE /v1/images/{name}                  deployer peer
+    GET    /v1/images/{name}/manifest         cluster  peer
+    POST   /v1/images/{name}/pull             deployer
+    GET    /v1/invitations                    cluster
+    POST   /v1/invitations                    cluster
+    DELETE /v1/invitations/{invitation}       cluster
+    GET    /v1/ledger                         cluster
+    GET    /v1/locks                          user
+    POST   /v1/locks/force-new-group          cluster
+    GET    /v1/locks/queues                   viewer   peer
+    GET    /v1/locks/queues/{name}            viewer   peer
+    POST   /v1/locks/queues/{name}            deployer peer
+    DELETE /v1/locks/queues/{name}            deployer peer
+    POST   /v1/locks/sessions                 deployer peer
+    DELETE /v1/locks/sessions/{session}       deployer peer
+    POST   /v1/locks/sessions/{session}/renew deployer peer
+    GET    /v1/logins                         viewer
+    PUT    /v1/logins/{registry}              deployer
+    DELETE /v1/logins/{registry}              deployer
+    GET    /v1/logs/{name}                    viewer   peer
+    GET    /v1/machines                       user
+    POST   /v1/machines/unfreeze              cluster
+    DELETE /v1/machines/{machine}             cluster
+    POST   /v1/machines/{machine}/confirm     cluster  peer
+    POST   /v1/machines/{machine}/drain       cluster  peer
+    POST   /v1/machines/{machine}/undrain     cluster  peer
+    GET    /v1/pulls                          viewer   peer
+    GET    /v1/rebalance                      cluster
+    POST   /v1/rebalance                      cluster
+    POST   /v1/registries/gate                cluster  peer
+    POST   /v1/runs                           deployer
+    GET    /v1/secrets                        viewer
+    PUT    /v1/secrets/{name}                 deployer
+    DELETE /v1/secrets/{name}                 deployer
+    POST   /v1/secrets/{name}/compare         deployer
+    GET    /v1/stats                          viewer   peer
+    GET    /v1/status                         user
+    GET    /v1/tasks                          viewer
+    GET    /v1/tasks/{task}                   viewer
+    GET    /v1/tasks/{task}/attach            deployer peer
+    GET    /v1/tasks/{task}/copy              deployer peer
+    GET    /v1/tasks/{task}/exec              deployer peer
+    POST   /v1/tasks/{task}/restart           deployer peer
+    GET    /v1/tokens                         admin
+    POST   /v1/tokens                         admin
+    DELETE /v1/tokens/{token}                 admin
+    GET    /v1/version                        user
+    GET    /v1/volumes                        viewer
+    POST   /v1/volumes                        deployer peer
+    GET    /v1/volumes/{name}                 viewer   peer
+    DELETE /v1/volumes/{name}                 deployer peer
+    GET    /v1/volumes/{name}/copy            deployer peer
+    POST   /v1/volumes/{name}/release         deployer
+    GET    /v1/whoami                         user
+";
+
+struct Row {
+    method: &'static str,
+    path: &'static str,
+    least: &'static str,
+    is_for_peers: bool,
+}
+
+fn rows() -> Vec<Row> {
+    let row = |line: &'static str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [method, path, least] => Row { method, path, least, is_for_peers: false },
+        [method, path, least, "peer"] => Row { method, path, least, is_for_peers: true },
+        _ => panic!("malformed row: {line}"),
+    };
+    EXPECTED.trim().lines().map(row).collect()
+}
+
+impl Row {
+    fn allows(&self, role: Role) -> bool {
+        match self.least {
+            "anyone" | "user" | "viewer" => true,
+            "deployer" => role != Role::Viewer,
+            "admin" => role == Role::Admin,
+            "cluster" => false,
+            other => panic!("unknown caller: {other}"),
+        }
+    }
+
+    /// Builds a request. The unknown parameter makes most handlers reject it before they act.
+    fn request(&self, namespace: Option<&str>) -> Builder {
+        let path: Vec<&str> = self.path.split('/').map(|part| if part.starts_with('{') { "x" } else { part }).collect();
+        let namespace = namespace.map(|name| format!("&namespace={name}")).unwrap_or_default();
+        Request::builder().method(self.method).uri(format!("{}?unknown=1{namespace}", path.join("/")))
+    }
+}
+
+/// Sends a request. Returns the error if it is refused, and `None` if it reaches its handler.
+async fn refusal(issuer: &Issuer, request: Builder) -> Option<Value> {
+    let response = issuer.router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+    assert_ne!(response.status(), 405);
+    if ![401, 403].contains(&response.status().as_u16()) {
+        return None;
+    }
+    let error = json_of(response).await;
+    Some(json!([error["code"], error["message"], error["hint"], error["where"]]))
+}
+
+#[test]
+fn every_route_has_exactly_one_row() {
+    let served: BTreeSet<String> = routes().iter().map(|(method, path)| format!("{method} {path}")).collect();
+    let expected: BTreeSet<String> = rows().iter().map(|row| format!("{} {}", row.method, row.path)).collect();
+    let differences: Vec<&String> = served.symmetric_difference(&expected).collect();
+    assert!(differences.is_empty(), "only in the route table or only in EXPECTED: {differences:?}");
+    assert_eq!(expected.len(), rows().len());
+}
+
+#[tokio::test]
+async fn every_route_admits_exactly_the_expected_roles_on_every_transport() {
+    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &["own", "other"]).await;
+    let mut wrong = Vec::new();
+    for role in [Role::Viewer, Role::Deployer, Role::Admin] {
+        let token = issuer.token(json!({"user": "ada", "role": role, "namespaces": ["own"]})).await;
+        let task = Credential::of_task(Scope::new("own", "task:a.b.1", role), CancellationToken::new());
+        let transports: [(&str, &dyn Fn(Builder) -> Builder); 4] = [
+            ("TCP", &|request| with_token(request, Transport::Tcp, &token)),
+            ("socket", &|request| with_token(request, Transport::Socket("root"), &token)),
+            ("task", &|request| request.extension(Transport::Socket("root")).extension(task.clone())),
+            ("mesh", &|request| forwarded(request, &token, "own").extension(Transport::Mesh(PeerId([7; 32])))),
+        ];
+        for row in rows().iter().filter(|row| row.least != "anyone") {
+            for (transport, over) in transports {
+                let case = format!("{} {} as {role} over {transport}", row.method, row.path);
+                let is_allowed = row.allows(role) && (row.is_for_peers || transport != "mesh");
+                for namespace in [None, Some("own")] {
+                    let refused = refusal(&issuer, over(row.request(namespace))).await;
+                    if refused.is_none() != is_allowed {
+                        wrong.push(format!("{case} in {namespace:?}: {refused:?}"));
+                    }
+                }
+                let mut refusals = BTreeSet::new();
+                for namespace in ["other", "default", "missing"] {
+                    let refused = refusal(&issuer, over(row.request(Some(namespace)))).await;
+                    refusals.insert(refused.map(|error| error.to_string().replace(namespace, "NAME")));
+                }
+                if refusals.len() > 1 || refusals.contains(&None) {
+                    wrong.push(format!("{case} in other namespaces: {refusals:?}"));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[tokio::test]
+async fn every_route_admits_cluster_administrators_and_only_the_health_check_admits_strangers() {
+    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &["other"]).await;
+    let token = issuer.token(json!({"user": "grace", "cluster_admin": true})).await;
+    for row in rows() {
+        let case = format!("{} {}", row.method, row.path);
+        for namespace in [None, Some("other")] {
+            let request = with_token(row.request(namespace), Transport::Tcp, &token);
+            assert_eq!(refusal(&issuer, request).await, None, "{case}");
+        }
+        assert_eq!(refusal(&issuer, row.request(None).extension(Transport::Socket("root"))).await, None, "{case}");
+        // A peer of release 0.1.0 names no caller.
+        let from_peer = row.request(None).extension(Transport::Mesh(PeerId([7; 32])));
+        assert_eq!(refusal(&issuer, from_peer).await.is_none(), row.is_for_peers, "{case} from a peer");
+        let stranger = forwarded(row.request(None), &token, "default").header("host", "localhost");
+        let refused = refusal(&issuer, stranger.extension(Transport::Tcp)).await;
+        assert_eq!(refused.is_none(), row.least == "anyone", "{case} without a token");
+    }
+}
