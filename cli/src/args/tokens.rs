@@ -67,6 +67,9 @@ pub struct TokenCreate {
     /// Time until the token expires.
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = human::duration)]
     pub ttl: Duration,
+    /// Print a connect string for `rialto context add` instead of only the token.
+    #[arg(long)]
+    pub connect_string: bool,
 }
 
 /// Show your user name, role and namespaces.

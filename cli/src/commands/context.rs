@@ -131,7 +131,10 @@ pub async fn template(client: &Client, options: ConnectOptions) -> Result<Contex
         return Err(no_listener("no peer serves the API with a matching TLS certificate"));
     }
     if context.root.is_none() {
-        report("the client will trust its system's authorities; for a private authority, pass --root FILE");
+        report(
+            "the client will trust its system's authorities; for a private authority, use `rialto context \
+             connect-string --root FILE`",
+        );
     }
     Ok(context)
 }

@@ -7,8 +7,9 @@ use rialto_protocol::api::{ErrorCode, TokenBody, TokenRow};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::access::Role;
 
+use super::context;
 use super::ids::short;
-use crate::args::{Token, TokenCreate};
+use crate::args::{ConnectOptions, Token, TokenCreate};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 use crate::table;
@@ -43,6 +44,11 @@ pub async fn token(client: &Client, out: Output, token: Token) -> Result<(), Fai
 }
 
 async fn create(client: &Client, out: Output, options: TokenCreate) -> Result<(), Failure> {
+    // Create no token if the cluster has no TLS listener.
+    let template = match options.connect_string {
+        true => Some(context::template(client, ConnectOptions::default()).await?),
+        false => None,
+    };
     let mut body = TokenBody::new(options.user, options.role.unwrap_or(Role::Admin), options.namespace);
     (body.cluster_admin, body.ttl_seconds) = (options.cluster_admin, Some(options.ttl.as_secs()));
     let answer = client.create_token(&body).await.map_err(failure)?;
@@ -51,7 +57,11 @@ async fn create(client: &Client, out: Output, options: TokenCreate) -> Result<()
     if row.parent.is_some() && row.expires_at < rfc3339(requested.saturating_sub(SHORTENED_MS)) {
         report(format!("the new token expires together with your own, at {}", row.expires_at));
     }
-    out.data(issued, || issued.token.clone())
+    let Some(template) = template else { return out.data(issued, || issued.token.clone()) };
+    let text = context::connect_string(template, &issued.token)?;
+    let mut json = serde_json::json!(issued);
+    json["connect_string"] = text.as_str().into();
+    out.data(&json, || text)
 }
 
 pub async fn whoami(client: &Client, out: Output) -> Result<(), Failure> {
