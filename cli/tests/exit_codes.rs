@@ -423,3 +423,52 @@ fn an_incomplete_backup_does_not_replace_the_file() {
         is_complete.store(true, Ordering::Relaxed);
     }
 }
+
+#[test]
+fn contexts_are_stored_and_selected_by_precedence() {
+    let (home, peer) = peer(|_, response| response.json(json!({ "tasks": [] })));
+    let socket = peer.socket.to_str().unwrap();
+    let run = |line: &str, variables: &[(&str, &str)]| {
+        let mut command = rialto(&peer.socket, line);
+        command.env_remove("RIALTO_SOCKET").env("HOME", home.path()).envs(variables.iter().copied());
+        let output = command.output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    // The contexts have no server, so a command that selects one fails.
+    let mut context = rialto_client::Context::default();
+    (context.addresses, context.token) = (vec!["https://127.0.0.1:1".into()], "hush".into());
+    let text = context.connect_string();
+    for (line, code) in [
+        (format!("context add one {text}"), 0),
+        (format!("context add one {text}"), 4),
+        (format!("context add default {text}"), 2),
+        (format!("context add two {}", &text[..text.len() - 4]), 4),
+        ("context use two".into(), 3),
+        ("context use one".into(), 0),
+        (format!("--context one ps --socket {socket}"), 2),
+        ("--context two ps".into(), 3),
+    ] {
+        assert_eq!(run(&line, &[]).0, code, "{line}");
+    }
+    let file = home.path().join(".config/rialto/contexts.json");
+    let stored = json!({ "version": 1, "current": "one", "contexts": { "one": {
+        "addresses": ["https://127.0.0.1:1"], "peers": [], "root": null, "server_name": null, "token": "hush",
+    } } });
+    assert_eq!(serde_json::from_slice::<Value>(&std::fs::read(&file).unwrap()).unwrap(), stored);
+    assert!(!run("context ls -o json", &[]).1.contains("hush"));
+
+    let (by_socket, by_context) = (("RIALTO_SOCKET", socket), ("RIALTO_CONTEXT", "one"));
+    for (line, variables, is_local) in [
+        ("ps".to_owned(), vec![], false),
+        ("ps".into(), vec![by_socket], true),
+        ("ps".into(), vec![by_socket, by_context], false),
+        ("ps --context one".into(), vec![by_socket], false),
+        ("ps --context default".into(), vec![by_socket, by_context], true),
+        (format!("ps --socket {socket}"), vec![by_context], true),
+    ] {
+        assert_eq!(run(&line, &variables).0 == 0, is_local, "{line} {variables:?}");
+    }
+    assert!(run("context rm one", &[]).1.contains("local peer"));
+    std::fs::write(&file, r#"{"version": 2}"#).unwrap();
+    assert!(run(&format!("context add one {text}"), &[]).1.contains("unknown version 2"));
+}

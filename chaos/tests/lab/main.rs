@@ -44,8 +44,10 @@ mod lab_run;
 mod lab_singleton;
 mod lab_soak;
 mod lab_terminal;
+mod lab_tls;
 mod lab_tokens;
 mod lab_volumes;
+mod lab_workload_identity;
 mod permit;
 mod registry;
 

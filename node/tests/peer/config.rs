@@ -72,6 +72,19 @@ fn lists_and_addresses() {
 }
 
 #[test]
+fn a_certificate_needs_its_key_and_a_tls_listener() {
+    let (variables, toml) = ([("RIALTO_API_TLS_CERT", "/cert.pem")], "api-tls-key = \"/key.pem\"");
+    let config = read("--config {file} --api-tls 0.0.0.0:7443", &variables, toml, true).unwrap();
+    let files = config.api_tls_files.unwrap();
+    assert_eq!(
+        (config.api_tls.unwrap().port(), files.certificate, files.key),
+        (7443, "/cert.pem".into(), "/key.pem".into())
+    );
+    assert!(read("--config {file}", &variables, toml, true).is_err());
+    assert!(read("--config {file} --api-tls 0.0.0.0:7443", &variables, "", true).is_err());
+}
+
+#[test]
 fn labels_gpus_and_resources_are_parsed() {
     let flags = "--gpu 2:a100 --resource licence=3 --resource fpga=1 --label zone=a --label rack=r1 --label disk=ssd";
     let config = read(flags, &[], "", true).unwrap();
