@@ -36,6 +36,10 @@ pub enum InjectedBug {
     TrustUnverified,
     /// Free capacity is offered to the queue in reverse order.
     JumpTheQueue,
+    /// Namespaces get capacity in the order of their requests, and none gives way for fair share.
+    IgnoreShares,
+    /// A change of a namespace's quota drops its guarantee.
+    IgnoreGuarantees,
     /// Each task of a gang starts as soon as it is claimed.
     StartHalfGangs,
     /// A steward places nothing unless it sees a majority of the members.

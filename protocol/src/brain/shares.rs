@@ -7,12 +7,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, ClaimId, PeerId};
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::ledger::index::{ClaimEntry, LedgerIndex, Pending, Queued};
 use crate::membership::{Membership, State};
+use crate::model::format::{dimension, quota_amount};
 use crate::model::namespace::quota_amounts;
-use crate::model::{Claim, Executor, Machine, Resources};
-use crate::placement::shares::Shares;
+use crate::model::{Claim, ClaimState, Executor, Machine, Resources};
+use crate::placement::reclaim::{self, Host, Request, Step};
+use crate::placement::shares::{Headroom, Shares};
+
+/// A quota that can keep a task from being placed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// The limit of its namespace.
+    Limit,
+    /// The guarantees of other namespaces, because the task could not be preempted.
+    Guarantees,
+}
 
 /// The accounts, and the machines that they include.
 #[derive(Debug, Default)]
@@ -98,19 +110,71 @@ impl Brain {
 
     /// Applies the current quota of a namespace.
     pub(super) fn follow_quota(&mut self, name: &str) {
-        let quota = self.state.index().namespaces.get(name).map(|namespace| namespace.quota.clone());
-        if let Some(accounts) = &mut self.accounts {
-            accounts.shares.set_quota(name, quota.unwrap_or_default());
+        let mut quota = self.state.index().namespaces.get(name).map(|one| one.quota.clone()).unwrap_or_default();
+        if self.cx.has(InjectedBug::IgnoreGuarantees) {
+            quota.guaranteed = Resources::default();
         }
+        if let Some(accounts) = &mut self.accounts {
+            accounts.shares.set_quota(name, quota);
+        }
+        self.agent.offer_capacity_again();
     }
 
-    /// The claims in a namespace's account.
-    pub(crate) fn accounted_claims(&self, namespace: &str) -> Vec<&ClaimEntry> {
+    /// The claims that determine a namespace's share.
+    pub(super) fn active_claims(&self, namespace: &str) -> Vec<&Claim> {
         let first = AppId { namespace: namespace.into(), ..AppId::default() };
         let apps = self.state.index().claims.range(first..).take_while(|(app, _)| app.namespace == namespace);
         let entries = apps.flat_map(|(_, services)| services.values()).flat_map(|slots| slots.values()).flatten();
         let is_up = |entry: &ClaimEntry| self.cluster.members().state(&entry.owner) <= State::Suspect;
-        entries.filter(|entry| !entry.claim.state.has_ended() && is_up(entry)).collect()
+        let active = entries.filter(|entry| entry.claim.state < ClaimState::Stopping && is_up(entry));
+        active.map(|entry| &*entry.claim).collect()
+    }
+
+    /// Applies [`reclaim::plan`] to the accounts and the ledger.
+    pub(super) fn plan_preemption<'a>(
+        &'a self,
+        request: &Request<'_>,
+        hosts: impl FnOnce() -> Vec<Host<'a>>,
+        preference: impl Fn(&Claim) -> Option<u8>,
+    ) -> Vec<Step<'a>> {
+        let Some(shares) = self.shares() else { return Vec::new() };
+        let has_waited = request.has_waited && !self.cx.has(InjectedBug::IgnoreShares);
+        let claims_in = |namespace: &str| self.active_claims(namespace);
+        reclaim::plan(shares, &Request { has_waited, ..request.clone() }, claims_in, hosts, preference)
+    }
+
+    /// Describes why `amounts` do not fit into the `bound` of a hold. `None` if they do.
+    pub(super) fn describe_hold(
+        &self,
+        hold: Hold,
+        namespace: &str,
+        bound: &Headroom,
+        amounts: &Resources,
+        subject: &str,
+    ) -> Option<String> {
+        let (name, _) = bound.scarcest(amounts).filter(|(_, copies)| *copies == 0)?;
+        let (account, left) = (self.shares()?.account(namespace), bound.left(name)?);
+        let show = |amount| quota_amount(name, amount);
+        let (resource, need) = (dimension(name), show(amounts.get(name)));
+        Some(match hold {
+            Hold::Limit => {
+                let (limit, held) = (account.quota.limit.get(name), account.held.get(name));
+                let promised = match limit.saturating_sub(held).saturating_sub(left) {
+                    0 => String::new(),
+                    amount => format!(" and {} reserved for other tasks", show(amount)),
+                };
+                let (limit, held) = (show(limit), show(held));
+                format!(
+                    "quota: namespace {namespace} has a {resource} limit of {limit}, with {held} allocated{promised}; \
+                     {subject} needs {need}"
+                )
+            }
+            Hold::Guarantees => format!(
+                "quota: a task that cannot be preempted may not borrow guaranteed {resource}; {subject} needs {need}, \
+                 and namespace {namespace} can get {} without borrowing; allow retries or raise the guarantee",
+                show(left)
+            ),
+        })
     }
 
     /// The pending services among the first `most` entries of a namespace's queue. Those of former stewards are skipped.

@@ -4,12 +4,14 @@
 //! its award is acknowledged. A claim's resources are released only when its container is gone.
 //!
 //! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, `earmarks` sets
-//! capacity aside for replacements, and `ports` allocates addresses and ports.
+//! capacity aside for replacements, `reclaim` reserves what other namespaces hold, and `ports` allocates addresses
+//! and ports.
 
 mod capacity;
 mod claims;
 mod earmarks;
 mod ports;
+mod reclaim;
 #[cfg(test)]
 mod tests;
 
@@ -178,9 +180,8 @@ impl Bidder {
         images: Images<'_>,
         bid: BidId,
     ) -> BidResponse {
-        let again = self.reservations.iter().find(|(_, r)| r.steward == steward && r.auction == solicit.auction);
-        if let Some((bid, reservation)) = again {
-            return BidResponse::Bid(bid_of(reservation, *bid, images));
+        if let Some(again) = self.repeated_bid(steward, solicit, images) {
+            return again;
         }
         let decline = |reason| BidResponse::Decline(Decline { auction: solicit.auction, reason });
         let most = match self.max_copies(solicit, images) {
@@ -206,10 +207,7 @@ impl Bidder {
                 reservation => reservation,
             };
             if let Some(reservation) = reservation {
-                let answer = BidResponse::Bid(bid_of(&reservation, bid, images));
-                self.reservations.insert(bid, reservation);
-                self.recount_reserved();
-                return answer;
+                return self.bid_with(reservation, images, bid);
             }
         }
         if self.capacity.copies(&used, &solicit.need, 1) > 0 && self.waiting.len() < WAITING_MAX {

@@ -6,6 +6,7 @@
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`] and [`access`].
 //! - Queue order: [`rank`].
+//! - Units in messages: `format`.
 
 pub mod access;
 pub mod app;
@@ -14,6 +15,7 @@ pub mod change;
 pub mod constraint;
 pub mod container;
 pub mod event_log;
+pub(crate) mod format;
 pub mod hardware;
 pub mod health;
 pub mod kind;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mode, Restart, Sequence, ServiceSpec};
+use super::{Mode, OnLost, Restart, Sequence, ServiceSpec};
 
 /// The guarantee that a task must obtain from the lock group before it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,6 +33,11 @@ impl ServiceSpec {
             Singleton::Strict => Some(Guard::Lease),
             Singleton::No => once().then_some(Guard::Once),
         }
+    }
+
+    /// Whether a task that has started must not be started again, so that preempting it would lose its work.
+    pub(crate) fn runs_once(&self) -> bool {
+        self.on_lost == OnLost::Retry(0) || self.guard() == Some(Guard::Once)
     }
 
     /// Finds an option that conflicts with `singleton` or `exactly_once`. Returns the field and an error message.

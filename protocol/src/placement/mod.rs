@@ -5,10 +5,12 @@
 //! - [`preemption`] chooses the tasks to stop for work of a higher priority.
 //! - [`rebalance`] plans moves that even out the load.
 //! - `shares` accounts for quotas, and orders namespaces by guarantee and fair share.
+//! - `reclaim` chooses the tasks that give way to another namespace.
 
 pub mod mix;
 pub mod preemption;
 pub mod rebalance;
+pub(crate) mod reclaim;
 pub mod score;
 pub(crate) mod shares;
 pub mod spread;

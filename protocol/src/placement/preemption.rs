@@ -24,6 +24,11 @@ pub fn is_preemptible(claim: &Claim, priority: i32) -> bool {
     i64::from(claim.priority) + i64::from(PREEMPTS_BY) <= i64::from(priority)
 }
 
+/// Whether work of this namespace and priority may preempt the claim. Priorities count only within a namespace.
+pub(crate) fn outranks(namespace: &str, priority: i32, claim: &Claim) -> bool {
+    is_preemptible(claim, priority) && claim.task.app.namespace == namespace
+}
+
 /// Chooses a minimal set of claims to stop so that one copy of `need` fits.
 ///
 /// It prefers the lowest priority, then the youngest claim, which loses the least work. Returns `None` if the task does

@@ -28,6 +28,8 @@ pub(crate) struct Readiness {
     pub obstacles: BTreeMap<String, Obstacle>,
     /// Whether the last auction left tasks of the service unplaced.
     pub unplaced: bool,
+    /// Whether those tasks wait for a quota.
+    pub at_quota: bool,
     /// Whether that happened although no task of the service is about to free its resources.
     pub crowded: bool,
     /// The reasons from the auctions, once the shortage has lasted long enough to give up start-first.

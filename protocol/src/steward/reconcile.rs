@@ -400,14 +400,17 @@ fn change(
     }
     let older = older.into_iter().max_by_key(|(_, count)| *count).map(|(revision, _)| revision);
     let whole = good.into_iter().find(|(_, count)| *count > 0 && *count >= wanted).map(|(revision, _)| revision);
-    let (serving, moving) = (count.serving, count.moving);
+    // Slots that a quota withholds may never run, so the rollout covers only the others.
+    let counts_withheld = readiness.at_quota && !spec.is_batch() && !spec.gang;
+    let withheld = own.iter().filter(|slot| counts_withheld && is_unplaced(claims.get(*slot))).count() as u32;
+    let (serving, moving) = (count.serving, count.moving.saturating_sub(withheld));
     // The slots that have the new revision or are about to get it.
     let changed = (wanted as usize).saturating_sub(outdated.len() + plan.missing.len());
     let input = RolloutInput {
         now,
         spec,
         revision,
-        wanted,
+        wanted: wanted.saturating_sub(withheld),
         serving,
         moving,
         updated,
@@ -429,6 +432,16 @@ fn change(
     }
     plan.missing.extend(step.start);
     (plan.progress, plan.watch, plan.revert) = (step.progress, step.watch, step.revert);
+}
+
+/// Whether a slot has no task, and did not lose its last one to a rollout or a failure.
+fn is_unplaced(entries: Option<&Vec<ClaimEntry>>) -> bool {
+    let entries = || entries.into_iter().flatten().map(|entry| &*entry.claim);
+    let was_dropped = |claim: &Claim| {
+        claim.state >= ClaimState::Preempted || StopReason::of_claim(claim) == Some(StopReason::Unwanted)
+    };
+    entries().all(|claim| claim.state.has_ended())
+        && entries().max_by_key(|claim| claim.attempt).is_none_or(was_dropped)
 }
 
 /// The previous revision of a service whose tasks were all lost just as it changed.

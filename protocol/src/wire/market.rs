@@ -50,6 +50,12 @@ pub struct Solicit {
     /// without it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub presses: bool,
+    /// The claims that the steward plans to preempt because of a quota. The machine verifies the plan.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub victims: Vec<ClaimId>,
+    /// Whether no other namespace could preempt the tasks: see [`crate::model::Claim::pinned`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pinned: bool,
     /// Excludes machines that have had no contact with any other for this long, in ms.
     #[serde(default)]
     pub stop_when_isolated_ms: Option<u64>,
@@ -115,6 +121,8 @@ pub enum DeclineReason {
     },
     /// The free capacity is reserved for work that is ahead in the queue.
     Queued,
+    /// The quota of the namespace does not allow the task, for this reason.
+    Quota(String),
     /// The namespace has a hard limit, and the machine lacks the rights.
     Rights(Shortfall),
     /// The machine has been isolated for longer than the service allows.
@@ -166,6 +174,7 @@ impl std::fmt::Display for DeclineReason {
             DeclineReason::Volume { volume, on: Some(machine) } => write!(f, "volume {volume} is on {machine}"),
             DeclineReason::Volume { volume, on: None } => write!(f, "there is no volume {volume}"),
             DeclineReason::Queued => f.write_str("capacity is reserved for tasks ahead in the queue"),
+            DeclineReason::Quota(reason) => f.write_str(reason),
             DeclineReason::Rights(Shortfall { dimension, held: Some(_), .. }) => write!(f, "hard limit: {dimension}"),
             DeclineReason::Rights(_) => f.write_str("hard limit: no spare rights, and no quorum of the lock group"),
             DeclineReason::Isolated => f.write_str("isolated from all other machines"),

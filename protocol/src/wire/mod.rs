@@ -235,6 +235,12 @@ pub enum StopReason {
     Unhealthy,
 }
 
+/// Further texts of [`StopReason::Preempted`]. They are stored in claims, so they must not change.
+pub(crate) mod preempted {
+    pub const RECLAIMED: &str = "its resources went to another namespace";
+    pub const OVER_LIMIT: &str = "its namespace exceeded its limit";
+}
+
 impl StopReason {
     /// The reason as a message for users, which is stored in claims.
     ///
@@ -274,6 +280,7 @@ impl StopReason {
             "another copy of the task goes on" => Some(Self::Duplicate),
             "the machine is being drained" => Some(Self::Draining),
             "its room went to work of a higher priority" => Some(Self::Preempted),
+            preempted::RECLAIMED | preempted::OVER_LIMIT => Some(Self::Preempted),
             "it ran for longer than its deadline" => Some(Self::Overdue),
             "replaced because it was unhealthy" => Some(Self::Unhealthy),
             _ => None,

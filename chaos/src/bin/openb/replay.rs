@@ -287,6 +287,7 @@ fn waits(auction: &Auction) -> Stewardship {
         priority: 0,
         rank: auction.solicit.rank,
         reasons: summary(&auction.declines),
+        at_limit: false,
     };
     Stewardship { pending: vec![pending], ..Stewardship::default() }
 }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::quota::with_count;
 use super::tasks::spec_key;
 use super::{Agent, GANG_HOLD_MS, HOST_IMAGE};
 use crate::base::codec::encode;
@@ -22,10 +23,10 @@ use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, 
 use crate::model::app::registry_of;
 use crate::model::container::unallowed;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
-use crate::model::{Claim, ClaimState, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
+use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, ServiceSpec, TaskSpec};
 use crate::steward::{array, cron};
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
-use crate::wire::{Message, StopReason};
+use crate::wire::{Message, StopReason, preempted};
 
 /// Upper bound on the time that a steward waits for a bid, in ms.
 const DEADLINE_MS_MAX: u64 = 1_000;
@@ -59,8 +60,15 @@ impl Agent {
 
 impl Brain {
     pub(in crate::brain) fn solicited(&mut self, from: PeerId, solicit: &Arc<Solicit>) {
-        self.offer_before(solicit);
-        self.solicited_until(from, solicit, self.cx.now().ms + solicit.deadline_ms.min(DEADLINE_MS_MAX));
+        self.solicited_in_turn(from, solicit, self.cx.now().ms + solicit.deadline_ms.min(DEADLINE_MS_MAX));
+    }
+
+    fn solicited_in_turn(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
+        let decline = Decline { auction: solicit.auction, reason: DeclineReason::Queued };
+        match self.offer_before(solicit) {
+            Some(0) => self.cx.send(from, Message::Decline(decline)),
+            left => self.solicited_until(from, &with_count(solicit, left.unwrap_or(u32::MAX)), until_ms),
+        }
     }
 
     fn solicited_until(&mut self, from: PeerId, solicit: &Arc<Solicit>, until_ms: u64) {
@@ -89,7 +97,7 @@ impl Brain {
             self.agent.bidder.mix = self.state.refresh_mix();
         }
         let images = Images { known, present, name: &solicit.image };
-        let response = self.agent.bidder.solicited(self.cx.now(), steward, solicit, until_ms, images, bid);
+        let response = self.bid_within_quota(steward, solicit, until_ms, images, bid);
         self.within_rights(solicit, response)
     }
 
@@ -101,13 +109,21 @@ impl Brain {
     }
 
     pub(in crate::brain) fn released(&mut self, release: &Release) {
+        if self.agent.bidder.is_offer(&release.bid) {
+            self.offer_again_soon();
+        }
         let again = self.agent.bidder.released(&release.bid);
         self.solicited_again(again);
     }
 
-    pub(super) fn solicited_again(&mut self, waiting: Vec<Waiting>) {
+    pub(super) fn solicited_again(&mut self, mut waiting: Vec<Waiting>) {
+        waiting.sort_by_cached_key(|waiting| self.turn_of(&waiting.solicit));
         for Waiting { steward, solicit, until_ms } in waiting {
-            self.solicited_until(steward, &solicit, until_ms);
+            // An offer has had its turn already.
+            match self.shares().is_some() && solicit.priority > i32::MIN {
+                true => self.solicited_in_turn(steward, &solicit, until_ms),
+                false => self.solicited_until(steward, &solicit, until_ms),
+            }
         }
     }
 
@@ -132,7 +148,12 @@ impl Brain {
         if self.agent.bidder.closed.is_some() {
             return self.cx.send(from, nack(NackReason::Draining));
         }
-        if !self.agent.bidder.still_fits(&reservation, award.slots.len()) {
+        let fits = match self.shares() {
+            // Several copies may share a victim, which the other check does not allow for.
+            Some(_) => self.agent.bidder.has_victims(&reservation, award.slots.len()),
+            None => self.agent.bidder.still_fits(&reservation, award.slots.len()),
+        };
+        if !fits {
             self.released(&Release { auction, bid });
             return self.cx.send(from, nack(NackReason::NoRoom));
         }
@@ -160,6 +181,8 @@ impl Brain {
         let waits = award.gang && !self.cx.has(InjectedBug::StartHalfGangs);
         let hold_until_ms = waits.then_some(self.cx.now().ms + GANG_HOLD_MS);
         self.agent.start_rate.accepted(self.cx.now().ms, (&award.app, &award.service, award.revision), claims.len());
+        // An offer may have covered only a portion of the free capacity.
+        self.agent.capacity_freed |= self.shares().is_some() && self.agent.bidder.is_offer(&bid);
         self.agent.bidder.accept(award, claims, hold_until_ms);
         // The offer was accepted, so further capacity may be offered immediately.
         self.agent.offered.remove(&(award.app.clone(), award.service.clone()));
@@ -190,8 +213,15 @@ impl Brain {
     /// Stops the tasks whose capacity a claim takes over. The claim starts after they have ended.
     pub(super) fn displace(&mut self, successor: &ClaimId) {
         let waits = |mine: &&LocalClaim| mine.claim.state <= ClaimState::Starting;
-        let victims = self.agent.bidder.claims.get(successor).filter(waits).map(|mine| mine.claim.takes_over.clone());
-        victims.into_iter().flatten().for_each(|victim| self.stop_claim(victim, StopReason::Preempted));
+        let Some(LocalClaim { claim, .. }) = self.agent.bidder.claims.get(successor).filter(waits) else { return };
+        let is_foreign = |other: &LocalClaim| other.claim.task.app.namespace != claim.task.app.namespace;
+        let victims = claim.takes_over.iter().map(|id| (*id, self.agent.bidder.claims.get(id).is_some_and(is_foreign)));
+        for (victim, is_foreign) in victims.collect::<Vec<_>>() {
+            match is_foreign {
+                true => self.evict(victim, preempted::RECLAIMED),
+                false => self.stop_claim(victim, StopReason::Preempted),
+            }
+        }
     }
 
     /// Starts a claim whose gang is complete.
@@ -260,6 +290,7 @@ impl Brain {
             revision: award.revision,
             need,
             priority: award.priority,
+            pinned: self.shares().is_some() && (award.on_lost == OnLost::Retry(0) || award.guard == Some(Guard::Once)),
             gang: award.gang,
             ports,
             address,

@@ -3,6 +3,8 @@
 //! - `claims`: bids, and turns awards into durable claims.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
+//! - `turns`: divides free capacity among namespaces.
+//! - `quota`: enforces limits and verifies plans to preempt other namespaces.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, recovers tasks after a restart and drops finished claims.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
@@ -20,11 +22,13 @@ mod isolation;
 mod leases;
 mod offers;
 mod prepare;
+mod quota;
 mod repair;
 mod rights;
 mod start_rate;
 mod stop;
 mod tasks;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +48,8 @@ pub(super) struct Agent {
     /// This machine's capacity, reservations and claims.
     bidder: Bidder,
     start_rate: start_rate::StartRate,
+    quotas: quota::Quotas,
+    turns: turns::Turns,
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,
     rights: rights::Rights,
@@ -84,10 +90,17 @@ impl Agent {
             .copied()
             .chain([self.cleanup_ms])
             .chain(self.overdue_ms)
+            .chain(self.quotas.deadline())
+            .chain(self.turns.again_ms)
             .chain(self.preparations.deadline())
             .chain(self.rights.deadline())
             .chain(self.bidder.deadline())
             .min()
+    }
+
+    /// Records that pending services may be entitled to this machine's free capacity now.
+    pub(super) fn offer_capacity_again(&mut self) {
+        self.capacity_freed = true;
     }
 
     pub(super) fn is_disk_full(&self) -> bool {

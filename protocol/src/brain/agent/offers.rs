@@ -18,11 +18,11 @@ use crate::wire::Message;
 use crate::wire::market::{Offer, Solicit};
 
 /// Maximum number of pending services considered in one pass.
-const CANDIDATES_MAX: usize = 64;
+pub(super) const CANDIDATES_MAX: usize = 64;
 /// Maximum number of queue entries scanned in one pass. Entries of former stewards are skipped.
 const SCANNED_MAX: usize = 1_024;
 /// Maximum number of offers in one pass.
-const OFFERS_MAX: usize = 8;
+pub(super) const OFFERS_MAX: usize = 8;
 /// Minimum interval between offers for one service, in ms. If an offer was not taken, something else blocks its
 /// steward.
 const OFFER_AGAIN_MS: u64 = 2_000;
@@ -34,38 +34,47 @@ impl Brain {
     }
 
     /// Offers capacity to the pending services that outrank a solicitation. The solicitation gets the remainder.
-    pub(super) fn offer_before(&mut self, solicit: &Solicit) {
-        self.offer(Some(solicit));
+    /// If namespaces compete, returns the number of tasks that are left for it.
+    pub(super) fn offer_before(&mut self, solicit: &Solicit) -> Option<u32> {
+        self.offer(Some(solicit))
     }
 
-    fn offer(&mut self, before: Option<&Solicit>) {
+    fn offer(&mut self, before: Option<&Solicit>) -> Option<u32> {
         self.state.requeue_parked(self.cluster.members().epoch(), |steward| {
             self.cluster.members().state(steward) <= State::Suspect
         });
         if self.state.index().queue.is_empty() || self.agent.bidder.closed.is_some() {
-            return;
+            return None;
         }
         let now = self.cx.now().ms;
         self.agent.offered.retain(|_, until_ms| *until_ms > now);
+        if self.shares().is_some() {
+            return self.offer_in_turn(before);
+        }
         let mut waits = self.first_in_queue(before);
         if self.cx.has(InjectedBug::JumpTheQueue) {
             waits.reverse();
         }
         let mut offers = 0;
-        for (rank, app, service, steward) in waits {
-            if offers == OFFERS_MAX {
-                return;
-            }
-            let key = (app, service);
-            if self.agent.offered.contains_key(&key) {
-                continue;
-            }
-            if let Some(offer) = self.offer_to(steward, rank, &key.0, &key.1) {
-                offers += 1;
-                self.agent.offered.insert(key, now + OFFER_AGAIN_MS);
-                self.cx.send(steward, Message::Offer(offer));
+        for entry in waits {
+            if offers < OFFERS_MAX && !self.agent.offered.contains_key(&(entry.1.clone(), entry.2.clone())) {
+                offers += usize::from(self.make_offer(entry, u32::MAX));
             }
         }
+        None
+    }
+
+    /// Offers capacity for at most `most` tasks of a pending service. Returns whether it did.
+    pub(super) fn make_offer(&mut self, (rank, app, service, steward): Queued, most: u32) -> bool {
+        let Some(offer) = self.offer_to(steward, rank, &app, &service, most) else { return false };
+        self.pause_offers(app, service);
+        self.cx.send(steward, Message::Offer(offer));
+        true
+    }
+
+    /// Makes no further offer to a service for a while.
+    pub(super) fn pause_offers(&mut self, app: AppId, service: String) {
+        self.agent.offered.insert((app, service), self.cx.now().ms + OFFER_AGAIN_MS);
     }
 
     /// Returns the pending services that their current steward recorded and that outrank the solicitation, if one is
@@ -94,7 +103,7 @@ impl Brain {
 
     /// Reserves capacity for a pending service. Returns `None` if the service does not fit or must be placed in another
     /// way.
-    fn offer_to(&mut self, steward: PeerId, rank: Rank, app: &AppId, service: &str) -> Option<Offer> {
+    fn offer_to(&mut self, steward: PeerId, rank: Rank, app: &AppId, service: &str, most: u32) -> Option<Offer> {
         let document = self.state.documents().get(app).filter(|document| !document.deleted)?;
         let spec = document.spec.clone();
         let spec = spec.services.get(service)?;
@@ -109,7 +118,8 @@ impl Brain {
         let count = pending.filter(|pending| pending.service == service).map(|pending| pending.count).next()?;
         let auction = self.cx.draw() | 1 << 63;
         // An unsolicited offer never preempts.
-        let solicit = Solicit { priority: i32::MIN, rank, ..self.solicit_for(auction, app, service, spec, count) };
+        let solicit =
+            Solicit { priority: i32::MIN, rank, ..self.solicit_for(auction, app, service, spec, count.min(most)) };
         let BidResponse::Bid(bid) = self.compute_bid(steward, &Arc::new(solicit), self.cx.now().ms) else {
             return None;
         };
@@ -140,7 +150,15 @@ mod tests {
     /// A stewardship record with services that have been pending since `since`.
     fn waits(services: impl Iterator<Item = String>, since: u64) -> Stewardship {
         let (need, rank) = (Resources::of(100, 1), Rank::of(0, since, since));
-        let pending = |service| Pending { service, count: 1, need: need.clone(), priority: 0, rank, reasons: vec![] };
+        let pending = |service| Pending {
+            service,
+            count: 1,
+            need: need.clone(),
+            priority: 0,
+            rank,
+            reasons: vec![],
+            at_limit: false,
+        };
         Stewardship { pending: services.map(pending).collect(), ..Stewardship::default() }
     }
 

@@ -115,7 +115,8 @@ impl Brain {
             Ok(in_place) => Ok((in_place, Vec::new())),
             Err(reason) => {
                 let after = bidder.earmark_after(now, task, *replaces, outgoing, solicit, images);
-                after.map(|after| (true, after)).ok_or(reason)
+                let by_plan = || Some((self.earmark_by_plan(task, *replaces, solicit, &reason)?, Vec::new()));
+                after.map(|after| (true, after)).or_else(by_plan).ok_or(reason)
             }
         }
     }

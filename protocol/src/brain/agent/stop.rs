@@ -41,6 +41,11 @@ impl Brain {
 
     /// Begins to stop a claim.
     pub(in crate::brain) fn stop_claim(&mut self, id: ClaimId, why: StopReason) {
+        self.stop_claim_because(id, why, why.words());
+    }
+
+    /// Like [`Self::stop_claim`], with a more specific `reason` for users.
+    pub(super) fn stop_claim_because(&mut self, id: ClaimId, why: StopReason, reason: &str) {
         let drain_ms = self.agent.drain_ms(&self.state, &id, why);
         let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {
@@ -48,7 +53,7 @@ impl Brain {
         }
         mine.stopping = Some(why);
         mine.claim.state = ClaimState::Stopping;
-        mine.claim.reason = Some(why.words().into());
+        mine.claim.reason = Some(reason.into());
         if self.cx.has(InjectedBug::EndEarly) {
             mine.claim.state = ClaimState::Stopped;
         }
@@ -66,7 +71,7 @@ impl Brain {
     /// Has the executor stop a task once the stopping state is durable. Otherwise a restart in between would mistake
     /// the exit for completed work. A full disk persists nothing, possibly because of this task, so in that case only
     /// batch tasks wait.
-    fn order_stop(&mut self, id: &ClaimId) {
+    pub(super) fn order_stop(&mut self, id: &ClaimId) {
         let Some(mine) = self.agent.bidder.claims.get(id) else { return };
         let stop = Effect::Stop { claim: *id, grace_ms: mine.spec.as_ref().map_or(0, |spec| spec.grace_ms) };
         match self.agent.disk_full && self.leaves_no_work(mine) {

@@ -375,6 +375,7 @@ impl Brain {
             self.cx.send(steward, Message::Decline(decline));
         }
         if freed {
+            self.offer_again_soon();
             let again = self.agent.bidder.look_again();
             self.solicited_again(again);
         }
@@ -384,12 +385,14 @@ impl Brain {
         }
         self.expire_preparations();
         self.follow_apps();
+        self.quota_tick();
         self.isolation_tick();
         self.stop_deferred();
         self.stop_drained();
         self.stop_overdue();
         self.rights_tick();
-        if std::mem::take(&mut self.agent.capacity_freed) {
+        let is_due = self.agent.turns.again_ms.take_if(|again_ms| *again_ms <= self.cx.now().ms).is_some();
+        if std::mem::take(&mut self.agent.capacity_freed) || is_due {
             self.offer_capacity();
         }
         if self.agent.cleanup_ms <= self.cx.now().ms {

@@ -1,38 +1,63 @@
-//! The steward's side of an auction: chooses the machines to solicit, awards slots, and tracks outstanding awards.
+//! The steward's side of an auction: chooses the machines to solicit, and decides which bids win.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::pacing::UNPACED_SIZE_MAX;
 use super::{Steward, Waiting};
-use crate::base::ids::{AppId, BidId, PeerId};
+use crate::base::ids::{AppId, PeerId};
 use crate::brain::Brain;
 use crate::brain::agent::HOST_IMAGE;
 use crate::brain::context::Context;
 use crate::brain::gossip::every_ms;
-use crate::effect::Effect;
 use crate::market::auction::{
-    ASKED_MAX, AWARD_RETRY_MS, Auction, BIDS_MS, Candidate, Outstanding, choose, cost_by, summary, wanted,
-    wanted_for_all,
+    ASKED_MAX, Auction, BIDS_MS, Candidate, choose, cost_by, summary, wanted, wanted_for_all,
 };
 use crate::market::penalties::decide_with;
 use crate::market::reasons::FilterReason;
-use crate::membership::{Loss, State};
-use crate::model::app::SERVICE_LOST_AFTER_MS;
+use crate::membership::Loss;
 use crate::model::rank::Rank;
 use crate::model::{ClaimState, Mode, Resources, ServiceRef, ServiceSpec};
-use crate::placement::preemption::is_preemptible;
+use crate::placement::preemption::outranks;
 use crate::placement::score::Demand;
 use crate::placement::spread::SpreadCounts;
 use crate::wire::Message;
-use crate::wire::market::{Award, AwardResult, Bid, Decline, DeclineReason, NackReason, Offer, Release, Slot, Solicit};
+use crate::wire::market::{Bid, Decline, DeclineReason, Offer, Release, Slot, Solicit};
 
 /// Maximum backoff for tasks that do not fit, in ms.
 const RETRY_MAX_MS: u64 = 10_000;
-/// Minimum delay before a retry after a rejected award, in ms.
-const REFUSED_MS: u64 = 1_000;
 /// A machine is the last choice if its clock report is older than both this and three report intervals, in ms.
 const STALE_MS: u64 = 60_000;
+
+/// An auction that has just asked these machines and will ask no others.
+pub(super) fn new_auction(
+    now_ms: u64,
+    solicit: Arc<Solicit>,
+    revision: u64,
+    slots: Vec<Slot>,
+    asked: BTreeSet<PeerId>,
+) -> Auction {
+    Auction {
+        app: solicit.app.clone(),
+        service: solicit.service.clone(),
+        revision,
+        former: None,
+        slots,
+        solicit,
+        wanted: asked.len(),
+        asked,
+        next: Default::default(),
+        bids: BTreeMap::new(),
+        declines: BTreeMap::new(),
+        late: BTreeSet::new(),
+        begun_ms: now_ms,
+        round_ms: now_ms,
+        deadline_ms: now_ms + BIDS_MS,
+        alone: false,
+        over_others: false,
+        moves: false,
+    }
+}
 
 impl Steward {
     pub(super) fn next_auction(&mut self, cx: &mut Context) -> u64 {
@@ -150,6 +175,9 @@ impl Brain {
             });
         }
         let together = service.gang && together;
+        if !candidates.is_empty() && self.place_by_quota((app, name, service), (&slots, together), &candidates, rank) {
+            return;
+        }
         let wanted = match together {
             true => wanted_for_all(&candidates, slots.len() as u32, &need),
             false => wanted(slots.len() as u32, &need),
@@ -164,7 +192,7 @@ impl Brain {
         let tries_preemption =
             candidates.iter().all(|candidate| candidate.fits == 0) || tries.is_some_and(|tries| tries % 2 == 1);
         let mut asked = match tries_preemption && !together {
-            true => self.preemption_candidates(&candidates, &need, service.priority),
+            true => self.preemption_candidates(&candidates, &need, (&app.namespace, service.priority)),
             false => Vec::new(),
         };
         let over_others = !asked.is_empty();
@@ -189,38 +217,31 @@ impl Brain {
         }
         let former = self.former_of(app, name, service, revision);
         let auction = Auction {
-            app: app.clone(),
-            service: name.to_string(),
-            revision,
             former,
-            slots,
-            solicit,
             wanted,
-            asked: asked.into_iter().collect(),
             next: next.into(),
-            bids: BTreeMap::new(),
-            declines: BTreeMap::new(),
-            late: BTreeSet::new(),
-            begun_ms: self.cx.now().ms,
-            round_ms: self.cx.now().ms,
-            deadline_ms: self.cx.now().ms + BIDS_MS,
             alone: alone && !Demand::of(&need).wants_gpus(),
             over_others,
-            moves: false,
+            ..new_auction(self.cx.now().ms, solicit, revision, slots, asked.into_iter().collect())
         };
         self.steward.auctions.insert(id, auction);
     }
 
     /// A random sample of the machines that the ledger shows as full, but on which preemption would free enough
     /// capacity.
-    fn preemption_candidates(&mut self, candidates: &[Candidate], need: &Resources, priority: i32) -> Vec<PeerId> {
+    fn preemption_candidates(
+        &mut self,
+        candidates: &[Candidate],
+        need: &Resources,
+        (namespace, priority): (&str, i32),
+    ) -> Vec<PeerId> {
         let could = |peer: &PeerId| {
             let mut left = self.state.index().used(peer).clone();
             let prey = self
                 .state
                 .index()
                 .claims_of(peer)
-                .filter(|claim| !claim.state.has_ended() && is_preemptible(claim, priority));
+                .filter(|claim| !claim.state.has_ended() && outranks(namespace, priority, claim));
             prey.for_each(|claim| left.sub(&claim.need));
             self.state.index().machines.get(peer).is_some_and(|machine| machine.capacity.copies(&left, need, 1) > 0)
         };
@@ -262,6 +283,8 @@ impl Brain {
             ports: spec.ingress().map(|(port, ..)| port).collect(),
             gang: false,
             presses: false,
+            victims: Vec::new(),
+            pinned: self.shares().is_some() && spec.runs_once(),
             stop_when_isolated_ms: spec.stop_when_isolated_ms,
             deadline_ms: BIDS_MS,
         }
@@ -284,7 +307,7 @@ impl Brain {
 
     /// The queue rank of these slots. A preempted task waits from the time of its preemption and keeps credit for the
     /// time that it ran.
-    fn rank_of(&self, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
+    pub(super) fn rank_of(&self, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
         let now = self.majority_now();
         let stewarded = self.steward.stewarded.get(app);
         let waiting = stewarded.and_then(|stewarded| stewarded.waiting.get(service)).map(|waiting| waiting.rank);
@@ -353,7 +376,7 @@ impl Brain {
     }
 
     /// How long after its machine is marked down a service's task counts as lost, in ms.
-    fn lost_after_ms(&self, app: &AppId, service: &str) -> u64 {
+    pub(super) fn lost_after_ms(&self, app: &AppId, service: &str) -> u64 {
         let spec = self.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
         spec.map_or(0, ServiceSpec::lost_after_ms)
     }
@@ -383,6 +406,8 @@ impl Brain {
         if offered < auction.slots.len() as u64 && !auction.moves {
             self.steward.keep_answers(&auction);
         }
+        self.note_refusals(&auction);
+        let allowed = self.awardable(&auction);
         let Auction { app, service, revision, former, slots, bids, declines, solicit, moves, .. } = auction;
         let wanted = self.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
         let now = wanted.as_ref().and_then(|spec| spec.services.get(&service));
@@ -392,7 +417,7 @@ impl Brain {
             Some(spec) => {
                 let crowd = self.spread_counts(&app, &service, spec, &has);
                 let penalties = self.penalties(&app, &service, revision, &slots);
-                decide_with(&slots, &bids, crowd, |peer| self.labels(peer), &penalties)
+                decide_with(&slots[..allowed], &bids, crowd, |peer| self.labels(peer), &penalties)
             }
             None => BTreeMap::new(),
         };
@@ -419,7 +444,12 @@ impl Brain {
                 reasons.push("no machine responded".into());
             }
             let rank = self.rank_of(&app, &service, solicit.priority, &slots);
+            let least = if solicit.gang { slots.len() as u32 } else { 1 };
+            let hold = spec.and_then(|spec| self.quota_hold((&app, &service, spec), Some(rank), least));
+            let (hold, text) = hold.unzip();
+            let reasons = text.map_or(reasons, |text| vec![text]);
             self.mark_pending(&app, &service, (slots.len() - given) as u32, rank, reasons, given > 0);
+            hold.into_iter().for_each(|hold| self.set_hold(&app, &service, hold));
         } else if let Some(stewarded) = self.steward.stewarded.get_mut(&app).filter(|_| !moves) {
             stewarded.waiting.remove(&service);
         }
@@ -427,80 +457,9 @@ impl Brain {
         self.dirty.notify_app(app);
     }
 
-    /// Awards slots to a machine and records the award as outstanding.
-    #[allow(clippy::too_many_arguments)]
-    fn give(
-        &mut self,
-        machine: PeerId,
-        auction: u64,
-        bid: BidId,
-        app: &AppId,
-        service: &str,
-        spec: &ServiceSpec,
-        gang: bool,
-        slots: Vec<Slot>,
-    ) {
-        let award = Arc::new(Award { gang, ..self.award(auction, bid, app, service, spec, slots) });
-        let message = Message::Award(award.clone());
-        match award.container.mounts.has_named() {
-            // The machine needs the change that defines the service, so that change must be durable first.
-            true => self.cx.hold(Effect::Send { to: machine, message }),
-            false => self.cx.send(machine, message),
-        }
-        let again_ms = self.cx.now().ms + AWARD_RETRY_MS;
-        let out = Outstanding { app: app.clone(), service: service.into(), machine, award, again_ms, claims: None };
-        self.steward.outstanding.insert(bid, out);
-    }
-
-    pub(super) fn award(
-        &self,
-        auction: u64,
-        bid: BidId,
-        app: &AppId,
-        service: &str,
-        spec: &ServiceSpec,
-        slots: Vec<Slot>,
-    ) -> Award {
-        let at = self.state.index().image_name(&spec.image).and_then(|name| self.state.index().images.get(name));
-        let image_digest = self.digest_to_run(app, service, spec);
-        let is_it = |digest: &String| image_digest.as_ref().is_none_or(|wanted| wanted == digest);
-        let alive = at.into_iter().flatten().filter(|(peer, _)| self.cluster.members().state(peer) == State::Alive);
-        // A machine on which the name now points to a newer image may still have the old one.
-        let (sure, perhaps): (Vec<_>, Vec<_>) = alive.partition(|(_, image)| is_it(&image.digest));
-        let image_at = sure.into_iter().chain(perhaps).map(|(peer, _)| *peer).take(16).collect();
-        Award {
-            auction,
-            bid,
-            app: app.clone(),
-            service: service.to_string(),
-            revision: spec.revision(),
-            slots,
-            image: self.state.index().image_name(&spec.image).unwrap_or(&spec.image).to_string(),
-            image_digest,
-            image_at,
-            pull: spec.pull,
-            command: spec.command.clone(),
-            environment: spec.environment.clone(),
-            ports: spec.ports.clone(),
-            limits: spec.limits.clone(),
-            container: spec.container.clone(),
-            grace_ms: spec.grace_ms(),
-            priority: spec.priority,
-            on_lost: spec.on_lost,
-            gang: false,
-            stop_when_isolated_ms: spec.stop_when_isolated_ms,
-            network_mode: spec.network_mode,
-            drain_ms: spec.drain_ms(),
-            count: spec.run_size(),
-            api: spec.api,
-            deadline_ms: spec.batch.deadline_ms,
-            guard: spec.guard(),
-        }
-    }
-
     /// Marks tasks that fit nowhere as pending, and schedules a retry. If `progressed` is set, other tasks of the
     /// service were placed, and the retry is immediate.
-    fn mark_pending(
+    pub(super) fn mark_pending(
         &mut self,
         app: &AppId,
         service: &str,
@@ -511,118 +470,16 @@ impl Brain {
     ) {
         let ms = self.cx.now().ms;
         let chance = self.cx.draw();
-        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
-        let before = stewarded.waiting.get(service);
+        let before = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(service));
         let tries = before.filter(|_| !progressed).map_or(0, |before| before.tries + 1);
         let most_ms = 250u64.saturating_mul(1 << tries.min(8)).min(RETRY_MAX_MS);
+        let most_ms = most_ms.min(self.backoff_cap_ms(app, service, tries));
+        let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
         // Add jitter. Two stewards that retry in step could block each other's capacity forever.
         let again_ms = if progressed { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
-        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons });
+        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons, hold: None });
         self.steward.timers.schedule(app, again_ms);
         self.steward.waits(app);
-    }
-
-    /// Handles a machine's acceptance or rejection of an award.
-    pub(in crate::brain) fn handle_award_result(&mut self, from: PeerId, verdict: AwardResult) {
-        let Some(out) = self.steward.outstanding.get_mut(&verdict.bid).filter(|out| out.machine == from) else {
-            return;
-        };
-        let app = out.app.clone();
-        match verdict.answer {
-            Ok(claims) => {
-                let is_new = out.claims.replace(claims).is_none();
-                let award = out.award.clone();
-                if is_new {
-                    self.log_placement(&award, &from);
-                }
-            }
-            Err(reason) => {
-                let award = out.award.clone();
-                self.steward.outstanding.remove(&verdict.bid);
-                self.refused(&award, &reason);
-            }
-        }
-        self.dirty.touch(app);
-    }
-
-    /// Handles a rejected award. After an expiry, a drain or lost capacity the next bids reflect the cause, so the
-    /// retry is immediate. Any other cause may recur indefinitely, so the retry is delayed.
-    fn refused(&mut self, award: &Award, reason: &NackReason) {
-        if matches!(reason, NackReason::Expired | NackReason::Draining | NackReason::NoRoom) {
-            return;
-        }
-        let Award { app, service, slots, priority, .. } = award;
-        let rank = self.rank_of(app, service, *priority, slots);
-        self.mark_pending(app, service, slots.len() as u32, rank, vec![format!("1 × {reason}")], false);
-        let waiting = self.steward.stewarded.get_mut(app).and_then(|stewarded| stewarded.waiting.get_mut(service));
-        if let Some(waiting) = waiting {
-            // The next auction ends in an award again, which resets the backoff, so enforce a minimum delay.
-            waiting.again_ms = waiting.again_ms.max(self.cx.now().ms + REFUSED_MS);
-        }
-    }
-
-    /// Resends unanswered awards to live machines. A machine that is down may have accepted its award, so the slots are
-    /// not reassigned until the machine is lost.
-    pub(super) fn resend_awards(&mut self) {
-        let now = self.cx.now().ms;
-        let due: Vec<BidId> = self
-            .steward
-            .outstanding
-            .iter()
-            .filter(|(_, out)| out.claims.is_none() && out.again_ms <= now)
-            .map(|(bid, _)| *bid)
-            .collect();
-        for bid in due {
-            let Some(out) = self.steward.outstanding.get_mut(&bid) else { continue };
-            out.again_ms = now + AWARD_RETRY_MS;
-            let out = out.clone();
-            if self.is_lost(&out) {
-                self.steward.outstanding.remove(&bid);
-                self.dirty.touch(out.app);
-            } else if self.cluster.members().state(&out.machine) != State::Down {
-                self.cx.send(out.machine, Message::Award(out.award));
-            }
-        }
-    }
-
-    /// Whether an award's machine is lost according to the service's timeout. A removed machine starts nothing new, so
-    /// the short default timeout applies to it.
-    fn is_lost(&self, out: &Outstanding) -> bool {
-        let after_ms = match self.cluster.members().state(&out.machine) {
-            State::Left => SERVICE_LOST_AFTER_MS,
-            _ => self.lost_after_ms(&out.app, &out.service),
-        };
-        self.cluster.members().loss(self.cx.now(), &out.machine, after_ms) == Loss::Lost
-    }
-
-    /// Drops the outstanding awards whose claims have arrived or whose machine is lost.
-    pub(super) fn drop_settled_awards(&mut self, app: &AppId) {
-        let seen = |out: &Outstanding| {
-            let claims = out.claims.as_ref();
-            claims
-                .is_some_and(|claims| claims.iter().all(|(_, id)| self.state.index().find(&out.machine, id).is_some()))
-        };
-        let done: Vec<BidId> = self
-            .steward
-            .outstanding
-            .iter()
-            .filter(|(_, out)| out.app == *app && (seen(out) || self.is_lost(out)))
-            .map(|(bid, _)| *bid)
-            .collect();
-        for bid in done {
-            self.steward.outstanding.remove(&bid);
-        }
-    }
-
-    /// Drops the awards that a machine has accepted. If its clone accepted them, their claims will never arrive.
-    pub(in crate::brain) fn drop_accepted_awards(&mut self, machine: &PeerId) {
-        self.steward.outstanding.retain(|_, out| {
-            let is_accepted = out.machine == *machine && out.claims.is_some();
-            if is_accepted {
-                self.dirty.touch(out.app.clone());
-            }
-            !is_accepted
-        });
     }
 
     /// Handles a machine's offer of capacity for a pending service.
@@ -656,7 +513,11 @@ impl Brain {
             self.cx.send(from, release);
         } else {
             let mut slots = self.plan(&app, spec, &service).missing;
-            slots.truncate(bid.count as usize);
+            // The room of a task that has just stopped belongs to its prepared replacement.
+            let is_replacing = |slot: &Slot| self.prepared_on(&app, &service, revision, &slot.slot).is_some();
+            let allowance = self.allowance(&app, &service, service_spec, None);
+            let most = allowance.map_or(u32::MAX, |one| if slots.iter().any(is_replacing) { 0 } else { one.copies });
+            slots.truncate(bid.count.min(most) as usize);
             self.with_volumes(&app, spec, &service, &mut slots);
             match slots.is_empty() {
                 true => self.cx.send(from, release),

@@ -31,6 +31,8 @@ pub(crate) struct PlacementAttempts<'a> {
     pub preparations: BTreeMap<&'a str, String>,
     pub waiting: Option<&'a Waiting>,
     pub answers: Option<&'a AuctionResponses>,
+    /// The quota that keeps new tasks from being placed, as a message for users.
+    pub quota: Option<String>,
     /// The number of the service's tasks on each machine.
     pub has: BTreeMap<PeerId, u32>,
 }
@@ -93,8 +95,14 @@ impl Brain {
             preparations: self.describe_preparations(app, service),
             waiting: stewarded.and_then(|stewarded| stewarded.waiting.get(service)),
             answers: stewarded.and_then(|stewarded| stewarded.answers.get(service)),
+            quota: None,
             has: self.tasks_by_machine(app, service),
         };
+        if let Some(wanted) = spec.services.get(service) {
+            let count = if attempts.plan.together { wanted.run_size() } else { 1 };
+            let hold = self.quota_hold((app, service, wanted), attempts.waiting.map(|waiting| waiting.rank), count);
+            attempts.quota = hold.map(|(_, text)| text);
+        }
         for auction in self.steward.auctions.values().filter(|one| one.app == *app && one.service == service) {
             attempts.in_auction.extend(auction.slots.iter().map(|slot| (slot.slot.as_str(), auction.deadline_ms)));
             attempts.asked.0 += auction.asked.len();

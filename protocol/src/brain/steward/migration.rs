@@ -5,15 +5,15 @@
 //! A migration exists only in the steward's memory. While it does, two claims for the task are expected, and the older
 //! one gives way. If the steward dies or abandons the migration, the older claim stays, as with any duplicate.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Steward;
+use super::auctions::new_auction;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::Brain;
 use crate::brain::state::State;
 use crate::event::Relocation;
-use crate::market::auction::{Auction, BIDS_MS};
+use crate::market::auction::Auction;
 use crate::model::{AppSpec, ClaimState, Machine, ServiceSpec};
 use crate::wire::Message;
 use crate::wire::market::{Slot, Solicit};
@@ -125,16 +125,23 @@ impl Brain {
             return false;
         }
         // A migration never preempts.
-        self.ask_alone(app, name, service, slot, to, true);
+        self.ask_alone(app, name, service, slot, to, Purpose::Move);
         true
     }
 
     /// Solicits each machine for its own slot of a global service.
     pub(super) fn ask_each(&mut self, app: &AppId, name: &str, service: &ServiceSpec, slots: Vec<Slot>) {
         let machines = self.machine_slots(app, name, service);
+        let targets = slots.iter().filter_map(|slot| machines.get(&slot.slot)).copied();
+        let mut preemptions = self.preemptions_on((app, name, service), targets, None);
+        if let Some(hold) = self.quota_hold((app, name, service), None, 1).filter(|_| preemptions.is_empty()) {
+            let rank = self.rank_of(app, name, service.priority, &slots);
+            return self.mark_held(app, name, slots.len(), rank, hold);
+        }
         for slot in slots {
             if let Some(to) = machines.get(&slot.slot) {
-                self.ask_alone(app, name, service, slot, *to, false);
+                let (_, victims) = preemptions.remove(to).unwrap_or_default();
+                self.ask_alone(app, name, service, slot, *to, Purpose::Place(victims));
             }
         }
     }
@@ -146,36 +153,31 @@ impl Brain {
         service: &ServiceSpec,
         slot: Slot,
         to: PeerId,
-        moves: bool,
+        purpose: Purpose,
     ) {
         let id = self.steward.next_auction(&mut self.cx);
         let asked = self.solicit_for(id, app, name, service, 1);
-        let priority = if moves { i32::MIN } else { asked.priority };
-        let solicit = Arc::new(Solicit { priority, ..asked });
+        let (solicit, moves) = match purpose {
+            Purpose::Place(victims) => (Arc::new(Solicit { victims, ..asked }), false),
+            Purpose::Move => (Arc::new(Solicit { priority: i32::MIN, ..asked }), true),
+        };
         self.cx.send(to, Message::Solicit(solicit.clone()));
         let revision = service.revision();
         let auction = Auction {
-            app: app.clone(),
-            service: name.to_string(),
-            revision,
             former: self.former_of(app, name, service, revision),
-            slots: vec![slot],
-            solicit,
-            wanted: 1,
-            asked: [to].into(),
-            next: Default::default(),
-            bids: BTreeMap::new(),
-            declines: BTreeMap::new(),
-            late: BTreeSet::new(),
-            begun_ms: self.cx.now().ms,
-            round_ms: self.cx.now().ms,
-            deadline_ms: self.cx.now().ms + BIDS_MS,
             alone: true,
-            over_others: false,
             moves,
+            ..new_auction(self.cx.now().ms, solicit, revision, vec![slot], [to].into())
         };
         self.steward.auctions.insert(id, auction);
     }
+}
+
+/// The reason why a single machine is solicited.
+pub(super) enum Purpose {
+    /// To place a task, for which a plan may name victims.
+    Place(Vec<ClaimId>),
+    Move,
 }
 
 /// The progress of a migration.

@@ -3,7 +3,9 @@
 //! - `assignment`: computes which peer stewards each app.
 //! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
 //! - `pacing`: limits the time that reconciliation takes.
-//! - `auctions`: solicits bids and sends awards.
+//! - `auctions`: solicits bids and decides auctions.
+//! - `awards`: sends awards and tracks them until their claims arrive.
+//! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
 //! - `penalties`: the machines that a slot prefers or avoids.
 //! - `unhealthy`: replaces unhealthy tasks.
@@ -16,12 +18,14 @@
 mod assignment;
 mod auctions;
 mod autoscale;
+mod awards;
 mod explain;
 mod migration;
 mod pacing;
 mod penalties;
 mod plan;
 mod prepare;
+mod quota;
 mod status;
 mod timers;
 mod unhealthy;
@@ -40,6 +44,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
+use crate::brain::shares::Hold;
 use crate::brain::state::State;
 use crate::effect::Effect;
 use crate::ledger::index::{Slots, Stewardship};
@@ -114,6 +119,8 @@ struct StewardedApp {
     waiting: BTreeMap<String, Waiting>,
     /// By service, the responses in the last auction that left tasks pending.
     answers: BTreeMap<String, AuctionResponses>,
+    /// By service and machine, the monotonic time until which plans to preempt avoid the machine, in ms.
+    refusals: BTreeMap<(String, PeerId), u64>,
     /// By service, the replacements that are being prepared.
     preparations: BTreeMap<String, prepare::Preparations>,
     /// By service, the unhealthy task that was stopped last.
@@ -144,6 +151,8 @@ pub(crate) struct Waiting {
     /// The position in the queue of pending services.
     pub(crate) rank: Rank,
     pub(crate) reasons: Vec<String>,
+    /// The quota that the tasks wait for, if they do not wait for capacity.
+    hold: Option<Hold>,
 }
 
 impl Waiting {

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Steward;
+use super::migration::Purpose;
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
@@ -161,13 +162,16 @@ impl Brain {
         }
         let Some(stewarded) = self.steward.stewarded.get(app) else { return Readiness::default() };
         let waiting = stewarded.waiting.get(name);
-        let mut readiness = Readiness { unplaced: waiting.is_some(), ..Readiness::default() };
+        let at_quota = waiting.is_some_and(|waiting| waiting.hold.is_some());
+        let mut readiness = Readiness { unplaced: waiting.is_some(), at_quota, ..Readiness::default() };
         let Some(all) = stewarded.preparations.get(name).filter(|all| all.revision == revision) else {
             return readiness;
         };
         for (slot, one) in &all.slots {
             let target = one.target.filter(|_| !self.awaits_other_service(app, one));
-            readiness.ready.extend(target.and_then(|target| target.ready).map(|place| (one.replaces, place)));
+            readiness
+                .ready
+                .extend(target.and_then(|target| target.ready).map(|place| (one.replaces, place || at_quota)));
             readiness.obstacles.extend(one.obstacle.clone().map(|obstacle| (slot.clone(), obstacle)));
         }
         if let (Some(waiting), Some((since_ms, tries))) = (waiting, all.crowded_since) {
@@ -375,7 +379,11 @@ impl Brain {
             let one = self.preparations_mut(app, name).and_then(|all| all.slots.get_mut(&slot.slot));
             let Some((machine, one)) = one.and_then(|one| Some((one.ready_on()?, one))) else { continue };
             (one.solicitations, one.used_ms) = (one.solicitations + 1, now);
-            self.ask_alone(app, name, service, slot, machine, false);
+            let (owner, replaces) = (one.owner, one.replaces);
+            let old = self.state.index().find(&owner, &replaces).map(|old| &*old.claim);
+            let mut preemptions = self.preemptions_on((app, name, service), [machine].into_iter(), old);
+            let (_, victims) = preemptions.remove(&machine).unwrap_or_default();
+            self.ask_alone(app, name, service, slot, machine, Purpose::Place(victims));
         }
     }
 

@@ -7,6 +7,7 @@ use crate::base::codec::encode;
 use crate::base::ids::{AppId, ChangeId, PeerId};
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
+use crate::brain::shares::Hold;
 use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
@@ -117,6 +118,7 @@ impl Brain {
                     priority: wanted.priority,
                     rank: waiting.rank,
                     reasons: waiting.reasons.clone(),
+                    at_limit: waiting.hold == Some(Hold::Limit),
                 })
             })
             .collect();

@@ -142,6 +142,9 @@ pub struct Pending {
     pub rank: Rank,
     /// The reasons that machines gave for declining, most frequent first.
     pub reasons: Vec<String>,
+    /// Whether the tasks wait for room under their namespace's limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub at_limit: bool,
 }
 
 /// One claim and its owner.

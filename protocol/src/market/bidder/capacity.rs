@@ -9,7 +9,7 @@ use crate::base::time::Now;
 use crate::model::container::unallowed;
 use crate::model::resources::CPU_MILLIS;
 use crate::model::{Claim, ClaimState, Resources, ServiceRef, constraint};
-use crate::placement::preemption::{self, is_preemptible, victims};
+use crate::placement::preemption::{self, outranks, victims};
 use crate::placement::score::{Demand, FreeResources, place};
 use crate::wire::market::{DeclineReason, Solicit, full};
 
@@ -142,7 +142,8 @@ impl Bidder {
             let claim = &mine.claim;
             // A claim that is still waiting for its own victims has no capacity to release yet.
             let has_room = !self.successors.contains(&claim.id) && !spoken_for.contains(&claim.id);
-            claim.state < ClaimState::Stopping && !mine.once && is_preemptible(claim, solicit.priority) && has_room
+            let is_lower = outranks(&solicit.app.namespace, solicit.priority, claim);
+            claim.state < ClaimState::Stopping && !mine.once && is_lower && has_room
         };
         let mut preemptible: Vec<&Claim> = self.claims.values().filter(preemptible).map(|mine| &mine.claim).collect();
         let mut whole: Option<Reservation> = None;

@@ -4,10 +4,10 @@
 //! services from taking it.
 
 use super::{Bidder, Images, LocalClaim};
-use crate::base::ids::{ClaimId, PeerId, TaskId};
+use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::Now;
 use crate::model::{Claim, ClaimState, Resources};
-use crate::placement::preemption::is_preemptible;
+use crate::placement::preemption::outranks;
 use crate::wire::market::{DeclineReason, Solicit, full};
 
 /// Maximum number of other services' claims whose resources one replacement may use.
@@ -76,6 +76,16 @@ impl Bidder {
         Some(after)
     }
 
+    /// Earmarks resources that a plan has found.
+    pub(crate) fn set_earmark(&mut self, task: &TaskId, replaces: ClaimId, need: Resources) {
+        self.earmarks.insert(task.clone(), Earmark { need, replaces });
+    }
+
+    /// Whether capacity is earmarked for a task of this service.
+    pub(crate) fn has_earmark(&self, app: &AppId, service: &str) -> bool {
+        self.earmarks.keys().any(|task| task.app == *app && task.service == service)
+    }
+
     /// Releases the earmark of a task.
     pub(crate) fn release_earmark(&mut self, task: &TaskId) {
         self.earmarks.remove(task);
@@ -139,7 +149,7 @@ impl Bidder {
                 && !mine.once
                 && !is_own
                 && others.iter().all(|other| other.id != mine.claim.id)
-                && is_preemptible(&mine.claim, solicit.priority)
+                && outranks(&solicit.app.namespace, solicit.priority, &mine.claim)
         };
         self.claims.values().filter(is_victim).for_each(|victim| taken.sub(&victim.claim.need));
         bind(&taken).ok_or_else(|| DeclineReason::Full(self.capacity.lacks(&taken, &solicit.need).unwrap_or_default()))

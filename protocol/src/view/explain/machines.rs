@@ -57,7 +57,10 @@ impl View<'_> {
             }
             let why = match self.brain.passed_over(app, peer, machine, spec, has) {
                 Some(passed_over) => self.passed_over_words(peer, passed_over),
-                None => self.answer_words(app, peer, machine, &need, attempts),
+                None => match &attempts.quota {
+                    Some(text) => declined(DeclineReason::Quota(text.clone())),
+                    None => self.answer_words(app, peer, machine, &need, attempts),
+                },
             };
             let free_of = |dimension: &str| machine.capacity.free(self.brain.index().used(peer), dimension);
             let why = match why {
@@ -182,6 +185,7 @@ fn declined(reason: DeclineReason) -> Why {
         DeclineReason::Apart(other) => say("apart", format!("runs a task of {other}, which apart_from excludes")),
         DeclineReason::Volume { .. } => say("volume", reason.to_string()),
         DeclineReason::Queued => say("queued", reason.to_string()),
+        DeclineReason::Quota(text) => say("quota", text),
         DeclineReason::Rights(shortfall) => {
             let (code, text) = super::rights::describe(&shortfall);
             say(code, text)

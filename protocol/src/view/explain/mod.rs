@@ -2,10 +2,10 @@
 //!
 //! This module makes no decisions. It describes the results of the steward's machine filter, of its last auction and of
 //! reconciliation. `tasks` covers each slot, `machines` each machine, `volumes` the queries about volumes and secrets,
-//! and `format` the units.
+//! and `quota` the namespace's share.
 
-mod format;
 mod machines;
+mod quota;
 mod rights;
 mod tasks;
 mod volumes;
@@ -13,9 +13,10 @@ mod volumes;
 use crate::api::{Explanation, ServiceExplained};
 use crate::base::ids::{AppId, PeerId};
 use crate::ledger::Document;
+use crate::model::format;
 use crate::view::View;
 
-pub(crate) use format::{amount, of};
+pub(crate) use crate::model::format::{amount, of};
 pub use volumes::{NoVolume, VolumeAt};
 
 /// The maximum number of tasks that are listed per service.
@@ -116,6 +117,9 @@ impl View<'_> {
         told.steward.extend(self.explain_health(app, name, spec, slot));
         told.steward.extend(self.explain_autoscale(app, name).filter(|_| slot.is_none()));
         if placeless > 0 {
+            if attempts.quota.is_none() {
+                told.steward.extend(self.explain_share(&app.namespace, spec));
+            }
             told.machines = self.explain_machines(app, spec, &attempts);
         }
         told

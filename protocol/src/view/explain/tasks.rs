@@ -153,6 +153,7 @@ impl View<'_> {
             );
         }
         match attempts.waiting {
+            _ if attempts.quota.is_some() => "the quota of its namespace does not allow it yet".into(),
             Some(_) if attempts.plan.together => "its gang must start together, and not all of its tasks fit".into(),
             Some(_) => "no machine accepts it".into(),
             None => "queued for placement".into(),

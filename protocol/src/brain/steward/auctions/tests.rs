@@ -1,15 +1,17 @@
 //! Tests of auctions, awards and the rank of pending tasks.
 
 use super::*;
-use crate::base::ids::{ChangeId, ClaimId, TaskId};
+use crate::base::ids::{BidId, ChangeId, ClaimId, TaskId};
 use crate::base::time::Now;
 use crate::brain::context::Urgency;
 use crate::brain::steward::StewardedApp;
 use crate::brain::test_support::{app, founder, machine};
 use crate::ledger::Edit;
-use crate::membership::Member;
+use crate::market::auction::Outstanding;
+use crate::membership::{Member, State};
 use crate::model::{AppSpec, Claim, Placement, Restart};
 use crate::placement::preemption::Cost;
+use crate::wire::market::{Award, AwardResult, NackReason};
 
 #[test]
 fn award_that_may_always_be_rejected_is_retried_with_a_delay() {

@@ -11,7 +11,7 @@ use crate::market::auction::free_share;
 use crate::market::reasons::FilterReason;
 use crate::model::app::registry_of;
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
-use crate::placement::preemption::is_preemptible;
+use crate::placement::preemption::outranks;
 use crate::steward::readiness::Obstacle;
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::DeclineReason;
@@ -70,6 +70,12 @@ impl Brain {
         let holders = index.image_name(&service.image).and_then(|image| index.images.get(image));
         let is_obtainable = service.image == HOST_IMAGE || holders.is_some() || registry_of(&service.image).is_some();
         let old = index.find(&one.owner, &one.replaces).filter(|_| is_active(one));
+        let growing = others().filter(|other| other.target.is_some() && is_active(other)).count() as u32;
+        if let Some(text) = self.replacement_hold((app, name, service), old, growing) {
+            return Err(Obstacle { text, is_failure: false });
+        }
+        // The machines that lack nothing but capacity.
+        let mut full = Vec::new();
         let mut reasons: BTreeMap<String, u32> = BTreeMap::new();
         let mut ranked = Vec::new();
         for peer in self.cluster.members().live().filter(|peer| only.is_none_or(|only| only == *peer)) {
@@ -84,14 +90,15 @@ impl Brain {
                 (None, None) if !is_obtainable && !self.state.supports(&peer, PROTOCOL_SAFETY) => {
                     Err(DeclineReason::NoImage(service.image.clone()).to_string())
                 }
-                (None, None) => self.fit(&peer, machine, service, old).or_else(|reason| {
+                (None, None) => self.fit(app, &peer, machine, service, old).or_else(|reason| {
+                    full.push((peer, 1));
                     let Some(ids) = outgoing.get(&peer) else { return Err(reason.to_string()) };
                     let mut freed = old.cloned().unwrap_or_default();
                     let entries = ids.iter().filter_map(|id| index.find(&peer, id));
                     entries
                         .filter(|entry| !entry.claim.state.has_ended())
                         .for_each(|entry| freed.add(&entry.claim.need));
-                    let fit = self.fit(&peer, machine, service, Some(&freed));
+                    let fit = self.fit(app, &peer, machine, service, Some(&freed));
                     fit.map(|_| Fit::ByExchange).map_err(|_| reason.to_string())
                 }),
             };
@@ -102,7 +109,7 @@ impl Brain {
                     let free = Reverse(free_share(&machine.capacity, index.used(&peer)));
                     let most = service.placement.max_per_machine;
                     let in_place = old.is_some()
-                        && (most > 0 && count + 1 >= most || self.fit(&peer, machine, service, None).is_err());
+                        && (most > 0 && count + 1 >= most || self.fit(app, &peer, machine, service, None).is_err());
                     let rank = (fit, crowd.at(&peer, &machine.labels), peer != one.owner, !has_image, free);
                     ranked.push((rank, peer, in_place));
                 }
@@ -113,13 +120,19 @@ impl Brain {
                 Ok(Candidate { machine, in_place: true, after: outgoing.get(&machine).cloned().unwrap_or_default() })
             }
             Some((_, machine, in_place)) => Ok(Candidate { machine, in_place, after: Vec::new() }),
-            None => Err(self.obstacle(one, reasons)),
+            None => {
+                let plan = self.preemptions((app, name, service), (1, false), &full, old.map(|old| &*old.claim));
+                let machine = plan.into_keys().next().filter(|_| one.may_ask_another());
+                let candidate = |machine| Candidate { machine, in_place: machine == one.owner, after: Vec::new() };
+                machine.map(candidate).ok_or_else(|| self.obstacle(one, reasons))
+            }
         }
     }
 
     /// Checks the ledger for capacity on a machine, not counting the resources `without`.
     fn fit(
         &self,
+        app: &AppId,
         peer: &PeerId,
         machine: &Machine,
         service: &ServiceSpec,
@@ -135,7 +148,8 @@ impl Brain {
             return Ok(Fit::Free);
         }
         let claims = self.state.index().claims_of(peer);
-        let victims = claims.filter(|claim| !claim.state.has_ended() && is_preemptible(claim, service.priority));
+        let victims =
+            claims.filter(|claim| !claim.state.has_ended() && outranks(&app.namespace, service.priority, claim));
         victims.for_each(|victim| used.sub(&victim.need));
         machine.capacity.lacks(&used, &need).map_or(Ok(Fit::ByPreemption), |lacks| Err(DeclineReason::Full(lacks)))
     }

@@ -28,6 +28,14 @@ pub(crate) fn amount(name: &str, amount: u64) -> String {
     }
 }
 
+/// Formats an amount in a dimension of quotas, where all GPUs count together: `2.5 GPUs`.
+pub(crate) fn quota_amount(name: &str, n: u64) -> String {
+    match name {
+        GPU_SHARE => format!("{} GPU{}", thousandths(n), if n == GPU_WHOLE { "" } else { "s" }),
+        other => amount(other, n),
+    }
+}
+
 /// Formats an amount with its resource: `1.5 GiB of memory`, `2 GPUs`, `3 of licence`.
 pub(crate) fn of(name: &str, n: u64) -> String {
     match name {

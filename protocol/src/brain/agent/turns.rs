@@ -1,0 +1,160 @@
+//! Divides this machine's free capacity among namespaces: those below their guarantee first, then by weighted dominant
+//! share, and within a namespace in queue order.
+//!
+//! Only services that could use the capacity take part, so a namespace that cannot use it keeps it from no other.
+
+use super::offers::{CANDIDATES_MAX, OFFERS_MAX};
+use crate::base::injected_bug::InjectedBug;
+use crate::brain::Brain;
+use crate::ledger::index::{Pending, Queued};
+use crate::membership::State;
+use crate::model::Resources;
+use crate::model::namespace::quota_amounts;
+use crate::placement::shares::{Contender, Headroom, Shares, Turn};
+use crate::wire::market::Solicit;
+
+/// The minimum number of entries that are examined in a namespace's queue.
+const ENTRIES_MIN: usize = 4;
+/// With more waiting namespaces than this, their order is reused for [`ORDER_MS`].
+const SORTED_MAX: usize = 16;
+const ORDER_MS: u64 = 50;
+/// The delay before capacity from a released offer goes to the next service, in ms. The steward that released it may
+/// be about to solicit it.
+const RELEASED_MS: u64 = 100;
+
+/// The order of the namespaces that have pending services.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    order: Vec<String>,
+    sorted_ms: u64,
+    /// The monotonic time at which free capacity is offered again, in ms.
+    pub(super) again_ms: Option<u64>,
+}
+
+impl Brain {
+    /// Offers free capacity to the pending services whose turn it is. Returns the number of tasks that are left for the
+    /// solicitation, if one is given and others compete with it.
+    pub(super) fn offer_in_turn(&mut self, before: Option<&Solicit>) -> Option<u32> {
+        if before.is_some_and(|solicit| !solicit.victims.is_empty() || self.is_prepared(solicit)) {
+            return None;
+        }
+        let taken = self.agent.bidder.unavailable();
+        let wanted = before.map(|solicit| self.agent.bidder.capacity.copies(&taken, &solicit.need, solicit.count));
+        if wanted == Some(0) {
+            // The solicitation takes no free capacity.
+            return None;
+        }
+        self.sort_namespaces();
+        let shares = self.shares()?;
+        let (mut entries, mut contenders): (Vec<Option<&Queued>>, Vec<Contender<'_>>) =
+            self.contenders(shares, &taken, before).into_iter().map(|(entry, one)| (Some(entry), one)).unzip();
+        if contenders.is_empty() {
+            return None;
+        }
+        let free = Headroom::under(&quota_amounts(&self.agent.bidder.capacity), &quota_amounts(&taken));
+        if let (Some(solicit), Some(count)) = (before, wanted) {
+            let namespace = solicit.app.namespace.as_str();
+            let is_behind = |(rank, app, ..): &Queued| app.namespace == namespace && *rank >= solicit.rank;
+            let at = entries.iter().flatten().position(|entry| is_behind(entry)).unwrap_or(entries.len());
+            entries.insert(at, None);
+            contenders.insert(at, Contender { namespace, amounts: quota_amounts(&solicit.need), count });
+        }
+        let counts = shares.divide(free, &contenders);
+        let left = entries.iter().position(Option::is_none).map(|at| counts[at]);
+        if left.is_some() && left == wanted {
+            return None;
+        }
+        let offers = entries.into_iter().zip(counts).filter(|(_, count)| *count > 0);
+        let offers: Vec<(Queued, u32)> = offers.filter_map(|(entry, count)| Some((entry?.clone(), count))).collect();
+        if offers.is_empty() {
+            return None;
+        }
+        for (entry, count) in offers {
+            if self.has_open_bid(&entry) {
+                continue;
+            }
+            self.pause_offers(entry.1.clone(), entry.2.clone());
+            if !self.make_offer(entry, count) {
+                // This machine declines the service for a reason of its own, so the others go ahead.
+                self.offer_again_soon();
+            }
+        }
+        left
+    }
+
+    /// Offers the free capacity again shortly, if namespaces compete for it.
+    pub(super) fn offer_again_soon(&mut self) {
+        if self.shares().is_some() {
+            self.agent.turns.again_ms.get_or_insert(self.cx.now().ms + RELEASED_MS);
+        }
+    }
+
+    /// The turn of a solicitation's namespace.
+    pub(super) fn turn_of(&self, solicit: &Solicit) -> Option<Turn> {
+        let shares = self.shares()?;
+        let account = shares.account(&solicit.app.namespace);
+        Some(shares.turn(account, &account.active, &quota_amounts(&solicit.need)))
+    }
+
+    fn sort_namespaces(&mut self) {
+        let (now, turns, waiting) = (self.cx.now().ms, &self.agent.turns, self.state.index().queues.namespaces());
+        let is_recent = waiting.len() > SORTED_MAX && now < turns.sorted_ms + ORDER_MS;
+        let Some(shares) = self.shares().filter(|_| !is_recent) else { return };
+        let mut order: Vec<String> = waiting.cloned().collect();
+        let entries = order.iter().flat_map(|namespace| self.state.index().queues.of(namespace).take(ENTRIES_MIN));
+        let is_left_behind = |(.., steward): &&Queued| self.cluster.members().state(steward) > State::Suspect;
+        let left_behind: Vec<Queued> = entries.filter(is_left_behind).cloned().collect();
+        order.sort_by_cached_key(|namespace| {
+            let first = self.pending_in(namespace, ENTRIES_MIN).next();
+            let amounts = first.map(|(_, pending)| quota_amounts(&pending.need)).unwrap_or_default();
+            let account = shares.account(namespace);
+            shares.turn(account, &account.active, &amounts)
+        });
+        (self.agent.turns.order, self.agent.turns.sorted_ms) = (order, now);
+        self.state.park_pending(left_behind);
+    }
+
+    /// The first pending services that could use this machine's free capacity, except that of the solicitation.
+    fn contenders<'a>(
+        &'a self,
+        shares: &Shares,
+        taken: &Resources,
+        before: Option<&Solicit>,
+    ) -> Vec<(&'a Queued, Contender<'a>)> {
+        let order = &self.agent.turns.order;
+        let each = ENTRIES_MIN.max(CANDIDATES_MAX / order.len().max(1));
+        let per_namespace = (OFFERS_MAX / order.len().max(1)).max(1);
+        let contender = |(entry, pending): (&'a Queued, &'a Pending)| {
+            let (_, app, service, _) = entry;
+            let is_own = before.is_some_and(|solicit| solicit.app == *app && solicit.service == *service);
+            let count = if is_own { 0 } else { self.usable_copies(shares, taken, entry, pending) };
+            (count > 0)
+                .then(|| (entry, Contender { namespace: &app.namespace, amounts: quota_amounts(&pending.need), count }))
+        };
+        let namespaces = order.iter().take(CANDIDATES_MAX / ENTRIES_MIN);
+        let all = namespaces.flat_map(|name| self.pending_in(name, each).filter_map(&contender).take(per_namespace));
+        all.take(OFFERS_MAX).collect()
+    }
+
+    /// The number of a pending service's tasks that this machine could start now.
+    fn usable_copies(&self, shares: &Shares, taken: &Resources, entry: &Queued, pending: &Pending) -> u32 {
+        let (_, app, service, _) = entry;
+        let (account, amounts) = (shares.account(&app.namespace), quota_amounts(&pending.need));
+        let limit = Headroom::under(&account.quota.limit, &account.held).copies(&amounts);
+        let count = self.agent.bidder.capacity.copies(taken, &pending.need, pending.count.min(limit));
+        if count == 0 || self.agent.offered.contains_key(&(app.clone(), service.clone())) && !self.has_open_bid(entry) {
+            return 0;
+        }
+        let spec = self.state.documents().get(app).and_then(|document| document.spec.services.get(service));
+        let (Some(spec), Some(machine)) = (spec, self.state.index().machines.get(&self.cx.me())) else { return 0 };
+        if self.passed_over(app, &self.cx.me(), machine, spec, 0).is_some() || self.cx.has(InjectedBug::IgnoreShares) {
+            return 0;
+        }
+        if spec.runs_once() { count.min(shares.pinned_headroom(account).copies(&amounts)) } else { count }
+    }
+
+    /// Whether this machine has bid for a service and awaits the steward's decision.
+    fn has_open_bid(&self, (_, app, service, _): &Queued) -> bool {
+        self.agent.bidder.reservations().any(|bid| bid.app == *app && bid.service == *service)
+    }
+}
