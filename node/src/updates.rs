@@ -8,7 +8,7 @@ const RECENT_MAX: usize = 64;
 /// The state that a change may have affected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Only these apps.
+    /// Only these apps, by [qualified](rialto_protocol::model::namespace::qualify) name.
     Apps(BTreeSet<String>),
     /// Everything: machines have changed, which affects how their tasks are shown.
     Everything,

@@ -128,7 +128,8 @@ impl BadInput {
     }
 }
 
-/// An event for users. `subject` is the name of an app, a task or a machine.
+/// An event for users. `subject` is the name of an app, a task or a machine. Outside the default namespace it is
+/// qualified with [`crate::view::View::event_source`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The event kind, such as `deployed`, `placed`, `exited`, `lost`, `overlap` or `down`.

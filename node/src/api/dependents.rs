@@ -32,7 +32,7 @@ pub async fn list(
         ObjectKind::Image => Ok(view.image_dependents(&name)),
         ObjectKind::Login => Ok(view.login_dependents(&name)),
         ObjectKind::Machine => Ok(view.machine_dependents(&removal_target(view, &name, force)?.0)),
-        ObjectKind::Secret if view.secret(&name).is_none() => Ok(Dependents::default()),
+        ObjectKind::Secret if !view.has_secret(&name) => Ok(Dependents::default()),
         ObjectKind::Secret => Ok(view.secret_dependents(&name)),
         ObjectKind::Volume => {
             Ok(view.volume_dependents(&super::volumes::select(view, &name, machine.as_deref())?.volume.id))

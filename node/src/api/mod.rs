@@ -16,6 +16,7 @@
 //! | `routes` | The route table, with the access that each route needs |
 //! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
 //! | `tokens` | Users' tokens |
+//! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
 //! | `images` | Image import, pull and transfer; registry credentials |
@@ -32,6 +33,7 @@ mod images;
 mod locks;
 mod routes;
 mod secrets;
+mod shared;
 mod tasks;
 mod tokens;
 mod volumes;
@@ -45,13 +47,9 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::{Json, Router};
-use rialto_protocol::api::{Envelope, ErrorCode};
+use rialto_protocol::api::Envelope;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::effect::Reply;
-use rialto_protocol::event::Request as BrainRequest;
-use rialto_protocol::view::View;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::executor::images::PullElection;
@@ -86,11 +84,9 @@ pub use tokens::with_token_signer;
 use http::auth::Authenticator;
 use http::authorize::Authorizer;
 use http::caller::{Caller, OnBehalf};
+use http::followers::Followers;
 use http::validity::Validity;
 use tasks::watch::Watches;
-
-/// Maximum number of concurrent streaming or waiting requests on one peer.
-const FOLLOWERS_MAX: usize = 256;
 
 /// The API's dependencies, provided by the peer.
 pub struct State {
@@ -132,7 +128,7 @@ struct Api {
     state: State,
     watches: Watches,
     validity: Arc<Validity>,
-    followers: Arc<Semaphore>,
+    followers: Followers,
 }
 
 impl std::ops::Deref for Api {
@@ -144,32 +140,11 @@ impl std::ops::Deref for Api {
 }
 
 impl Api {
-    /// Builds a response from the brain's current view.
-    async fn answer<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
-    ) -> Result<Json<Envelope<T>>, Problem> {
-        let answer = self.handle.read(move |brain, now| {
-            let view = brain.view(now);
-            read(view).map(|data| Envelope { as_of: now.wall, members_seen: view.members_seen(), data })
-        });
-        answer.await.unwrap_or_else(|| Err(Problem::going_down())).map(Json)
-    }
-
-    /// Reserves a slot for a streaming or waiting request.
-    fn follower(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        let full = |_| {
-            Problem::new(
-                ErrorCode::Busy,
-                format!("this peer is at its limit of {FOLLOWERS_MAX} streaming or waiting requests; try again later"),
-            )
-        };
-        self.followers.clone().try_acquire_owned().map_err(full)
-    }
-
     /// Wraps data that is already known in a response.
     async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Envelope<T>>, Problem> {
-        self.answer(move |_| Ok(data)).await
+        let seen = self.handle.read(|brain, now| (now.wall, brain.view(now).members_seen()));
+        let (as_of, members_seen) = seen.await.ok_or_else(Problem::going_down)?;
+        Ok(Json(Envelope { as_of, members_seen, data }))
     }
 }
 
@@ -191,21 +166,6 @@ impl Shared {
     /// Completes with the reason when the caller's token or task ends.
     async fn caller_ended(&self) -> Problem {
         http::lifetime::ended(&self.caller, &self.validity).await
-    }
-
-    /// Builds a response from the brain's current view of the caller's namespace.
-    async fn answer<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
-    ) -> Result<Json<Envelope<T>>, Problem> {
-        let caller = self.caller.clone();
-        self.api.answer(move |view| read(view.in_namespace(&caller.scope.namespace))).await
-    }
-
-    /// Sends a request to the brain in the caller's name and waits for the reply.
-    async fn request(&self, request: BrainRequest) -> Result<Reply, Problem> {
-        let scoped = BrainRequest::Scoped { scope: self.caller.scope.clone(), request: Box::new(request) };
-        Ok(self.handle.request(scoped).await?)
     }
 }
 
@@ -231,12 +191,7 @@ pub fn router(state: State) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
-    let api = Arc::new(Api {
-        state,
-        watches,
-        validity: validity.clone(),
-        followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
-    });
+    let api = Arc::new(Api { state, watches, validity: validity.clone(), followers: Followers::default() });
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, rules) = routes::build(&api);
     let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });

@@ -6,16 +6,23 @@ use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
 use rialto_protocol::effect::RequestError;
+use rialto_protocol::model::access::Scope;
+use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
 use super::Shared;
 use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment};
 
-/// Encrypts and stores secrets.
+/// Encrypts and stores secrets. Names are [qualified](qualify) with their namespace.
 pub trait SecretStore: Send + Sync + 'static {
     /// Sets a secret, or removes it if `value` is `None`. Returns `false` if nothing changed.
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>>;
+
+    /// Like [`SecretStore::put`], and names the user in an event.
+    fn put_as(&self, _by: Scope, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>> {
+        self.put(name, value)
+    }
 
     /// Decrypts a secret, for a backup or a comparison. Returns `None` if it is not set.
     fn read(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, RequestError>> {
@@ -33,8 +40,8 @@ pub async fn set(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    check(&name)?;
-    let changed = api.secrets.put(name.clone(), Some(value_of(&body)?)).await?;
+    let stored = stored_name(&api, &name)?;
+    let changed = api.secrets.put_as(api.caller.scope.clone(), stored, Some(value_of(&body)?)).await?;
     api.answer_with(SecretSet { name, changed }).await
 }
 
@@ -45,10 +52,10 @@ pub async fn compare(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    check(&name)?;
+    let stored = stored_name(&api, &name)?;
     let value = value_of(&body)?;
     // Setting a secret replaces a value that cannot be read.
-    let changed = api.secrets.read(name.clone()).await.ok().flatten() != Some(value);
+    let changed = api.secrets.read(stored).await.ok().flatten() != Some(value);
     api.answer_with(SecretSet { name, changed }).await
 }
 
@@ -62,8 +69,8 @@ pub async fn remove(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
-    check(&name)?;
-    let changed = api.secrets.put(name.clone(), None).await?;
+    let stored = stored_name(&api, &name)?;
+    let changed = api.secrets.put_as(api.caller.scope.clone(), stored, None).await?;
     api.answer_with(SecretSet { name, changed }).await
 }
 
@@ -77,6 +84,10 @@ fn value_of(body: &SecretBody) -> Result<Vec<u8>, Problem> {
     Ok(value)
 }
 
-fn check(name: &str) -> Result<(), Problem> {
-    whole_name_fault(name).map_or(Ok(()), |fault| Err(Problem::invalid(fault).at("name")))
+/// Validates the name of a secret in the caller's namespace, and returns the name under which it is stored.
+fn stored_name(api: &Shared, name: &str) -> Result<String, Problem> {
+    match whole_name_fault(name) {
+        Some(fault) => Err(Problem::invalid(fault).at("name")),
+        None => Ok(qualify(api.namespace(), name)),
+    }
 }

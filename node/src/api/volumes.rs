@@ -11,17 +11,18 @@ use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeRow, Volumes};
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event;
+use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::explain::{NoVolume, VolumeAt};
 use rialto_protocol::view::{Eligible, View};
 use serde::Deserialize;
 use tokio::time::timeout;
 
+use super::Shared;
 use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment, switch};
 use super::http::forward::Duplex;
 use super::http::principal::Identity;
 use super::tasks::sessions::{bridge, require_upgrade, session_at};
-use super::{Api, Shared};
 
 /// The size is omitted if measuring takes longer than this.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,8 +62,8 @@ pub async fn one(
         }
     }
     let id = at.volume.id.hex();
-    let rows = api.handle.read(move |brain, now| brain.view(now).volumes());
-    let rows = rows.await.ok_or_else(Problem::going_down)?;
+    let rows = api.read(move |view| view.volumes());
+    let rows = rows.await?;
     let row = rows.into_iter().find(|row| row.id == id);
     let mut row: VolumeRow = row.ok_or_else(|| Problem::not_found(format!("volume {name}")))?;
     if at.owner == api.me {
@@ -82,10 +83,10 @@ pub async fn make(
     extract::Json(VolumeBody { name, machine }): extract::Json<VolumeBody>,
 ) -> Result<Response, Problem> {
     let asked = machine.unwrap_or_else(|| api.me.hex());
-    let found = api.handle.read(move |brain, now| brain.view(now).find_machine(&asked, Eligible::Up));
-    let (peer, row) = found.await.ok_or_else(Problem::going_down)??;
+    let found = api.read(move |view| view.find_machine(&asked, Eligible::Up));
+    let (peer, row) = found.await??;
     if peer == api.me {
-        return match api.handle.request(event::Request::VolumeMake { name: name.clone() }).await? {
+        return match api.request(event::Request::VolumeMake { name: name.clone() }).await? {
             Reply::Volume(volume) => row_of(&api, &volume.id).await,
             _ => Err(Problem::new(ErrorCode::Internal, "unexpected internal reply to the volume request")),
         };
@@ -97,7 +98,7 @@ pub async fn make(
     send(&api, peer, &row.name, request.map_err(|error| Problem::invalid(error.to_string()))?).await
 }
 
-async fn row_of(api: &Api, id: &VolumeId) -> Result<Response, Problem> {
+async fn row_of(api: &Shared, id: &VolumeId) -> Result<Response, Problem> {
     let id = id.hex();
     let row = move |rows: Vec<VolumeRow>| rows.into_iter().find(|row| row.id == id);
     let missing = || Problem::not_found("the volume");
@@ -141,9 +142,9 @@ pub async fn remove(
     let wrong = |error| Problem::new(ErrorCode::Internal, format!("cannot delete the volume's data: {error}"));
     // The peer may crash between removing the record and deleting the data. The mark lets the next start finish.
     api.containers.mark_volume(id, true).await.map_err(wrong)?;
-    if let Err(refused) = api.handle.request(event::Request::VolumeRemove { id, force: which.force }).await {
+    if let Err(refused) = api.request(event::Request::VolumeRemove { id, force: which.force }).await {
         api.containers.mark_volume(id, false).await.map_err(wrong)?;
-        return Err(refused.into());
+        return Err(refused);
     }
     if let Ok(deleted) = timeout(DELETE_TIMEOUT, api.containers.remove_volume(id)).await {
         deleted.map_err(wrong)?;
@@ -169,20 +170,20 @@ pub async fn release(
             .at("volume")
             .hint("list volumes with 'rialto volume ls'"));
     }
-    api.handle.request(event::Request::VolumeRelease { name: at.volume.name }).await?;
+    api.request(event::Request::VolumeRelease { name: unqualify(&at.volume.name).1.into() }).await?;
     row_of(&api, &at.volume.id).await
 }
 
 /// Finds a volume that awaits its data after the cluster was restored.
-async fn awaited(api: &Api, name: &str) -> Result<Option<VolumeRow>, Problem> {
+async fn awaited(api: &Shared, name: &str) -> Result<Option<VolumeRow>, Problem> {
     let name = name.to_string();
-    api.handle.read(move |brain, now| brain.view(now).awaited_volume(&name)).await.ok_or_else(Problem::going_down)
+    api.read(move |view| view.awaited_volume(&name)).await
 }
 
 /// Lets the tasks of an awaited volume start.
-async fn end_wait(api: &Api, identity: Identity, row: VolumeRow) -> Result<Response, Problem> {
+async fn end_wait(api: &Shared, identity: Identity, row: VolumeRow) -> Result<Response, Problem> {
     identity.require_client()?;
-    api.handle.request(event::Request::VolumeRelease { name: row.name.clone() }).await?;
+    api.request(event::Request::VolumeRelease { name: row.name.clone() }).await?;
     Ok(api.answer_with(row).await?.into_response())
 }
 
@@ -208,24 +209,24 @@ pub async fn copy(
 }
 
 /// Opens a copy session on a local volume. The serving process decides whether writing is allowed.
-async fn here(api: &Api, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
+async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let id = at.volume.id;
-    let user = api.handle.read(move |brain, now| brain.view(now).volume_user(&id));
-    let user = user.await.ok_or_else(Problem::going_down)?;
+    let user = api.read(move |view| view.volume_user(&id));
+    let user = user.await?;
     let opened = api.containers.copy_volume(&at.volume, user).await;
     opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot open the volume: {error}")))
 }
 
-async fn open_remote(api: &Api, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
+async fn open_remote(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
     let path = format!("/v1/volumes/{}/copy?machine={}", at.volume.id.hex(), at.owner.hex());
     session_at(api, at.owner, path, |why| unreachable(&at.machine, why)).await
 }
 
 /// Finds a volume by name or id.
-async fn find(api: &Api, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
+async fn find(api: &Shared, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
     let (asked, machine) = (name.to_string(), machine.map(str::to_string));
-    let found = api.handle.read(move |brain, now| select(brain.view(now), &asked, machine.as_deref()));
-    found.await.ok_or_else(Problem::going_down)?
+    let found = api.read(move |view| select(view, &asked, machine.as_deref()));
+    found.await?
 }
 
 /// Selects a volume by name or id, on one machine if that is given.
@@ -250,19 +251,19 @@ impl From<NoVolume> for Problem {
 }
 
 /// Rejects a peer's request for a remote volume. A peer's request is never forwarded again.
-fn reject_if_forwarded(api: &Api, identity: Identity, name: &str) -> Result<(), Problem> {
+fn reject_if_forwarded(api: &Shared, identity: Identity, name: &str) -> Result<(), Problem> {
     match identity {
         Identity::Peer(_) => Err(Problem::not_found(format!("local volume {name}")).at(&api.machine)),
         _ => Ok(()),
     }
 }
 
-async fn ask(api: &Api, at: &VolumeAt, method: Method, path: String) -> Result<Response, Problem> {
+async fn ask(api: &Shared, at: &VolumeAt, method: Method, path: String) -> Result<Response, Problem> {
     let request = Request::builder().method(method).uri(path).body(Body::empty());
     send(api, at.owner, &at.machine, request.map_err(|error| Problem::invalid(error.to_string()))?).await
 }
 
-async fn send(api: &Api, peer: PeerId, machine: &str, request: Request) -> Result<Response, Problem> {
+async fn send(api: &Shared, peer: PeerId, machine: &str, request: Request) -> Result<Response, Problem> {
     api.peers.call(peer, request).await.map_err(|error| unreachable(machine, error))
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use rialto_protocol::base::ids::AppId;
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
+use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::{Effect, Event};
 
 use super::{Driver, Ended, clock};
@@ -14,7 +15,7 @@ use crate::updates::Scope;
 fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
     match machines {
         true => Scope::Everything,
-        false => Scope::Apps(apps.into_iter().map(|app| app.name).collect()),
+        false => Scope::Apps(apps.iter().map(|app| qualify(&app.namespace, &app.name)).collect()),
     }
 }
 

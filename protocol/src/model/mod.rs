@@ -4,7 +4,7 @@
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`].
 //! - Actual state: [`machine`], [`listeners`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - Resources: [`resources`], [`network`], [`volume`] and [`secret`].
-//! - Tenancy: [`namespace`], [`policy`] and [`access`].
+//! - Tenancy: [`namespace`], [`policy`], [`access`] and [`pool`].
 //! - Queue order: [`rank`].
 //! - Units in messages: `format`.
 
@@ -26,6 +26,7 @@ pub mod namespace;
 pub mod network;
 pub mod placement;
 pub mod policy;
+pub mod pool;
 pub mod rank;
 pub mod resources;
 pub mod rollout;

@@ -137,6 +137,19 @@ pub fn unqualify(stored: &str) -> (&str, &str) {
     stored.split_once(SEPARATOR).unwrap_or((NAMESPACE, stored))
 }
 
+/// Returns an error message if `stored` is not a result of [`qualify`], or if `fault` rejects the name in it.
+pub(crate) fn stored_fault(stored: &str, fault: impl Fn(&str) -> Option<String>) -> Option<String> {
+    match unqualify(stored) {
+        (NAMESPACE, _) => fault(stored),
+        (namespace, name) => namespace_fault(namespace).or_else(|| fault(name)),
+    }
+}
+
+/// The start of a command that acts on a namespace, for a message.
+pub fn cli_for(namespace: &str) -> String {
+    if namespace == NAMESPACE { "rialto".into() } else { format!("rialto --namespace {namespace}") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

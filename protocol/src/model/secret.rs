@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{KeyId, PeerId};
+use crate::model::namespace::stored_fault;
 use crate::model::tls::RootName;
 use crate::model::volume::{SECRET_BYTES_MAX, STAMP_MS_MAX, whole_name_fault};
 
@@ -38,7 +39,7 @@ impl Secret {
     pub fn fault(&self) -> Option<String> {
         let is_long = self.sealed.as_ref().is_some_and(|sealed| sealed.len() > SEALED_BYTES_MAX);
         let too_long = is_long.then(|| "the secret is too long".into());
-        name_fault(&self.name).or(too_long).or_else(|| stamp_fault(self.at))
+        stored_fault(&self.name, name_fault).or(too_long).or_else(|| stamp_fault(self.at))
     }
 }
 

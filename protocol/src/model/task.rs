@@ -182,7 +182,7 @@ pub struct TaskSpec {
     /// The time between removing the task from load balancing and stopping it, in ms.
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain_ms: u64,
-    /// The local IDs of the named volumes that the task mounts, by cluster-wide name.
+    /// The local IDs of the named volumes that the task mounts, by stored name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, VolumeId>,
     /// The devices that the claim allocates: GPUs by index, and countable resources.

@@ -1,11 +1,12 @@
 //! Container mounts (volumes, bind mounts, configs and secrets) and the ledger records for volumes.
 //!
-//! A named volume is stored on one machine, and tasks that use it run only there. Volume names are cluster-wide:
+//! A named volume is stored on one machine, and tasks that use it run only there. Names are unique in a namespace:
 //! `shop/pgdata` belongs to the app `shop`, and `pgdata` is shared between apps.
 
 use serde::{Deserialize, Serialize};
 
 use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
+use super::namespace::{qualify, stored_fault};
 use crate::base::ids::{AppId, PeerId, VolumeId};
 
 /// The maximum length of a volume, config or secret name without its app prefix, in bytes.
@@ -36,14 +37,19 @@ pub struct Mounts {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Named {
-    /// Private to the app. Its cluster-wide name is `APP/NAME`.
+    /// Private to the app. Its full name is `APP/NAME`.
     Own(String),
     /// Shared between apps. If `external` is true, it must already exist.
     Shared { name: String, external: bool },
 }
 
 impl Named {
-    /// The cluster-wide name.
+    /// The name under which the cluster stores it for this app.
+    pub fn stored(&self, app: &AppId) -> String {
+        qualify(&app.namespace, &self.of(&app.name))
+    }
+
+    /// The full name within the app's namespace.
     pub fn of(&self, app: &str) -> String {
         match self {
             Named::Own(name) => format!("{app}/{name}"),
@@ -130,10 +136,10 @@ impl Mounts {
         *self == Mounts::default()
     }
 
-    /// The cluster-wide names of the named volumes, each with whether it must already exist.
+    /// The stored names of the named volumes, each with whether it must already exist.
     pub fn names<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = (String, bool)> + 'a {
         let named = self.volumes.iter().filter_map(|volume| volume.name.as_ref());
-        named.map(|name| (name.of(&app.name), name.is_external()))
+        named.map(|name| (name.stored(app), name.is_external()))
     }
 
     /// Whether any volume is named.
@@ -199,7 +205,7 @@ pub fn name_fault(name: &str) -> Option<String> {
         .then(|| format!("invalid name '{shown}': use at most {most} letters, digits, dots, hyphens and underscores"))
 }
 
-/// Returns an error message if `name` is not a valid cluster-wide name, `NAME` or `APP/NAME`.
+/// Returns an error message if `name` is not a valid full name, `NAME` or `APP/NAME`.
 pub fn whole_name_fault(name: &str) -> Option<String> {
     let parts: Vec<&str> = name.splitn(2, '/').collect();
     match parts[..] {
@@ -213,7 +219,7 @@ pub fn whole_name_fault(name: &str) -> Option<String> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub id: VolumeId,
-    /// The cluster-wide name.
+    /// The stored name, which includes any namespace but the default one.
     pub name: String,
     /// The creation time by the machine's clock, in ms since the Unix epoch. If a partition produced two volumes with
     /// one name, the older wins, then the one with the lower owner ID. Neither value ever changes.
@@ -228,7 +234,7 @@ impl Volume {
     /// Returns an error message if a record from another peer is invalid.
     pub fn fault(&self) -> Option<String> {
         let late = (self.made_at > STAMP_MS_MAX).then(|| "the creation time is out of range".into());
-        whole_name_fault(&self.name).or(late)
+        stored_fault(&self.name, whole_name_fault).or(late)
     }
 }
 
@@ -272,7 +278,16 @@ mod tests {
         let volume =
             |name: &str, made_at| Volume { id: VolumeId([1; 16]), name: name.into(), made_at, given_up: false };
         assert!(volume("shop/data", 1).fault().is_none() && volume("media", STAMP_MS_MAX).fault().is_none());
-        for (name, made_at) in [("shop/data", u64::MAX), ("../../etc", 1), ("shop/data\n", 1), ("", 1)] {
+        assert!(volume("team|shop/data", 1).fault().is_none());
+        for (name, made_at) in [
+            ("shop/data", u64::MAX),
+            ("../../etc", 1),
+            ("shop/data\n", 1),
+            ("", 1),
+            ("default|a", 1),
+            ("A|a", 1),
+            ("a|b|c", 1),
+        ] {
             assert!(volume(name, made_at).fault().is_some(), "{name:?} {made_at}");
         }
     }

@@ -13,6 +13,7 @@ use super::mix::Mix;
 use super::score::{Demand, FreeResources, place};
 use crate::base::ids::{ClaimId, PeerId, TaskId};
 use crate::model::Resources;
+use crate::model::namespace::qualify;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES};
 
 /// The maximum number of moves in one plan.
@@ -30,7 +31,7 @@ const CANDIDATES: usize = 12;
 pub struct MachineLoad {
     pub capacity: Resources,
     pub used: Resources,
-    /// The number of tasks on the machine, by app and service.
+    /// The number of tasks on the machine, by qualified app name and service.
     pub services: BTreeMap<(String, String), u32>,
 }
 
@@ -196,7 +197,7 @@ fn arrive(place: &mut MachineLoad, task: &Movable, mix: &Mix) {
 }
 
 fn service_of(task: &Movable) -> (String, String) {
-    (task.task.app.name.clone(), task.task.service.clone())
+    (qualify(&task.task.app.namespace, &task.task.app.name), task.task.service.clone())
 }
 
 // Names of release 0.1.0.

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::View;
+use super::{Reach, View};
 use crate::api::{App, ImageRow, OutdatedSecrets, conflict_remark};
 use crate::base::ids::{AppId, ChangeId};
 use crate::ledger::Document;
 use crate::membership::State;
+use crate::model::namespace::unqualify;
 use crate::model::{AppSpec, Executor};
 use crate::view::explain::{amount, of};
 
 impl View<'_> {
-    /// All existing apps.
+    /// The existing apps of the view's namespace.
     pub fn apps(&self) -> Vec<App> {
-        self.living().map(|(app, document)| self.app_row(app, document)).collect()
+        self.apps_within(Reach::Namespace).map(|(app, document)| self.app_row(app, document)).collect()
     }
 
     /// The existing app with this name.
@@ -24,9 +25,9 @@ impl View<'_> {
 
     /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.
     pub fn outdated_secrets(&self, app: &str) -> Option<OutdatedSecrets> {
-        Some(OutdatedSecrets {
-            outdated: self.brain.changed_secrets(self.brain.state().app_named(self.namespace, app)?),
-        })
+        let mut outdated = self.brain.changed_secrets(self.brain.state().app_named(self.namespace, app)?);
+        outdated.values_mut().flatten().for_each(|secret| *secret = unqualify(secret).1.to_string());
+        Some(OutdatedSecrets { outdated })
     }
 
     /// Warnings about concurrent changes to the named app, or to all apps.

@@ -4,28 +4,30 @@ use super::View;
 use crate::api::{VOLUME_AWAITED, VolumeRow};
 use crate::base::time::rfc3339;
 use crate::ledger::index::awaited::AwaitedVolume;
+use crate::model::namespace::{cli_for, qualify, unqualify};
 
 impl View<'_> {
     /// The row of an awaited volume, selected by its name or by its ID in the old cluster.
     pub fn awaited_volume(&self, name: &str) -> Option<VolumeRow> {
         let awaited = &self.brain.index().volumes.awaited;
-        let by_id = || awaited.iter().find(|volume| volume.id.hex() == name);
-        awaited.get(name).or_else(by_id).map(|volume| self.awaited_row(volume))
+        let by_id = || self.awaited().find(|volume| volume.id.hex() == name);
+        awaited.get(&qualify(self.namespace, name)).or_else(by_id).map(|volume| self.awaited_row(volume))
     }
 
     /// The reason why tasks wait for a volume, if it is awaited.
     pub fn awaited_reason(&self, name: &str) -> Option<String> {
-        let volume = self.brain.index().volumes.awaited.get(name)?;
+        let volume = self.brain.index().volumes.awaited.get(&qualify(self.namespace, name))?;
+        let cli = cli_for(self.namespace);
         let place = volume.former_machine().map(|machine| format!(" (it was on {machine})")).unwrap_or_default();
         Some(format!(
-            "volume {name} awaits its data after the cluster was restored{place}; run `rialto volume restore {name} \
-             FILE`, or `rialto volume release {name}` to start without the data"
+            "volume {name} awaits its data after the cluster was restored{place}; run `{cli} volume restore {name} \
+             FILE`, or `{cli} volume release {name}` to start without the data"
         ))
     }
 
     /// Marks the rows of awaited volumes, and adds rows for those that no machine has created yet.
     pub(super) fn mark_awaited(&self, rows: &mut Vec<VolumeRow>) {
-        for volume in self.brain.index().volumes.awaited.iter() {
+        for volume in self.awaited() {
             let id = self.brain.holder(&volume.name).map(|(_, held)| held.id.hex());
             match rows.iter_mut().find(|row| Some(&row.id) == id.as_ref()) {
                 Some(row) => row.state = VOLUME_AWAITED.into(),
@@ -34,9 +36,14 @@ impl View<'_> {
         }
     }
 
+    /// The awaited volumes of the view's namespace.
+    fn awaited(&self) -> impl Iterator<Item = &AwaitedVolume> {
+        self.brain.index().volumes.awaited.iter().filter(|volume| self.local_name(&volume.name).is_some())
+    }
+
     fn awaited_row(&self, volume: &AwaitedVolume) -> VolumeRow {
         VolumeRow {
-            name: volume.name.clone(),
+            name: unqualify(&volume.name).1.into(),
             id: volume.id.hex(),
             machine: volume.former_machine().unwrap_or("-").into(),
             state: VOLUME_AWAITED.into(),

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::View;
+use super::{Reach, View};
 use crate::api::{Dependent, Dependents};
 use crate::base::ids::{AppId, PeerId, VolumeId};
 use crate::membership::State;
 use crate::model::ServiceSpec;
 use crate::model::app::registry_of;
+use crate::model::namespace::{qualify, unqualify};
 use crate::model::secret::canonical_registry;
 use crate::model::volume::Content;
 
@@ -24,7 +25,7 @@ impl Active<'_> {
     }
 
     fn volumes(&self) -> impl Iterator<Item = String> {
-        self.spec.container.mounts.names(self.app).map(|(name, _)| name)
+        self.spec.container.mounts.names(self.app).map(|(stored, _)| unqualify(&stored).1.to_string())
     }
 
     fn secrets(&self) -> impl Iterator<Item = String> {
@@ -52,8 +53,8 @@ fn untagged(image: &str) -> &str {
 
 impl View<'_> {
     /// A deployed service counts while it has replicas, and a single run until it has ended.
-    fn active(&self) -> impl Iterator<Item = Active<'_>> {
-        self.services().filter_map(|(document, name)| {
+    fn active(&self, reach: Reach) -> impl Iterator<Item = Active<'_>> {
+        self.services_within(reach).filter_map(|(document, name)| {
             let spec = &document.spec.services[name];
             let claims = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());
             let is_active = match document.spec.single_run {
@@ -68,7 +69,7 @@ impl View<'_> {
     }
 
     fn services_that(&self, uses: impl Fn(&Active<'_>) -> bool) -> Dependents {
-        sorted(self.active().filter(uses).map(|service| service.dependent(None)))
+        sorted(self.active(Reach::Namespace).filter(uses).map(|service| service.dependent(None)))
     }
 
     /// The services that mount a secret, or a config that is stored as one.
@@ -93,8 +94,9 @@ impl View<'_> {
     /// The services that mount a volume. A released volume has none.
     pub fn volume_dependents(&self, id: &VolumeId) -> Dependents {
         let mut volumes = self.brain.index().volumes.iter();
-        match volumes.find(|(owner, volume)| volume.id == *id && self.brain.volume_counts(owner, volume)) {
-            Some((_, volume)) => self.services_that(|service| service.volumes().any(|name| name == volume.name)),
+        let found = volumes.find(|(owner, volume)| volume.id == *id && self.brain.volume_counts(owner, volume));
+        match found.and_then(|(_, volume)| self.local_name(&volume.name)) {
+            Some(volume) => self.services_that(|service| service.volumes().any(|name| name == volume)),
             None => Dependents::default(),
         }
     }
@@ -105,34 +107,42 @@ impl View<'_> {
             document.spec.services.iter().map(move |(name, spec)| Active { app, name, spec })
         });
         let shared: BTreeSet<String> = own.flat_map(|service| service.shared().collect::<Vec<_>>()).collect();
-        sorted(self.active().filter(|service| service.app.name != app).filter_map(|service| {
+        sorted(self.active(Reach::Namespace).filter(|service| service.app.name != app).filter_map(|service| {
             let common: BTreeSet<String> = service.shared().filter(|name| shared.contains(name)).collect();
             (!common.is_empty()).then(|| service.dependent(Some(Vec::from_iter(common).join(", "))))
         }))
     }
 
     /// A machine's tasks and volumes, and the services that need those volumes or an image that only it has. The
-    /// warnings are about the invitations that survive its removal.
+    /// warnings are about the invitations that survive its removal. The result covers all namespaces.
     pub fn machine_dependents(&self, peer: &PeerId) -> Dependents {
         let (index, is_up) = (self.brain.index(), self.brain.members().state(peer) <= State::Suspect);
         // The claims of a machine that is down never end, although their tasks are replaced.
         let claims = index.claims_of(peer).filter(|claim| is_up && !claim.state.has_ended());
+        let titled = |namespace: &str, user: Dependent| Dependent { name: self.titled(namespace, user.name), ..user };
+        let unrelated = |namespace: &str, name: String| titled(namespace, Dependent { name, through: None });
         let mut found: Vec<Dependent> =
-            claims.map(|claim| Dependent { name: claim.task.to_string(), through: None }).collect();
+            claims.map(|claim| unrelated(&claim.task.app.namespace, claim.task.to_string())).collect();
         for volume in index.volumes.of(peer).filter(|volume| self.brain.volume_counts(peer, volume)) {
-            let through = format!("volume {}", volume.name);
-            let users = self.volume_dependents(&volume.id).dependents;
+            let (namespace, name) = unqualify(&volume.name);
+            let through = format!("volume {name}");
+            let users = self.in_namespace(namespace).volume_dependents(&volume.id).dependents;
             if users.is_empty() {
-                found.push(Dependent { name: through.clone(), through: None });
+                found.push(unrelated(namespace, through.clone()));
             }
-            found.extend(users.into_iter().map(|user| Dependent { through: Some(through.clone()), ..user }));
+            found.extend(
+                users.into_iter().map(|user| titled(namespace, Dependent { through: Some(through.clone()), ..user })),
+            );
         }
-        let is_only_copy = |image: &str| {
-            let holders = index.image_name(image).and_then(|name| index.images.get(name));
+        let is_only_copy = |service: &Active<'_>| {
+            let image = &service.spec.image;
+            let stored = qualify(&service.app.namespace, image);
+            let holders = index.image_name(&stored).and_then(|name| index.images.get(name));
             registry_of(image).is_none() && holders.is_some_and(|holders| holders.keys().eq([peer]))
         };
-        for service in self.active().filter(|service| is_only_copy(&service.spec.image)) {
-            found.push(service.dependent(Some(format!("the only copy of image {}", service.spec.image))));
+        for service in self.active(Reach::Cluster).filter(is_only_copy) {
+            let user = service.dependent(Some(format!("the only copy of image {}", service.spec.image)));
+            found.push(titled(&service.app.namespace, user));
         }
         Dependents { warnings: self.removal_warnings(peer), ..sorted(found.into_iter()) }
     }

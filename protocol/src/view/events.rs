@@ -9,9 +9,16 @@ use crate::base::time::rfc3339;
 use crate::model::event_log::EventRecord;
 
 impl View<'_> {
+    /// The qualifier in the subjects of this namespace's [notes](crate::effect::Note). A namespace that is removed and
+    /// created again gets a new one.
+    pub fn event_source(&self) -> String {
+        self.brain.event_source(self.namespace)
+    }
+
     /// The events of an app, oldest first. A [`Cursor`](crate::view::cursor::Cursor) selects the unread ones.
     pub fn events(&self, app: &str) -> Vec<AppEvent> {
-        let mut all: Vec<_> = self.brain.index().happenings.get(app).into_iter().flatten().collect();
+        let log = self.brain.index().happenings.get(&self.brain.log_name(self.namespace, app));
+        let mut all: Vec<_> = log.into_iter().flatten().collect();
         all.sort_by_key(|((owner, _), one)| (one.at, *owner, one.number));
         let row = |((owner, _), one): (&(PeerId, u64), &Arc<EventRecord>)| AppEvent {
             id: format!("{:013}-{}-{:08}", one.at, &owner.hex()[..8], one.number),

@@ -1,10 +1,11 @@
 //! Reports unhealthy tasks in `rialto status` and `rialto explain`.
 
-use super::View;
+use super::{Reach, View};
 use crate::base::ids::AppId;
 use crate::ledger::index::ClaimEntry;
 use crate::model::ServiceSpec;
 use crate::model::health::OnUnhealthy;
+use crate::model::namespace::cli_for;
 use crate::steward::unhealthy::{Next, is_unhealthy};
 use crate::view::explain::TASKS_MAX;
 
@@ -18,15 +19,17 @@ impl View<'_> {
     }
 
     /// One warning for each service with unhealthy tasks.
-    pub(super) fn health_warnings(&self) -> Vec<String> {
-        let mut warnings = self.services().filter_map(|(document, name)| {
+    pub(super) fn health_warnings(&self, reach: Reach) -> Vec<String> {
+        let mut warnings = self.services_within(reach).filter_map(|(document, name)| {
             let tasks = match self.unhealthy(&document.app, name).count() {
                 0 => return None,
                 1 => "1 unhealthy task".to_string(),
                 count => format!("{count} unhealthy tasks"),
             };
             let service = format!("{}.{name}", document.app.name);
-            Some(format!("{service} has {tasks}; see `rialto explain {service}`"))
+            let namespace = &document.app.namespace;
+            let (titled, cli) = (self.titled(namespace, service.clone()), cli_for(namespace));
+            Some(format!("{titled} has {tasks}; see `{cli} explain {service}`"))
         });
         let mut shown: Vec<String> = warnings.by_ref().take(WARNINGS_MAX).collect();
         if let more @ 1.. = warnings.count() {

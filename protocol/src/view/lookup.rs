@@ -1,6 +1,6 @@
 //! Resolves the names and id prefixes that users give. A lookup never chooses among several matches.
 
-use super::{ClaimAt, View};
+use super::{ClaimAt, Reach, View};
 use crate::api::{MachineRow, listed};
 use crate::base::ids::PeerId;
 
@@ -103,7 +103,7 @@ impl View<'_> {
         if !claims.is_empty() || name.len() < CLAIM_DIGITS_MIN || !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(claims);
         }
-        let matches = self.brain.index().all_claims().filter(|entry| entry.claim.id.hex().starts_with(name));
+        let matches = self.claims_within(Reach::Namespace).filter(|entry| entry.claim.id.hex().starts_with(name));
         let candidates: Vec<String> =
             matches.map(|entry| format!("{} ({})", entry.claim.id.hex(), entry.claim.task)).collect();
         match candidates.len() {

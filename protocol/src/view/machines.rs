@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::View;
+use super::{Reach, View};
 use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, TypedStatus};
 use crate::base::ids::PeerId;
 use crate::ledger::index::ClaimEntry;
@@ -16,14 +16,24 @@ fn hold_warning(detail: &str) -> String {
 }
 
 impl View<'_> {
-    /// Warnings about missing volumes, held replacements, full disks and ports that several apps publish.
+    /// Warnings about missing volumes, held replacements, full disks and ports that several apps publish. They
+    /// name nothing of another namespace.
     pub fn remarks(&self) -> Vec<String> {
-        let mut remarks = self.volume_remarks();
-        let held = self.held_back();
+        self.remarks_within(Reach::Namespace)
+    }
+
+    /// Like [`View::remarks`], for all namespaces.
+    pub fn cluster_remarks(&self) -> Vec<String> {
+        self.remarks_within(Reach::Cluster)
+    }
+
+    fn remarks_within(&self, reach: Reach) -> Vec<String> {
+        let mut remarks = self.volume_remarks(reach);
+        let held = self.held_back(reach);
         if held > 0 {
             remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
         }
-        remarks.extend(self.brain.shared_ports());
+        remarks.extend(self.brain.shared_ports(self.only(reach)));
         remarks.extend(self.full_disks());
         remarks.extend(self.hardware_warnings());
         remarks
@@ -66,7 +76,7 @@ impl View<'_> {
 
     /// The number of tasks whose replacement is held, or that wait for their machine to boot. It excludes tasks that
     /// would wait anyway, because of `lost_after` or a volume.
-    fn held_back(&self) -> u32 {
+    fn held_back(&self, reach: Reach) -> u32 {
         let Some(opens_ms) = self.gate_opens_ms() else { return 0 };
         let members = self.brain.members();
         let is_held = |entry: &ClaimEntry, lost_after_ms: u64| {
@@ -77,7 +87,7 @@ impl View<'_> {
                 && opens_ms.is_none_or(|opens_ms| lost_ms < opens_ms)
         };
         let is_awaited = |machine: PeerId| self.brain.awaited_until(self.now.ms, &machine).is_some();
-        let held = self.services().map(|(document, name)| {
+        let held = self.services_within(reach).map(|(document, name)| {
             let spec = &document.spec.services[name];
             if self.waits_for_volume(&document.app, spec).is_some() {
                 return 0;
@@ -152,7 +162,11 @@ impl View<'_> {
 
     /// The cluster's status at this peer. The driver adds its own warnings and the counts of rejected input.
     pub fn status(&self) -> Status {
-        let claims = self.brain.index().all_claims();
+        self.status_within(Reach::Cluster)
+    }
+
+    fn status_within(&self, reach: Reach) -> Status {
+        let claims = self.claims_within(reach);
         let running = claims.filter(|entry| entry.claim.state == ClaimState::Running && self.absence(entry).is_none());
         Status {
             cluster_id: self.brain.config().cluster.hex(),
@@ -161,13 +175,13 @@ impl View<'_> {
             machines_alive: self.members_seen(),
             machines_known: self.brain.members().known_count() as u32,
             tasks_running: running.count() as u32,
-            tasks_pending: self.pending(),
-            holding_back: self.held_back(),
+            tasks_pending: self.pending(reach),
+            holding_back: self.held_back(reach),
             holding_back_ms: self.gate_opens_ms().flatten().map(|opens_ms| opens_ms.saturating_sub(self.now.ms)),
             warnings: self
-                .remarks()
+                .remarks_within(reach)
                 .into_iter()
-                .chain(self.health_warnings())
+                .chain(self.health_warnings(reach))
                 .chain(self.namesakes())
                 .chain(self.floods())
                 .chain(self.floor_warning())
@@ -180,7 +194,15 @@ impl View<'_> {
 
     /// Like [`View::status`], and also identifies the warning about held replacements.
     pub fn typed_status(&self) -> TypedStatus {
-        let status = self.status();
+        self.typed(self.status())
+    }
+
+    /// Like [`View::typed_status`], but counts and names only the tasks of the view's namespace.
+    pub fn namespace_status(&self) -> TypedStatus {
+        self.typed(self.status_within(Reach::Namespace))
+    }
+
+    fn typed(&self, status: Status) -> TypedStatus {
         let detail = (status.holding_back > 0).then(|| self.hold_detail(status.holding_back)).flatten();
         let hold = detail.and_then(|detail| {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;

@@ -21,6 +21,7 @@ mod machines;
 mod namespaces;
 pub mod network;
 pub mod network_tenancy;
+mod reach;
 mod rebalance;
 mod rights;
 mod shares;
@@ -41,6 +42,7 @@ use crate::model::app::NAMESPACE;
 
 pub use endpoints::{Endpoint, Endpoints};
 pub use lookup::{Eligible, LookupError};
+use reach::Reach;
 pub use shares::NamespaceShare;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
@@ -88,13 +90,14 @@ impl View<'_> {
         })
     }
 
-    /// The services of all existing apps.
+    /// The services of the existing apps of all namespaces.
     pub(crate) fn services(&self) -> impl Iterator<Item = (&Arc<Document>, &String)> {
-        self.living().flat_map(|(_, document)| document.spec.services.keys().map(move |name| (document, name)))
+        self.services_within(Reach::Cluster)
     }
 
+    /// The existing apps of all namespaces.
     pub(crate) fn living(&self) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
-        self.brain.documents().iter().filter(|(_, document)| !document.deleted && !document.is_empty())
+        self.apps_within(Reach::Cluster)
     }
 
     /// The display name of a peer's machine.

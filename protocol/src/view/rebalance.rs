@@ -6,6 +6,7 @@ use crate::api::{EvennessRow, MoveRow, Rebalance};
 use crate::base::ids::PeerId;
 use crate::event::Relocation;
 use crate::membership::State;
+use crate::model::namespace::qualify;
 use crate::model::{ClaimState, Executor, Mode, ServiceRef, ServiceSpec};
 use crate::placement::rebalance::{Evenness, MachineLoad, Movable, evenness, plan};
 use crate::view::View;
@@ -27,7 +28,8 @@ impl View<'_> {
         for entry in brain.index().all_claims().filter(|entry| !entry.claim.state.has_ended()) {
             let claim = &entry.claim;
             let Some(place) = places.get_mut(&entry.owner) else { continue };
-            *place.services.entry((claim.task.app.name.clone(), claim.task.service.clone())).or_default() += 1;
+            let app = qualify(&claim.task.app.namespace, &claim.task.app.name);
+            *place.services.entry((app, claim.task.service.clone())).or_default() += 1;
             let Some(service) = self.service_of(&claim.task) else { continue };
             if claim.state == ClaimState::Running
                 && service.may_overlap()
@@ -48,7 +50,7 @@ impl View<'_> {
             stranded_gpu_milli: evenness.stranded,
         };
         let told = moves.iter().map(|one| MoveRow {
-            task: one.task.to_string(),
+            task: self.titled(&one.task.app.namespace, one.task.to_string()),
             from: brain.state().machine_name(&one.from),
             to: brain.state().machine_name(&one.to),
             pays: one.pays,
@@ -64,8 +66,8 @@ impl View<'_> {
     fn may_go(&self, task: &Movable, to: &PeerId, place: &MachineLoad) -> Option<bool> {
         let (brain, app, service) = (self.brain, &task.task.app, self.service_of(&task.task)?);
         let (here, there) = (brain.index().machines.get(&task.owner)?, brain.index().machines.get(to)?);
-        let count = |app: &str, service: &str| {
-            place.services.get(&(app.to_string(), service.to_string())).copied().unwrap_or(0)
+        let count = |name: &str, service: &str| {
+            place.services.get(&(qualify(&app.namespace, name), service.to_string())).copied().unwrap_or(0)
         };
         let is_apart = |other: &ServiceRef| count(&other.app, &other.service) == 0;
         let has = count(&app.name, &task.task.service);

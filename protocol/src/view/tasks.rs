@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::View;
+use super::{Reach, View};
 use crate::api::{PortRow, TaskRow};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::rfc3339;
@@ -236,13 +236,13 @@ impl View<'_> {
         }
     }
 
-    /// The claims of all apps with this name, or of all apps.
+    /// The claims of all apps with this name, or of all apps of the view's namespace.
     fn claims_of(&self, app: Option<&str>) -> impl Iterator<Item = &ClaimEntry> {
         let id = |name: &str, generation| AppId { namespace: self.namespace.into(), name: name.into(), generation };
         let named = app.map(|name| self.brain.index().claims.range(id(name, 0)..=id(name, u32::MAX)));
-        let all = app.is_none().then(|| self.brain.index().claims.iter());
-        let services = named.into_iter().flatten().chain(all.into_iter().flatten()).flat_map(|(_, held)| held.values());
-        services.flat_map(|slots| slots.values()).flatten()
+        let named = named.into_iter().flatten().filter(|(app, _)| !self.brain.is_inherited(app));
+        let named = named.flat_map(|(_, held)| held.values()).flat_map(|slots| slots.values()).flatten();
+        named.chain(app.is_none().then(|| self.claims_within(Reach::Namespace)).into_iter().flatten())
     }
 
     pub(crate) fn is_outdated(&self, entry: &ClaimEntry) -> bool {
@@ -275,12 +275,12 @@ impl View<'_> {
         pending.map(|pending| pending.reasons.clone()).unwrap_or_default()
     }
 
-    /// The existing app with this name, or all existing apps.
+    /// The existing app with this name, or all existing apps of the view's namespace.
     pub(super) fn living_of(&self, app: Option<&str>) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
         let named = app
             .and_then(|name| self.brain.state().app_named(self.namespace, name))
             .and_then(|app| self.brain.documents().get_key_value(app));
-        let all = app.is_none().then(|| self.living());
+        let all = app.is_none().then(|| self.apps_within(Reach::Namespace));
         named.into_iter().chain(all.into_iter().flatten())
     }
 
@@ -298,10 +298,16 @@ impl View<'_> {
         let mut found: Vec<&ClaimEntry> = self.claims_of(Some(app)).filter(by_name).collect();
         if found.is_empty() && name.len() >= 8 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let readings = self.brain.index();
+            let is_visible = |entry: &&ClaimEntry| {
+                let app = &entry.claim.task.app;
+                app.namespace == self.namespace && !self.brain.is_inherited(app)
+            };
             found = match ClaimId::from_hex(name) {
                 // Peers often look up full ids, so that case avoids a scan.
-                Some(id) => readings.machines.keys().filter_map(|owner| readings.find(owner, &id)).collect(),
-                None => readings.all_claims().filter(|entry| entry.claim.id.hex().starts_with(name)).collect(),
+                Some(id) => {
+                    readings.machines.keys().filter_map(|owner| readings.find(owner, &id)).filter(is_visible).collect()
+                }
+                None => self.claims_of(None).filter(|entry| entry.claim.id.hex().starts_with(name)).collect(),
             };
             if found.len() > 1 {
                 found.clear();
@@ -324,7 +330,12 @@ impl View<'_> {
         found.into_iter().map(at).collect()
     }
 
-    /// The task of one of this machine's own claims.
+    /// Whether one of this machine's own claims, in any namespace, exists and has not ended.
+    pub fn is_own_claim_live(&self, claim: &ClaimId) -> bool {
+        self.brain.index().find(&self.brain.me(), claim).is_some_and(|entry| !entry.claim.state.has_ended())
+    }
+
+    /// The task of one of this machine's own claims, in any namespace.
     pub fn own_task(&self, claim: &ClaimId) -> Option<&TaskId> {
         self.brain.index().find(&self.brain.me(), claim).map(|entry| &entry.claim.task)
     }
@@ -350,8 +361,8 @@ impl View<'_> {
     }
 
     /// The number of pending tasks.
-    pub(super) fn pending(&self) -> u32 {
-        self.services().map(|(document, name)| self.pending_of(document, name)).fold(0, u32::saturating_add)
+    pub(super) fn pending(&self, reach: Reach) -> u32 {
+        self.services_within(reach).map(|(document, name)| self.pending_of(document, name)).fold(0, u32::saturating_add)
     }
 
     /// The number of a service's pending tasks. Replicas that never had a claim are counted without visiting them.

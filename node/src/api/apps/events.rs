@@ -4,7 +4,6 @@
 //! any peer with the id of the last event it received.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
@@ -18,11 +17,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::no_such_app;
 use super::validate::check_app_name;
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
 use crate::api::tasks::watch::Watcher;
-use crate::api::{Api, Shared};
 
 const SSE: &str = "text/event-stream";
 
@@ -58,9 +57,9 @@ pub async fn list(
         return Ok(api.answer(found).await?.into_response());
     }
     let permit = api.follower()?;
-    let watcher = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;
+    let watcher = api.watch(&app).await?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api.api.clone(), app, cursor, watcher, sse, sender, permit));
+    tokio::spawn(follow(api.clone(), app, cursor, watcher, sse, sender, permit));
     if !sse {
         return Ok(stream_of(lines));
     }
@@ -70,7 +69,7 @@ pub async fn list(
 
 /// Sends every event after the cursor exactly once, including events that arrive later.
 async fn follow(
-    api: Arc<Api>,
+    api: Shared,
     app: String,
     mut cursor: Cursor,
     mut watcher: Watcher,
@@ -80,7 +79,7 @@ async fn follow(
 ) {
     loop {
         let name = app.clone();
-        let Some(held) = api.handle.read(move |brain, now| brain.view(now).events(&name)).await else { return };
+        let Ok(held) = api.read(move |view| view.events(&name)).await else { return };
         for event in cursor.read(held) {
             let Some(line) = line(event, sse) else { continue };
             if lines.send(line).await.is_err() {

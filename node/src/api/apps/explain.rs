@@ -7,11 +7,11 @@ use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{Envelope, ErrorCode, Explanation};
 use rialto_protocol::view::explain::{ExplainError, Subject};
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::{encode, error_response};
 use crate::api::http::principal::Identity;
-use crate::api::{Api, Shared};
 
 /// Content type of a ledger snapshot: CBOR (RFC 8949).
 const CBOR: HeaderValue = HeaderValue::from_static("application/cbor");
@@ -19,11 +19,8 @@ const CBOR: HeaderValue = HeaderValue::from_static("application/cbor");
 pub async fn explain(api: Shared, identity: Identity, Segment(name): Segment) -> Result<Response, Problem> {
     let subject = Subject::of(&name);
     let asked = subject.clone();
-    let steward = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
-        view.steward(&asked.app).map(|peer| (peer, view.name_of(&peer)))
-    });
-    let steward = steward.await.ok_or_else(Problem::going_down)?;
+    let steward = api.read(move |view| view.steward(&asked.app).map(|peer| (peer, view.name_of(&peer))));
+    let steward = steward.await?;
     // Never forward a peer's request: two peers that disagree about the steward would loop.
     let other = steward.filter(|(peer, ..)| *peer != api.me && !matches!(identity, Identity::Peer(_)));
     let Some((peer, steward)) = other else {
@@ -44,7 +41,7 @@ pub async fn explain(api: Shared, identity: Identity, Segment(name): Segment) ->
 }
 
 async fn explain_locally(
-    api: &Api,
+    api: &Shared,
     subject: Subject,
     remark: Option<String>,
 ) -> Result<Json<Envelope<Explanation>>, Problem> {
@@ -64,8 +61,7 @@ async fn explain_locally(
 }
 
 pub async fn ledger(api: Shared) -> Result<Response, Problem> {
-    let snapshot = api.handle.read(|brain, now| brain.view(now).snapshot());
-    let snapshot = snapshot.await.ok_or_else(Problem::going_down)?;
+    let snapshot = api.read(|view| view.snapshot()).await?;
     // The snapshot shares its records with the brain. Encode it here, off the brain's thread.
     let bytes = tokio::task::spawn_blocking(move || snapshot.to_bytes()).await;
     let bytes = bytes.map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;

@@ -61,12 +61,12 @@ pub async fn deploy(
     };
     api.check_images(&app, &spec, lookups).await?;
     let wanted = spec.clone();
-    let shown = api.handle.read(move |brain, now| brain.view(now).unallowed_folder(&wanted));
-    if let Some((service, why)) = shown.await.ok_or_else(Problem::going_down)? {
+    let shown = api.read(move |view| view.unallowed_folder(&wanted));
+    if let Some((service, why)) = shown.await? {
         let problem = Problem::new(ErrorCode::Unplaceable, why).at(format!("spec.services.{service}.container.mounts"));
         return Err(problem.hint("allow the bind mount with 'allow' in a machine's rialtod.toml"));
     }
-    let mut answer = api.change(Request::Deploy { change, author: identity.name(), app, spec }).await?;
+    let mut answer = api.change(Request::Deploy { change, author: api.user(), app, spec }).await?;
     answer.0.data.remarks = remarks;
     Ok(answer)
 }
@@ -89,7 +89,7 @@ pub async fn remove(
             .at("change")
             .hint("add ?change= followed by 32 hexadecimal digits")
     })?;
-    api.change(Request::Remove { change: change_id(&change)?, author: identity.name(), app }).await
+    api.change(Request::Remove { change: change_id(&change)?, author: api.user(), app }).await
 }
 
 pub async fn scale(
@@ -106,7 +106,7 @@ pub async fn scale(
     }
     let ScaleBody { change, service, replicas } = body;
     let change = change_id(&change)?;
-    api.change(Request::Scale { change, author: identity.name(), app, service, replicas }).await
+    api.change(Request::Scale { change, author: api.user(), app, service, replicas }).await
 }
 
 #[derive(Deserialize)]
@@ -129,7 +129,7 @@ pub async fn restart(
         check_service_name(service)?;
     }
     let change = change_id(&change)?;
-    api.change(Request::Renew { change, author: identity.name(), app, service }).await
+    api.change(Request::Renew { change, author: api.user(), app, service }).await
 }
 
 #[derive(Deserialize)]
@@ -161,7 +161,7 @@ pub async fn rollback(
         return Err(Problem::invalid("a revision must be the first 4 to 32 hexadecimal digits of its id").at("to"));
     }
     let change = change_id(&change)?;
-    api.change(Request::Rollback { change, author: identity.name(), app, to: to.to_ascii_lowercase() }).await
+    api.change(Request::Rollback { change, author: api.user(), app, to: to.to_ascii_lowercase() }).await
 }
 
 #[derive(Deserialize)]
@@ -180,14 +180,13 @@ pub async fn wait(
 ) -> Result<Json<Envelope<Tasks>>, Problem> {
     let WaitOptions { service, until, timeout_ms } = options;
     let (asked, meant) = (app.clone(), service.clone());
-    let placement_error = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let placement_error = api.read(move |view| {
         let mut spec = view.app(&asked)?.spec;
         // A service with no replicas needs no machine.
         spec.services.retain(|name, spec| spec.replicas > 0 && meant.as_ref().is_none_or(|service| service == name));
         placement_error(view, &spec)
     });
-    if let Some(problem) = placement_error.await.ok_or_else(Problem::going_down)? {
+    if let Some(problem) = placement_error.await? {
         return Err(problem);
     }
     let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };

@@ -40,7 +40,7 @@ pub async fn order(
         _ => return Err(Problem::invalid("the action must be pause, resume, promote or rollback").at("action")),
     };
     let change = change_id(&change)?;
-    api.change(Request::Rollout { change, author: identity.name(), app, service, word }).await
+    api.change(Request::Rollout { change, author: api.user(), app, service, word }).await
 }
 
 pub async fn run(
@@ -53,5 +53,5 @@ pub async fn run(
     check_app_name(&app)?;
     check_service_name(&body.service)?;
     let change = change_id(&body.change)?;
-    api.change(Request::Run { change, author: identity.name(), app, service: body.service }).await
+    api.change(Request::Run { change, author: api.user(), app, service: body.service }).await
 }

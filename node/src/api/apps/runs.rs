@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::placement_error;
 use super::validate::{check_app_name, check_spec};
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Json, Options, change_id, switch};
 use crate::api::http::ndjson::{Lines, stream_of};
@@ -16,7 +17,6 @@ use crate::api::http::principal::Identity;
 use crate::api::tasks::logs::follow::{Follow, follow};
 use crate::api::tasks::logs::store::LogRange;
 use crate::api::tasks::progress::Target;
-use crate::api::{Api, Shared};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -43,15 +43,15 @@ pub async fn run(
     let (spec, remarks) = api.resolved(&app, spec, false, &mut Default::default()).await?;
     check_placeable(&api, &spec).await.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     // Start watching before the deploy, to recognize the claims of an earlier app with the same name.
-    let watcher = api.watches.watch(&app).await.ok_or_else(Problem::going_down)?;
+    let watcher = api.watch(&app).await?;
     let named = app.clone();
-    let sent_before = api.handle.read(move |brain, now| brain.view(now).has_change(&named, &change));
-    let sent_before = sent_before.await.ok_or_else(Problem::going_down)?;
+    let sent_before = api.read(move |view| view.has_change(&named, &change));
+    let sent_before = sent_before.await?;
     if watcher.seen.app.is_some() && !sent_before {
         let problem = Problem::new(ErrorCode::Conflict, format!("the app {app} already exists")).at("app");
         return Err(problem.hint(format!("choose another name, or run `rialto rm {app}` first")));
     }
-    let request = Request::Deploy { change, author: identity.name(), app: app.clone(), spec };
+    let request = Request::Deploy { change, author: api.user(), app: app.clone(), spec };
     if !following {
         return Ok(api.change(request).await?.into_response());
     }
@@ -61,7 +61,7 @@ pub async fn run(
     let (deployed, on_deployed) = oneshot::channel();
     let what =
         Follow { target: Target::of(&app), part: LogRange::default(), states: true, deployed: Some(on_deployed) };
-    tokio::spawn(follow(api.api.clone(), what, watcher, lines, permit));
+    tokio::spawn(follow(api.clone(), what, watcher, lines, permit));
     let _accepted = api.change(request).await?;
     // The follower may have ended because of a shutdown. Its last line reports that.
     let _ = deployed.send(());
@@ -69,8 +69,8 @@ pub async fn run(
 }
 
 /// Rejects a spec that no known machine could ever run.
-async fn check_placeable(api: &Api, spec: &AppSpec) -> Result<(), Problem> {
+async fn check_placeable(api: &Shared, spec: &AppSpec) -> Result<(), Problem> {
     let wanted = spec.clone();
-    let placement_error = api.handle.read(move |brain, now| placement_error(brain.view(now), &wanted)).await;
-    placement_error.ok_or_else(Problem::going_down)?.map_or(Ok(()), Err)
+    let placement_error = api.read(move |view| placement_error(view, &wanted)).await;
+    placement_error?.map_or(Ok(()), Err)
 }

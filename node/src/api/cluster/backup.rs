@@ -17,6 +17,7 @@ use rialto_protocol::api::{BACKUP_SUMMARY_HEADER, BackupBody, BackupSummary, Err
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::ledger::budget::CHANGED_BYTES_MAX;
+use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::secret::registry_of;
 use rialto_protocol::view::View;
 use serde::Deserialize;
@@ -75,7 +76,7 @@ pub async fn create(
     let secrets = retry(|| secrets(&api, &versions)).await?;
     summary.taken_at = rfc3339(origin.taken_at);
     (summary.apps, summary.volumes) = (ledger.apps() as u64, ledger.volumes() as u64);
-    summary.logins = secrets.iter().filter(|secret| registry_of(&secret.name).is_some()).count() as u64;
+    summary.logins = secrets.iter().filter(|secret| registry_of(unqualify(&secret.name).1).is_some()).count() as u64;
     (summary.secrets, summary.lock_keys) = (secrets.len() as u64 - summary.logins, locks.key_count() as u64);
     let seal = move || Backup { origin, ledger, secrets, locks }.seal(Key::new(passphrase.as_bytes())?);
     let file = spawn_blocking(seal).await.map_err(internal)?.map_err(|error: BackupError| internal(error))?;

@@ -1,21 +1,29 @@
-//! `GET /v1/events`: lists or follows this peer's local event log.
-
-use std::sync::Arc;
+//! `GET /v1/events`: lists or follows this peer's local events of the caller's namespace.
+//!
+//! Events about machines and the cluster are listed with the default namespace, for cluster administrators only.
 
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{EventRow, Events as EventRows};
+use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::namespace::unqualify;
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
 use crate::api::http::ndjson::{LINES_MAX, stream_of};
-use crate::api::{Api, Shared};
+
+/// The kinds of events that are about a namespace's own objects.
+const NAMESPACE_KINDS: &str = "autoscaled,changed,conflict,deployed,dispatched,exited,failed,healthy,login,lost,\
+    missed,ordered,overlap,placed,preempted,removed,restarted,rolled back,rollout,scaled,secret,stopped,superseded,\
+    unhealthy,volume";
 
 /// The API's interface to the local event log.
 pub trait Events: Send + Sync + 'static {
-    /// Returns the retained events with an id above `id`, oldest first. The log is bounded.
+    /// Returns the retained events with an id above `id`, oldest first. The log is bounded. A subject is that of
+    /// the [note](rialto_protocol::effect::Note).
     fn after(&self, id: u64) -> Vec<EventRow>;
     /// Returns a channel whose value increases with each event.
     fn changes(&self) -> watch::Receiver<u64>;
@@ -31,22 +39,48 @@ pub struct ListOptions {
 }
 
 pub async fn list(api: Shared, Options(options): Options<ListOptions>) -> Result<Response, Problem> {
+    let audience =
+        Audience { source: api.read(|view| view.event_source()).await?, is_admin: api.caller.is_cluster_admin };
     if !options.follow {
-        let events = api.events.after(options.after);
+        let events = api.events.after(options.after).into_iter().filter_map(|event| audience.select(event)).collect();
         return Ok(api.answer_with(EventRows { events }).await?.into_response());
     }
     let permit = api.follower()?;
     let (sender, lines) = mpsc::channel(LINES_MAX);
-    tokio::spawn(follow(api.api.clone(), options.after, sender, permit));
+    tokio::spawn(follow(api, audience, options.after, sender, permit));
     Ok(stream_of(lines))
 }
 
-async fn follow(api: Arc<Api>, mut after: u64, lines: mpsc::Sender<Bytes>, _permit: OwnedSemaphorePermit) {
+/// Selects the events that a caller may see.
+struct Audience {
+    /// The qualifier in the subjects of the caller's namespace.
+    source: String,
+    is_admin: bool,
+}
+
+impl Audience {
+    /// Returns the event with the subject that users know, if the caller may see it.
+    fn select(&self, event: EventRow) -> Option<EventRow> {
+        let (source, subject) = unqualify(&event.subject);
+        let is_own = source != NAMESPACE || NAMESPACE_KINDS.split(',').any(|kind| kind == event.what);
+        let subject = (source == self.source && (is_own || self.is_admin)).then(|| subject.to_string())?;
+        Some(EventRow { subject, ..event })
+    }
+}
+
+async fn follow(
+    api: Shared,
+    audience: Audience,
+    mut after: u64,
+    lines: mpsc::Sender<Bytes>,
+    _permit: OwnedSemaphorePermit,
+) {
     let mut changes = api.events.changes();
     loop {
         changes.borrow_and_update();
         for event in api.events.after(after) {
             after = event.id;
+            let Some(event) = audience.select(event) else { continue };
             let Ok(mut line) = serde_json::to_vec(&event) else { continue };
             line.push(b'\n');
             if lines.send(line.into()).await.is_err() {

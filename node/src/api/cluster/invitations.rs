@@ -87,7 +87,7 @@ pub async fn revoke(
         find(view, &name).map(|(id, inviter)| (id, inviter, !view.is_revoked(&id)))
     });
     let (id, inviter, changed) = found.await.ok_or_else(Problem::going_down)??;
-    api.handle.request(Request::Revoke { invitation: id, inviter }).await?;
+    api.request(Request::Revoke { invitation: id, inviter }).await?;
     api.answer(move |view| {
         let mut revoked = RevokedInvitation::default();
         (revoked.id, revoked.changed, revoked.machines) = (id.hex(), changed, view.joined_with(&id));

@@ -63,16 +63,20 @@ pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
 
 pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem> {
     let mut warnings = super::disk::warnings(&api).await;
-    warnings.extend(super::disk::unrecorded_volumes(&api).await);
-    warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
+    // The other warnings of this machine can name objects of any namespace.
+    let is_admin = api.caller.is_cluster_admin;
+    if is_admin {
+        warnings.extend(super::disk::unrecorded_volumes(&api).await);
+        warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
+    }
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();
     api.answer(move |view| {
-        let mut typed = view.typed_status();
+        let mut typed = if is_admin { view.typed_status() } else { view.namespace_status() };
         let status = &mut typed.status;
         status.warnings.extend(warnings);
         if let Some(network) = network {
-            status.warnings.extend(network.troubles());
+            status.warnings.extend(network.troubles().into_iter().filter(|_| is_admin));
             status.links = network.links();
         }
         for (kind, count) in refused {
@@ -123,7 +127,7 @@ pub struct Unfrozen {
 pub async fn unfreeze(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Unfrozen>>, Problem> {
     let held = api.handle.read(|brain, now| brain.view(now).status().holding_back);
     let released = held.await.ok_or_else(Problem::going_down)?;
-    api.handle.request(event::Request::Unfreeze).await?;
+    api.request(event::Request::Unfreeze).await?;
     api.answer_with(Unfrozen { released }).await
 }
 
@@ -164,7 +168,7 @@ pub async fn remove(
         ))
     });
     let (peer, removed) = found.await.ok_or_else(Problem::going_down)??;
-    api.handle.request(event::Request::Depart { peer, force, last }).await?;
+    api.request(event::Request::Depart { peer, force, last }).await?;
     api.answer_with(removed).await
 }
 

@@ -6,6 +6,7 @@
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
 //! - `extract` and `upload` read requests.
 //! - `error`, `stamp` and `ndjson` build responses.
+//! - `followers` bounds the streaming and waiting requests of each namespace.
 //! - `forward` sends requests to other peers.
 
 pub mod auth;
@@ -13,6 +14,7 @@ pub mod authorize;
 pub mod caller;
 pub mod error;
 pub mod extract;
+pub mod followers;
 pub mod forward;
 pub mod lifetime;
 pub mod listeners;

@@ -19,9 +19,9 @@ use rialto_protocol::view::TaskFilter;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
-use crate::api::{Api, Shared};
 use progress::{Target, is_final, is_up, present};
 use watch::AppSnapshot;
 
@@ -82,7 +82,7 @@ pub async fn one(
     let row_of =
         |seen: &AppSnapshot| present(seen.rows.iter().filter(|row| target.means(row))).into_values().next().cloned();
     let row = match options.wait {
-        None => row_of(&api.watches.watch(target.app()).await.ok_or_else(Problem::going_down)?.seen),
+        None => row_of(&api.watch(target.app()).await?.seen),
         Some(until) => {
             wait(&api, target.app(), options.timeout_ms, |seen| match row_of(seen) {
                 None => Some(None),
@@ -100,14 +100,14 @@ pub async fn one(
 
 /// Calls `check` on each new snapshot of an app until it returns a value or the wait times out.
 pub async fn wait<T>(
-    api: &Api,
+    api: &Shared,
     app: &str,
     timeout_ms: Option<u64>,
     mut check: impl FnMut(&AppSnapshot) -> Option<T>,
 ) -> Result<T, Problem> {
     let _follower = api.follower()?;
     let deadline = Instant::now() + Duration::from_millis(timeout_ms.unwrap_or(WAIT_MS).min(WAIT_MS_MAX));
-    let mut watcher = api.watches.watch(app).await.ok_or_else(Problem::going_down)?;
+    let mut watcher = api.watch(app).await?;
     loop {
         if let Some(found) = check(&watcher.seen) {
             return Ok(found);
@@ -124,9 +124,9 @@ pub async fn wait<T>(
 }
 
 /// The error of a wait that timed out. It names machines with a full disk, which cannot record their tasks' progress.
-async fn timed_out(api: &Api) -> Problem {
+async fn timed_out(api: &Shared) -> Problem {
     let problem = Problem::new(ErrorCode::TimedOut, "timed out waiting for the requested state");
-    match api.handle.read(|brain, now| brain.view(now).full_disks()).await.flatten() {
+    match api.read(|view| view.full_disks()).await.ok().flatten() {
         Some(warning) => problem.hint(warning),
         None => problem,
     }

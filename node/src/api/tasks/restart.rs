@@ -28,7 +28,7 @@ pub async fn restart(
 ) -> Result<Response, Problem> {
     let claim = running(&api, &name).await?;
     if claim.owner == api.me {
-        api.handle.request(event::Request::Restart(claim.claim)).await?;
+        api.request(event::Request::Restart(claim.claim)).await?;
         let answer: Json<_> = api.answer_with(claim.row).await?;
         return Ok(answer.into_response());
     }
@@ -60,8 +60,8 @@ async fn ends(api: &Shared, claim: ClaimId) {
     let runs = |row: &TaskRow| row.state == "running";
     loop {
         changes.borrow_and_update();
-        let rows = api.handle.read(move |brain, now| brain.view(now).claims(&claim.hex())).await;
-        if !rows.is_some_and(|rows| rows.iter().any(|found| runs(&found.row))) || changes.changed().await.is_err() {
+        let rows = api.read(move |view| view.claims(&claim.hex())).await;
+        if !rows.is_ok_and(|rows| rows.iter().any(|found| runs(&found.row))) || changes.changed().await.is_err() {
             return;
         }
     }

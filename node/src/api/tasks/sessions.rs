@@ -21,11 +21,11 @@ use tokio::io::copy_bidirectional;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::progress::has_ended;
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Segment;
 use crate::api::http::forward::{Duplex, error_response};
 use crate::api::http::principal::Identity;
-use crate::api::{Api, Shared};
 use crate::executor::Usage;
 
 /// The API's interface to the containers and volumes on this machine.
@@ -137,7 +137,7 @@ pub fn bridge(
 
 /// Opens a session on another machine. `unreachable` builds the error for a failed connection.
 pub async fn session_at(
-    api: &Api,
+    api: &Shared,
     peer: PeerId,
     path: String,
     unreachable: impl Fn(String) -> Problem,
@@ -156,10 +156,10 @@ pub async fn session_at(
 }
 
 /// Resolves a name to one running task. The name is a task, a claim, or a service or app with exactly one running task.
-pub async fn running(api: &Api, name: &str) -> Result<ClaimAt, Problem> {
+pub async fn running(api: &Shared, name: &str) -> Result<ClaimAt, Problem> {
     let asked = name.to_string();
-    let claims = api.handle.read(move |brain, now| brain.view(now).find_claims(&asked));
-    let claims = claims.await.ok_or_else(Problem::going_down)??;
+    let claims = api.read(move |view| view.find_claims(&asked));
+    let claims = claims.await??;
     let Some(newest) = claims.first() else {
         let hint = "name a task as APP.SERVICE.SLOT; `rialto ps` lists the tasks";
         return Err(Problem::not_found(format!("task {name}")).at("task").hint(hint));
@@ -188,7 +188,7 @@ pub async fn running(api: &Api, name: &str) -> Result<ClaimAt, Problem> {
     }
 }
 
-async fn here(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
     let opened = match kind {
         Kind::Exec | Kind::Copy => api.containers.enter(claim.claim).await,
         Kind::Attach => api.containers.attach(claim.claim).await,
@@ -205,7 +205,7 @@ async fn here(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>,
     })
 }
 
-async fn open_remote(api: &Api, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+async fn open_remote(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
     let unreachable = |why: String| {
         let (task, machine) = (&claim.row.task, &claim.owner_name);
         Problem::unreachable(machine, format!("{task} is on {machine}, which cannot be reached{why}"))

@@ -7,11 +7,11 @@ use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::view::TaskFilter;
 use serde::Deserialize;
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, switch};
 use crate::api::http::forward::{encode, read as read_of};
 use crate::api::http::principal::Identity;
-use crate::api::{Api, Shared};
 use crate::executor::Usage;
 
 /// Maximum number of machines queried concurrently.
@@ -50,14 +50,14 @@ pub async fn read(
     api.answer_with(stats).await
 }
 
-async fn own(api: &Api, filter: TaskFilter) -> Result<Stats, Problem> {
+async fn own(api: &Shared, filter: TaskFilter) -> Result<Stats, Problem> {
     let usage = api.containers.usage().await;
-    let known = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let known = api.read(move |view| {
         let known = usage.into_iter().filter_map(|usage| Some((view.own_task(&usage.claim)?.clone(), usage)));
+        let known = known.filter(|(task, _)| task.app.namespace == view.current_namespace());
         known.filter(|(task, _)| filter.takes(&task.app.name, &task.service, &task.slot)).collect::<Vec<_>>()
     });
-    let known = known.await.ok_or_else(Problem::going_down)?;
+    let known = known.await?;
     let rows = known.iter().map(|(task, usage)| stats_row(task, usage, &api.machine));
     Ok(Stats { stats: rows.collect(), remarks: Vec::new() })
 }
@@ -85,15 +85,14 @@ fn stats_row(task: &TaskId, usage: &Usage, machine: &str) -> StatsRow {
     }
 }
 
-async fn others(api: &Api, filter: TaskFilter, stats: &mut Stats) -> Result<(), Problem> {
+async fn others(api: &Shared, filter: TaskFilter, stats: &mut Stats) -> Result<(), Problem> {
     let me = api.me.hex();
-    let machines = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let machines = api.read(move |view| {
         let alive = view.machines().into_iter().filter(|row| !["down", "left", "no-executor"].contains(&&*row.state));
         let others = alive.filter(|row| row.id != me);
         others.filter_map(|row| Some((PeerId::from_hex(&row.id)?, row.name))).collect::<Vec<_>>()
     });
-    let machines = machines.await.ok_or_else(Problem::going_down)?;
+    let machines = machines.await?;
     let mut path = "/v1/stats?here=true".to_string();
     for (key, value) in [("app", &filter.app), ("service", &filter.service)] {
         path += &value.as_ref().map(|value| format!("&{key}={}", encode(value))).unwrap_or_default();

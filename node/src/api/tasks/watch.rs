@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rialto_protocol::api::{App, TaskRow};
+use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::{ClaimAt, TaskFilter, View};
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{Notify, watch};
@@ -61,6 +62,7 @@ pub struct Watches {
 
 struct Inner {
     handle: Handle,
+    /// By qualified app name.
     apps: Mutex<BTreeMap<String, watch::Sender<Latest>>>,
     snapshots: Arc<AtomicU64>,
     /// Notified when a watcher is added.
@@ -100,15 +102,16 @@ impl Watches {
     }
 
     /// Subscribes to an app. Returns `None` if the peer is shutting down.
-    pub async fn watch(&self, app: &str) -> Option<Watcher> {
+    pub async fn watch(&self, namespace: &str, app: &str) -> Option<Watcher> {
+        let app = qualify(namespace, app);
         let latest = {
             let mut apps = self.inner.apps.lock().expect("the lock is not poisoned");
-            let sender = apps.entry(app.to_string()).or_insert_with(|| watch::channel(None).0);
+            let sender = apps.entry(app.clone()).or_insert_with(|| watch::channel(None).0);
             sender.subscribe()
         };
         self.inner.subscribed.notify_one();
         // This one-time read uses `read` instead of `watch`, so that it does not delay change notifications.
-        let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app.to_string()])).await?;
+        let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app])).await?;
         snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest })
     }
 }
@@ -120,12 +123,13 @@ impl Drop for Watches {
 }
 
 impl Inner {
-    /// Returns a closure that snapshots these apps.
+    /// Returns a closure that snapshots the apps with these qualified names.
     fn snapshot_reader(&self, apps: Vec<String>) -> impl FnOnce(&Brain, Now) -> Vec<AppSnapshot> + Send + use<> {
         let snapshots = self.snapshots.clone();
         move |brain, now| {
             let at = snapshots.fetch_add(1, Ordering::Relaxed) + 1;
-            apps.iter().map(|app| AppSnapshot::of(brain.view(now), app, at)).collect()
+            let apps = apps.iter().map(|stored| unqualify(stored));
+            apps.map(|(namespace, app)| AppSnapshot::of(brain.view(now).in_namespace(namespace), app, at)).collect()
         }
     }
 

@@ -49,6 +49,6 @@ pub struct HostResources {
 
 /// Decrypts secrets for tasks.
 pub trait Unseal: Send + Sync {
-    /// Returns the plaintext of the secret `name`, or the reason why it is unavailable.
+    /// Returns the plaintext of the secret with the stored name `name`, or the reason why it is unavailable.
     fn unseal(&self, name: &str) -> BoxFuture<'_, Result<Vec<u8>, String>>;
 }

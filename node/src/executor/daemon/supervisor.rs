@@ -267,10 +267,10 @@ impl Supervisor {
         let mut files = SecretFiles::new();
         for (number, file) in spec.container.mounts.files.iter().enumerate() {
             let Content::Sealed(name) = &file.content else { continue };
-            let name = name.of(&spec.task.app.name);
+            let (stored, name) = (name.stored(&spec.task.app), name.of(&spec.task.app.name));
             let none = || format!("secret {name}: secrets are not available on this machine");
             let secrets = self.config.provisions.secrets.as_ref().ok_or_else(none)?;
-            files.insert(number, secrets.unseal(&name).await.map_err(|reason| format!("secret {name}: {reason}"))?);
+            files.insert(number, secrets.unseal(&stored).await.map_err(|reason| format!("secret {name}: {reason}"))?);
         }
         Ok(files)
     }

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
 use rialto_protocol::model::volume::whole_name_fault;
 
 use super::mounts::clear;
@@ -102,12 +103,14 @@ impl VolumeStore {
             return None;
         }
         let stored = fs::read_to_string(dir.join("name")).unwrap_or_default();
-        let name = Some(stored.trim_end()).filter(|name| whole_name_fault(name).is_none()).unwrap_or("NAME");
+        let (namespace, name) = unqualify(stored.trim_end());
+        let is_valid = namespace_fault(namespace).or_else(|| whole_name_fault(name)).is_none();
+        let (cli, name) = if is_valid { (cli_for(namespace), name) } else { ("rialto".into(), "NAME") };
         let dir = dir.display();
         Some(format!(
             "{dir} holds data of volume {name}, but the ledger has no record of it, so new tasks do not get that data. \
              If this remains when all machines are up, stop the volume's tasks and run `tar -C {dir}/{DATA} --xattrs \
-             --numeric-owner -c . | rialto volume restore {name}`. Delete the directory when you no longer need it"
+             --numeric-owner -c . | {cli} volume restore {name}`. Delete the directory when you no longer need it"
         ))
     }
 

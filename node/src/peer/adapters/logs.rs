@@ -68,18 +68,11 @@ async fn begun(store: &LogStore, claim: ClaimId, handle: &Handle) -> bool {
         if store.has(claim) {
             return true;
         }
-        let name = claim.hex();
-        let lives = handle.read(move |brain, now| {
-            brain.view(now).claims(&name).first().is_some_and(|claim| has_not_ended(&claim.row.state))
-        });
+        let lives = handle.read(move |brain, now| brain.view(now).is_own_claim_live(&claim));
         if lives.await != Some(true) || changes.changed().await.is_err() {
             return store.has(claim);
         }
     }
-}
-
-fn has_not_ended(state: &str) -> bool {
-    ["accepted", "starting", "running", "stopping"].contains(&state)
 }
 
 /// Splits outputs into chunks of bounded size.

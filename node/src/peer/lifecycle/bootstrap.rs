@@ -96,7 +96,7 @@ fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMemb
 
 fn is_alone(view: &View<'_>) -> bool {
     let others = view.machines().into_iter().filter(|machine| machine.state != "left").count();
-    others <= 1 && view.apps().iter().all(|app| is_over(view, app))
+    others <= 1 && view.everywhere().all(|view| view.apps().iter().all(|app| is_over(&view, app)))
 }
 
 /// Whether the app is a finished one-off run. Such a run stays listed for a while but is not active.

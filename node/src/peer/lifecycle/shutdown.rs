@@ -113,9 +113,12 @@ pub fn orphans(data: &Path) -> io::Result<Vec<ClaimId>> {
 /// Returns the grace period, in milliseconds, of each local claim whose container may be running. That of a global
 /// task includes the time that it waits for the others.
 fn live_tasks(view: View<'_>, me: &PeerId) -> Vec<u64> {
-    let apps: BTreeSet<String> = view.tasks(&TaskFilter::default()).into_iter().map(|row| row.app).collect();
+    let apps = view.everywhere().flat_map(|view| {
+        let apps: BTreeSet<String> = view.tasks(&TaskFilter::default()).into_iter().map(|row| row.app).collect();
+        apps.into_iter().map(move |app| (view, app))
+    });
     let (mut live, mut global) = (Vec::new(), Vec::new());
-    for app in apps {
+    for (view, app) in apps {
         let spec = view.app(&app).map(|app| app.spec).unwrap_or_default();
         let may_live = ["accepted", "starting", "running", "stopping"];
         for claim in view.claims(&app) {

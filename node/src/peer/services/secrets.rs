@@ -11,6 +11,7 @@ use rialto_protocol::api::LoginBody;
 use rialto_protocol::base::ids::KeyId;
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::secret::{KeyMaintenance, Seal, Sealed, Secret, login_name};
 use rialto_protocol::model::tls::RootName;
 use tokio_util::sync::CancellationToken;
@@ -47,6 +48,15 @@ pub enum SecretError {
     NoKey,
     #[error("the secret is not set; set it with `rialto secret set`")]
     NotSet,
+}
+
+impl From<SecretError> for RequestError {
+    fn from(error: SecretError) -> Self {
+        match error {
+            SecretError::Refused(error) => error,
+            other => RequestError::Denied(other.to_string()),
+        }
+    }
 }
 
 impl SecretManager {
@@ -96,7 +106,7 @@ impl SecretManager {
         Ok(())
     }
 
-    async fn put(&self, name: String, value: Option<Vec<u8>>) -> Result<bool, SecretError> {
+    async fn store(&self, by: Option<Scope>, name: String, value: Option<Vec<u8>>) -> Result<bool, SecretError> {
         if let (Some(value), Ok(held)) = (&value, self.get(&name).await)
             && *value == held
         {
@@ -110,7 +120,12 @@ impl SecretManager {
             None => (KeyId::default(), None),
         };
         let secret = Secret { name, at: 0, key, sealed };
-        self.handle.request(Request::Secret { secret, anew: false }).await?;
+        let request = Request::Secret { secret, anew: false };
+        let request = match by {
+            Some(scope) => Request::Scoped { scope, request: Box::new(request) },
+            None => request,
+        };
+        self.handle.request(request).await?;
         Ok(true)
     }
 
@@ -251,12 +266,10 @@ impl api::SecretStore for SecretManager {
     }
 
     fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>> {
-        async move {
-            self.put(name, value).await.map_err(|error| match error {
-                SecretError::Refused(error) => error,
-                other => RequestError::Denied(other.to_string()),
-            })
-        }
-        .boxed()
+        async move { Ok(self.store(None, name, value).await?) }.boxed()
+    }
+
+    fn put_as(&self, by: Scope, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>> {
+        async move { Ok(self.store(Some(by), name, value).await?) }.boxed()
     }
 }

@@ -14,7 +14,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::base::time::rfc3339;
 use crate::brain::Brain;
 use crate::brain::context::{Context, Urgency};
-use crate::brain::resources::VOLUMES_MAX;
+use crate::brain::resources::volume_limit;
 use crate::brain::state::State;
 use crate::brain::steward::revision_of;
 use crate::effect::Effect;
@@ -104,8 +104,8 @@ impl Brain {
     /// Returns a decline reason if the task's new volumes would exceed this machine's volume limit.
     pub(super) fn has_too_many_volumes(&self, solicit: &Solicit) -> Option<DeclineReason> {
         let new = solicit.volumes.iter().filter(|(name, _)| self.holder(name).is_none()).count();
-        let is_full = new > 0 && self.state.index().volumes.of(&self.cx.me()).count() + new > VOLUMES_MAX;
-        is_full.then(|| DeclineReason::Unsupported(format!("more than {VOLUMES_MAX} volumes on one machine")))
+        let is_full = new > 0 && new > self.volume_room(&solicit.app.namespace);
+        is_full.then(|| DeclineReason::Unsupported(format!("more than {}", volume_limit(&solicit.app.namespace))))
     }
 
     pub(in crate::brain) fn released(&mut self, release: &Release) {
@@ -380,6 +380,7 @@ impl Brain {
         let own = claim.address.map(|address| address.to_string()).or_else(|| self.state.address_of(&self.cx.me()));
         set("RIALTO_ADDRESS".into(), own.unwrap_or_else(|| "127.0.0.1".into()));
         set("RIALTO_MACHINE".into(), self.state.machine_name(&self.cx.me()));
+        set("RIALTO_NAMESPACE".into(), claim.task.app.namespace.clone());
         set("RIALTO_APP".into(), claim.task.app.name.clone());
         set("RIALTO_SERVICE".into(), claim.task.service.clone());
         set("RIALTO_TASK".into(), claim.task.to_string());
@@ -497,7 +498,7 @@ mod tests {
         let mut brain = founder();
         brain.agent.bidder.closed = None;
         let me = brain.cx.me();
-        for n in 1..VOLUMES_MAX as u128 {
+        for n in 1..crate::brain::resources::VOLUMES_MAX as u128 {
             let id = VolumeId(n.to_be_bytes());
             let volume = Volume { id, name: n.to_string(), made_at: 1, given_up: false };
             brain.index_mut().volumes.take(me, id, Some(volume));

@@ -109,10 +109,14 @@ impl Brain {
     }
 
     /// Restarts a task by stopping it. The task is still desired, so its steward places it again.
-    pub(in crate::brain) fn restart(&mut self, request: u64, id: ClaimId) -> Result<(), RequestError> {
-        let lives = |mine: &&LocalClaim| mine.claim.state < ClaimState::Stopping;
-        if self.agent.bidder.claims.get(&id).filter(lives).is_none() {
+    pub(in crate::brain) fn restart(&mut self, request: u64, namespace: &str, id: ClaimId) -> Result<(), RequestError> {
+        let lives =
+            |mine: &&LocalClaim| mine.claim.state < ClaimState::Stopping && mine.claim.task.app.namespace == namespace;
+        let Some(task) = self.agent.bidder.claims.get(&id).filter(lives).map(|mine| mine.claim.task.to_string()) else {
             return Err(RequestError::NotFound(format!("running task with claim {id} on this machine")));
+        };
+        if self.requests.has_user() {
+            self.note_in(namespace, "restarted", task, format!("restart requested{}", self.requests.by_user()));
         }
         self.stop_claim(id, StopReason::Restarted);
         self.cx.reply_when_durable(request, Reply::Done);

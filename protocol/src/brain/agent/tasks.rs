@@ -17,6 +17,7 @@ use crate::event::TaskReport;
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
+use crate::model::pool::sort_for_eviction;
 use crate::model::{Claim, ClaimState, Executor, Health, Machine, TaskSpec};
 use crate::steward::array;
 use crate::wire::market::{DeclineReason, full};
@@ -204,10 +205,10 @@ impl Brain {
         match (before, claim.health) {
             (_, Health::Unhealthy) => {
                 let why = claim.reason.as_deref().unwrap_or(CHECK_FAILS);
-                self.note("unhealthy", claim.task.to_string(), why);
+                self.note_in(&claim.task.app.namespace, "unhealthy", claim.task.to_string(), why);
             }
             (Health::Unhealthy, Health::Healthy) => {
-                self.note("healthy", claim.task.to_string(), "health check passed again");
+                self.note_in(&claim.task.app.namespace, "healthy", claim.task.to_string(), "health check passed again");
             }
             _ => {}
         }
@@ -241,7 +242,7 @@ impl Brain {
             (state, Some(code)) => format!("{} with code {code}", state.word()),
             (state, None) => state.word().to_string(),
         };
-        self.note(claim.state.word(), claim.task.to_string(), text);
+        self.note_in(&claim.task.app.namespace, claim.state.word(), claim.task.to_string(), text);
         freed.iter().for_each(|successor| self.agent.start_if_due(&mut self.cx, &self.state, successor));
         self.agent.capacity_freed = true;
         let again = self.agent.bidder.look_again();
@@ -416,7 +417,12 @@ impl Brain {
         let forgetful = self.cx.has(InjectedBug::ForgetFinished);
         let surplus = finished.len().saturating_sub(if forgetful { 0 } else { FINISHED_MAX });
         let is_old = |(ended, _): &(u64, ClaimId)| self.cx.now().wall.saturating_sub(*ended) > FINISHED_MS;
-        let count = surplus.max(finished.partition_point(is_old));
+        let old = finished.partition_point(is_old);
+        if surplus > old && !self.state.index().namespaces.is_single() {
+            let claims = &self.agent.bidder.claims;
+            sort_for_eviction(&mut finished[old..], |(_, id)| &claims[id].claim.task.app.namespace);
+        }
+        let count = surplus.max(old);
         let at_once = (count / CLEANUP_SHARE).max(CLEANUP_MIN);
         let due = finished[..count].iter().map(|(_, id)| *id);
         let due: Vec<ClaimId> =

@@ -103,7 +103,7 @@ impl Brain {
         self.note(
             "unfrozen",
             self.state.machine_name(&self.cx.me()),
-            "replacement hold lifted; lost tasks are being replaced",
+            format!("replacement hold lifted{}; lost tasks are being replaced", self.requests.by_user()),
         );
     }
 

@@ -48,7 +48,11 @@ impl Brain {
             let (name, value) = (self.state.machine_name(&peer), encode(&Departure { peer, last }));
             self.read_own(Kind::DEPARTURE, &peer.hex(), Some(&value));
             self.cx.write(Kind::DEPARTURE, &peer.hex(), Some(value), Urgency::Now);
-            self.note("left", name.clone(), format!("machine {name} was removed from the cluster"));
+            self.note(
+                "left",
+                name.clone(),
+                format!("machine {name} was removed from the cluster{}", self.requests.by_user()),
+            );
         }
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())

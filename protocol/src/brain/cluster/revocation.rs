@@ -90,7 +90,7 @@ impl Brain {
         let record = self.state.index().invitations.issued.get(&id).next();
         let expires = record.map_or(self.cx.now().wall.saturating_add(TTL_MS_MAX), |(_, record)| record.expires);
         self.write_and_read(Kind::REVOCATION, &id.hex(), Some(encode(&Revocation { seen, expires })), Urgency::Now);
-        self.note("revoked", id.to_string(), format!("invitation {} was revoked", id.hex()));
+        self.note("revoked", id.to_string(), format!("invitation {} was revoked{}", id.hex(), self.requests.by_user()));
     }
 
     fn write_cutoff(&mut self, peer: PeerId, seq: u64) {

@@ -341,7 +341,8 @@ impl Brain {
         let change = one.record.value.as_deref().and_then(ClassifiedChange::decode);
         if let Some(change) = change.filter(|change| !change.class.by_steward).map(|change| change.value) {
             let at = self.state.machine_name(&one.record.owner);
-            self.cx.note_here("changed", change.app.name, format!("{} at {at}: {}", change.author, change.summary));
+            let text = format!("{} at {at}: {}", change.author, change.summary);
+            self.note_here_in(&change.app.namespace, "changed", &change.app.name, text);
         }
     }
 

@@ -5,9 +5,11 @@
 //!
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
 //! - `images`: resolves image names to digests.
+//! - `isolation`: keeps the change records of namespaces apart.
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 
 mod images;
+mod isolation;
 mod rollout;
 mod secret_versions;
 
@@ -66,9 +68,21 @@ struct PendingChange {
 pub(super) struct Requests {
     pending: Vec<PendingChange>,
     next_token: u64,
+    /// The user whose request is being handled.
+    user: Option<String>,
 }
 
 impl Requests {
+    /// The end of a sentence that names the user of the current request, such as ` by alice`. Empty without a user.
+    pub(super) fn by_user(&self) -> String {
+        self.user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default()
+    }
+
+    /// Whether a user made the current request.
+    pub(super) fn has_user(&self) -> bool {
+        self.user.is_some()
+    }
+
     pub(super) fn deadline(&self) -> Option<u64> {
         self.pending.iter().map(|pending| pending.done_ms).min()
     }
@@ -98,7 +112,12 @@ impl Brain {
     fn requested_by(&mut self, id: u64, scope: &Scope, request: Request) {
         let by = |user: String| Scope { user, ..scope.clone() };
         let refused = match request {
-            Request::Scoped { scope, request } => return self.requested_by(id, &scope, *request),
+            Request::Scoped { scope, request } => {
+                self.requests.user = Some(scope.user.clone());
+                self.requested_by(id, &scope, *request);
+                self.requests.user = None;
+                return;
+            }
             Request::SetNamespace(namespace) => self.set_namespace(id, &scope.user, namespace),
             Request::RemoveNamespace { name } => self.remove_namespace(id, &scope.user, &name),
             Request::Deploy { change, author, app, spec } => self.deploy(id, change, &by(author), &app, spec, false),
@@ -126,7 +145,7 @@ impl Brain {
                 self.cx.reply_when_durable(id, Reply::Done);
                 Ok(())
             }
-            Request::Restart(claim) => self.restart(id, claim),
+            Request::Restart(claim) => self.restart(id, &scope.namespace, claim),
             Request::ShutDown => {
                 self.shut_down();
                 self.cx.reply_when_durable(id, Reply::Done);
@@ -151,9 +170,9 @@ impl Brain {
                 self.cx.reply_when_durable(id, Reply::Done);
                 Ok(())
             }
-            Request::VolumeMake { name } => self.volume_make(id, &name),
-            Request::VolumeRemove { id: volume, force } => self.volume_remove(id, &volume, force),
-            Request::VolumeRelease { name } => self.volume_release(id, &name),
+            Request::VolumeMake { name } => self.volume_make(id, &scope.namespace, &name),
+            Request::VolumeRemove { id: volume, force } => self.volume_remove(id, &scope.namespace, &volume, force),
+            Request::VolumeRelease { name } => self.volume_release(id, &scope.namespace, &name),
             Request::Secret { secret, anew } => self.secret_put(id, secret, anew),
             Request::Seal(seal) => self.seal_put(id, seal),
             Request::Identify(host) => self.identify(id, host),
@@ -326,7 +345,8 @@ impl Brain {
     fn spec_after(&mut self, namespace: &str, name: &str, to: &str) -> Result<AppSpec, RequestError> {
         let living = self.state.app_named(namespace, name);
         // A single run and a deployed app never count as each other's history.
-        let is_alike = |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn());
+        let is_alike =
+            |app: &&AppId| living.is_none_or(|living| living.is_drawn() == app.is_drawn()) && !self.is_inherited(app);
         let changes = self
             .state
             .generations_of(namespace, name)
@@ -386,12 +406,13 @@ impl Brain {
         if !is_known {
             self.fits(&app, edit)?;
             self.check_policy(by, &app, edit)?;
+            self.check_isolation(&app, &change, edit)?;
         }
         if is_known || !self.edit(&app, edit, &by.user, change, Urgency::Now) {
             self.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
         }
-        self.note(word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
+        self.note_in(&app.namespace, word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
         if self.cx.has(InjectedBug::AnswerEarly) {
             let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
             self.cx.emit(Effect::Reply { request, reply });

@@ -47,10 +47,10 @@ struct Baseline {
     rolled_at: u64,
 }
 
-/// The cluster-wide names of a service's secrets and external configs, in the order of their mounts.
+/// The stored names of a service's secrets and external configs, in the order of their mounts.
 fn secrets_of<'a>(app: &'a AppId, service: &'a ServiceSpec) -> impl Iterator<Item = String> + 'a {
     service.container.mounts.files.iter().filter_map(|file| match &file.content {
-        Content::Sealed(named) => Some(named.of(&app.name)),
+        Content::Sealed(named) => Some(named.stored(app)),
         _ => None,
     })
 }

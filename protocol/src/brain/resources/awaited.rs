@@ -21,7 +21,8 @@ impl Brain {
         let Some(awaited) = self.state.index().volumes.awaited.get(name) else { return false };
         let value = encode(&AwaitedVolume { settled: true, ..awaited.clone() });
         self.write_and_read(Kind::AWAITED_VOLUME, name, Some(value), Urgency::Now);
-        self.note("volume", name, format!("volume {name} no longer awaits its data from before the restore"));
+        let by = self.requests.by_user();
+        self.note_volume(name, &format!("no longer awaits its data from before the restore, as requested{by}"));
         true
     }
 

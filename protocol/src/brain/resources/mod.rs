@@ -18,7 +18,9 @@ use std::collections::BTreeMap;
 
 use crate::base::ids::AppId;
 use crate::model::Range;
+#[cfg(test)]
 pub(super) use volumes::VOLUMES_MAX;
+pub(super) use volumes::volume_limit;
 
 /// Local state for volumes and subnets. The resources themselves are records in the ledger.
 #[derive(Debug, Default)]

@@ -8,11 +8,16 @@ use crate::brain::context::Urgency;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
-use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Secret};
+use crate::model::app::NAMESPACE;
+use crate::model::namespace::unqualify;
+use crate::model::pool;
+use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Secret, registry_of};
 use crate::model::volume::STAMP_MS_MAX;
 
-/// Maximum number of secrets.
+/// Maximum number of secrets in a namespace.
 const SECRETS_MAX: usize = 4_096;
+/// Maximum size of all secrets of a namespace other than the default one. After a key rotation one peer owns them all.
+const NAMESPACE_BYTES_MAX: usize = 8 << 20;
 
 impl Brain {
     pub(in crate::brain) fn secrets_changed(&mut self) {
@@ -48,15 +53,8 @@ impl Brain {
             return Err(RequestError::Invalid(fault));
         }
         if !resealed {
-            let held = self.state.index().secrets.get(&secret.name);
-            if held.is_none() && secret.sealed.is_none() {
-                return Err(RequestError::NotFound(format!("secret {}", secret.name)));
-            }
-            if held.is_none() && self.state.index().secrets.iter().count() >= SECRETS_MAX {
-                return Err(RequestError::Denied(format!(
-                    "the limit of {SECRETS_MAX} secrets is reached; remove one first"
-                )));
-            }
+            self.check_secret(&secret)?;
+            self.note_secret(&secret);
             secret.at = self.cx.now().wall.max(self.state.index().secrets.after(&secret.name)).min(STAMP_MS_MAX);
         }
         let value = encode(&secret);
@@ -64,6 +62,42 @@ impl Brain {
         self.cx.write(Kind::SECRET, &secret.name, Some(value), Urgency::Now);
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
+    }
+
+    /// Checks that a secret to remove exists, and that the namespace of a secret to set has room for it.
+    fn check_secret(&self, secret: &Secret) -> Result<(), RequestError> {
+        let (index, (namespace, name)) = (self.state.index(), unqualify(&secret.name));
+        let is_new = index.secrets.get(&secret.name).is_none();
+        let Some(sealed) = &secret.sealed else {
+            return if is_new { Err(RequestError::NotFound(format!("secret {name}"))) } else { Ok(()) };
+        };
+        if index.namespaces.get(namespace).is_none() {
+            return Err(RequestError::NotFound(format!("namespace {namespace}")));
+        }
+        let room = |limit, size: fn(&Secret) -> usize| {
+            let others = index.secrets.iter().filter(|other| other.name != secret.name);
+            pool::room(namespace, limit, others.map(|other| (unqualify(&other.name).0, size(other))))
+        };
+        let bytes = |secret: &Secret| secret.sealed.as_ref().map_or(0, Vec::len);
+        let is_full = is_new && room(SECRETS_MAX, |_| 1) == 0;
+        let message = match namespace {
+            NAMESPACE if is_full => format!("the limit of {SECRETS_MAX} secrets is reached; remove one first"),
+            NAMESPACE => return Ok(()),
+            _ if !is_full && sealed.len() <= room(NAMESPACE_BYTES_MAX, bytes) => return Ok(()),
+            _ => format!("namespace {namespace} has used its share of the storage for secrets; remove one first"),
+        };
+        Err(RequestError::Denied(message))
+    }
+
+    /// Emits an event if a user sets or removes a secret or a registry login.
+    fn note_secret(&mut self, secret: &Secret) {
+        if !self.requests.has_user() {
+            return;
+        }
+        let (namespace, name) = unqualify(&secret.name);
+        let (what, name) = registry_of(name).map_or(("secret", name), |registry| ("login", registry));
+        let verb = if secret.sealed.is_some() { "set" } else { "removed" };
+        self.note_here_in(namespace, what, name, format!("{what} {name} was {verb}{}", self.requests.by_user()));
     }
 
     /// Writes a key, sealed to a set of peers, to the ledger.

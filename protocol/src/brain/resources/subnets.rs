@@ -15,6 +15,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Context;
 use crate::brain::state::State;
+use crate::model::app::NAMESPACE;
 use crate::model::{AppSpec, Executor, NetworkMode, Range, Subnet, TaskNetwork};
 use crate::wire::StopReason;
 
@@ -138,10 +139,12 @@ impl Brain {
                     let clash = ports(service)
                         .any(|(port, kind, all)| (port, kind) == (number, protocol) && (all || everywhere));
                     if clash {
-                        let other = &other.name;
+                        let by = match other.namespace == app.namespace {
+                            true => format!("app {} (service {theirs})", other.name),
+                            false => OTHER_NAMESPACE.into(),
+                        };
                         return Some(format!(
-                            "port {number}/{protocol} of {name} is already published by app {other} (service \
-                                 {theirs}); choose another port"
+                            "port {number}/{protocol} of {name} is already published by {by}; choose another port"
                         ));
                     }
                 }
@@ -152,7 +155,9 @@ impl Brain {
 
     /// Warnings about ports that several services publish because they were deployed concurrently. The first service by
     /// name gets the port on every machine, even where another task wants it on its own machine only.
-    pub(crate) fn shared_ports(&self) -> Vec<String> {
+    ///
+    /// With `only`, the warnings are those that concern this namespace, and name nothing of another one.
+    pub(crate) fn shared_ports(&self, only: Option<&str>) -> Vec<String> {
         const WARNINGS_MAX: usize = 5;
         // Without task networking, each task listens on its machine's address and receives the connections made to it.
         if self.state.index().machines.values().all(|machine| machine.network.is_none()) {
@@ -162,7 +167,7 @@ impl Brain {
             // A service on the host network binds its ports itself, so nothing is forwarded to it.
             let services = spec.services.iter().filter(|(_, service)| service.network_mode == NetworkMode::Task);
             services.flat_map(move |(name, service)| {
-                let publisher = [app.name.as_str(), name.as_str()];
+                let publisher = [app.namespace.as_str(), app.name.as_str(), name.as_str()];
                 ports(service).map(move |(port, kind, everywhere)| (everywhere, (port, kind), publisher))
             })
         });
@@ -173,8 +178,13 @@ impl Brain {
                 true => *holders.entry((port, kind)).or_insert(publisher),
                 false => *holders.get(&(port, kind))?,
             };
-            (holder != publisher).then(|| {
-                let (one, other) = (holder.join("."), publisher.join("."));
+            let is_shown = only.is_none_or(|only| holder[0] == only || publisher[0] == only);
+            (holder != publisher && is_shown).then(|| {
+                let [one, other] = [holder, publisher].map(|[namespace, app, service]| match only {
+                    Some(only) if only != namespace => OTHER_NAMESPACE.into(),
+                    None if namespace != NAMESPACE => format!("{app}.{service} in namespace {namespace}"),
+                    _ => format!("{app}.{service}"),
+                });
                 format!(
                     "port {port}/{kind} is published by {one} and {other}: connections go to {one}; change one of them"
                 )
@@ -193,6 +203,9 @@ impl Brain {
 
 /// The UDP port of VXLAN. A task that published it would receive the tunnel packets of all namespaces.
 const TUNNEL_PORT: u16 = 4789;
+/// Stands for a service that the user may not see.
+const OTHER_NAMESPACE: &str = "another namespace";
+
 /// Maximum number of virtual addresses tried for one service.
 const PROBES_MAX: u64 = 4_096;
 

@@ -15,12 +15,14 @@ use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::market::bidder::LocalClaim;
 use crate::membership::State;
+use crate::model::app::NAMESPACE;
+use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::volume::{Released, whole_name_fault};
-use crate::model::{AppSpec, Claim, Container, ServiceSpec, Volume};
+use crate::model::{AppSpec, Claim, Container, ServiceSpec, Volume, pool};
 use crate::wire::StopReason;
 use crate::wire::market::{DeclineReason, Slot};
 
-/// Maximum number of volumes per machine. Every peer holds a record of each.
+/// Maximum number of volumes per namespace and machine. Every peer holds a record of each.
 pub const VOLUMES_MAX: usize = 4_096;
 /// Interval between checks on whether another task has created an awaited volume, in ms.
 const VOLUME_RECHECK_MS: u64 = 1_000;
@@ -29,8 +31,29 @@ const CONCURRENT_DEPLOY_MS: u64 = 500;
 /// How long the other apps wait for that app, whose task may not fit anywhere, in ms.
 const CREATOR_WAIT_MS: u64 = 10_000;
 
+/// Describes a namespace's limit on volumes.
+pub(in crate::brain) fn volume_limit(namespace: &str) -> String {
+    match namespace {
+        NAMESPACE => format!("{VOLUMES_MAX} volumes on one machine"),
+        _ => "the namespace's share of one machine's volumes".into(),
+    }
+}
+
 impl Brain {
-    /// The volume with this name, and the machine that holds it.
+    /// The number of volumes that a namespace may still create on this machine.
+    pub(in crate::brain) fn volume_room(&self, namespace: &str) -> usize {
+        let me = self.cx.me();
+        let usage = self.state.index().volumes.of(&me).map(|volume| (unqualify(&volume.name).0, 1));
+        pool::room(namespace, VOLUMES_MAX, usage)
+    }
+
+    /// Emits the event that the volume with this stored name `happened`.
+    pub(super) fn note_volume(&mut self, stored: &str, happened: &str) {
+        let (namespace, name) = unqualify(stored);
+        self.note_here_in(namespace, "volume", name, format!("volume {name} {happened}"));
+    }
+
+    /// The volume with this stored name, and the machine that holds it.
     pub(crate) fn holder(&self, name: &str) -> Option<(PeerId, &Volume)> {
         if self.cx.has(InjectedBug::ForgetVolumes) {
             return None;
@@ -51,14 +74,13 @@ impl Brain {
         volumes: impl Iterator<Item = (String, bool)>,
     ) -> Option<DeclineReason> {
         for (name, is_external) in volumes {
-            match self.holder(&name) {
-                _ if self.is_awaited(&name) => return Some(DeclineReason::Volume { volume: name, on: None }),
-                Some((holder, _)) if holder != *peer => {
-                    return Some(DeclineReason::Volume { volume: name, on: Some(self.state.machine_name(&holder)) });
-                }
-                None if is_external => return Some(DeclineReason::Volume { volume: name, on: None }),
-                _ => {}
-            }
+            let on = match self.holder(&name) {
+                _ if self.is_awaited(&name) => None,
+                Some((holder, _)) if holder != *peer => Some(self.state.machine_name(&holder)),
+                None if is_external => None,
+                _ => continue,
+            };
+            return Some(DeclineReason::Volume { volume: unqualify(&name).1.into(), on });
         }
         None
     }
@@ -160,13 +182,13 @@ impl Brain {
 
     /// Creates a volume on this machine. Returns `None` if the machine is at its limit.
     fn make_volume(&mut self, name: &str) -> Option<Volume> {
-        if self.state.index().volumes.of(&self.cx.me()).count() >= VOLUMES_MAX {
+        if self.volume_room(unqualify(name).0) == 0 {
             return None;
         }
         let volume =
             Volume { id: VolumeId(self.cx.draw16()), name: name.into(), made_at: self.cx.now().wall, given_up: false };
         self.write_volume(&volume);
-        self.note("volume", name, format!("volume {name} was created"));
+        self.note_volume(name, &format!("was created{}", self.requests.by_user()));
         Some(volume)
     }
 
@@ -199,13 +221,14 @@ impl Brain {
                 }
                 _ => "a user released it while this machine was unreachable".into(),
             };
-            let name = &volume.name;
+            let (namespace, name) = unqualify(&volume.name);
             let text = format!(
-                "volume {name} is no longer in use: {why}. Its data stays on this machine until you run `rialto \
-                     volume rm {name} --machine {}`",
+                "is no longer in use: {why}. Its data stays on this machine until you run `{} volume rm {name} \
+                 --machine {}`",
+                cli_for(namespace),
                 self.state.machine_name(&me)
             );
-            self.note("volume", name.clone(), text);
+            self.note_volume(&volume.name, &text);
             self.write_volume(&Volume { given_up: true, ..volume });
         }
         self.stop_released_volume_users();
@@ -238,11 +261,20 @@ impl Brain {
     }
 
     /// Creates a volume on this machine, unless it is already here.
-    pub(in crate::brain) fn volume_make(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
+    pub(in crate::brain) fn volume_make(
+        &mut self,
+        request: u64,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), RequestError> {
         if let Some(fault) = whole_name_fault(name) {
             return Err(RequestError::Invalid(fault));
         }
-        let volume = match self.holder(name).map(|(holder, volume)| (holder, volume.clone())) {
+        if self.state.index().namespaces.get(namespace).is_none() {
+            return Err(RequestError::NotFound(format!("namespace {namespace}")));
+        }
+        let stored = qualify(namespace, name);
+        let volume = match self.holder(&stored).map(|(holder, volume)| (holder, volume.clone())) {
             Some((holder, volume)) if holder == self.cx.me() => volume,
             Some((holder, _)) => {
                 return Err(RequestError::Denied(format!(
@@ -253,11 +285,11 @@ impl Brain {
             None => {
                 let full = || {
                     RequestError::Denied(format!(
-                        "this machine has reached the limit of {VOLUMES_MAX} volumes; remove one or use another \
-                         machine"
+                        "cannot exceed the limit of {}; remove one or use another machine",
+                        volume_limit(namespace)
                     ))
                 };
-                self.make_volume(name).ok_or_else(full)?
+                self.make_volume(&stored).ok_or_else(full)?
             }
         };
         self.cx.reply_when_durable(request, Reply::Volume(volume));
@@ -268,19 +300,21 @@ impl Brain {
     pub(in crate::brain) fn volume_remove(
         &mut self,
         request: u64,
+        namespace: &str,
         id: &VolumeId,
         force: bool,
     ) -> Result<(), RequestError> {
         let found = self.state.index().volumes.of(&self.cx.me()).find(|volume| volume.id == *id).cloned();
+        let found = found.filter(|volume| unqualify(&volume.name).0 == namespace);
         let volume = found.ok_or_else(|| RequestError::NotFound(format!("volume {} on this machine", id.hex())))?;
-        let name = &volume.name;
+        let name = unqualify(&volume.name).1;
         if let Some(claim) = self.user_of(id) {
             let task = &self.agent.bidder().claims[&claim].claim.task;
             return Err(RequestError::Denied(format!("volume {name} is in use by {task}; stop that task first")));
         }
         if !force
             && self.volume_counts(&self.cx.me(), &volume)
-            && let services = self.state.services_with(name)
+            && let services = self.state.services_with(&volume.name)
             && !services.is_empty()
         {
             let service = crate::api::listed(services);
@@ -289,7 +323,7 @@ impl Brain {
         }
         self.read_own(Kind::VOLUME, &id.hex(), None);
         self.cx.write(Kind::VOLUME, &id.hex(), None, Urgency::Now);
-        self.note("volume", name.clone(), format!("volume {name} was removed"));
+        self.note_volume(&volume.name, &format!("was removed{}", self.requests.by_user()));
         self.cx.reply_when_durable(request, Reply::Volume(volume));
         Ok(())
     }
@@ -303,26 +337,32 @@ impl Brain {
 
     /// Releases a volume whose machine is unreachable. The next task that uses the name starts with an empty volume.
     /// For a volume that awaits its data after a restore, this only ends the wait.
-    pub(in crate::brain) fn volume_release(&mut self, request: u64, name: &str) -> Result<(), RequestError> {
-        if self.settle_awaited(name) {
+    pub(in crate::brain) fn volume_release(
+        &mut self,
+        request: u64,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), RequestError> {
+        let stored = qualify(namespace, name);
+        if self.settle_awaited(&stored) {
             self.cx.reply_when_durable(request, Reply::Done);
             return Ok(());
         }
-        let held = self.holder(name).map(|(holder, volume)| (holder, volume.id));
+        let held = self.holder(&stored).map(|(holder, volume)| (holder, volume.id));
         let (holder, id) = held.ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
         let machine = self.state.machine_name(&holder);
         if self.cluster.members().state(&holder) <= State::Suspect {
-            let hint =
-                format!("remove it with `rialto volume rm {name}`, or save it with `rialto volume backup {name}`");
+            let cli = cli_for(namespace);
+            let hint = format!("remove it with `{cli} volume rm {name}`, or save it with `{cli} volume backup {name}`");
             return Err(RequestError::Denied(format!(
                 "cannot release volume {name}: it is on {machine}, which is up; {hint}"
             )));
         }
-        let released = Released { id, name: name.into(), holder, at: self.cx.now().wall };
+        let released = Released { id, name: stored.clone(), holder, at: self.cx.now().wall };
         let value = encode(&released);
         self.read_own(Kind::RELEASE, &id.hex(), Some(&value));
         self.cx.write(Kind::RELEASE, &id.hex(), Some(value), Urgency::Now);
-        self.note("volume", name, format!("volume {name} on {machine} was released"));
+        self.note_volume(&stored, &format!("on {machine} was released{}", self.requests.by_user()));
         self.cx.reply_when_durable(request, Reply::Done);
         Ok(())
     }

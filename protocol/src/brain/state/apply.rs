@@ -23,10 +23,11 @@ use crate::ledger::index::{Admission, DecodedValue, Departure, Image, Stewardshi
 use crate::ledger::record::{Kind, Record, RecordKey, Stored};
 use crate::ledger::store_op::StoreOp;
 use crate::ledger::{ChangeValue, Document, Edit};
-use crate::model::app::{NAMESPACE, STEWARD};
+use crate::model::app::STEWARD;
 use crate::model::change::ChangeClass;
-use crate::model::event_log::{EVENTS_MAX, EventRecord};
+use crate::model::event_log::{EVENTS_MAX, EventRecord, LogName};
 use crate::model::listeners::Listeners;
+use crate::model::namespace::stored_fault;
 use crate::model::secret::{Seal, Secret};
 use crate::model::volume::{Released, whole_name_fault};
 use crate::model::{Machine, Volume};
@@ -469,6 +470,7 @@ impl Brain {
         let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
         self.state.record_change(app, self.cx.me(), key.clone());
         let value = self.with_secret_versions(app, edit, &revisions, ClassifiedChange { value, class }.encode());
+        let value = self.with_incarnation(app, value);
         self.cx.write(Kind::CHANGE, &key.id, Some(value), urgency);
         self.dirty.mark_specs();
         self.dirty.mark_app(app.clone());
@@ -494,7 +496,9 @@ impl Brain {
     fn read_release(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
         let Some(id) = VolumeId::from_hex(id) else { return self.cx.report(Some(owner), BadInput::Unreadable) };
         let released = match value.map(decode::<Released>) {
-            Some(Ok(released)) if released.id == id && whole_name_fault(&released.name).is_none() => Some(released),
+            Some(Ok(released)) if released.id == id && stored_fault(&released.name, whole_name_fault).is_none() => {
+                Some(released)
+            }
             None => None,
             _ => return self.cx.report(Some(owner), BadInput::Unreadable),
         };
@@ -545,7 +549,8 @@ impl Brain {
         if events.is_empty() {
             self.state.index.happenings.remove(app);
         }
-        let app = self.state.generations_of(NAMESPACE, app).next_back().cloned();
+        let LogName { namespace, app, .. } = LogName::parse(app);
+        let app = self.state.generations_of(namespace, app).next_back().cloned();
         app.into_iter().for_each(|app| self.dirty.notify_app(app));
     }
 

@@ -78,7 +78,7 @@ impl Brain {
         }
         let (used, target) = (load.percent().unwrap_or(0), policy.cpu_percent);
         let detail = format!("from {size} to {replicas} (CPU {used}%, target {target}%)");
-        self.note("autoscaled", format!("{}.{service}", app.name), detail.clone());
+        self.note_in(&app.namespace, "autoscaled", format!("{}.{service}", app.name), detail.clone());
         let change = ChangeId(self.cx.draw16());
         self.edit_as_steward(app, &Edit::Autoscale { service: service.into(), replicas, detail }, change, Urgency::Now);
     }

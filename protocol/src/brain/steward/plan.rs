@@ -323,15 +323,18 @@ impl Brain {
         let suppressed = self.cx.has(InjectedBug::HushOverlaps);
         for task in fresh.into_iter().map(|slot| format!("{}.{name}.{slot}", app.name)).filter(|_| !suppressed) {
             // A previous steward may already have reported it.
-            if !self.is_logged("overlap", &task) {
-                self.note(
+            if !self.is_logged(&app.namespace, "overlap", &task) {
+                self.note_in(
+                    &app.namespace,
                     "overlap",
                     task,
                     "the task ran twice, because a machine or its steward was unreachable at the scheduled time",
                 );
             }
         }
-        notes.into_iter().for_each(|(what, text)| self.note(what, format!("{}.{name}", app.name), text));
+        notes
+            .into_iter()
+            .for_each(|(what, text)| self.note_in(&app.namespace, what, format!("{}.{name}", app.name), text));
     }
 
     /// A service's spec at an earlier revision.
@@ -377,7 +380,8 @@ impl Brain {
                 progress.phase = Phase::Failed;
             }
             let task = format!("{}.{name}", app.name);
-            return self.note(
+            return self.note_in(
+                &app.namespace,
                 "rollout",
                 task,
                 "cannot roll back: the previous revision is no longer known; deploy it again",
@@ -387,7 +391,7 @@ impl Brain {
         let settled = document.map(|document| document.conflicts_resolved_by_rollback(name)).unwrap_or_default();
         if !settled.is_empty() {
             let text = format!("the rollback resolves conflicting concurrent changes to: {}", settled.join(", "));
-            self.note("conflict", format!("{}.{name}", app.name), text);
+            self.note_in(&app.namespace, "conflict", format!("{}.{name}", app.name), text);
         }
         let order = RolloutRequest { revision, word: RolloutCommand::Back };
         let edit = Edit::Back { service: name.to_string(), spec: Box::new(spec), order };

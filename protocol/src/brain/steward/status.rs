@@ -11,6 +11,7 @@ use crate::brain::shares::Hold;
 use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
+use crate::model::pool::sort_for_eviction;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
 use crate::wire::market::Award;
 
@@ -49,7 +50,12 @@ impl Brain {
         for (service, lost) in all.iter().filter(|(_, outcome)| outcome.lost) {
             let machine = lost.machine.map(|peer| self.state.machine_name(&peer)).unwrap_or_default();
             let task = format!("{}.{service}.{}", app.name, lost.slot);
-            self.note("lost", task, format!("{machine} was lost; the task may have run and will not be retried"));
+            self.note_in(
+                &app.namespace,
+                "lost",
+                task,
+                format!("{machine} was lost; the task may have run and will not be retried"),
+            );
         }
         let by = self.cx.me().hex()[..16].to_string();
         let mut batches: Vec<&[(String, Outcome)]> = all.chunks(OUTCOMES_MAX).collect();
@@ -80,10 +86,10 @@ impl Brain {
         let name = format!("{}.{}", award.app.name, award.service);
         let on = format!("on {}", self.state.machine_name(machine));
         if award.slots.len() > PLACED_MAX {
-            return self.note("placed", name, format!("{} tasks {on}", award.slots.len()));
+            return self.note_in(&award.app.namespace, "placed", name, format!("{} tasks {on}", award.slots.len()));
         }
         for slot in &award.slots {
-            self.note("placed", format!("{name}.{}", slot.slot), on.clone());
+            self.note_in(&award.app.namespace, "placed", format!("{name}.{}", slot.slot), on.clone());
         }
     }
 
@@ -91,7 +97,12 @@ impl Brain {
         let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
         let before = std::mem::replace(&mut stewarded.overlaps, overlaps);
         if overlaps > before {
-            self.note("overlap", app.name.clone(), format!("{overlaps} tasks are temporarily running twice"));
+            self.note_in(
+                &app.namespace,
+                "overlap",
+                app.name.clone(),
+                format!("{overlaps} tasks are temporarily running twice"),
+            );
         }
     }
 
@@ -160,14 +171,18 @@ impl Brain {
         }
         finished.sort_unstable();
         let surplus = finished.len().saturating_sub(SINGLE_RUNS_MAX);
-        for (at, (_, app)) in finished.into_iter().enumerate() {
+        let mut finished: Vec<&AppId> = finished.iter().map(|(_, app)| app).collect();
+        if surplus > 0 {
+            sort_for_eviction(&mut finished, |app| &app.namespace);
+        }
+        for (at, app) in finished.into_iter().enumerate() {
             // Use this peer's own clock, because the machine's may be wrong.
             let now = self.cx.now().ms;
-            let Some(stewarded) = self.steward.stewarded.get_mut(&app) else { continue };
+            let Some(stewarded) = self.steward.stewarded.get_mut(app) else { continue };
             let seen = *stewarded.finished_ms.get_or_insert(now);
             if at < surplus || now.saturating_sub(seen) > SINGLE_RUN_MS.min(self.cx.config().forget_after_ms) {
                 let change = ChangeId(self.cx.draw16());
-                self.edit_as_steward(&app, &Edit::Delete, change, Urgency::Ordinary);
+                self.edit_as_steward(app, &Edit::Delete, change, Urgency::Ordinary);
             }
         }
     }

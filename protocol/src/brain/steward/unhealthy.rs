@@ -71,7 +71,12 @@ impl Brain {
         plan.stop.push(stop(&entry));
         if last.is_none_or(|last| last.claim != claim) {
             let machine = self.state.machine_name(&entry.owner);
-            self.note("unhealthy", entry.claim.task.to_string(), format!("replacing the unhealthy task on {machine}"));
+            self.note_in(
+                &entry.claim.task.app.namespace,
+                "unhealthy",
+                entry.claim.task.to_string(),
+                format!("replacing the unhealthy task on {machine}"),
+            );
         }
     }
 }

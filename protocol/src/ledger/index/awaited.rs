@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{PeerId, VolumeId};
 use crate::model::app::is_dns_label;
+use crate::model::namespace::stored_fault;
 use crate::model::volume::whole_name_fault;
 
 /// The value of an `awaited volume` record. Its key is the volume's name.
@@ -28,7 +29,7 @@ pub(crate) struct AwaitedVolume {
 impl AwaitedVolume {
     /// Returns an error message if the record is invalid.
     pub fn fault(&self) -> Option<String> {
-        whole_name_fault(&self.name)
+        stored_fault(&self.name, whole_name_fault)
     }
 
     /// The old machine's name for display, if there is a valid one.

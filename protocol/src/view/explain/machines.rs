@@ -132,6 +132,9 @@ impl View<'_> {
     fn taker(&self, app: &AppId, peer: &PeerId, dimension: &str) -> Option<String> {
         let mut claims = self.brain.index().claims_of(peer);
         let task = &claims.find(|claim| !claim.state.has_ended() && claim.need.get(dimension) > 0)?.task;
+        if task.app.namespace != app.namespace {
+            return Some("another namespace".into());
+        }
         let own = if task.app == *app { "this app's " } else { "" };
         Some(format!("{own}{}/{}", task.app.name, task.service))
     }

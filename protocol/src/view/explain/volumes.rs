@@ -6,9 +6,10 @@ use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::membership::State;
 use crate::model::container::unallowed;
+use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::secret::{KeyMaintenance, Sealed, Secret, registry_of};
 use crate::model::{AppSpec, Executor, Machine, ServiceSpec, Volume};
-use crate::view::View;
+use crate::view::{Reach, View};
 
 /// A volume and the machine that holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,20 +64,21 @@ fn listed(all: &[VolumeAt]) -> String {
 impl View<'_> {
     /// The reason why a service's tasks wait for a volume, if they do.
     pub(crate) fn waits_for_volume(&self, app: &AppId, spec: &ServiceSpec) -> Option<String> {
-        for (name, is_external) in spec.container.mounts.names(app) {
-            if let Some(reason) = self.awaited_reason(&name) {
+        for (stored, is_external) in spec.container.mounts.names(app) {
+            let (name, cli) = (unqualify(&stored).1, cli_for(&app.namespace));
+            if let Some(reason) = self.in_namespace(&app.namespace).awaited_reason(name) {
                 return Some(reason);
             }
-            let Some((holder, _)) = self.brain.holder(&name) else {
+            let Some((holder, _)) = self.brain.holder(&stored) else {
                 if is_external {
-                    return Some(format!("volume {name} does not exist; create it with `rialto volume create {name}`"));
+                    return Some(format!("volume {name} does not exist; create it with `{cli} volume create {name}`"));
                 }
                 continue;
             };
             let machine = self.brain.state().machine_name(&holder);
             if self.brain.members().state(&holder) == State::Down {
                 let since = self.brain.members().since(&holder).map_or(0, |since| self.now.ms.saturating_sub(since));
-                let way_out = format!("`rialto volume release {name}` starts over with an empty volume");
+                let way_out = format!("`{cli} volume release {name}` starts over with an empty volume");
                 return Some(format!("volume {name} is on {machine}, down for {}; {way_out}", time(since)));
             }
             if self.brain.index().machines.get(&holder).is_some_and(|machine| machine.draining) {
@@ -127,22 +129,30 @@ impl View<'_> {
 
     /// Messages about how a service's volumes restrict its placement.
     pub(crate) fn held_by_volumes(&self, app: &AppId, spec: &ServiceSpec) -> Vec<String> {
-        let said = spec.container.mounts.names(app).map(|(name, _)| match self.brain.holder(&name) {
-            Some((holder, _)) => {
-                format!("volume {name} is on {}, so the tasks run only there", self.brain.state().machine_name(&holder))
+        let said = spec.container.mounts.names(app).map(|(stored, _)| {
+            match (self.brain.holder(&stored), unqualify(&stored).1) {
+                (Some((holder, _)), name) => {
+                    format!(
+                        "volume {name} is on {}, so the tasks run only there",
+                        self.brain.state().machine_name(&holder)
+                    )
+                }
+                (None, name) => {
+                    format!("volume {name} is created where the first task starts, and all tasks run there")
+                }
             }
-            None => format!("volume {name} is created where the first task starts, and all tasks run there"),
         });
         said.collect()
     }
 
     /// Messages about services that wait for volumes.
-    pub(crate) fn volume_remarks(&self) -> Vec<String> {
+    pub(crate) fn volume_remarks(&self, reach: Reach) -> Vec<String> {
         const SENTENCES_MAX: usize = 20;
-        let said = self.services().filter_map(|(document, name)| {
+        let said = self.services_within(reach).filter_map(|(document, name)| {
             let volume = self.waits_for_volume(&document.app, &document.spec.services[name])?;
             let waits = self.waiting(document, name).next().is_some();
-            waits.then(|| format!("{}.{name} is pending: {volume}", document.app.name))
+            let service = || self.titled(&document.app.namespace, format!("{}.{name}", document.app.name));
+            waits.then(|| format!("{} is pending: {volume}", service()))
         });
         said.take(SENTENCES_MAX).collect()
     }
@@ -155,7 +165,7 @@ impl View<'_> {
     /// Fails if no volume or several volumes match.
     pub fn volume(&self, name: &str, machine: Option<&PeerId>) -> Result<VolumeAt, NoVolume> {
         let here = |owner: &PeerId| machine.is_none_or(|machine| machine == owner);
-        let all = || self.brain.index().volumes.iter().filter(|(owner, _)| here(owner));
+        let all = || self.visible_volumes().filter(|(owner, _)| here(owner));
         let at = |(owner, volume): (&PeerId, &Volume)| VolumeAt {
             volume: volume.clone(),
             owner: *owner,
@@ -165,7 +175,8 @@ impl View<'_> {
         };
         // An id takes precedence over a name that looks like it, because peers forward requests by id.
         let is_id = VolumeId::from_hex(name).is_some_and(|id| all().any(|(_, volume)| volume.id == id));
-        let named: Vec<VolumeAt> = all().filter(|(_, volume)| volume.name == name && !is_id).map(at).collect();
+        let named: Vec<VolumeAt> =
+            all().filter(|(_, volume)| self.local_name(&volume.name) == Some(name) && !is_id).map(at).collect();
         let (mut counting, mut given_up): (Vec<_>, Vec<_>) = named.into_iter().partition(|one| one.counts);
         let several = |all: Vec<VolumeAt>| NoVolume::Several { name: name.into(), all };
         match (machine, counting.pop(), given_up.len()) {
@@ -184,7 +195,16 @@ impl View<'_> {
         }
     }
 
-    /// All known volumes, sorted by name.
+    /// The volumes of the view's namespace. A namespace can be removed while departed machines have volumes of it, so a
+    /// later one of that name sees none on departed machines.
+    fn visible_volumes(&self) -> impl Iterator<Item = (&PeerId, &Volume)> {
+        let is_first = self.incarnation_of(self.namespace) == 0;
+        self.brain.index().volumes.iter().filter(move |(owner, volume)| {
+            self.local_name(&volume.name).is_some() && (is_first || !self.has_departed(owner))
+        })
+    }
+
+    /// The volumes of the view's namespace, sorted by name.
     pub fn volumes(&self) -> Vec<VolumeRow> {
         let row = |(owner, volume): (&PeerId, &Volume)| {
             let counts = self.brain.volume_counts(owner, volume);
@@ -195,7 +215,7 @@ impl View<'_> {
                 State::Alive | State::Suspect => "here",
             };
             VolumeRow {
-                name: volume.name.clone(),
+                name: unqualify(&volume.name).1.into(),
                 id: volume.id.hex(),
                 machine: self.brain.state().machine_name(owner),
                 state: state.into(),
@@ -206,29 +226,32 @@ impl View<'_> {
                 path: None,
             }
         };
-        let mut rows: Vec<VolumeRow> = self.brain.index().volumes.iter().map(row).collect();
+        let mut rows: Vec<VolumeRow> = self.visible_volumes().map(row).collect();
         self.mark_awaited(&mut rows);
         rows.sort_by(|one, other| (&one.name, &one.machine, &one.id).cmp(&(&other.name, &other.machine, &other.id)));
         rows
     }
 
-    /// This peer's own volumes.
+    /// This peer's own volumes, in all namespaces.
     pub fn own_volumes(&self) -> Vec<Volume> {
         self.brain.index().volumes.of(&self.brain.me()).cloned().collect()
     }
 
-    /// All secrets, sorted by name.
+    /// The secrets of the view's namespace, sorted by name.
     pub fn secrets(&self) -> Vec<SecretRow> {
-        let row = |secret: &Secret| SecretRow {
-            name: secret.name.clone(),
-            set_at: rfc3339(secret.at),
-            services: self.services_with_secret(&secret.name),
+        let row = |secret: &Secret| {
+            let name = self.local_name(&secret.name).filter(|name| registry_of(name).is_none())?;
+            Some(SecretRow { name: name.into(), set_at: rfc3339(secret.at), services: self.services_with_secret(name) })
         };
-        let secrets = self.brain.index().secrets.iter();
-        secrets.filter(|secret| registry_of(&secret.name).is_none()).map(row).collect()
+        self.brain.index().secrets.iter().filter_map(row).collect()
     }
 
-    /// The names of all secrets and registry credentials, each with the time at which it was set.
+    /// Whether a secret is set in the view's namespace.
+    pub fn has_secret(&self, name: &str) -> bool {
+        self.brain.index().secrets.get(&qualify(self.namespace, name)).is_some()
+    }
+
+    /// The stored names of all secrets and registry credentials, each with the time at which it was set.
     pub fn secret_versions(&self) -> Vec<(String, u64)> {
         self.brain.index().secrets.iter().map(|secret| (secret.name.clone(), secret.at)).collect()
     }
@@ -244,7 +267,7 @@ impl View<'_> {
     fn services_with_secret(&self, name: &str) -> Vec<String> {
         use crate::model::volume::Content;
         let mut found = Vec::new();
-        for (app, document) in self.living() {
+        for (app, document) in self.apps_within(Reach::Namespace) {
             for (service, spec) in &document.spec.services {
                 let is_it =
                     |content: &Content| matches!(content, Content::Sealed(named) if named.of(&app.name) == name);
@@ -256,7 +279,7 @@ impl View<'_> {
         found
     }
 
-    /// An encrypted secret, and its key as encrypted for this peer.
+    /// The encrypted secret with this stored name, and its key as encrypted for this peer.
     pub fn secret(&self, name: &str) -> Option<(Secret, Option<Sealed>)> {
         let secret = self.brain.index().secrets.get(name)?;
         Some((secret.clone(), self.sealed_key(&secret.key)))

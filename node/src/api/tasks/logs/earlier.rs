@@ -11,7 +11,7 @@ use rialto_protocol::view::ClaimAt;
 use super::cursor::LogCursor;
 use super::reader::print;
 use super::store::LogRange;
-use crate::api::Api;
+use crate::api::Shared;
 use crate::api::http::ndjson::Lines;
 use crate::api::tasks::progress::{Target, has_ended};
 use crate::api::tasks::watch::AppSnapshot;
@@ -78,7 +78,7 @@ impl EarlierAttempts {
 
 /// Sends the output of the attempts before `current`, oldest first. `part.tail` limits the lines of all of them and of
 /// `current` together.
-pub async fn print_earlier(api: &Api, earlier: &[ClaimAt], current: &ClaimAt, part: LogRange, lines: &Lines) {
+pub async fn print_earlier(api: &Shared, earlier: &[ClaimAt], current: &ClaimAt, part: LogRange, lines: &Lines) {
     let mut reads = Vec::new();
     let (mut remaining, mut later) = (part, current);
     for claim in earlier {
@@ -102,7 +102,7 @@ pub async fn print_earlier(api: &Api, earlier: &[ClaimAt], current: &ClaimAt, pa
 /// Reads a claim's stored output, sends it to `to` and returns its number of lines.
 ///
 /// It ends an incomplete last line, so that the output of the next attempt begins on a new line.
-async fn read(api: &Api, claim: &ClaimAt, part: LogRange, to: Option<&Lines>) -> usize {
+async fn read(api: &Shared, claim: &ClaimAt, part: LogRange, to: Option<&Lines>) -> usize {
     let (sender, mut receiver) = Lines::open();
     let reading = async move { print(api, claim, LogCursor::start_of(part), None, &sender).await };
     let counting = async move {

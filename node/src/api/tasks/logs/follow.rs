@@ -18,7 +18,7 @@ use super::cursor::LogCursor;
 use super::earlier::{EarlierAttempts, print_earlier};
 use super::reader::{SuspendedLog, print};
 use super::store::LogRange;
-use crate::api::Api;
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::ndjson::Lines;
 use crate::api::tasks::progress::{Target, has_ended, is_finished, present};
@@ -39,7 +39,7 @@ pub struct Follow {
 }
 
 /// Streams until all tasks have finished, the client disconnects or the peer shuts down.
-pub async fn follow(api: Arc<Api>, what: Follow, mut watcher: Watcher, lines: Lines, _permit: OwnedSemaphorePermit) {
+pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Lines, _permit: OwnedSemaphorePermit) {
     let Follow { target, part, states, mut deployed } = what;
     let mut selector = ClaimSelector::new(target.clone(), part);
     if deployed.is_some() && watcher.seen.app.is_none() {
@@ -106,9 +106,9 @@ pub async fn follow(api: Arc<Api>, what: Follow, mut watcher: Watcher, lines: Li
                 }
                 deployed = None;
                 // A snapshot from before the deploy cannot show that the run has finished, so take a new one.
-                match api.watches.watch(target.app()).await {
-                    Some(fresh) => watcher = fresh,
-                    None => return,
+                match api.watch(target.app()).await {
+                    Ok(fresh) => watcher = fresh,
+                    Err(_) => return,
                 }
             }
             () = lines.closed() => return,
@@ -136,7 +136,7 @@ fn take_resumable(suspended: &mut Vec<SuspendedLog>, seen: &AppSnapshot) -> Vec<
 }
 
 /// Sleeps until the given wall-clock time of this peer, in milliseconds. Without a time it never returns.
-async fn sleep_until_wall(api: &Api, until: Option<u64>) {
+async fn sleep_until_wall(api: &Shared, until: Option<u64>) {
     let Some(until) = until else { return pending().await };
     let wall = api.handle.read(|_, now| now.wall).await.unwrap_or(until);
     sleep(Duration::from_millis(until.saturating_sub(wall))).await;

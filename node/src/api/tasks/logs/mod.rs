@@ -13,12 +13,12 @@ use axum::response::Response;
 use rialto_protocol::view::{ClaimAt, TaskFilter};
 use serde::Deserialize;
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment, switch};
 use crate::api::http::ndjson::{Lines, stream_of};
 use crate::api::http::principal::Identity;
 use crate::api::tasks::progress::Target;
-use crate::api::{Api, Shared};
 use cursor::LogCursor;
 use earlier::{EarlierAttempts, print_earlier};
 use follow::{ClaimSelector, Follow, follow};
@@ -57,7 +57,7 @@ pub async fn read(
     let following = following && !previous && until.is_none_or(|until| until > wall);
     let permit = api.follower()?;
     let target = find(&api, &name).await?;
-    let watcher = api.watches.watch(target.app()).await.ok_or_else(Problem::going_down)?;
+    let watcher = api.watch(target.app()).await?;
     let (fresh, mut earlier) = if previous {
         let claims = earlier::previous(&target, &watcher.seen);
         if claims.is_empty() {
@@ -77,7 +77,6 @@ pub async fn read(
         }
     }
     let (lines, body) = Lines::open();
-    let api = api.api.clone();
     if following {
         // If the request names one unreadable claim, fail the request itself instead of streaming an error line.
         if let (Target::Claim { .. }, [(claim, _)]) = (&target, &fresh[..]) {
@@ -109,12 +108,11 @@ pub async fn read(
 }
 
 /// Resolves a name to an app, a service, a task, or a claim by a prefix of its id.
-async fn find(api: &Api, name: &str) -> Result<Target, Problem> {
+async fn find(api: &Shared, name: &str) -> Result<Target, Problem> {
     let tasks = Target::of(name);
     let Target::Tasks { app, service, slot } = tasks.clone() else { return Ok(tasks) };
     let asked = name.to_string();
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let found = api.read(move |view| {
         let claims = view.find_claims(&asked)?;
         let by_number = |claim: &&ClaimAt| asked.len() >= 8 && claim.claim.hex().starts_with(&asked);
         if let Some(claim) = claims.first().filter(by_number).filter(|claim| claim.row.app != asked) {
@@ -128,6 +126,6 @@ async fn find(api: &Api, name: &str) -> Result<Target, Problem> {
         let filter = TaskFilter { app: Some(app), service, slot, all: true };
         Ok::<_, Problem>((wanted || !claims.is_empty() || !view.tasks(&filter).is_empty()).then_some(tasks))
     });
-    let found = found.await.ok_or_else(Problem::going_down)??;
+    let found = found.await??;
     found.ok_or_else(|| Problem::not_found(name).hint("use APP, APP.SERVICE or APP.SERVICE.SLOT"))
 }

@@ -17,7 +17,7 @@ use tokio_util::io::StreamReader;
 
 use super::cursor::{Line, LogCursor, is_transient};
 use super::store::{LogRange, LogStream};
-use crate::api::Api;
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::forward::error_response;
 use crate::api::http::ndjson::Lines;
@@ -41,7 +41,7 @@ pub enum Source {
 }
 
 /// Opens a claim's log. An unreadable log is an error, not an empty stream.
-pub async fn open(api: &Api, claim: &ClaimAt, part: LogRange, following: bool) -> Result<Source, Problem> {
+pub async fn open(api: &Shared, claim: &ClaimAt, part: LogRange, following: bool) -> Result<Source, Problem> {
     if claim.owner == api.me {
         if following {
             return Ok(Source::Local(api.logs.follow(claim.claim, part)));
@@ -73,7 +73,7 @@ pub async fn open(api: &Api, claim: &ClaimAt, part: LogRange, following: bool) -
     Ok(Source::Remote(lines.map(|line| line.map_err(io::Error::other)).boxed()))
 }
 
-pub fn check_reachable(api: &Api, claim: &ClaimAt) -> Result<(), Problem> {
+pub fn check_reachable(api: &Shared, claim: &ClaimAt) -> Result<(), Problem> {
     if claim.owner == api.me || claim.reachable {
         return Ok(());
     }
@@ -101,7 +101,7 @@ pub struct SuspendedLog {
 /// Sends a claim's output. With a watcher it follows the log, even across a restart of the remote peer. If the machine
 /// is down, it returns the position to resume from.
 pub async fn print(
-    api: &Api,
+    api: &Shared,
     claim: &ClaimAt,
     mut cursor: LogCursor,
     mut watcher: Option<Watcher>,
@@ -166,7 +166,7 @@ pub enum RelayEnd {
 /// Copies lines from a source to the client. When following, it also watches for the end of the claim and the loss of
 /// its machine.
 pub async fn relay(
-    api: &Api,
+    api: &Shared,
     claim: &ClaimAt,
     mut source: Source,
     cursor: &mut LogCursor,

@@ -25,6 +25,7 @@ use std::path::{Component, Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Mounts;
+use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::volume::{Content, FileMount, VolumeMount};
 use serde::{Deserialize, Serialize};
 
@@ -96,7 +97,10 @@ pub fn find(
             Some(name) => {
                 let name = name.of(app);
                 let missing = || io::Error::other(format!("volume {name} is not on this machine"));
-                store.make(*volumes.get(&name).ok_or_else(missing)?, &name)?
+                // All of a task's volumes are in its namespace.
+                let (stored, id) =
+                    volumes.iter().find(|(stored, _)| unqualify(stored).1 == name).ok_or_else(missing)?;
+                store.make(*id, stored)?
             }
             None => anonymous(dir, found.len())?,
         };

@@ -1,0 +1,63 @@
+//! The handlers' access to the brain, confined to the caller's namespace.
+
+use axum::Json;
+use rialto_protocol::api::Envelope;
+use rialto_protocol::effect::Reply;
+use rialto_protocol::event::Request;
+use rialto_protocol::view::View;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Shared;
+use super::http::error::Problem;
+use super::tasks::watch::Watcher;
+
+impl Shared {
+    /// The namespace in which the request acts.
+    pub(super) fn namespace(&self) -> &str {
+        &self.caller.scope.namespace
+    }
+
+    /// The user that history and events record.
+    pub(super) fn user(&self) -> String {
+        self.caller.scope.user.clone()
+    }
+
+    /// Reads the brain's current view of the caller's namespace.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        let caller = self.caller.clone();
+        let result = self.handle.read(move |brain, now| read(brain.view(now).in_namespace(&caller.scope.namespace)));
+        result.await.ok_or_else(Problem::going_down)
+    }
+
+    /// Builds a response from the brain's current view of the caller's namespace.
+    pub(super) async fn answer<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(View<'_>) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<Json<Envelope<T>>, Problem> {
+        let caller = self.caller.clone();
+        let answer = self.handle.read(move |brain, now| {
+            let view = brain.view(now).in_namespace(&caller.scope.namespace);
+            read(view).map(|data| Envelope { as_of: now.wall, members_seen: view.members_seen(), data })
+        });
+        answer.await.unwrap_or_else(|| Err(Problem::going_down())).map(Json)
+    }
+
+    /// Sends a request to the brain in the caller's name and waits for the reply.
+    pub(super) async fn request(&self, request: Request) -> Result<Reply, Problem> {
+        let scoped = Request::Scoped { scope: self.caller.scope.clone(), request: Box::new(request) };
+        Ok(self.handle.request(scoped).await?)
+    }
+
+    /// Subscribes to an app of the caller's namespace.
+    pub(super) async fn watch(&self, app: &str) -> Result<Watcher, Problem> {
+        self.watches.watch(self.namespace(), app).await.ok_or_else(Problem::going_down)
+    }
+
+    /// Reserves a slot for a streaming or waiting request.
+    pub(super) fn follower(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        self.followers.reserve(self.namespace())
+    }
+}

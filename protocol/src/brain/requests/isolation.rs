@@ -1,0 +1,79 @@
+//! Keeps the change records of namespaces apart.
+//!
+//! The history of a removed app outlives its namespace. Each change therefore records the incarnation of its namespace,
+//! and a later namespace of the same name sees only its own.
+
+use serde::Deserialize;
+
+use crate::base::codec::decode;
+use crate::base::ids::{AppId, ChangeId};
+use crate::brain::Brain;
+use crate::effect::RequestError;
+use crate::ledger::budget::CHANGED_BYTES_MAX;
+use crate::ledger::change::with_field;
+use crate::ledger::record::{Kind, RecordKey};
+use crate::ledger::{ChangeValue, Edit};
+
+/// The field of a change record that holds the incarnation. It is absent for the first one.
+const FIELD: &str = "incarnation";
+
+#[derive(Deserialize)]
+struct Recorded {
+    #[serde(default)]
+    incarnation: u32,
+}
+
+impl Brain {
+    /// How often a namespace of this name has been removed.
+    pub(in crate::brain) fn incarnation(&self, namespace: &str) -> u32 {
+        self.state.index().namespaces.record(namespace).map_or(0, |record| record.namespace.incarnation)
+    }
+
+    /// Adds the incarnation of an app's namespace to the value of a change record.
+    pub(in crate::brain) fn with_incarnation(&self, app: &AppId, value: Vec<u8>) -> Vec<u8> {
+        match self.incarnation(&app.namespace) {
+            0 => value,
+            incarnation => with_field(value, FIELD, &incarnation),
+        }
+    }
+
+    /// Whether an app is a remnant of an earlier namespace with the same name. An app that exists or runs never is.
+    pub(crate) fn is_inherited(&self, app: &AppId) -> bool {
+        let incarnation = self.incarnation(&app.namespace);
+        let exists = || self.state.documents().get(app).is_some_and(|document| !document.deleted);
+        if incarnation == 0 || exists() || self.state.may_run(app) {
+            return false;
+        }
+        let mut records = self.state.index().changes_of(app).filter_map(|(owner, key)| self.applied_record(owner, key));
+        !records.any(|(_, value)| decode::<Recorded>(value).is_ok_and(|recorded| recorded.incarnation >= incarnation))
+    }
+
+    /// Rejects a change that would overwrite a record of another namespace, or take the storage that others need.
+    pub(super) fn check_isolation(&self, app: &AppId, change: &ChangeId, edit: &Edit) -> Result<(), RequestError> {
+        if self.state.index().namespaces.is_single() {
+            return Ok(());
+        }
+        let (me, key) = (self.cx.me(), RecordKey { kind: Kind::CHANGE, id: change.hex().into() });
+        let taken = self.applied_record(&me, &key).and_then(|(_, value)| decode::<ChangeValue>(value).ok());
+        if taken.is_some_and(|taken| taken.app.namespace != app.namespace) {
+            return Err(RequestError::Invalid(format!("cannot use the change id {change}; generate a random one")));
+        }
+        let Some(own) = self.state.ledger().owner(&me) else { return Ok(()) };
+        let free = CHANGED_BYTES_MAX.saturating_sub(own.bytes);
+        if own.bytes <= free || matches!(edit, Edit::Delete) {
+            return Ok(());
+        }
+        let apps = self.state.index().changes.iter().filter(|(other, _)| other.namespace == app.namespace);
+        let keys = apps.flat_map(|(_, changes)| changes.iter()).filter(|(owner, _)| *owner == me);
+        let held: u64 = keys.map(|(_, key)| own.bytes_of(key)).sum();
+        if held > free {
+            return Err(RequestError::Denied(format!(
+                "the history of namespace {} takes {} MiB at this peer, which is more than its share; send the change \
+                 to another peer",
+                app.namespace,
+                held >> 20
+            )));
+        }
+        Ok(())
+    }
+}
