@@ -22,7 +22,7 @@ use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment, switch};
 use super::http::forward::Duplex;
 use super::http::principal::Identity;
-use super::tasks::sessions::{bridge, require_upgrade, session_at};
+use super::tasks::sessions::{bridge, require_role, require_upgrade, session_at};
 
 /// The size is omitted if measuring takes longer than this.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -210,9 +210,9 @@ pub async fn copy(
 
 /// Opens a copy session on a local volume. The serving process decides whether writing is allowed.
 async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
-    let id = at.volume.id;
-    let user = api.read(move |view| view.volume_user(&id));
-    let user = user.await?;
+    let volume = at.volume.clone();
+    let (user, role) = api.read(move |view| (view.volume_user(&volume.id), view.volume_role(&volume))).await?;
+    require_role(api, &format!("a service that mounts volume {}", unqualify(&at.volume.name).1), role)?;
     let opened = api.containers.copy_volume(&at.volume, user).await;
     opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot open the volume: {error}")))
 }

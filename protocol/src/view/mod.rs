@@ -24,6 +24,7 @@ pub mod network_tenancy;
 mod reach;
 mod rebalance;
 mod rights;
+mod roles;
 mod shares;
 pub mod snapshot;
 mod tasks;

@@ -16,6 +16,7 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::UPGRADE;
 use rialto_protocol::base::ids::{ClaimId, PeerId, VolumeId};
 use rialto_protocol::model::Volume;
+use rialto_protocol::model::access::Role;
 use rialto_protocol::view::{ClaimAt, LookupError};
 use tokio::io::copy_bidirectional;
 use tokio::sync::OwnedSemaphorePermit;
@@ -188,7 +189,17 @@ pub async fn running(api: &Shared, name: &str) -> Result<ClaimAt, Problem> {
     }
 }
 
+/// Rejects a session with `subject` if it would give the caller a higher API role.
+pub fn require_role(api: &Shared, subject: &str, role: Option<Role>) -> Result<(), Problem> {
+    let own = api.caller.scope.role;
+    let Some(role) = role.filter(|role| *role > own) else { return Ok(()) };
+    let message = format!("{subject} has the API role {role}, which is above your role {own}");
+    Err(Problem::new(ErrorCode::Denied, message).hint(format!("use a token with the role {role}")))
+}
+
 async fn here(api: &Shared, claim: &ClaimAt, kind: Kind) -> Result<Box<dyn Duplex>, Problem> {
+    let id = claim.claim;
+    require_role(api, &claim.row.task, api.read(move |view| view.task_role(&id)).await?)?;
     let opened = match kind {
         Kind::Exec | Kind::Copy => api.containers.enter(claim.claim).await,
         Kind::Attach => api.containers.attach(claim.claim).await,
