@@ -50,7 +50,7 @@ impl Output {
 
 /// Prints a message on stderr, ignoring write errors.
 pub fn report(text: impl AsRef<str>) {
-    let _ = writeln!(io::stderr().lock(), "{}", printable(text.as_ref()));
+    let _ = writeln!(io::stderr().lock(), "{}", printable(&crate::namespace::in_suggestions(text.as_ref())));
 }
 
 /// Writes a task's output unchanged to the matching stream.
