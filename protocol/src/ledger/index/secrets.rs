@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{KeyId, PeerId};
+use crate::model::namespace::unqualify;
+use crate::model::pool::sort_for_eviction;
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Sealed, Secret};
 use crate::model::tls::{ROOT_PREFIX, RootName};
 
@@ -147,6 +149,7 @@ impl Secrets {
             }
         }
         removed.sort();
+        sort_for_eviction(&mut removed, |(_, name)| unqualify(name).0);
         let over = removed.len().saturating_sub(REMOVED_MAX);
         let is_old = |at: u64| at.saturating_add(REMOVED_MS) < wall;
         let spent = removed.iter().enumerate().filter(|(place, (at, _))| *place < over || is_old(*at));
