@@ -26,6 +26,7 @@ mod lab_histories;
 mod lab_invalid_input;
 mod lab_join;
 mod lab_kinds;
+mod lab_lock_namespaces;
 mod lab_locks;
 mod lab_logs;
 mod lab_market;

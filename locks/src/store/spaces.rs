@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(fill(&mut store, &KeySpace::default(), grant), LEASES_MAX);
         store.apply(&large(0).within(&KeySpace::internal())).unwrap();
 
-        for space in [&KeySpace::default(), &tenants[0], &tenants[19]] {
+        for space in [&KeySpace::default(), &tenants[19], &tenants[0]] {
             for op in [put("_rialto/key", 100_000), grant(LEASES_MAX)] {
                 assert_eq!(store.apply(&op.clone().within(space)), Err(RequestError::NoSpace));
                 store.apply(&Op::Reserved(Box::new(op)).within(space)).unwrap();

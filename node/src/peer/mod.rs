@@ -55,6 +55,7 @@ pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, executor, integrity, join, shutdown};
 use services::host_monitor::Describe;
+pub(crate) use services::key_spaces::key_space_of;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
 use services::secrets::SecretManager;
@@ -326,9 +327,9 @@ impl Peer {
         if let Some((locks, listener)) = locks.zip(listeners.take_etcd()) {
             // Tasks cannot reach a host-only address, so serve them at the gateway too.
             if let Some((network, etcd)) = network.as_ref().zip(etcd).filter(|(_, etcd)| !etcd.ip().is_unspecified()) {
-                tokio::spawn(locks.clone().serve_tasks(network.gateway(), etcd.port()));
+                tokio::spawn(locks.clone().serve_tasks(network.gateway(), etcd.port(), sources.clone()));
             }
-            tokio::spawn(locks.serve(listener));
+            tokio::spawn(locks.serve(listener, sources.clone()));
         }
         let serving = listeners.open(&router, &handle, &config.name, &closing);
         if let Some(sockets) = workload_sockets {

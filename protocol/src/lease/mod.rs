@@ -88,6 +88,11 @@ impl Need {
             fence,
         }
     }
+
+    /// The namespace of the task.
+    pub fn namespace(&self) -> &str {
+        self.name.split('/').next().unwrap_or_default()
+    }
 }
 
 /// The IDs of tasks' leases. The lock group grants none of them to its clients.

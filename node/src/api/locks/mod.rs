@@ -25,13 +25,13 @@ pub struct Force {
     lose_leases: bool,
 }
 
-/// Reports the group's leader, voters and size, as this peer knows them.
+/// Reports the group's leader and voters, and the size of the namespace's store, as this peer knows them.
 pub async fn status(api: Shared) -> Result<Json<Envelope<Locks>>, Problem> {
-    let locks = api.locks.clone().ok_or_else(no_group)?;
+    let locks = sessions::group(&api).await?;
     let status = locks.told();
-    let look = locks.look(|replica| {
-        let (keys, bytes) = replica.store().size();
-        (keys as u64, bytes as u64, replica.store().leases().count() as u64)
+    let look = locks.look_at_store(|store| {
+        let (keys, bytes) = store.size();
+        (keys as u64, bytes as u64, store.leases().count() as u64)
     });
     let (keys, bytes, leases) = look.await.map_err(|_| no_group())?;
     // A leader steps down when it loses its quorum, so a known leader implies a quorum.

@@ -12,6 +12,7 @@ use rialto_protocol::base::ids::PeerId;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::BODY_BYTES_MAX;
+use crate::api::http::forward::error_response;
 use crate::api::http::principal::Identity;
 
 /// Finds the voters of the lock group.
@@ -42,7 +43,11 @@ async fn over(api: &Shared, request: Request) -> Result<Response, Problem> {
         match api.peers.call(voter, again).await {
             // It is no longer a voter, or it is shutting down.
             Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => {
-                why = "the last voter tried is busy".into()
+                let problem = error_response(response).await;
+                if problem.body().place.as_deref() == Some(super::sessions::FULL) {
+                    return Err(problem);
+                }
+                why = format!("the last voter tried is busy: {}", problem.body().message);
             }
             Ok(response) => return Ok(response),
             Err(error) => why = error.to_string(),

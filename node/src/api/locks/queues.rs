@@ -43,10 +43,9 @@ pub struct EndOptions {
 }
 
 pub async fn list(api: Shared) -> Result<Json<Envelope<LockQueues>>, Problem> {
-    let group = group(&api)?;
+    let group = group(&api).await?;
     group.fresh().await.map_err(lock_problem)?;
-    let look = group.look(|replica| {
-        let store = replica.store();
+    let look = group.look_at_store(|store| {
         queue::names(store).into_iter().map(|name| (queue::queue(store, &name), name)).collect::<Vec<_>>()
     });
     let found = look.await.map_err(lock_problem)?;
@@ -62,12 +61,12 @@ pub async fn one(
     Segment(name): Segment,
     Options(options): Options<OneOptions>,
 ) -> Result<Response, Problem> {
-    let group = group(&api)?;
+    let group = group(&api).await?;
     let name = named(name)?;
     group.fresh().await.map_err(lock_problem)?;
     if !options.follow {
         let asked = name.clone();
-        let taken = group.look(move |replica| queue::queue(replica.store(), &asked)).await.map_err(lock_problem)?;
+        let taken = group.look_at_store(move |store| queue::queue(store, &asked)).await.map_err(lock_problem)?;
         return Ok(api.answer_with(timed(group, name, taken).await).await?.into_response());
     }
     let permit = api.follower()?;
@@ -91,7 +90,7 @@ pub async fn wait(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<LockEntryBody>,
 ) -> Result<Response, Problem> {
-    let group = group(&api)?;
+    let group = group(&api).await?;
     let (name, lease) = (named(name)?, lease_id(&body.session)?);
     group.permit_enqueue(&name, lease).await.map_err(rejected)?;
     let permit = api.follower()?;
@@ -115,7 +114,7 @@ pub async fn end(
     Segment(name): Segment,
     Options(options): Options<EndOptions>,
 ) -> Result<Json<Envelope<LockEntry>>, Problem> {
-    let group = group(&api)?;
+    let group = group(&api).await?;
     let name = named(name)?;
     let (_, oldest) = group.oldest(&name).await.map_err(lock_problem)?;
     let holder = oldest.ok_or_else(|| Problem::not_found(format!("holder of {}", String::from_utf8_lossy(&name))))?;
@@ -184,7 +183,7 @@ async fn held(
 /// Builds the error for a non-blocking attempt on a held lock.
 async fn taken_by(group: &Group, place: &QueuePosition) -> Problem {
     let name = place.name.clone();
-    let holder = match group.look(move |replica| queue::queue(replica.store(), &name)).await {
+    let holder = match group.look_at_store(move |store| queue::queue(store, &name)).await {
         Ok(taken) => taken.into_iter().next().map(|taken| place_of(taken, None)),
         Err(error) => return lock_problem(error),
     };
@@ -207,7 +206,7 @@ async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
     loop {
         revisions.borrow_and_update();
         let asked = name.clone();
-        let Ok(taken) = group.look(move |replica| queue::queue(replica.store(), &asked)).await else { return };
+        let Ok(taken) = group.look_at_store(move |store| queue::queue(store, &asked)).await else { return };
         if last.as_ref() != Some(&taken) {
             let places = taken.iter().cloned().map(|taken| place_of(taken, None)).collect();
             if !send(lines, &queue_of(&name, places)).await {

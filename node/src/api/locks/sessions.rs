@@ -7,10 +7,14 @@ use rialto_locks_service::Group;
 use rialto_locks_service::reserved::Rejection;
 use rialto_protocol::api::{Envelope, ErrorCode, LockSession, LockSessionBody};
 
+use super::no_group;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
+use crate::peer::key_space_of;
 
+/// The field of the error for a full store. It tells that error from the one of a busy voter.
+pub(super) const FULL: &str = "namespace";
 /// Maximum lease TTL. It bounds how long a dead holder can block a lock to one day.
 const TTL_SECONDS_MAX: u32 = 86_400;
 
@@ -22,7 +26,7 @@ pub async fn grant(
     if !(1..=TTL_SECONDS_MAX).contains(&body.ttl_seconds) {
         return Err(Problem::invalid(format!("the lease TTL must be 1 to {TTL_SECONDS_MAX} seconds")).at("ttl_seconds"));
     }
-    let (lease, ttl_seconds) = group(&api)?.grant(body.ttl_seconds.into()).await.map_err(lock_problem)?;
+    let (lease, ttl_seconds) = group(&api).await?.grant(body.ttl_seconds.into()).await.map_err(lock_problem)?;
     api.answer_with(session(lease, ttl_seconds)).await
 }
 
@@ -31,14 +35,14 @@ pub async fn renew(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<LockSession>>, Problem> {
-    let (group, id) = (group(&api)?, lease_id(&name)?);
+    let (group, id) = (group(&api).await?, lease_id(&name)?);
     group.permit_leases(vec![id]).await.map_err(rejected)?;
     let state = group.renew(id).await.map_err(lock_problem)?;
     api.answer_with(session(state.id, state.granted_seconds)).await
 }
 
 pub async fn end(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Json<Envelope<()>>, Problem> {
-    let (group, id) = (group(&api)?, lease_id(&name)?);
+    let (group, id) = (group(&api).await?, lease_id(&name)?);
     group.permit_write(&Op::Revoke { id, expired: false }).await.map_err(rejected)?;
     match group.revoke(id).await {
         // Ending a session is idempotent.
@@ -47,9 +51,13 @@ pub async fn end(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> 
     }
 }
 
-pub fn group(api: &Shared) -> Result<Group, Problem> {
-    let failed = "this peer's lock group replica has failed; see the peer's log for the cause";
-    api.locks.clone().ok_or_else(|| Problem::new(ErrorCode::Internal, failed))
+/// Returns the lock group as the caller's namespace sees it.
+pub async fn group(api: &Shared) -> Result<Group, Problem> {
+    let group = api.locks.as_ref().ok_or_else(no_group)?;
+    let namespace = &api.caller.scope.namespace;
+    let space = key_space_of(&api.handle, namespace).await;
+    let space = space.ok_or_else(|| Problem::not_found(format!("namespace {namespace}")))?;
+    group.in_key_space(space).await.map_err(lock_problem)
 }
 
 /// Parses a session name into its lease id.
@@ -82,7 +90,10 @@ pub fn lock_problem(error: RequestError) -> Problem {
             ErrorCode::Unreachable,
             "the lock group lost its leader; the operation may or may not have been applied",
         ),
-        RequestError::Busy | RequestError::NoSpace => Problem::new(ErrorCode::Busy, format!("lock group: {error}")),
+        RequestError::Busy => Problem::new(ErrorCode::Busy, format!("lock group: {error}")),
+        RequestError::NoSpace => Problem::new(ErrorCode::Busy, format!("lock group: {error}"))
+            .at(FULL)
+            .hint("the namespace has no room for more keys or sessions; delete keys or end sessions"),
         other => Problem::invalid(other.to_string()),
     }
 }

@@ -366,6 +366,8 @@ impl Supervisor {
         let mut etcd = self.config.etcd.filter(|_| !spec.environment.contains_key(ETCD))?;
         match spec.address {
             Some(address) => etcd.set_ip(Subnet::of(address).gateway().into()),
+            // Without an address of its own, a task would be served as the namespace `default`.
+            None if spec.task.app.namespace != rialto_protocol::model::app::NAMESPACE => return None,
             None if etcd.ip().is_unspecified() => etcd.set_ip(Ipv4Addr::LOCALHOST.into()),
             None => {}
         }

@@ -168,7 +168,7 @@ async fn execute(group: &Group, ask: &LockRequest) -> Result<LockResponse, Reque
 /// Returns the current holder after a wait has timed out.
 async fn current_holder(group: &Group, place: QueuePosition) -> Result<LockResponse, RequestError> {
     let token = place.token;
-    let taken = group.look(move |replica| queue(replica.store(), &place.name)).await?;
+    let taken = group.look_at_store(move |store| queue(store, &place.name)).await?;
     match taken.into_iter().next() {
         Some(first) if first.token != token => {
             Ok(LockResponse::Behind { holder: String::from_utf8_lossy(&first.value).into_owned() })

@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_locks::KeySpace;
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockResponse, Need};
+use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockRequest, LockResponse, Need};
 use rialto_protocol::rights::RightsRequest;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::key_spaces::key_space_of;
 use super::locks::Locks;
 use crate::driver::clock;
 use crate::driver::ports::Leases;
@@ -90,6 +92,8 @@ impl LeaseManager {
                     kept.insert(claim, released.clone());
                     let kept = LeaseRunner {
                         claim,
+                        namespace: need.namespace().to_owned(),
+                        space: OnceCell::new(),
                         locks: locks.clone(),
                         deadlines: deadlines.clone(),
                         events: events.clone(),
@@ -125,12 +129,23 @@ impl LeaseManager {
 /// The runner of one task's lease.
 struct LeaseRunner {
     claim: ClaimId,
+    namespace: String,
+    /// The key space of the namespace, which holds the lease.
+    space: OnceCell<KeySpace>,
     locks: Option<Locks>,
     deadlines: Deadlines,
     events: mpsc::Sender<Event>,
 }
 
 impl LeaseRunner {
+    async fn request(&self, ask: LockRequest) -> Result<LockResponse, String> {
+        let locks = self.locks.as_ref().ok_or("this peer's replica has failed; see the peer's log for the cause")?;
+        let find =
+            || async { key_space_of(&locks.handle, &self.namespace).await.ok_or("the namespace is unknown here") };
+        let space = self.space.get_or_try_init(find).await?.clone();
+        locks.in_key_space(space).await.map_err(|error| error.to_string())?.lease_request(ask).await
+    }
+
     async fn keep(self, mut keeper: LeaseRenewer, released: CancellationToken) {
         let mut asking: Option<BoxFuture<'_, Result<LockResponse, String>>> = None;
         let mut is_released = false;
@@ -138,15 +153,7 @@ impl LeaseRunner {
         loop {
             for act in acts {
                 match act {
-                    LeaseAction::Ask(ask) => {
-                        asking = Some(match &self.locks {
-                            Some(locks) => locks.lease_request(ask).boxed(),
-                            None => {
-                                async { Err("this peer's replica has failed; see the peer's log for the cause".into()) }
-                                    .boxed()
-                            }
-                        });
-                    }
+                    LeaseAction::Ask(ask) => asking = Some(self.request(ask).boxed()),
                     LeaseAction::Until(until_ms) => self.deadlines.set(self.claim, until_ms),
                     // Sending fails only during shutdown.
                     LeaseAction::Say(word) => drop(self.events.send(Event::Lease { claim: self.claim, word }).await),

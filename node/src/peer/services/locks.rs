@@ -1,31 +1,28 @@
-//! Connects the lock group's replica to other peers and to its clients.
+//! Connects the lock group's replica to other peers.
 //!
-//! Replicas communicate over mesh streams, one per direction, that stay open while in use. A non-voting peer proxies
-//! the connections of its clients to a voter, byte for byte.
+//! Replicas communicate over mesh streams, one per direction, that stay open while in use.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use rialto_locks::node_id;
 use rialto_locks::voters::{Candidate, PeerStatus};
-use rialto_locks_service::{Group, LogError, Settings, Transport, etcd, start};
+use rialto_locks::{KeySpace, RequestError, node_id};
+use rialto_locks_service::{Group, LogError, Settings, Transport, start};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
 use rialto_protocol::wire::PROTOCOL_SAFETY;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional};
-use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::key_spaces::{preamble, read_preamble};
 use super::lock_monitor::ClientUrls;
 use crate::api::Voters;
-use crate::executor::network::Gateway;
 use crate::handle::Handle;
 use crate::identity::random;
 use crate::mesh::{Mesh, PeerStream};
@@ -37,22 +34,20 @@ const MESSAGE_BYTES_MAX: usize = rialto_locks::wire::ENVELOPE_BYTES_MAX;
 /// Interval between membership updates to the replica.
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying an unreachable peer.
-const BACKOFF: Duration = Duration::from_millis(250);
+pub(super) const BACKOFF: Duration = Duration::from_millis(250);
 /// Timeout for opening a stream and for a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay before retrying a failed bind.
-const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of concurrent clients.
-const CLIENTS_MAX: usize = 1024;
 /// Maximum number of peers queried for the voter list.
 const QUERIES_MAX: usize = 8;
 
 /// The first byte of a stream, which states its purpose.
 const REPLICA: u8 = b'r';
-const CLIENT: u8 = b'c';
+pub(super) const CLIENT: u8 = b'c';
 const LIST_VOTERS: u8 = b'w';
 pub(super) const LEASE: u8 = b'k';
 pub(super) const ETCD_ADDRESS: u8 = b'e';
+/// Precedes the purpose of a stream that belongs to a namespace other than `default`.
+pub(super) const IN_NAMESPACE: u8 = b'n';
 
 /// This peer's lock group replica and its networking.
 #[derive(Clone)]
@@ -187,82 +182,13 @@ impl Locks {
         let _ = wire.group.set(group.clone());
         let locks = Self { group, mesh, handle, directory, closing };
         tokio::spawn(locks.clone().report_membership());
+        tokio::spawn(locks.closing.clone().run_until_cancelled_owned(locks.clone().sweep_key_spaces()));
         Ok(locks)
     }
 
-    /// Serves etcd clients.
-    pub async fn serve(self, listener: TcpListener) {
-        let slots = Arc::new(Semaphore::new(CLIENTS_MAX));
-        loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = self.closing.cancelled() => return,
-            };
-            let Ok((stream, _)) = accepted else {
-                // File descriptors are exhausted, or the client disconnected immediately.
-                sleep(BACKOFF).await;
-                continue;
-            };
-            let Ok(place) = slots.clone().try_acquire_owned() else { continue };
-            let _ = stream.set_nodelay(true);
-            let locks = self.clone();
-            tokio::spawn(async move {
-                locks.client(stream).await;
-                drop(place);
-            });
-        }
-    }
-
-    /// Serves local tasks at the gateway address, and follows changes of that address.
-    pub async fn serve_tasks(self, gateway: Gateway, port: u16) {
-        let serving = gateway.serve(|address| self.clone().serve_at((address, port).into()));
-        self.closing.run_until_cancelled(serving).await;
-    }
-
-    /// Serves at an address, retrying until the bind succeeds.
-    async fn serve_at(self, address: SocketAddr) {
-        loop {
-            match TcpListener::bind(address).await {
-                Ok(listener) => return self.serve(listener).await,
-                Err(error) => tracing::warn!(%error, %address, "cannot bind the etcd API for tasks; retrying"),
-            }
-            sleep(BIND_RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Serves one client locally, or proxies it to a voter.
-    async fn client(&self, mut stream: tokio::net::TcpStream) {
-        if self.group.told().votes() {
-            return self.serve_here(stream).await;
-        }
-        for voter in self.voters().await {
-            let Some(peer) = self.directory.peer(voter) else { continue };
-            // A voter with a full disk temporarily stops voting and serves no clients.
-            if !matches!(timeout(REQUEST_TIMEOUT, self.query_voters(peer)).await, Ok(Ok(named)) if named.contains(&voter))
-            {
-                continue;
-            }
-            let Ok(Ok(mut there)) = timeout(REQUEST_TIMEOUT, self.mesh.open_locks(peer)).await else { continue };
-            if there.write_all(&[CLIENT]).await.is_err() {
-                continue;
-            }
-            tokio::select! {
-                carried = copy_bidirectional(&mut stream, &mut there) => drop(carried),
-                () = self.closing.cancelled() => {}
-            }
-            return;
-        }
-        // Close the connection silently. Clients treat that as an unavailable server and retry.
-        tracing::debug!("no voter of the lock group is reachable; closing the client's connection");
-    }
-
-    /// Serves a client while this peer is a voter. A non-voter's state goes stale, so the client must then reconnect.
-    async fn serve_here(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-        let mut status = self.group.changes();
-        tokio::select! {
-            () = etcd::serve(self.group.clone(), stream, self.closing.clone()) => {}
-            _ = status.wait_for(|status| !status.votes()) => {}
-        }
+    /// Returns a handle whose requests and clients use another key space, here or at a voter.
+    pub(super) async fn in_key_space(&self, space: KeySpace) -> Result<Self, RequestError> {
+        Ok(Self { group: self.group.in_key_space(space).await?, ..self.clone() })
     }
 
     /// Serves a stream that a peer has opened. The stream is closed if that peer is removed.
@@ -283,6 +209,7 @@ impl Locks {
                 Ok(())
             }
             Ok(LEASE) => self.serve_lease_request(stream).await,
+            Ok(IN_NAMESPACE) => self.exchange_in_namespace(stream).await,
             Ok(LIST_VOTERS) => self.send_voters(stream).await,
             Ok(ETCD_ADDRESS) => self.client_urls().send_own(stream).await,
             Ok(_) => Err(io::Error::other("unknown stream type")),
@@ -291,6 +218,16 @@ impl Locks {
         if let Err(error) = ended {
             tracing::debug!(peer = %from, %error, "lock group stream ended");
         }
+    }
+
+    async fn exchange_in_namespace(&self, mut stream: PeerStream) -> io::Result<()> {
+        let locks = self.in_key_space(read_preamble(&mut stream).await?).await.map_err(io::Error::other)?;
+        match stream.read_u8().await? {
+            CLIENT => locks.serve_here(stream).await,
+            LEASE => locks.serve_lease_request(stream).await?,
+            _ => return Err(io::Error::other("unknown stream type")),
+        }
+        Ok(())
     }
 
     async fn receive_messages(&self, from: u64, stream: PeerStream) -> io::Result<()> {
@@ -356,7 +293,7 @@ impl Locks {
         Vec::new()
     }
 
-    async fn query_voters(&self, peer: PeerId) -> io::Result<Vec<u64>> {
+    pub(super) async fn query_voters(&self, peer: PeerId) -> io::Result<Vec<u64>> {
         let mut stream = self.mesh.open_locks(peer).await.map_err(io::Error::other)?;
         stream.write_all(&[LIST_VOTERS]).await?;
         stream.flush().await?;
@@ -375,8 +312,15 @@ impl Locks {
         &self.directory.client_urls
     }
 
+    pub(super) fn peer_of(&self, node: u64) -> Option<PeerId> {
+        self.directory.peer(node)
+    }
+
+    /// Opens a stream for this handle's key space.
     pub(super) async fn open(&self, peer: PeerId) -> io::Result<PeerStream> {
-        self.mesh.open_locks(peer).await.map_err(io::Error::other)
+        let mut stream = self.mesh.open_locks(peer).await.map_err(io::Error::other)?;
+        stream.write_all(&preamble(self.group.key_space())).await?;
+        Ok(stream)
     }
 
     /// Discovers the current voters and returns their peer ids.

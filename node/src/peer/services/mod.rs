@@ -9,14 +9,17 @@
 //! - `tls` issues or reloads the certificates of the TLS listener.
 //! - `locks` connects the lock group to the mesh, and `lock_monitor` tracks its members' etcd addresses and its
 //!   hash checks.
+//! - `etcd_clients` serves the etcd API, and `key_spaces` maps namespaces to the lock group's stores.
 //! - `leases` holds the leases that tasks need, and `lease_rpc` sends their requests to a voter.
 //! - `rights` stores the rights under hard limits in the lock group.
 
 pub mod addresses;
 pub mod cpu_monitor;
+mod etcd_clients;
 mod hardware;
 pub mod host_monitor;
 pub mod image_repair;
+pub mod key_spaces;
 mod lease_rpc;
 pub mod leases;
 mod lock_monitor;

@@ -3,9 +3,9 @@
 //! [`Book`] decides. This module reads the keys that a request needs, and writes the changes if the namespace's pool is
 //! still unchanged. Every change rewrites or deletes the pool, so that one comparison covers the accounts too.
 
-use rialto_locks::Store;
 use rialto_locks::kv::{Compare, Delete, Op, OpResult, Put, Range, Relation, RequestError, Span, Target, Txn};
 use rialto_locks::wire::Request;
+use rialto_locks::{KeySpace, Store};
 use rialto_locks_service::Group;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::rights::{Account, Book, BookError, Pool, RightsRequest, RightsResponse};
@@ -24,13 +24,15 @@ pub(super) async fn execute(
     group: &Group,
     request: &RightsRequest,
 ) -> Result<Result<RightsResponse, BookError>, RequestError> {
+    // The rights name namespaces and their limits, so no client may read them.
+    let group = group.in_key_space(KeySpace::internal()).await?;
     let cluster = group.told().cluster;
     let stripe = usize::from(blake3::hash(request.namespace.as_bytes()).as_bytes()[0]) % WRITERS.len();
     let mut writer = None;
     group.fresh().await?;
     for _ in 0..ATTEMPTS_MAX {
         let request = request.clone();
-        let (response, txn) = match group.look(move |replica| prepare(replica.store(), cluster, &request)).await? {
+        let (response, txn) = match group.look_at_store(move |store| prepare(store, cluster, &request)).await? {
             Ok((response, Some(txn))) => (response, txn),
             unchanged => return Ok(unchanged.map(|(response, _)| response)),
         };
