@@ -8,7 +8,6 @@ use rialto_protocol::event::Request;
 use rialto_protocol::model::autoscale::Autoscale;
 use rialto_protocol::model::{AppSpec, ServiceSpec};
 
-use crate::contention::FILLER;
 use crate::invariants::{AUTOSCALE, rollout, settles};
 use crate::run::Run;
 use crate::test_cluster::service;
@@ -59,7 +58,7 @@ impl Run {
         policy.scale_down_delay_ms = Some(DELAY_MS);
         let web = ServiceSpec { autoscale: Some(policy), ..service(1, RESERVED) };
         let spec = AppSpec { services: BTreeMap::from([("web".to_string(), web)]), single_run: false };
-        self.demand(|change| Request::Remove { change, author: "trial".into(), app: FILLER.into() });
+        self.end_contention();
         self.demand(|change| Request::Deploy { change, author: "trial".into(), app: APP.into(), spec });
         self.pass(5_000);
         if rollout::running(&self.world, APP, "web") == 0 {

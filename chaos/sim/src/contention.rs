@@ -20,7 +20,7 @@ const TASK_MILLIS: [u64; 4] = [1_000, 500, 200, 100];
 const PRIORITIES: [i32; 3] = [-5, 0, 4];
 /// The number of tasks per contender.
 const TASKS: usize = 2;
-pub(super) const FILLER: &str = "rush-filler";
+const FILLER: &str = "rush-filler";
 const FILLER_PRIORITY: i32 = 4;
 /// The cluster counts as full when no task has started for this long, in ms.
 const FULL_MS: u64 = 3_000;

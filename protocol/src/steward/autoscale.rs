@@ -3,7 +3,7 @@
 //! Each measurement gives a recommended size. A [`Stabilizer`] follows the recommendations only when they have all
 //! pointed the same way for a while: briefly to grow, and for the policy's delay to shrink.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::autoscale::{Autoscale, TOLERANCE_PERCENT};
 
@@ -18,15 +18,15 @@ const SHRINK_BURST: u64 = 10;
 /// After that, it shrinks at most once in this time, in ms. This bounds the growth of the app's history.
 const SHRINK_INTERVAL_MS: u64 = 300_000;
 
-/// The CPU use of a service's tasks. Slots that are pending or starting are in neither count.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The CPU use of a service's tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// The number of slots with a recent measurement.
+    /// The slots that are neither pending nor starting.
+    pub started: BTreeSet<u32>,
+    /// The number of those with a recent measurement.
     pub measured: u32,
     /// Their summed use, in thousandths of one task's reservation.
     pub used: u64,
-    /// The number of slots that run a task without a recent measurement.
-    pub missing: u32,
 }
 
 impl Load {
@@ -43,13 +43,17 @@ impl Load {
         let target = u64::from(policy.cpu_percent.max(1)) * 10;
         let allowed = |tasks: u32, percent: u64| target * u64::from(tasks) * percent / 100;
         let needed = |used: u64| u32::try_from(used.div_ceil(target)).unwrap_or(u32::MAX);
-        let at_worst = self.used.saturating_add(u64::from(self.missing) * target.max(1_000));
+        let started = self.started.len() as u32;
+        let missing = started.saturating_sub(self.measured);
+        let at_worst = self.used.saturating_add(u64::from(missing) * target.max(1_000));
         let wanted = if self.measured == 0 {
             size
         } else if self.used > allowed(size, 100 + TOLERANCE_PERCENT) {
             needed(self.used)
-        } else if at_worst < allowed(self.measured + self.missing, 100 - TOLERANCE_PERCENT) {
-            needed(at_worst)
+        } else if at_worst < allowed(started, 100 - TOLERANCE_PERCENT) {
+            // The highest slots stop, so the remaining ones must include enough started tasks.
+            let kept = policy.bound(needed(at_worst)) as usize;
+            self.started.iter().take(kept).next_back().copied().unwrap_or(size)
         } else {
             size
         };
@@ -130,9 +134,15 @@ mod tests {
             (8, 7, 0, 1, 2, "a missing task counts as busy"),
             (8, 2, 10, 0, 1, "pending tasks are not needed"),
         ] {
-            let load = Load { measured, used: u64::from(measured) * percent * 10, missing };
+            let load = Load {
+                started: (1..=measured + missing).collect(),
+                measured,
+                used: u64::from(measured) * percent * 10,
+            };
             assert_eq!(load.recommend(&policy(60), size), expected, "{case}");
         }
+        let idle = Load { started: [3, 4, 5].into(), measured: 3, used: 0 };
+        assert_eq!(idle.recommend(&policy(60), 5), 3, "slots 1 and 2 are pending, so the task in slot 3 must stay");
     }
 
     /// Decides every three seconds. Returns the time and the new size of each step.

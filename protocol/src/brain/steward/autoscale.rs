@@ -111,15 +111,16 @@ impl Brain {
             |entry: &&ClaimEntry| entry.claim.state == ClaimState::Running && entry.claim.health != Health::Starting;
         let mut load = Load::default();
         let slots = self.state.index().slots(app, service).into_iter().flatten();
-        for (_, entries) in slots.filter(|(slot, _)| array::is_own(slot, size)) {
+        for (slot, entries) in slots.filter(|(slot, _)| array::is_own(slot, size)) {
             let mut started = entries.iter().filter(has_started).peekable();
             if started.peek().is_none() {
                 continue;
             }
+            load.started.insert(array::parts(slot).1);
             // During a start-first rollout, two tasks share the load of one slot.
-            match started.filter_map(used).reduce(u64::saturating_add) {
-                Some(used) => (load.measured, load.used) = (load.measured + 1, load.used.saturating_add(used)),
-                None => load.missing += 1,
+            if let Some(used) = started.filter_map(used).reduce(u64::saturating_add) {
+                load.measured += 1;
+                load.used = load.used.saturating_add(used);
             }
         }
         load
