@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use rialto_protocol::api::{
-    DISK_FAULT, Dependents, Doctor, Envelope, InviteBody, Invited, Machines, ObjectKind, Rebalance, Status, TypedStatus,
+    ClusterUsage, DISK_FAULT, Dependents, Doctor, Envelope, InviteBody, Invited, Machines, ObjectKind, Rebalance,
+    Status, TypedStatus,
 };
 use rialto_protocol::view::snapshot::Snapshot;
 
@@ -13,6 +14,13 @@ use crate::transport::Call;
 use crate::{Client, Error};
 
 impl Client {
+    /// Returns the allocation and the measured use of the selected namespace, or else of all that the caller may see
+    /// (`GET /v1/usage`).
+    pub async fn usage(&self) -> Result<Envelope<ClusterUsage>, Error> {
+        // The peer waits this long for the measurements of other machines.
+        self.call_json(Call::get("/v1/usage").waiting(Duration::from_secs(12))).await
+    }
+
     /// Returns a summary of the cluster (`GET /v1/status`).
     pub async fn status(&self) -> Result<Envelope<Status>, Error> {
         self.call_json(Call::get("/v1/status")).await

@@ -22,6 +22,7 @@
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events, doctor and metrics |
+//! | `usage` | Each namespace's allocation and measured use |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volumes`, `secrets` | Volumes and secrets |
 
@@ -36,6 +37,7 @@ mod secrets;
 mod shared;
 mod tasks;
 mod tokens;
+mod usage;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -127,6 +129,7 @@ pub struct State {
 struct Api {
     state: State,
     watches: Watches,
+    meter: usage::Meter,
     validity: Arc<Validity>,
     followers: Followers,
 }
@@ -191,7 +194,13 @@ pub fn router(state: State) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
-    let api = Arc::new(Api { state, watches, validity: validity.clone(), followers: Followers::default() });
+    let api = Arc::new(Api {
+        state,
+        watches,
+        meter: usage::Meter::default(),
+        validity: validity.clone(),
+        followers: Followers::default(),
+    });
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, rules) = routes::build(&api);
     let authorizer = Arc::new(Authorizer { rules, validity: validity.clone() });

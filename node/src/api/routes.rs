@@ -8,7 +8,7 @@ use axum::routing::{self, MethodRouter};
 use rialto_protocol::model::access::Role;
 
 use super::http::authorize::{Access, Rule, Rules};
-use super::{Shared, apps, cluster, dependents, images, locks, secrets, tasks, tokens, volumes};
+use super::{Shared, apps, cluster, dependents, images, locks, secrets, tasks, tokens, usage, volumes};
 
 /// Needs no credentials.
 const PUBLIC: Access = Access::Public;
@@ -82,6 +82,8 @@ fn table() -> Vec<Route> {
         get("/v1/tasks/{task}/attach", DEPLOYER, tasks::sessions::attach).for_peers(),
         get("/v1/logs/{name}", VIEWER, tasks::logs::read).for_peers(),
         get("/v1/stats", VIEWER, tasks::stats::read).for_peers(),
+        get("/v1/usage", ANY_USER, usage::read),
+        post("/v1/usage/measure", CLUSTER, usage::measure).for_peers(),
         // Images and registries
         get("/v1/images", VIEWER, images::list),
         post("/v1/images", DEPLOYER, images::import),

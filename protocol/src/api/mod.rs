@@ -15,6 +15,7 @@ mod tasks;
 mod tls;
 mod tokens;
 mod typed;
+mod usage;
 mod volumes;
 
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,7 @@ pub use tls::TlsInfo;
 pub use tokens::*;
 pub(crate) use typed::HOLD_PREFIX;
 pub use typed::{HoldWarning, TypedHistory, TypedRevision, TypedStatus};
+pub use usage::*;
 pub use volumes::*;
 
 /// The maximum number of objects that one message names.

@@ -30,6 +30,7 @@ pub mod snapshot;
 mod tasks;
 mod tls;
 mod tokens;
+mod usage;
 mod versions;
 
 use std::sync::Arc;

@@ -12,7 +12,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use rialto_protocol::Brain;
+use rialto_protocol::api::UsageRow;
 use rialto_protocol::base::time::Now;
+use rialto_protocol::model::Resources;
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
@@ -61,6 +63,8 @@ impl Metric {
 
 pub async fn metrics(api: Shared) -> Result<Response, Problem> {
     let mut figures = api.handle.read(brain_metrics).await.ok_or_else(Problem::going_down)?;
+    let usage = api.handle.read(|brain, now| brain.view(now).usage(|_| true));
+    figures.extend(namespace_metrics(&usage.await.ok_or_else(Problem::going_down)?.namespaces));
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let name = "rialto_refused";
     let help = "Input that was rejected or ignored, by kind";
@@ -97,6 +101,28 @@ fn brain_metrics(brain: &Brain, now: Now) -> Vec<Metric> {
         links("eager", eager),
         links("lazy", lazy),
     ]
+}
+
+/// The gauges of each namespace. They come from the ledger, so every peer reports the whole cluster.
+fn namespace_metrics(rows: &[UsageRow]) -> Vec<Metric> {
+    let mut metrics = Vec::new();
+    let mut amounts = |name, help, of: fn(&UsageRow) -> &Resources| {
+        for row in rows {
+            let gauges = of(row).0.iter().map(|(key, amount)| Metric::gauge(name, help, *amount).of("resource", key));
+            metrics.extend(gauges.map(|gauge| gauge.of("namespace", &row.namespace)));
+        }
+    };
+    amounts("rialto_namespace_allocated", "Resources that a namespace's tasks have reserved", |row| &row.allocated);
+    amounts("rialto_namespace_guaranteed", "Resources that a namespace is guaranteed", |row| &row.guaranteed);
+    amounts("rialto_namespace_limit", "The limit of a namespace", |row| &row.limit);
+    let mut each = |name, help, of: fn(&UsageRow) -> f64| {
+        let gauge = |row: &UsageRow| Metric { value: of(row), ..Metric::gauge(name, help, 0) };
+        metrics.extend(rows.iter().map(|row| gauge(row).of("namespace", &row.namespace)));
+    };
+    each("rialto_namespace_share", "The dominant share of a namespace, from 0 to 1", |row| row.share);
+    each("rialto_namespace_weight", "The weight of a namespace", |row| row.weight.into());
+    each("rialto_namespace_pending_tasks", "Tasks that wait for capacity or quota", |row| row.pending_tasks as f64);
+    metrics
 }
 
 /// Encodes metrics in the OpenMetrics text format.

@@ -102,7 +102,11 @@ impl<O: Open> Peers for Forward<O> {
 
 /// Sends a GET request to a peer and parses the JSON response.
 pub async fn read<T: DeserializeOwned>(peers: &dyn Peers, peer: PeerId, path: String) -> Result<T, CallError> {
-    let response = get(peers, peer, path).await?;
+    parse(get(peers, peer, path).await?).await
+}
+
+/// Parses the JSON body of another peer's response.
+pub async fn parse<T: DeserializeOwned>(response: Response<Body>) -> Result<T, CallError> {
     let bytes = axum::body::to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(io::Error::other)?;
     Ok(serde_json::from_slice(&bytes).map_err(io::Error::from)?)
 }

@@ -96,6 +96,8 @@ const EXPECTED: &str = "
     GET    /v1/tokens                         admin
     POST   /v1/tokens                         admin
     DELETE /v1/tokens/{token}                 admin
+    GET    /v1/usage                          user
+    POST   /v1/usage/measure                  cluster  peer
     GET    /v1/version                        user
     GET    /v1/volumes                        viewer
     POST   /v1/volumes                        deployer peer
