@@ -8,12 +8,15 @@ mod exits;
 mod failover;
 mod graph;
 mod idle;
+mod namespaces;
 mod placement;
 mod propagation;
+mod reclaim;
 mod results;
 mod revocation;
 mod runs;
 mod stream;
+mod tenants;
 
 use std::time::Duration;
 
@@ -24,7 +27,21 @@ use rialto_chaos::netns::{can_build, clear_on_interrupt, sweep};
 use results::Results;
 
 /// The names that `--only` accepts.
-const PARTS: [&str; 10] = ["run", "place", "stream", "graph", "rest", "crowd", "death", "exit", "revoke", "names"];
+const PARTS: [&str; 13] = [
+    "run",
+    "place",
+    "stream",
+    "graph",
+    "rest",
+    "crowd",
+    "death",
+    "exit",
+    "revoke",
+    "names",
+    "tenants",
+    "namespaces",
+    "reclaim",
+];
 
 /// Measures Rialto on real peers.
 #[derive(Parser)]
@@ -32,7 +49,8 @@ struct Arguments {
     /// Take at most a fifth of the samples. Use this to check that the benchmark works, not to quote results.
     #[arg(long)]
     quick: bool,
-    /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, revoke, names.
+    /// Run only these parts: run, place, stream, graph, rest, crowd, death, exit, revoke, names, tenants, namespaces,
+    /// reclaim.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
 }
@@ -91,6 +109,15 @@ fn main() -> Result<()> {
     }
     if arguments.wants("names") {
         dns::measure(&mut results, arguments.samples(1, 5), arguments.samples(2, 5) as u64)?;
+    }
+    if arguments.wants("tenants") {
+        tenants::measure(&mut results, arguments.samples(1, 3), Duration::from_secs(arguments.samples(5, 10) as u64))?;
+    }
+    if arguments.wants("namespaces") {
+        namespaces::measure(&mut results, arguments.samples(2, 10), arguments.samples(10, 20) as u32)?;
+    }
+    if arguments.wants("reclaim") {
+        reclaim::measure(&mut results, arguments.samples(2, 10))?;
     }
     results.print();
     Ok(())
