@@ -133,7 +133,7 @@ impl Run {
     }
 
     /// Runs until a condition holds, for at most `ms`. Returns whether it held.
-    fn watch(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> bool {
+    pub(super) fn watch(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> bool {
         let until = self.world.now_ms() + ms;
         while !holds(&self.world) && self.world.now_ms() < until && self.world.promises.is_kept() {
             self.pass(STEP_MS);

@@ -259,6 +259,18 @@ pub const INJECTED_BUGS: &[(&str, InjectedBug, &str, &str)] = &[
         "tokens-valid",
         "a token's revocation is discarded with the records of a stolen key",
     ),
+    (
+        "ignore-shares",
+        InjectedBug::Brain(BrainBug::IgnoreShares),
+        "fair-share",
+        "the first namespace keeps all capacity",
+    ),
+    (
+        "ignore-guarantees",
+        InjectedBug::Brain(BrainBug::IgnoreGuarantees),
+        "guarantees",
+        "a new guarantee has no effect",
+    ),
 ];
 
 impl InjectedBug {

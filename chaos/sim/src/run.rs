@@ -19,6 +19,7 @@ use crate::invariants::{
 use crate::network::NetworkConditions;
 use crate::rng::SimRng;
 use crate::scenario::Scenario;
+use crate::tenants::Tenants;
 use crate::workload::Workload;
 use crate::world::{Counts, World};
 
@@ -79,6 +80,7 @@ pub(super) struct Run {
     founders: usize,
     pub(super) world: World,
     pub(super) work: Workload,
+    pub(super) tenants: Option<Tenants>,
     plan: Plan,
     pub(super) rng: SimRng,
     probes: Vec<Probe>,
@@ -143,10 +145,12 @@ pub fn run(settings: &Settings) -> Outcome {
     let rng = SimRng::new(*seed, "run");
     let (probes, demands) = (Vec::new(), Vec::new());
     let founders = *machines;
+    let tenants = Tenants::draw(*seed).filter(|_| scenario.is_none() && plan.earlier.is_empty());
     let mut run = Run {
         founders,
         world,
         work,
+        tenants,
         plan,
         rng,
         probes,
@@ -170,6 +174,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.mend();
             run.settle();
             run.check_restarts();
+            run.check_limits();
         }
         if run.world.promises.is_kept() {
             if let Some(text) = crate::invariants::backups::difference(&run.world) {
@@ -181,6 +186,7 @@ pub fn run(settings: &Settings) -> Outcome {
         if run.world.promises.is_kept() {
             run.wait_for_maturity();
             run.check_deploys(*seed, run.plan.earlier.is_empty());
+            run.check_shares();
         }
         if run.world.promises.is_kept() {
             run.check_priority_order();
@@ -255,6 +261,7 @@ impl Run {
             }
             if next_work <= next {
                 self.work.act(&mut self.world);
+                self.tenants.iter_mut().for_each(|tenants| tenants.act(&mut self.world));
                 next_work = next + self.work.pause_ms();
                 if next_work > founded + self.plan.work_ms {
                     next_work = u64::MAX;

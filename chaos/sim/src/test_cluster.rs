@@ -32,6 +32,14 @@ impl TestCluster {
         Self::of(world)
     }
 
+    /// Like [`TestCluster::new`], with machines of this capacity.
+    pub fn with_capacity(seed: u64, machines: usize, capacity: &Resources) -> Self {
+        let mut world = World::new(seed, machines);
+        world.machines.iter_mut().for_each(|machine| machine.capacity = capacity.clone());
+        world.gather();
+        Self::of(world)
+    }
+
     /// Like [`TestCluster::new`], with identified hardware and `spare` further machines that have never run.
     pub fn with_spares(seed: u64, machines: usize, spare: usize) -> Self {
         let mut world = World::new(seed, machines + spare);

@@ -37,6 +37,7 @@ mod lab_partition;
 mod lab_phases;
 mod lab_programs;
 mod lab_quorum;
+mod lab_quotas;
 mod lab_registry;
 mod lab_registry_faults;
 mod lab_replacements;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rialto_client::Client;
 use rialto_protocol::view::snapshot::Snapshot;
-use rialto_sim::foresee::{Forecast, ForeseeError, Move, NewMachines, WhatIf, foresee_watched};
+use rialto_sim::foresee::{Forecast, ForeseeError, Move, NewMachines, WhatIf, foresee_watched, in_namespace};
 
 use super::deploy::file;
 use super::{explain, plan};
@@ -23,6 +23,9 @@ pub async fn foresee(client: &Client, out: Output, foresee: Foresee) -> Result<(
     for (app, spec) in &mut questions.deploy {
         let remarks = plan::name_images(client, app, spec, false).await?;
         remarks.iter().for_each(|remark| report(one_line(remark)));
+        if let Some(namespace) = client.selected_namespace() {
+            *app = in_namespace(namespace, app);
+        }
     }
     let snapshot = client.ledger().await?;
     let began = Instant::now();

@@ -9,6 +9,7 @@
 //!
 //! The same snapshot, changes and seed always give the same forecast.
 
+mod names;
 mod report;
 mod restore;
 mod schedules;
@@ -20,6 +21,7 @@ use std::sync::atomic::AtomicU64;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::view::snapshot::Snapshot;
 
+pub use names::in_namespace;
 pub use report::{Forecast, Move};
 
 /// The maximum number of machines. Each runs its own brain, which takes time.
@@ -31,7 +33,7 @@ pub const TASKS_MAX: usize = 20_000;
 #[derive(Clone, Debug, Default)]
 pub struct WhatIf {
     pub add: Vec<NewMachines>,
-    /// The apps to deploy, with their names.
+    /// The apps to deploy, with their names: see [`in_namespace`].
     pub deploy: Vec<(String, AppSpec)>,
     /// The machines that lose power at the same time, each by name or by a prefix of its peer ID.
     pub lose: Vec<String>,

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::api::Explanation;
+use rialto_protocol::api::{Explanation, TaskRow};
 use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{TaskFilter, View};
 use serde::Serialize;
 
+use super::names;
 use super::simulation::read_view;
 use crate::world::World;
 
@@ -43,7 +44,7 @@ pub struct Forecast {
 /// A change in the placement of one task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Move {
-    /// `app.service.slot`.
+    /// `app.service.slot`, after `NAMESPACE/` outside the default namespace.
     pub task: String,
     /// The previous machine, or `None` if the task was not running.
     pub from: Option<String>,
@@ -65,9 +66,13 @@ impl Placement {
     /// Reads the placement from one peer's view.
     pub fn of(view: View<'_>) -> Self {
         let mut placement = Self { machines: view.members_seen() as usize, ..Self::default() };
-        let services = view.apps().into_iter().flat_map(|app| app.spec.services.into_values());
+        let services = names::all_apps(view).into_values().flat_map(|spec| spec.services.into_values());
         placement.wanted = services.map(|service| service.replicas as usize).sum();
-        for row in view.tasks(&TaskFilter::default()) {
+        let rows = view.namespaces().flat_map(|namespace| {
+            let rows = view.in_namespace(&namespace.name).tasks(&TaskFilter::default()).into_iter();
+            rows.map(|row| TaskRow { task: names::in_namespace(&namespace.name, &row.task), ..row })
+        });
+        for row in rows {
             match (row.state.as_str(), row.machine) {
                 // The task is placed but waits for the lock group.
                 ("accepted", _) if row.reason.is_some() => placement.waiting.push(row.task),
@@ -113,7 +118,7 @@ pub fn forecast(world: &World, before: &Placement, after: Placement, under_way: 
         unmoved,
         waited_before,
         why: apps.into_iter().filter_map(|app| explanation(world, app)).collect(),
-        remarks: read_view(world, |view| view.remarks()).unwrap_or_default(),
+        remarks: read_view(world, |view| view.cluster_remarks()).unwrap_or_default(),
         waiting: after.waiting,
         ..Forecast::default()
     }
@@ -121,10 +126,12 @@ pub fn forecast(world: &World, before: &Placement, after: Placement, under_way: 
 
 /// Returns the steward's explanation for an app's pending tasks.
 fn explanation(world: &World, app: &str) -> Option<Explanation> {
-    let steward = read_view(world, |view| view.steward(app)).flatten()?;
+    let (namespace, name) = names::split(app);
+    let steward = read_view(world, |view| view.in_namespace(namespace).steward(name)).flatten()?;
     let machine = &world.machines[world.machine_of(&steward)?];
     let view = machine.brain.as_ref()?.view(machine.now(world.now_us));
-    let mut result = view.explain(&Subject::of(app)).ok()?;
+    let mut result = view.in_namespace(namespace).explain(&Subject::of(name)).ok()?;
+    result.app = app.into();
     result.services.retain(|service| service.waiting > 0);
     Some(result)
 }

@@ -8,16 +8,17 @@ use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ChangeId, ClaimId, TaskId};
 use rialto_protocol::event::Request;
 use rialto_protocol::lease::LeaseReport;
-use rialto_protocol::model::{AppSpec, Guard, ServiceSpec};
+use rialto_protocol::model::{Guard, ServiceSpec};
 use rialto_protocol::view::View;
 use rialto_protocol::view::snapshot::Snapshot;
 
 use super::report::{Forecast, Placement, differences, forecast};
 use super::restore::{places, restore_world};
-use super::{ForeseeError, TASKS_MAX, WhatIf, schedules};
+use super::{ForeseeError, TASKS_MAX, WhatIf, names, schedules};
 use crate::executor::Phase;
 use crate::machine::Machine;
 use crate::rng::SimRng;
+use crate::tenants;
 use crate::world::World;
 
 /// The interval between checks for container changes, in ms.
@@ -160,26 +161,24 @@ impl Simulation {
     /// Returns the longest delay of an effect of the loss, in ms. Lost tasks wait for their machine to return, and a
     /// machine that is left alone stops tasks with an isolation timeout.
     fn delayed_effects_ms(&self) -> u64 {
-        let apps = read_view(&self.world, |view| view.apps()).unwrap_or_default();
-        let specs: BTreeMap<&str, &AppSpec> = apps.iter().map(|app| (app.app.as_str(), &app.spec)).collect();
+        let specs = read_view(&self.world, names::all_apps).unwrap_or_default();
         let live = self.lose.iter().flat_map(|at| self.world.machines[*at].executor.live.values());
         let services = live.filter_map(|container| {
             let task = &container.spec.task;
-            specs.get(task.app.name.as_str())?.services.get(&task.service)
+            specs.get(&names::of_app(&task.app))?.services.get(&task.service)
         });
         let replaced_ms = services.map(ServiceSpec::lost_after_ms).max().unwrap_or(0);
         let is_alone = self.up().len() == self.lose.len() + 1;
-        let wanted = apps.iter().filter(|_| is_alone).flat_map(|app| app.spec.services.values());
+        let wanted = specs.values().filter(|_| is_alone).flat_map(|spec| spec.services.values());
         wanted.filter_map(|service| service.stop_when_isolated_ms).fold(replaced_ms, u64::max)
     }
 
     /// Expires all leases after the lock group has lost its quorum. Tasks restored from the snapshot have no lease
     /// renewer that would report this.
     fn end_leases(&mut self) {
-        let apps = read_view(&self.world, |view| view.apps()).unwrap_or_default();
+        let apps = read_view(&self.world, names::all_apps).unwrap_or_default();
         let has_lease = |task: &TaskId| {
-            let app = apps.iter().find(|app| app.app == task.app.name);
-            let service = app.and_then(|app| app.spec.services.get(&task.service));
+            let service = apps.get(&names::of_app(&task.app)).and_then(|spec| spec.services.get(&task.service));
             service.is_some_and(|service| service.guard() == Some(Guard::Lease))
         };
         for at in self.up() {
@@ -220,8 +219,9 @@ impl Simulation {
             let Some(at) = self.up().first().copied() else { return Err(ForeseeError::Nobody) };
             let change = ChangeId(self.rng.bytes());
             let (author, app, spec) = ("foresee".to_string(), app.clone(), schedules::ended(spec, self.as_of));
-            let request = Request::Deploy { change, author, app: app.clone(), spec };
-            self.world.ask(at, ticket as u64, request);
+            let (namespace, name) = names::split(&app);
+            let request = Request::Deploy { change, author, app: name.into(), spec };
+            self.world.ask(at, ticket as u64, tenants::scoped(namespace, request));
             let until = self.world.now_ms() + GATHERING_MS_MAX;
             loop {
                 self.pass(POLL_MS)?;

@@ -115,6 +115,10 @@ pub const UNHEALTHY_REPLACED: &str = "unhealthy-replaced";
 pub const AUTOSCALE: &str = "autoscale-steady";
 /// Pending tasks are placed in priority order.
 pub const PRIORITY: &str = "priority-order";
+/// Namespaces that compete for capacity reach their weighted shares and keep them.
+pub const FAIR_SHARE: &str = "fair-share";
+/// A guarantee is returned in time, and no other namespace preempts within it.
+pub const GUARANTEES: &str = "guarantees";
 /// P5: the runs of a strict singleton never overlap.
 pub const STRICT: &str = "strict-apart";
 /// A namespace never exceeds its hard limit, and can use all of it.

@@ -1,13 +1,25 @@
 //! Tenants: namespaces with quotas, the requests that they send and the containers that they hold.
+//!
+//! - `workload`: random requests while faults occur.
+//! - `phases`: the checks of limits, fair shares and guarantees.
+
+mod phases;
+mod workload;
 
 use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::namespace::{Namespace, Quota};
 use rialto_protocol::model::policy::Policy;
+use rialto_protocol::model::resources::{CPU_MILLIS, Resources};
 
 use crate::World;
 use crate::executor::{Container, Phase};
 use crate::invariants::settles;
+pub(crate) use workload::Tenants;
+
+fn cpu(millis: u64) -> Resources {
+    Resources([(CPU_MILLIS.to_string(), millis)].into())
+}
 
 /// The request that creates a namespace or replaces its quota. The policy allows everything, because simulated tasks
 /// use the `host` image.
