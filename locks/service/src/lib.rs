@@ -132,7 +132,7 @@ pub struct Group {
     space: KeySpace,
     revisions: watch::Receiver<i64>,
     slots: Slots,
-    /// Whether the handle serves an etcd client.
+    /// Whether the handle serves a client.
     is_client: bool,
     integrity: watch::Receiver<Integrity>,
     carry: Arc<dyn Transport>,
@@ -157,7 +157,7 @@ impl Group {
     }
 
     async fn submit(&self, ask: Request) -> Result<Applied, RequestError> {
-        let _permit = self.reserve_request()?;
+        let _permits = (self.reserve_request()?, self.reserve_bytes(&ask).await?);
         let (answer, answered) = oneshot::channel();
         self.put(Job::Ask(ask.within(&self.space), answer)).await?;
         answered.await.unwrap_or(Err(RequestError::Unknown))

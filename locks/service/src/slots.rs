@@ -1,11 +1,20 @@
 //! Limits on what the clients of one namespace can hold open at one peer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use rialto_locks::{KeySpace, RequestError};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use rialto_locks::kv::Target;
+use rialto_locks::replica::{PENDING_MAX, RESPONSE_TIMEOUT_MS};
+use rialto_locks::wire::Request;
+use rialto_locks::{KeySpace, Op, RequestError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::time::timeout;
 
 use crate::Group;
+
+/// The size of the uncommitted writes of one namespace other than `default`. The leader rejects all writes while it has
+/// too many uncommitted bytes.
+const WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// Something that a client holds open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,13 +75,18 @@ impl Pool {
 pub(crate) struct Slots {
     own: Pool,
     shared: Option<Pool>,
+    write_bytes: Option<Arc<Semaphore>>,
 }
 
 impl Slots {
     pub fn new(space: &KeySpace, shared: &Pool) -> Self {
         match space.tenant() {
-            Some(_) => Self { own: Pool::new(|slot| slot.limits().1), shared: Some(shared.clone()) },
-            None => Self { own: Pool::new(|slot| slot.limits().0), shared: None },
+            Some(_) => Self {
+                own: Pool::new(|slot| slot.limits().1),
+                shared: Some(shared.clone()),
+                write_bytes: Some(Arc::new(Semaphore::new(WRITE_BYTES_MAX))),
+            },
+            None => Self { own: Pool::new(|slot| slot.limits().0), shared: None, write_bytes: None },
         }
     }
 }
@@ -100,13 +114,31 @@ impl Group {
     }
 
     /// Returns a handle whose requests count against [`Slot::Request`]. Rialto's own requests do not.
-    pub(crate) fn for_client(self) -> Self {
+    pub fn for_client(self) -> Self {
         Self { is_client: true, ..self }
     }
 
     pub(crate) fn reserve_request(&self) -> Result<Option<Permit>, RequestError> {
         self.is_client.then(|| self.reserve(Slot::Request)).transpose()
     }
+
+    /// Waits until the namespace's earlier writes leave room for this request.
+    pub(crate) async fn reserve_bytes(&self, request: &Request) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
+        let (true, Some(room), Request::Write(op)) = (self.is_client, &self.slots.write_bytes, request) else {
+            return Ok(None);
+        };
+        let bytes = (op.weight() + operand_bytes(op)).min(WRITE_BYTES_MAX) as u32;
+        let acquired = timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS), room.acquire_many(bytes)).await;
+        acquired.ok().and_then(Result::ok).map(Some).ok_or(RequestError::Busy)
+    }
 }
 
-const _: () = assert!(Slot::Request.total_max() < rialto_locks::replica::PENDING_MAX);
+/// The size of the range ends and values in comparisons, which [`Op::weight`] leaves out.
+fn operand_bytes(op: &Op) -> usize {
+    let (Op::Txn(txn) | Op::LargeTxn(txn)) = op else { return 0 };
+    let value_bytes = |target: &Target| if let Target::Value(value) = target { value.len() } else { 0 };
+    let own = txn.compare.iter().map(|compare| compare.span.end.len() + value_bytes(&compare.target));
+    own.chain(txn.success.iter().chain(&txn.failure).map(operand_bytes)).sum()
+}
+
+const _: () = assert!(Slot::Request.total_max() < PENDING_MAX);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
+use super::limits::Limits;
 use super::{KEY_OVERHEAD_BYTES, Store, cost};
 use crate::kv::{
     Compare, Delete, KEY_BYTES_MAX, KeyValue, LARGE_TXN_DEPTH_MAX, Op, Put, Range, Relation, RequestError, Span,
@@ -18,20 +19,23 @@ struct Seen<'a> {
     deletes: Vec<&'a Span>,
     growth_bytes: i64,
     ops: usize,
+    /// The size of the keys that the operation may still compare or read, if that is limited.
+    read_bytes_left: Option<usize>,
     /// Whether the limits of [`Op::LargeTxn`] apply.
     is_large: bool,
 }
 
 impl Store {
     /// Validates an operation on keys. Returns the branch that each of its transactions takes.
-    pub(super) fn check(&self, op: &Op, bytes_max: usize) -> Result<Vec<bool>, RequestError> {
-        let mut seen = Seen { is_large: matches!(op, Op::LargeTxn(_)), ..Seen::default() };
+    pub(super) fn check(&self, op: &Op, limits: Limits) -> Result<Vec<bool>, RequestError> {
+        let mut seen =
+            Seen { is_large: matches!(op, Op::LargeTxn(_)), read_bytes_left: limits.read_bytes, ..Seen::default() };
         self.check_op(op, &mut seen, 0)?;
         let first_put_from = |span: &'_ Span| seen.puts.range::<[u8], _>((Included(&span.key[..]), Unbounded)).next();
         if seen.deletes.iter().any(|span| first_put_from(span).is_some_and(|key| span.contains(key))) {
             return Err(RequestError::DuplicateKey);
         }
-        if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > bytes_max as i64 {
+        if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > limits.bytes as i64 {
             return Err(RequestError::NoSpace);
         }
         Ok(seen.branches)
@@ -47,7 +51,10 @@ impl Store {
             return Err(RequestError::TooManyOps);
         }
         match op {
-            Op::Range(range) => self.check_range(range),
+            Op::Range(range) => {
+                self.check_range(range)?;
+                self.count_read(&range.span, range.revision, seen)
+            }
             Op::Put(put) => self.check_put(put, seen),
             Op::Delete(Delete { span, .. }) => {
                 check_span(span)?;
@@ -66,12 +73,23 @@ impl Store {
         }
         for compare in &txn.compare {
             check_span(&compare.span)?;
+            self.count_read(&compare.span, 0, seen)?;
         }
         let holds = txn.compare.iter().all(|compare| self.holds(compare));
         seen.branches.push(holds);
         for op in if holds { &txn.success } else { &txn.failure } {
             self.check_op(op, seen, depth + 1)?;
         }
+        Ok(())
+    }
+
+    /// Counts the keys of a span against the limit on reads. A read at a past revision also undoes the later changes.
+    fn count_read(&self, span: &Span, revision: i64, seen: &mut Seen<'_>) -> Result<(), RequestError> {
+        let Some(left) = &mut seen.read_bytes_left else { return Ok(()) };
+        let later = self.history.back_to(if revision > 0 { revision } else { self.revision });
+        let undone = later.filter(|change| span.contains(change.name())).map(|change| change.cost());
+        let bytes = self.within(span).map(|key| cost(key)).chain(undone).sum();
+        *left = left.checked_sub(bytes).ok_or(RequestError::TooLarge)?;
         Ok(())
     }
 

@@ -29,7 +29,7 @@ impl Change {
         self.key.as_ref().or(self.previous.as_ref()).map_or(&[], |key| key.key.as_slice())
     }
 
-    fn cost(&self) -> usize {
+    pub(super) fn cost(&self) -> usize {
         [&self.key, &self.previous].into_iter().flatten().map(|key| cost(key)).sum()
     }
 }

@@ -17,6 +17,9 @@ struct Share {
 const BYTES: Share = Share { guaranteed: 64 << 10, max: 8 << 20, pool: 96 << 20 };
 const LEASES: Share = Share { guaranteed: 64, max: 4_096, pool: 65_536 };
 const TENANT_HISTORY_BYTES_MAX: usize = 4 << 20;
+/// The total size of the keys that one transaction of such a namespace may compare or read. Every replica evaluates it,
+/// and other entries wait meanwhile.
+const TENANT_READ_BYTES_MAX: usize = 32 << 20;
 /// Rialto's own writes may exceed the maximum of a key space by one part in this many.
 const RESERVE_DIVISOR: usize = 4;
 
@@ -34,6 +37,7 @@ pub(super) struct Limits {
     pub bytes: usize,
     pub leases: usize,
     pub history_bytes: usize,
+    pub read_bytes: Option<usize>,
     /// The limits of bytes and leases while the pools have room.
     max: (usize, usize),
 }
@@ -44,6 +48,7 @@ impl Limits {
         bytes: LIVE_BYTES_MAX,
         leases: LEASES_MAX,
         history_bytes: HISTORY_BYTES_MAX,
+        read_bytes: None,
         max: (LIVE_BYTES_MAX, LEASES_MAX),
     };
 
@@ -68,6 +73,12 @@ impl Store {
         // Deleted keys stay in the history until the next write, so they count until then.
         let bytes = BYTES.beside(others.clone().map(|(_, store)| store.live_bytes.max(store.history.bytes())));
         let leases = LEASES.beside(others.map(|(_, store)| store.leases.len()));
-        Limits { bytes, leases, history_bytes: bytes.min(TENANT_HISTORY_BYTES_MAX), max: (BYTES.max, LEASES.max) }
+        Limits {
+            bytes,
+            leases,
+            history_bytes: bytes.min(TENANT_HISTORY_BYTES_MAX),
+            read_bytes: Some(TENANT_READ_BYTES_MAX),
+            max: (BYTES.max, LEASES.max),
+        }
     }
 }

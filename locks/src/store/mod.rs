@@ -152,7 +152,7 @@ impl Store {
             Op::Revoke { id, .. } => self.revoke(*id)?,
             Op::Compact { revision } => self.compact(*revision)?,
             Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Txn(_) | Op::LargeTxn(_) => {
-                let branches = self.check(op, limits.bytes)?;
+                let branches = self.check(op, limits)?;
                 let revision = self.revision + 1;
                 let answer = self.perform(op, &mut branches.into_iter(), revision);
                 if self.history.last_revision() == Some(revision) {

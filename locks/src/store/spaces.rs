@@ -72,7 +72,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::cbor;
-    use crate::kv::{Delete, LEASES_MAX, Put, Span, VALUE_BYTES_MAX};
+    use crate::kv::{Delete, LEASES_MAX, Put, Range, Span, Txn, VALUE_BYTES_MAX};
 
     fn put(key: impl ToString, bytes: usize) -> Op {
         Op::Put(Put { key: key.to_string().into(), value: vec![0; bytes], ..Put::default() })
@@ -138,6 +138,23 @@ mod tests {
         }
         store.apply(&Op::RemoveSpace(tenants[1].clone())).unwrap();
         assert!(fill(&mut store, &tenants[18], large) >= 7, "a removal returns room to the pool");
+    }
+
+    #[test]
+    fn a_transaction_of_a_namespace_reads_a_bounded_amount() {
+        let (mut store, team) = (Store::default(), KeySpace::of("team", 0));
+        let reads = |count, revision| {
+            let read = Op::Range(Range { revision, ..Range::of(Span::one("key")) });
+            Op::Txn(Txn { success: vec![read; count], ..Txn::default() })
+        };
+        for space in [&team, &KeySpace::default()] {
+            store.apply(&put("key", VALUE_BYTES_MAX).within(space)).unwrap();
+        }
+        store.apply(&reads(128, 0)).unwrap();
+        store.apply(&reads(31, 0).within(&team)).unwrap();
+        assert_eq!(store.apply(&reads(32, 0).within(&team)), Err(RequestError::TooLarge));
+        store.apply(&put("key", 0).within(&team)).unwrap();
+        assert_eq!(store.apply(&reads(32, 2).within(&team)), Err(RequestError::TooLarge), "a past revision");
     }
 
     #[test]

@@ -130,6 +130,11 @@ async fn a_namespace_at_its_limits_affects_no_other() {
     assert_eq!(call(red, "kv/deleterange", &span("0", "9")).await["deleted"], "8");
     assert!(call(red, "kv/put", &put("key", &value)).await["header"].is_object());
 
+    // Writes above the limit on uncommitted bytes wait for the earlier ones.
+    let client = group.clone().for_client();
+    let large = Put { key: b"large".to_vec(), value: vec![0; VALUE_BYTES_MAX], ..Put::default() };
+    futures::future::try_join_all((0..5).map(|_| client.ask(Request::Write(Op::Put(large.clone()))))).await.unwrap();
+
     let create = [json!({"create_request": span("key", "")})];
     let held: Vec<_> = std::iter::from_fn(|| group.reserve(Slot::Watcher).ok()).collect();
     assert_eq!(held.len(), 8_192);

@@ -57,7 +57,7 @@ pub async fn group(api: &Shared) -> Result<Group, Problem> {
     let namespace = &api.caller.scope.namespace;
     let space = key_space_of(&api.handle, namespace).await;
     let space = space.ok_or_else(|| Problem::not_found(format!("namespace {namespace}")))?;
-    group.in_key_space(space).await.map_err(lock_problem)
+    group.in_key_space(space).await.map(Group::for_client).map_err(lock_problem)
 }
 
 /// Parses a session name into its lease id.
