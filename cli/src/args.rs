@@ -13,6 +13,7 @@ mod images;
 mod locks;
 mod logins;
 mod machines;
+mod namespaces;
 #[cfg(test)]
 mod reference;
 mod rollouts;
@@ -40,6 +41,7 @@ use images::image;
 pub use locks::{Elect, Lock, Locks};
 pub use logins::{Login, Logout};
 pub use machines::{Invite, InviteAction, Machine};
+pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use scheduling::{Explain, Foresee, Rebalance};
 pub use tokens::{Token, TokenCreate, Whoami};
@@ -124,6 +126,8 @@ pub enum CliCommand {
     Token(Token),
     Whoami(Whoami),
     Backup(Backup),
+    #[command(subcommand)]
+    Namespace(Namespace),
     #[command(subcommand)]
     Image(Image),
     Login(Login),

@@ -5,6 +5,7 @@
 //! `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names. The other
 //! modules handle terminal input and output.
 
+mod amounts;
 mod args;
 mod commands;
 mod contexts;

@@ -23,6 +23,7 @@ mod error;
 mod invitations;
 mod lines;
 mod namespace;
+mod namespaces;
 mod repeat;
 mod session;
 mod tls;

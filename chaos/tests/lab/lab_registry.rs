@@ -1,14 +1,12 @@
 //! Images from a real registry: which peer downloads which blob, and how tags are pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
-use std::process::Stdio;
 
 use rialto_chaos::netns::{Lab, Machine};
 use rialto_protocol::api::{App, Changed, TaskRow};
 use serde_json::Value;
 
-use crate::registry::{self, PASSWORD, Registry, USER};
+use crate::registry::{self, Registry};
 use crate::{TIMEOUT, app_file, exactly, live, permit};
 
 /// Creates `count` peers, and a registry on one more machine that is not a member yet.
@@ -21,14 +19,6 @@ fn with_registry(count: usize) -> (Lab, Registry) {
     }
     lab.found_with(count).unwrap();
     (lab, registry)
-}
-
-fn log_in(machine: &Machine, registry: &Registry) {
-    let mut command = machine.cli_command(&["login", &registry.name, "-u", USER, "--password-stdin"]);
-    let mut login = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    login.stdin.take().unwrap().write_all(PASSWORD.as_bytes()).unwrap();
-    let output = login.wait_with_output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn layers(machine: &Machine, image: &str) -> BTreeSet<String> {
@@ -61,7 +51,7 @@ fn each_blob_is_downloaded_once_and_a_tag_stays_pinned() {
 
     // A login at one machine applies to all machines.
     assert!(lab.machine(3).cli(&["image", "pull", &base]).unwrap().stderr.contains("credentials"));
-    log_in(lab.machine(0), &registry);
+    registry.log_in(lab.machine(0), "default");
     lab.machine(3).done(&["image", "pull", &base]).unwrap();
 
     // Four machines win tasks of one image at the same time. One of them already has some layers from another image.

@@ -35,6 +35,7 @@ mod lab_network;
 mod lab_overload;
 mod lab_partition;
 mod lab_phases;
+mod lab_policies;
 mod lab_programs;
 mod lab_quorum;
 mod lab_quotas;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use rialto_chaos::netns::{Lab, run, until};
+use rialto_chaos::netns::{Lab, Machine, run, until};
 
 use crate::TIMEOUT;
 
@@ -64,6 +65,16 @@ impl Registry {
     /// The peer configuration for this registry.
     pub fn settings(name: &str) -> String {
         format!("[registries.host.\"{name}\"]\nplain-http = true\n")
+    }
+
+    /// Stores the login for this registry in a namespace.
+    pub fn log_in(&self, machine: &Machine, namespace: &str) {
+        let arguments = ["--namespace", namespace, "login", &self.name, "-u", USER, "--password-stdin"];
+        let mut command = machine.cli_command(&arguments);
+        let mut login = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        login.stdin.take().unwrap().write_all(PASSWORD.as_bytes()).unwrap();
+        let output = login.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// Pushes the image `web` of a layout as `repository:tag`.

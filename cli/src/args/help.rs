@@ -15,7 +15,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
     ("Tasks", &["run", "job", "ps", "logs", "exec", "attach", "cp", "port", "stats"]),
     ("Images and data", &["image", "login", "logout", "volume", "secret"]),
     ("Cluster", &["status", "machine", "invite", "events", "explain", "foresee", "rebalance", "backup", "doctor"]),
-    ("Users", &["token", "whoami"]),
+    ("Users and quotas", &["namespace", "token", "whoami"]),
     ("Locks and elections", &["lock", "elect", "locks"]),
     ("Other", &["context", "version", "completion"]),
 ];

@@ -2,7 +2,7 @@
 
 use clap::Args as Group;
 
-/// Store registry credentials for the whole cluster.
+/// Store registry credentials for the namespace, on all machines.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
@@ -11,8 +11,8 @@ Examples:
   rialto login --list
 
 The peer checks the credentials with the registry before it stores them. The password is stored
-encrypted on every machine, and a machine decrypts it when it pulls an image. Credentials in a
-machine's own configuration take precedence.")]
+encrypted on every machine, and a machine decrypts it when it pulls an image. In the default
+namespace, credentials in a machine's own configuration take precedence.")]
 pub struct Login {
     /// Registry as it appears in image names, `HOST[:PORT]`; Docker Hub is `docker.io`.
     #[arg(value_name = "REGISTRY", required_unless_present = "list")]

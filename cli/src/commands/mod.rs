@@ -31,6 +31,7 @@ mod locks;
 mod login;
 mod logs;
 mod machine;
+mod namespace;
 mod plan;
 mod port;
 mod ps;
@@ -131,6 +132,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Token(token) => token::token(&client, out, token).await?,
         CliCommand::Whoami(_) => token::whoami(&client, out).await?,
         CliCommand::Backup(backup) => backup::backup(&client, out, backup).await?,
+        CliCommand::Namespace(action) => namespace::namespace(&client, out, action).await?,
         CliCommand::Image(image) => image::image(&client, out, image).await?,
         CliCommand::Login(login) => login::login(&client, out, login).await?,
         CliCommand::Logout(logout) => login::logout(&client, out, logout).await?,

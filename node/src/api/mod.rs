@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `routes` | The route table, with the access that each route needs |
 //! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
+//! | `namespaces` | Namespaces, their quotas and their policies |
 //! | `tokens` | Users' tokens |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
@@ -32,6 +33,7 @@ mod dependents;
 mod http;
 mod images;
 mod locks;
+mod namespaces;
 mod routes;
 mod secrets;
 mod shared;
@@ -41,7 +43,6 @@ mod usage;
 mod volumes;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use axum::extract::{FromRequestParts, Request};
@@ -73,6 +74,7 @@ pub use http::principal::{Identity, Permission};
 pub use http::token::{TOKEN_FILE, Token};
 pub(crate) use http::workloads::serve_workloads;
 pub(crate) use images::gate::query_gate;
+pub(crate) use images::peer_fetch::InNamespace;
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 pub use images::{Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::proxy::Voters;
@@ -132,6 +134,8 @@ struct Api {
     meter: usage::Meter,
     validity: Arc<Validity>,
     followers: Followers,
+    /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
+    namespace_edits: tokio::sync::Mutex<()>,
 }
 
 impl std::ops::Deref for Api {
@@ -154,6 +158,8 @@ impl Api {
 /// The handlers' state, with the caller of the request.
 #[derive(Clone)]
 struct Shared {
+    /// The image store of the caller's namespace. It hides [`State::images`], which is that of the default namespace.
+    images: Arc<dyn Images>,
     api: Arc<Api>,
     caller: Arc<Caller>,
     /// Sends requests to other peers on the caller's behalf. It hides [`State::peers`], which acts for this peer.
@@ -163,7 +169,7 @@ struct Shared {
 impl Shared {
     fn new(api: Arc<Api>, caller: Arc<Caller>) -> Self {
         let peers = Arc::new(OnBehalf { peers: api.peers.clone(), caller: caller.clone() });
-        Self { api, caller, peers }
+        Self { images: api.images.clone(), api, caller, peers }
     }
 
     /// Completes with the reason when the caller's token or task ends.
@@ -181,11 +187,16 @@ impl std::ops::Deref for Shared {
 }
 
 impl FromRequestParts<Shared> for Shared {
-    type Rejection = Infallible;
+    type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
         let caller = parts.extensions.get::<Arc<Caller>>().unwrap_or(&shared.caller);
-        Ok(Shared::new(shared.api.clone(), caller.clone()))
+        let mut api = Shared::new(shared.api.clone(), caller.clone());
+        if api.namespace() != rialto_protocol::model::app::NAMESPACE {
+            let unsupported = || Problem::invalid("this peer's image store does not support namespaces");
+            api.images = api.images.in_namespace(api.namespace()).ok_or_else(unsupported)?;
+        }
+        Ok(api)
     }
 }
 
@@ -200,6 +211,7 @@ pub fn router(state: State) -> Router {
         meter: usage::Meter::default(),
         validity: validity.clone(),
         followers: Followers::default(),
+        namespace_edits: Default::default(),
     });
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, rules) = routes::build(&api);

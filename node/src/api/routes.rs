@@ -8,7 +8,7 @@ use axum::routing::{self, MethodRouter};
 use rialto_protocol::model::access::Role;
 
 use super::http::authorize::{Access, Rule, Rules};
-use super::{Shared, apps, cluster, dependents, images, locks, secrets, tasks, tokens, usage, volumes};
+use super::{Shared, apps, cluster, dependents, images, locks, namespaces, secrets, tasks, tokens, usage, volumes};
 
 /// Needs no credentials.
 const PUBLIC: Access = Access::Public;
@@ -54,6 +54,12 @@ fn table() -> Vec<Route> {
         get("/v1/tokens", ANY_ADMIN, tokens::list),
         post("/v1/tokens", ANY_ADMIN, tokens::create),
         delete("/v1/tokens/{token}", ANY_ADMIN, tokens::revoke),
+        // Namespaces
+        get("/v1/namespaces", ANY_USER, namespaces::list),
+        post("/v1/namespaces", CLUSTER, namespaces::create),
+        get("/v1/namespaces/{name}", ANY_USER, namespaces::one),
+        patch("/v1/namespaces/{name}", CLUSTER, namespaces::change),
+        delete("/v1/namespaces/{name}", CLUSTER, namespaces::remove),
         // Apps
         get("/v1/apps", VIEWER, apps::list),
         get("/v1/apps/{app}", VIEWER, apps::one),
@@ -160,6 +166,10 @@ fn post<T: 'static>(path: &'static str, access: Access, handler: impl Handler<T,
 
 fn put<T: 'static>(path: &'static str, access: Access, handler: impl Handler<T, Shared>) -> Route {
     Route::new(Method::PUT, path, access, routing::put(handler))
+}
+
+fn patch<T: 'static>(path: &'static str, access: Access, handler: impl Handler<T, Shared>) -> Route {
+    Route::new(Method::PATCH, path, access, routing::patch(handler))
 }
 
 fn delete<T: 'static>(path: &'static str, access: Access, handler: impl Handler<T, Shared>) -> Route {

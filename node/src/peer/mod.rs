@@ -55,6 +55,7 @@ pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, executor, integrity, join, shutdown};
 use services::host_monitor::Describe;
+use services::image_stores::ImageStores;
 pub(crate) use services::key_spaces::key_space_of;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
@@ -298,7 +299,7 @@ impl Peer {
             machine: config.name.clone(),
             logs: Arc::new(logs),
             containers: Arc::new(ContainersForApi(sessions)),
-            images: Arc::new(ImagesForApi { store: images.clone(), fetch }),
+            images: Arc::new(ImagesForApi::new(images.clone(), fetch)),
             turns,
             events: Arc::new(events),
             secrets: secrets.clone(),
@@ -337,20 +338,10 @@ impl Peer {
         }
         let counted = mesh.clone();
         let count = move || counters.set(counted.counters().refused());
-        if let Some(images) = &images {
-            tokio::spawn(adapters::images::announce(images.clone(), config.name.clone(), handle.clone()));
-            let name = config.name.clone();
-            let fetch = by_mesh.clone();
-            tokio::spawn(services::short_names::run(images.clone(), me, handle.clone(), fetch, closing.clone()));
-            tokio::spawn(services::image_repair::run(images.clone(), name, handle.clone(), by_mesh, closing.clone()));
-            tokio::spawn(adapters::images::relieve(images.clone(), closing.clone()));
-            if let Some(keep_ms) = config.keep_images_ms {
-                tokio::spawn(adapters::images::collect(
-                    images.clone(),
-                    Duration::from_millis(keep_ms),
-                    closing.clone(),
-                ));
-            }
+        if let Some(images) = images.clone() {
+            let (machine, keep) = (config.name.clone(), config.keep_images_ms.map(Duration::from_millis));
+            let (handle, closing) = (handle.clone(), closing.clone());
+            tokio::spawn(ImageStores { images, me, machine, handle, fetch: by_mesh, keep, closing }.run());
         }
         tokio::spawn(secrets.keep(closing.clone()));
         let present = move || images.as_ref().map(names).unwrap_or_default();
@@ -434,7 +425,11 @@ impl Peer {
 }
 
 fn names(images: &crate::executor::images::Images) -> Vec<String> {
-    images.list().into_iter().map(|image| image.name).collect()
+    let of = |store: &crate::executor::images::Images| {
+        let stored = |name: &str| rialto_protocol::model::namespace::qualify(store.namespace(), name);
+        store.list().iter().map(|image| stored(&image.name)).collect::<Vec<_>>()
+    };
+    images.with_others().iter().flat_map(of).collect()
 }
 
 // Names of release 0.1.0.

@@ -25,7 +25,8 @@ impl View<'_> {
     pub fn backup(&self) -> LedgerBackup {
         let apps = self.brain.documents().iter().map(|(app, document)| self.app_backup(app, document));
         let (apps, volumes) = (apps.filter(|app| !app.changes.is_empty()).collect(), self.volume_backups());
-        LedgerBackup { apps, volumes, protocol: self.brain.state().floor().map_or(0, |floor| floor.protocol) }
+        let protocol = self.brain.state().floor().map_or(0, |floor| floor.protocol);
+        LedgerBackup { apps, volumes, protocol, namespaces: self.brain.index().namespaces.records().cloned().collect() }
     }
 
     /// The time on which the majority of the machines agree, in ms since the Unix epoch.

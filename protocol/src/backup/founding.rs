@@ -80,6 +80,11 @@ impl Founding {
         let floor =
             ProtocolFloor { protocol: PROTOCOL_SAFETY.max(backup.protocol), feature: "a restored backup".into() };
         self.write(Kind::FLOOR, "", encode(&floor));
+        for record in &backup.namespaces {
+            let name = &record.namespace.name;
+            check(Kind::NAMESPACE, name, record.namespace.fault().map(|(_, message)| message))?;
+            self.write(Kind::NAMESPACE, name, encode(record));
+        }
         // Peers receive one owner's records in order, so none learns of an app before it learns that its volume is gone.
         for volume in &backup.volumes {
             check(Kind::AWAITED_VOLUME, &volume.name, volume.fault())?;

@@ -18,13 +18,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::AppId;
 use crate::ledger::index::awaited::AwaitedVolume;
+use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::RECORD_BYTES;
 use crate::model::Outcome;
 use crate::model::rollout::Progress;
 use crate::wire::PROTOCOL;
 pub use founding::{Founding, RestoreError};
 
-/// The apps and volumes of a cluster at one moment.
+/// The namespaces, apps and volumes of a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerBackup {
     /// Every generation of every app, including the removed ones that are still remembered.
@@ -33,6 +34,9 @@ pub struct LedgerBackup {
     volumes: Vec<AwaitedVolume>,
     /// The lowest protocol version that understands every feature in use, or 0 if any version does.
     protocol: u32,
+    /// The namespaces, including the removed ones, whose incarnation must not be used again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    namespaces: Vec<NamespaceRecord>,
 }
 
 impl LedgerBackup {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::app::{NAMESPACE, is_dns_label};
+use super::app::{NAMESPACE, ServiceSpec, is_dns_label};
 pub use super::policy::Policy;
 use super::resources::{GPU_PREFIX, GPU_SHARE, GPU_WHOLE, GPUS, PORT_PREFIX, Resources};
 
@@ -37,6 +37,16 @@ impl Namespace {
         let name = name.into();
         let policy = if name == NAMESPACE { Policy::unrestricted() } else { Policy::default() };
         Self { name, incarnation: 0, quota: Quota::default(), policy }
+    }
+
+    /// Returns an error message if the policy forbids a service.
+    pub(crate) fn refusal(&self, name: &str, service: &ServiceSpec) -> Option<String> {
+        let forbidden = self.policy.forbids(service)?;
+        let (namespace, option) = (&self.name, forbidden.option());
+        Some(format!(
+            "service {name} uses {forbidden}, which namespace {namespace} does not allow; a cluster administrator can \
+             allow it with `rialto namespace set {namespace} {option}`"
+        ))
     }
 
     /// Validates the settings. Returns the invalid field and an error message.

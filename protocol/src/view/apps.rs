@@ -77,13 +77,13 @@ impl View<'_> {
     /// The images on live machines, one row per name and digest.
     pub fn images(&self) -> Vec<ImageRow> {
         let mut rows: BTreeMap<(String, String), ImageRow> = BTreeMap::new();
-        for (name, machines) in &self.brain.index().images {
+        for (name, machines) in self.brain.index().images_in(self.namespace) {
             for (peer, image) in machines {
                 if self.brain.members().state(peer) > State::Suspect {
                     continue;
                 }
-                let row = rows.entry((name.clone(), image.digest.clone())).or_insert_with(|| ImageRow {
-                    name: name.clone(),
+                let row = rows.entry((name.into(), image.digest.clone())).or_insert_with(|| ImageRow {
+                    name: name.into(),
                     digest: image.digest.clone(),
                     bytes: image.bytes,
                     machines: Vec::new(),

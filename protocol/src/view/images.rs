@@ -13,7 +13,7 @@ const HOLDERS_MAX: usize = 4;
 impl View<'_> {
     /// Whether any machine has an image of this name.
     pub fn has_image(&self, name: &str) -> bool {
-        self.brain.index().image_name(name).is_some()
+        self.brain.index().stored_image(self.namespace, name).is_some()
     }
 
     /// The image names that must be resolved at a registry before this spec is deployed. The flag includes names that
@@ -28,11 +28,11 @@ impl View<'_> {
         self.brain.with_resolved(self.namespace, app, spec, anew, told)
     }
 
-    /// Other live peers that have a compressed layer, in any image. `ring` is the start of the layer's digest. The
+    /// Other live peers that have a compressed layer, in any image of the namespace. `ring` is the start of the layer's digest. The
     /// order differs per peer, which spreads the load.
     pub fn having_layer(&self, ring: u64) -> Vec<PeerId> {
         let me = self.brain.me();
-        let images = self.brain.index().images.values().flatten();
+        let images = self.brain.index().images_in(self.namespace).flat_map(|(_, holders)| holders);
         let holders =
             images.filter(|(peer, image)| **peer != me && image.layers.contains(&ring)).map(|(peer, _)| *peer);
         let alive: BTreeSet<PeerId> = holders.filter(|peer| self.brain.members().state(peer) == State::Alive).collect();

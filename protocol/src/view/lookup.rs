@@ -3,6 +3,7 @@
 use super::{ClaimAt, Reach, View};
 use crate::api::{MachineRow, listed};
 use crate::base::ids::PeerId;
+use crate::model::namespace::qualify;
 
 /// Minimum length of a prefix of a machine's or an invitation's id.
 pub(super) const ID_DIGITS_MIN: usize = 6;
@@ -114,7 +115,7 @@ impl View<'_> {
 
     /// The reachable machines that have an image, each with its digest for the name.
     pub fn image_holders(&self, image: &str) -> Vec<(PeerId, String)> {
-        let holders = self.brain.index().images.get(image).into_iter().flatten();
+        let holders = self.brain.index().images.get(&qualify(self.namespace, image)).into_iter().flatten();
         let is_up = |peer: &PeerId| self.brain.members().state(peer) <= crate::membership::State::Suspect;
         holders.filter(|(peer, _)| is_up(peer)).map(|(peer, held)| (*peer, held.digest.clone())).collect()
     }
@@ -129,7 +130,10 @@ impl View<'_> {
         let mut digests: Vec<String> = holders.iter().map(|(_, digest)| digest.clone()).collect();
         digests.sort();
         digests.dedup();
-        if let Some(latest) = index.image(image).filter(|latest| latest.at > 0 && digests.contains(&latest.digest)) {
+        if let Some(latest) = index
+            .image(&qualify(self.namespace, image))
+            .filter(|latest| latest.at > 0 && digests.contains(&latest.digest))
+        {
             return Ok(latest.digest.clone());
         }
         LookupError::only("image", image, digests, |digest| {

@@ -1,6 +1,8 @@
 //! Queries about namespaces, and the namespace in which a view looks up names.
 
 use super::View;
+use crate::effect::RequestError;
+use crate::model::AppSpec;
 use crate::model::namespace::Namespace;
 
 impl<'a> View<'a> {
@@ -25,6 +27,17 @@ impl<'a> View<'a> {
     /// The namespaces that exist: the default one, then the others by name.
     pub fn namespaces(&self) -> impl Iterator<Item = &'a Namespace> + use<'a> {
         self.brain.index().namespaces.iter()
+    }
+
+    /// Checks an app against the policy of this view's namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the policy forbids one of its services.
+    pub fn check_policy(&self, spec: &AppSpec) -> Result<(), RequestError> {
+        let namespace = self.namespace(self.namespace);
+        let refusal = spec.services.iter().find_map(|(name, service)| namespace?.refusal(name, service));
+        refusal.map_or(Ok(()), |message| Err(RequestError::Denied(message)))
     }
 
     /// The incarnation that a name has now, or will have when it is created. Lower incarnations have been removed.

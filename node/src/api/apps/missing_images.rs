@@ -12,14 +12,14 @@ use rialto_protocol::view::View;
 
 use super::HOST;
 use super::resolve::Lookups;
-use crate::api::Api;
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::executor::images::LookupError;
 
 /// The timeout of the check. It is short because the client may already have waited for a slow registry.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Api {
+impl Shared {
     /// Checks the unresolved images of a resolved spec. Names in `known` are not looked up again.
     pub async fn check_images(&self, app: &str, spec: &AppSpec, mut known: Lookups) -> Result<(), Problem> {
         if spec.services.values().all(|service| service.image == HOST || service.image_digest.is_some()) {
@@ -27,8 +27,8 @@ impl Api {
         }
         let replaced = || async {
             let (app, spec) = (app.to_owned(), spec.clone());
-            let found = self.handle.read(move |brain, now| replacements(&brain.view(now), &app, &spec));
-            found.await.ok_or_else(Problem::going_down)
+            let found = self.read(move |view| replacements(&view, &app, &spec));
+            found.await
         };
         let at_registry = |image: &String| match registry_of(image) {
             Some(_) => Some(image.clone()),

@@ -56,7 +56,7 @@ pub async fn deploy(
     let change = change_id(&change)?;
     let mut lookups = resolve::Lookups::new();
     let (spec, remarks) = match asked {
-        true => (spec, Vec::new()),
+        true => api.check_policy(&spec).await.map(|()| (spec, Vec::new()))?,
         false => api.resolved(&app, spec, resolve, &mut lookups).await?,
     };
     api.check_images(&app, &spec, lookups).await?;

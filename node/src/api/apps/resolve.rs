@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::HOST;
 use super::validate::{check_app_name, check_spec};
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, Options, Segment, switch};
-use crate::api::{Api, Shared};
 use crate::executor::images::LookupError;
 
 /// Overall timeout for registry lookups. It is short because the user's deploy waits for them.
@@ -58,7 +58,14 @@ pub async fn resolve(
     api.answer_with(resolved).await
 }
 
-impl Api {
+impl Shared {
+    /// Rejects a spec that the namespace's policy forbids. The brain checks that too, but the checks before it would
+    /// report a less useful error.
+    pub async fn check_policy(&self, spec: &AppSpec) -> Result<(), Problem> {
+        let spec = spec.clone();
+        Ok(self.read(move |view| view.check_policy(&spec)).await??)
+    }
+
     /// Returns the spec with image digests filled in, and a remark for each name that could not be resolved. With
     /// `refresh`, names that the app has already pinned are resolved again. The registries' responses are added to
     /// `lookups`.
@@ -69,19 +76,19 @@ impl Api {
         refresh: bool,
         lookups: &mut Lookups,
     ) -> Result<(AppSpec, Vec<String>), Problem> {
+        self.check_policy(&spec).await?;
         let (spec, mut remarks) = self.with_whole_names(app, spec, refresh, lookups).await?;
         // Host programs and images that have a digest need no resolution.
         if spec.services.values().all(|service| service.image == HOST || service.image_digest.is_some()) {
             return Ok((spec, remarks));
         }
         let named = app.to_owned();
-        let asked = self.handle.read(move |brain, now| {
-            let view = brain.view(now);
+        let asked = self.read(move |view| {
             let names = view.names_to_ask(&named, &spec, refresh);
             let spec = if names.is_empty() { view.with_told(&named, spec, refresh, &BTreeMap::new()) } else { spec };
             (spec, names)
         });
-        let (spec, names) = asked.await.ok_or_else(Problem::going_down)?;
+        let (spec, names) = asked.await?;
         if names.is_empty() {
             return Ok((spec, remarks));
         }
@@ -95,8 +102,8 @@ impl Api {
             }
         }
         let named = app.to_owned();
-        let resolved = self.handle.read(move |brain, now| brain.view(now).with_told(&named, spec, refresh, &digests));
-        Ok((resolved.await.ok_or_else(Problem::going_down)?, remarks))
+        let resolved = self.read(move |view| view.with_told(&named, spec, refresh, &digests));
+        Ok((resolved.await?, remarks))
     }
 
     /// Qualifies image names with the default registry, if they name no registry and no machine has them. A name that
@@ -115,8 +122,7 @@ impl Api {
             return Ok((spec, Vec::new()));
         }
         let named = app.to_owned();
-        let looked = self.handle.read(move |brain, now| {
-            let view = brain.view(now);
+        let looked = self.read(move |view| {
             let app = view.app(&named).map(|app| app.spec.services).unwrap_or_default();
             let pinned = app.values().filter(|service| service.image_digest.is_some() && !refresh);
             let pinned: BTreeSet<String> = pinned.map(|service| service.image.clone()).collect();
@@ -126,14 +132,14 @@ impl Api {
             let unknown: BTreeSet<String> = whole.values().filter(|name| !is_known(name)).cloned().collect();
             (whole, unknown)
         });
-        let (mut whole, unknown) = looked.await.ok_or_else(Problem::going_down)?;
+        let (mut whole, unknown) = looked.await?;
         lookups.extend(self.query_registries(unknown, REGISTRY_TIMEOUT).await);
         // The image may have been imported on another machine in the meantime.
-        let looked = self.handle.read(move |brain, now| {
-            whole.retain(|name, _| !brain.view(now).has_image(name));
+        let looked = self.read(move |view| {
+            whole.retain(|name, _| !view.has_image(name));
             whole
         });
-        let whole = looked.await.ok_or_else(Problem::going_down)?;
+        let whole = looked.await?;
         let mut remarks = BTreeSet::new();
         for service in spec.services.values_mut() {
             let Some(name) = whole.get(&service.image) else { continue };

@@ -31,7 +31,7 @@ pub async fn inspect(api: Shared, identity: Identity, Segment(name): Segment) ->
         Err(error) => return Err(error.into()),
     };
     let asked = name.clone();
-    let rows = api.handle.read(move |brain, now| brain.view(now).images()).await.ok_or_else(Problem::going_down)?;
+    let rows = api.read(move |view| view.images()).await?;
     let row = rows.into_iter().find(|row| row.name == asked && row.digest == digest);
     let image = row.ok_or_else(|| Problem::not_found(format!("image {name}")).at("image"))?;
     Ok(api.answer_with(ImageDetail { image, says }).await?.into_response())
@@ -40,8 +40,7 @@ pub async fn inspect(api: Shared, identity: Identity, Segment(name): Segment) ->
 /// Returns the name under which an image is stored, and the machines that have it. Machines may have different images
 /// under one name, and `NAME@DIGEST` then selects one of them.
 async fn locate(api: &Shared, name: String) -> Result<(String, Vec<PeerId>), Problem> {
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let found = api.read(move |view| {
         let (stored, digest) = match (view.find_image(&name), name.split_once('@')) {
             (Ok(digest), _) => (name.as_str(), digest),
             (Err(LookupError::Missing { .. }), Some((bare, digest))) => (bare, digest.to_string()),
@@ -52,7 +51,7 @@ async fn locate(api: &Shared, name: String) -> Result<(String, Vec<PeerId>), Pro
         let holders: Vec<PeerId> = holders.map(|(peer, _)| peer).collect();
         Ok((if holders.is_empty() { name.clone() } else { stored.to_string() }, holders))
     });
-    found.await.ok_or_else(Problem::going_down)?
+    found.await?
 }
 
 async fn elsewhere(api: &Shared, name: &str, holders: Vec<PeerId>) -> Result<Response, Problem> {

@@ -1,7 +1,8 @@
-//! Registry credentials. They apply to the whole cluster, and the API never returns passwords.
+//! Registry credentials. They apply to one namespace on all machines, and the API never returns passwords.
 
 use axum::Json;
 use rialto_protocol::api::{Envelope, LoginBody, LoginRow, Logins, SecretSet};
+use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::secret::{canonical_registry, login_fault, login_name, registry_fault};
 use serde::Deserialize;
 
@@ -46,7 +47,10 @@ pub async fn set(
         opened.map_err(|error| Problem::invalid(format!("cannot log in to {registry}: {error}")).at("registry"))?;
     }
     let login = serde_json::to_vec(&body).map_err(|error| Problem::invalid(error.to_string()))?;
-    let changed = api.secrets.put(login_name(&registry), Some(login)).await?;
+    let changed = api
+        .secrets
+        .put_as(api.caller.scope.clone(), qualify(api.namespace(), &login_name(&registry)), Some(login))
+        .await?;
     api.answer_with(SecretSet { name: registry, changed }).await
 }
 
@@ -58,11 +62,10 @@ pub async fn remove(
     check(&registry)?;
     let registry = canonical_registry(&registry).to_string();
     let asked = registry.clone();
-    let found =
-        api.handle.read(move |brain, now| brain.view(now).logins().into_iter().find(|row| row.registry == asked));
-    let row = found.await.ok_or_else(Problem::going_down)?;
+    let found = api.read(move |view| view.logins().into_iter().find(|row| row.registry == asked));
+    let row = found.await?;
     let row = row.ok_or_else(|| Problem::not_found(format!("login for {registry}")))?;
-    api.secrets.put(login_name(&registry), None).await?;
+    api.secrets.put_as(api.caller.scope.clone(), qualify(api.namespace(), &login_name(&registry)), None).await?;
     api.answer_with(row).await
 }
 

@@ -31,16 +31,21 @@ use rialto_protocol::event::Request;
 use serde::Deserialize;
 use tokio::sync::watch;
 
+use crate::api::Shared;
 use crate::api::apps::validate::check_image_name;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Options, Segment};
 use crate::api::http::principal::Identity;
 use crate::api::http::upload::Upload;
-use crate::api::{Api, Shared};
 use crate::executor::images::{Digest, LookupError};
 
 /// The API's interface to the local image store.
 pub trait Images: Send + Sync + 'static {
+    /// Returns the store of a namespace other than the default one. By default there is none.
+    fn in_namespace(&self, _: &str) -> Option<std::sync::Arc<dyn Images>> {
+        None
+    }
+
     /// Imports a tar of an OCI image layout or of `docker save` output. The image is durable on return. Without `name`,
     /// the image keeps the name in the archive, or else gets `fallback`.
     fn import(
@@ -73,6 +78,7 @@ pub trait Images: Send + Sync + 'static {
     /// Removes a name, and the data that only this image used.
     fn remove(&self, name: String) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
     /// Deletes unreferenced data. With `unused_for`, also evicts images that no task has used for that long.
+    /// It covers all namespaces and returns stored names.
     fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Reclaimed, ImageError>>;
     /// Returns the manifest of the named image.
     fn manifest(&self, name: String) -> BoxFuture<'_, Result<Manifest, ImageError>>;
@@ -183,11 +189,11 @@ pub fn check_new_name(name: &str) -> Result<(), Problem> {
 }
 
 /// Records in the ledger that this machine now has the image.
-pub async fn announce_image(api: &Api, image: Imported) -> Result<ImageRow, Problem> {
+pub async fn announce_image(api: &Shared, image: Imported) -> Result<ImageRow, Problem> {
     let Imported { name, digest, bytes, layers } = image;
     let (present, brought) = (true, true);
     let request = Request::Image { name: name.clone(), digest: digest.clone(), bytes, layers, present, brought };
-    api.handle.request(request).await?;
+    api.request(request).await?;
     Ok(ImageRow { name, digest, bytes, machines: vec![api.machine.clone()] })
 }
 

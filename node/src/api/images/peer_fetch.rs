@@ -1,15 +1,45 @@
 //! Fetches manifests and blobs from other peers through their API.
 
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Request, header};
+use axum::http::{Request, Response, header};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use rialto_protocol::api::{BlobDownloader, Envelope};
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::app::NAMESPACE;
 
 use super::{Blob, Manifest};
 use crate::api::http::forward::{CallError, Peers, SMALL_BYTES_MAX, encode, get, succeeded};
+
+/// Sends this peer's own requests, such as those for blobs, in a namespace.
+#[derive(Clone)]
+pub(crate) struct InNamespace {
+    pub peers: Arc<dyn Peers>,
+    pub namespace: String,
+}
+
+impl Peers for InNamespace {
+    fn call_within(
+        &self,
+        time: Duration,
+        peer: PeerId,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
+        Box::pin(async move {
+            // Peers of release 0.1.0 reject the parameter.
+            if self.namespace != NAMESPACE {
+                let separator = if request.uri().query().is_some() { '&' } else { '?' };
+                let uri = format!("{}{separator}namespace={}", request.uri(), encode(&self.namespace));
+                *request.uri_mut() = uri.parse().map_err(io::Error::other)?;
+            }
+            self.peers.call_within(time, peer, request).await
+        })
+    }
+}
 
 /// Fetches a blob (`sha256:…`) from a peer that has it. The caller verifies the digest.
 pub async fn fetch_blob(peers: &dyn Peers, peer: PeerId, digest: &str) -> Result<Blob, CallError> {

@@ -8,10 +8,10 @@ use rialto_protocol::api::{Envelope, PullRow, Pulls};
 use rialto_protocol::base::ids::PeerId;
 use serde::Deserialize;
 
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::Options;
 use crate::api::http::forward::read;
-use crate::api::{Api, Shared};
 
 /// Maximum number of machines queried, all concurrently. A longer list would not be useful.
 const QUERIES_MAX: usize = 32;
@@ -34,22 +34,21 @@ pub async fn list(
     api.answer_with(Pulls { pulls }).await
 }
 
-fn here(api: &Api) -> Vec<PullRow> {
+fn here(api: &Shared) -> Vec<PullRow> {
     let row = |(image, bytes, bytes_total)| PullRow { machine: api.machine.clone(), image, bytes, bytes_total };
     api.images.pulls().into_iter().map(row).collect()
 }
 
 /// Queries the machines directly, because progress changes too often for the ledger. Machines that fail to respond are
 /// omitted.
-async fn of_app(api: &Api, app: String) -> Result<Vec<PullRow>, Problem> {
+async fn of_app(api: &Shared, app: String) -> Result<Vec<PullRow>, Problem> {
     let begins = |state: &str| matches!(state, "accepted" | "starting");
-    let machines = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let machines = api.read(move |view| {
         let claims = view.claims(&app).into_iter().filter(|claim| claim.reachable && begins(&claim.row.state));
         let owners: BTreeSet<PeerId> = claims.map(|claim| claim.owner).collect();
         owners.into_iter().take(QUERIES_MAX).collect::<Vec<_>>()
     });
-    let asked = machines.await.ok_or_else(Problem::going_down)?.into_iter().map(|peer| async move {
+    let asked = machines.await?.into_iter().map(|peer| async move {
         if peer == api.me {
             return here(api);
         }

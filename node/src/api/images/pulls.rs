@@ -10,18 +10,20 @@ use futures::stream::{self, StreamExt};
 use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::access::{Role, Scope};
+use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::View;
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::{Reclaimed, announce_image, check_new_name};
+use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment, switch};
 use crate::api::http::forward::encode;
 use crate::api::http::ndjson::{Lines, stream_of};
 use crate::api::http::principal::Identity;
-use crate::api::{Api, Shared};
 
 /// Interval between progress lines for a layer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,13 +44,12 @@ pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
     check_new_name(&name)?;
     let permit = api.follower()?;
     let (me, whole) = (api.me, api.images.whole_name(&name));
-    let looked = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let looked = api.read(move |view| {
         // A name that no machine has refers to the default registry.
         let name = whole.filter(|_| !view.has_image(&name)).unwrap_or(name);
         (holders_of(&view, &name), name)
     });
-    let (holders, name) = looked.await.ok_or_else(Problem::going_down)?;
+    let (holders, name) = looked.await?;
     let holders = holders.into_iter().map(|machine| machine.peer).filter(|peer| *peer != me).collect();
     let (lines, body) = Lines::open();
     tokio::spawn(stream_pull(api, name, holders, lines, permit));
@@ -127,17 +128,14 @@ pub async fn remove(
 ) -> Result<Json<Envelope<Freed>>, Problem> {
     check_new_name(&name)?;
     if here {
-        let row = announce_removed(&api, api.images.remove(name).await?).await?;
+        let row = announce_removed(&api, remove_here(&api, name).await?).await?;
         return api.answer_with(Freed { machines: vec![row] }).await;
     }
     // Only users may fan out. A peer must contact each machine itself.
     identity.require_client()?;
     let asked = name.clone();
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
-        (holders_of(&view, &asked), view.image_dependents(&asked))
-    });
-    let (holders, users) = found.await.ok_or_else(Problem::going_down)?;
+    let found = api.read(move |view| (holders_of(&view, &asked), view.image_dependents(&asked)));
+    let (holders, users) = found.await?;
     if !force && !users.dependents.is_empty() {
         let user = users.names();
         return Err(Problem::new(ErrorCode::Conflict, format!("the image {name} is in use by {user}"))
@@ -148,7 +146,7 @@ pub async fn remove(
         return Err(Problem::not_found(format!("image {name}")).at("image"));
     }
     let path = format!("/v1/images/{}?here=true", encode(&name));
-    everywhere(&api, holders, Method::DELETE, &path, || api.images.remove(name.clone())).await
+    everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await
 }
 
 #[derive(Deserialize)]
@@ -173,12 +171,11 @@ pub async fn collect(
     }
     // Only users may fan out. A peer must contact each machine itself.
     identity.require_client()?;
-    let all = api.handle.read(|brain, now| {
-        let view = brain.view(now);
+    let all = api.read(|view| {
         let keeping = view.machines().into_iter().filter(|row| !matches!(row.state.as_str(), "down" | "left"));
         keeping.filter_map(|row| Some(machine(&view, PeerId::from_hex(&row.id)?))).collect::<Vec<_>>()
     });
-    let all = all.await.ok_or_else(Problem::going_down)?;
+    let all = all.await?;
     let unused = unused_ms.map(|ms| format!("&unused_ms={ms}")).unwrap_or_default();
     let path = format!("/v1/blobs/gc?here=true{unused}");
     everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await
@@ -186,7 +183,7 @@ pub async fn collect(
 
 /// Runs an operation on the given machines: `own` locally, and the HTTP request on the others.
 async fn everywhere<'a, F>(
-    api: &'a Api,
+    api: &'a Shared,
     machines: Vec<Machine>,
     method: Method,
     path: &str,
@@ -218,7 +215,7 @@ where
     api.answer_with(Freed { machines }).await
 }
 
-async fn call_peer(api: &Api, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
+async fn call_peer(api: &Shared, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
     let failed = |why: String| Problem::new(ErrorCode::Unreachable, why);
     let request = HttpRequest::builder().method(method).uri(path).body(Body::empty());
     let request = request.map_err(|error| failed(error.to_string()))?;
@@ -233,13 +230,22 @@ async fn call_peer(api: &Api, peer: PeerId, method: Method, path: &str) -> Resul
     answer.data.machines.into_iter().next().ok_or_else(|| failed("the response does not list the freed images".into()))
 }
 
-/// Records in the ledger that this machine no longer has these images.
-async fn announce_removed(api: &Api, reclaimed: Reclaimed) -> Result<FreedRow, Problem> {
+/// Removes an image from this machine, and returns its stored name.
+async fn remove_here(api: &Shared, name: String) -> Result<Reclaimed, crate::api::ImageError> {
+    let mut reclaimed = api.images.remove(name).await?;
+    reclaimed.images.iter_mut().for_each(|(name, _)| *name = qualify(api.namespace(), name));
+    Ok(reclaimed)
+}
+
+/// Records in the ledger that this machine no longer has the images with these stored names.
+async fn announce_removed(api: &Shared, reclaimed: Reclaimed) -> Result<FreedRow, Problem> {
     let mut images = Vec::with_capacity(reclaimed.images.len());
-    for (name, digest) in reclaimed.images {
+    for (stored, digest) in reclaimed.images {
+        let (namespace, name) = unqualify(&stored);
         let (bytes, layers, present, brought) = (0, Vec::new(), false, false);
-        api.handle.request(Request::Image { name: name.clone(), digest, bytes, layers, present, brought }).await?;
-        images.push(name);
+        let request = Box::new(Request::Image { name: name.into(), digest, bytes, layers, present, brought });
+        api.handle.request(Request::Scoped { scope: Scope::new(namespace, api.user(), Role::Admin), request }).await?;
+        images.push(if namespace == api.namespace() { name.into() } else { format!("{name} in {namespace}") });
     }
     Ok(FreedRow { machine: api.machine.clone(), images, bytes: reclaimed.bytes, error: None })
 }

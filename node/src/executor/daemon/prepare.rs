@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::{Container, TaskSpec};
+use rialto_protocol::model::TaskSpec;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -51,20 +51,21 @@ impl Supervisor {
     /// Checks the host first, because that is quicker than a pull.
     async fn obtain(self: &Arc<Self>, spec: Arc<TaskSpec>) -> Result<Option<Lease>, String> {
         let (supervisor, task) = (self.clone(), spec.clone());
-        let checked = self.runtime.spawn_blocking(move || supervisor.check_host(&task.container)).await;
+        let checked = self.runtime.spawn_blocking(move || supervisor.check_host(&task)).await;
         checked.map_err(|error| error.to_string())??;
         let (_, lease, ..) = self.prepare(&spec).await?;
         Ok(lease)
     }
 
-    fn check_host(&self, container: &Container) -> Result<(), String> {
-        let config = &self.config;
+    fn check_host(&self, spec: &TaskSpec) -> Result<(), String> {
+        let (config, container) = (&self.config, &spec.container);
         if let Some(unsupported) = config.remap.and_then(|_| userns::unsupported_option(container)) {
             return Err(unsupported);
         }
         for device in &container.devices {
             std::fs::metadata(&device.host).map_err(|error| format!("device {}: {error}", device.host))?;
         }
+        mounts::require_direct_binds(spec, &[]).map_err(|error| error.to_string())?;
         mounts::check_binds(&container.mounts, &config.provisions.allows, &config.hide, config.remap)
             .map_err(|error| error.to_string())
     }

@@ -4,6 +4,7 @@
 //! registry. One elected machine pulls each blob from the registry for all others.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -39,6 +40,11 @@ pub trait Fetch: Send + Sync {
     /// /v1/blobs/{digest}?image=&bytes=`.
     fn blob_of<'a>(&'a self, from: PeerId, _: &'a str, digest: &'a str, _: u64) -> BoxFuture<'a, io::Result<Bytes>> {
         self.blob(from, digest)
+    }
+
+    /// Returns a source for the images of a namespace. By default there is none: the methods serve the default namespace.
+    fn in_namespace(&self, _: &str) -> Arc<dyn Fetch> {
+        Arc::new(())
     }
 
     /// Returns the peers that have a blob as part of any image.
@@ -129,7 +135,7 @@ impl<'a> Sources<'a> {
         let reference = Reference::parse(image)?;
         // A deploy leaves a name short if Docker Hub was unreachable. It must still be possible to pull it later.
         let mut endpoints = images.endpoints(&reference, purpose == Purpose::Task && holders.is_empty())?;
-        log_in(&mut endpoints, &*images.0.logins).await;
+        log_in(&mut endpoints, &*images.0.logins, images.namespace()).await;
         let open = |endpoint| Throttled::new(images, Registry::new(images, endpoint), purpose);
         let registries = endpoints.into_iter().map(open).collect();
         let (images, holders) = (images.clone(), holders.to_vec());

@@ -8,6 +8,7 @@
 //! images/unsettled/ID         marks a layer that is not yet synced; it is deleted at the next start
 //! images/partial/HEX          partly downloaded blobs
 //! images/incoming/            temporary files; emptied at each start
+//! images/namespaces/NAME/     the store of another namespace, with the same layout
 //! ```
 //!
 //! An image gets its name only after all its blobs are present and verified.
@@ -23,6 +24,7 @@
 //! | `import`, `docker_archive` | Importing archives |
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
+//! | `namespaces` | A separate store for each namespace |
 //! | `gc` | Leases, garbage collection and eviction |
 
 mod blob;
@@ -45,6 +47,7 @@ mod lower_links;
 mod manifest;
 mod name;
 mod names;
+mod namespaces;
 mod platform;
 mod progress;
 mod pull;
@@ -65,6 +68,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Instant, SystemTime};
 
+use rialto_protocol::model::app::NAMESPACE;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -159,6 +163,9 @@ pub struct Images(Arc<Store>);
 
 struct Store {
     dir: PathBuf,
+    namespace: String,
+    /// The open stores of the other namespaces. Only the store of the default namespace has any.
+    others: watch::Sender<BTreeMap<String, Images>>,
     /// The directory of tasks, whose plans list the layers in use.
     tasks: PathBuf,
     free_bytes_min: Option<u64>,
@@ -206,6 +213,16 @@ impl Images {
 
     fn open_store(data: &Path, settings: Settings, uses_docker_hub: bool) -> io::Result<Self> {
         let dir = std::path::absolute(data)?.join("executor/images");
+        Self::open_at(NAMESPACE, dir.with_file_name("tasks"), dir, settings, uses_docker_hub)
+    }
+
+    fn open_at(
+        namespace: &str,
+        tasks: PathBuf,
+        dir: PathBuf,
+        settings: Settings,
+        uses_docker_hub: bool,
+    ) -> io::Result<Self> {
         let _ = remove_tree(&dir.join("incoming"));
         for name in ["names", "blobs/sha256", "layers", "sums", "unsettled", "partial", "incoming"] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(name))?;
@@ -218,7 +235,9 @@ impl Images {
         }
         let Settings { registries, logins, bytes_max, entries_max, free_bytes_min } = settings;
         let images = Self(Arc::new(Store {
-            tasks: dir.with_file_name("tasks"),
+            namespace: namespace.into(),
+            others: watch::Sender::default(),
+            tasks,
             free_bytes_min,
             dir,
             registries,

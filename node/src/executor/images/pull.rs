@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError};
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::{PullPolicy, TaskSpec};
 
 use super::blob::Digest;
@@ -43,6 +44,13 @@ impl Images {
         task: &TaskSpec,
         fetch: &dyn Fetch,
     ) -> Result<(Image, Lease), ImageError> {
+        match task.task.app.namespace.as_str() {
+            "" | NAMESPACE => self.ensure_here(task, fetch).await,
+            other => self.in_namespace(other)?.ensure_here(task, &*fetch.in_namespace(other)).await,
+        }
+    }
+
+    async fn ensure_here(&self, task: &TaskSpec, fetch: &dyn Fetch) -> Result<(Image, Lease), ImageError> {
         let name = task.image.as_str();
         super::check_name(name)?;
         let wrong = |digest| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest"));

@@ -56,7 +56,12 @@ impl Images {
 
 impl Throttled {
     pub fn new(images: &Images, registry: Registry, purpose: Purpose) -> Self {
-        Self { scope: registry.endpoint.scope(), registry, images: images.clone(), purpose }
+        // The gate caches manifests, which one namespace must not get from another.
+        let scope = match images.namespace() {
+            rialto_protocol::model::app::NAMESPACE => registry.endpoint.scope(),
+            other => Digest::of(format!("{other} {}", registry.endpoint.scope()).as_bytes()).hex(),
+        };
+        Self { scope, registry, images: images.clone(), purpose }
     }
 
     /// Returns the digest of the endpoint's tag, or confirms the endpoint's digest.

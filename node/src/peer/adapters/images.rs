@@ -10,6 +10,9 @@ use futures::future::BoxFuture;
 use rialto_protocol::api::{ImageConfig, LayerRow, LoginBody};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::access::{Role, Scope};
+use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::namespace::qualify;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -18,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::network::Opener;
 use crate::api::{self, Blob, ByteStream, Forward, ImageError, Imported, Manifest, Reclaimed};
-use crate::api::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller, query_gate};
+use crate::api::{InNamespace, fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller, query_gate};
 use crate::executor::images::gate::{Decision, Query};
 use crate::executor::images::{
     self as store, Bytes, Config, Coordinator, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, LookupError,
@@ -39,17 +42,29 @@ const NO_IMAGES: &str = "this machine runs no containers and stores no images; i
 
 /// The API's access to the image store. Without a store, image operations fail.
 pub struct ImagesForApi {
-    pub store: Option<Images>,
-    pub fetch: Arc<dyn Fetch>,
+    /// The store of the default namespace, which opens the others.
+    root: Option<Images>,
+    namespace: String,
+    fetch: Arc<dyn Fetch>,
 }
 
 impl ImagesForApi {
+    pub fn new(root: Option<Images>, fetch: Arc<dyn Fetch>) -> Self {
+        Self { root, namespace: NAMESPACE.into(), fetch }
+    }
+
     fn store(&self) -> Result<Images, ImageError> {
-        self.store.clone().ok_or_else(|| ImageError::Invalid(NO_IMAGES.into()))
+        let root = self.root.as_ref().ok_or_else(|| ImageError::Invalid(NO_IMAGES.into()))?;
+        Ok(root.in_namespace(&self.namespace)?)
     }
 }
 
 impl api::Images for ImagesForApi {
+    fn in_namespace(&self, namespace: &str) -> Option<Arc<dyn api::Images>> {
+        let fetch = self.fetch.in_namespace(namespace);
+        Some(Arc::new(Self { root: self.root.clone(), namespace: namespace.into(), fetch }))
+    }
+
     fn import(
         &self,
         name: Option<String>,
@@ -68,7 +83,7 @@ impl api::Images for ImagesForApi {
     }
 
     fn whole_name(&self, name: &str) -> Option<String> {
-        self.store.as_ref()?.whole_name(name)
+        self.root.as_ref()?.whole_name(name)
     }
 
     fn resolve(&self, name: String) -> BoxFuture<'_, Result<String, ImageError>> {
@@ -114,14 +129,14 @@ impl api::Images for ImagesForApi {
     fn says(&self, name: String) -> BoxFuture<'_, Result<(ImageConfig, String), ImageError>> {
         Box::pin(async move {
             let missing = ImageError::NotFound(format!("image {name}"));
-            let Some(images) = self.store.clone() else { return Err(missing) };
+            let Ok(images) = self.store() else { return Err(missing) };
             let found = blocking(move || read_named(&images, &name, Images::configuration)).await?;
             found.map(|(info, config)| (says(config), info.digest)).ok_or(missing)
         })
     }
 
     fn pulls(&self) -> Vec<(String, u64, u64)> {
-        let all = self.store.as_ref().map(Images::pulls).unwrap_or_default();
+        let all = self.store().map(|store| store.pulls()).unwrap_or_default();
         let sum = |layers: &[LayerAt], of: fn(&LayerAt) -> u64| layers.iter().map(of).sum::<u64>();
         let row = |(name, pulling): (String, Pulling)| {
             let layers = &pulling.layers;
@@ -140,10 +155,14 @@ impl api::Images for ImagesForApi {
 
     fn collect(&self, unused_for: Option<Duration>) -> BoxFuture<'_, Result<Reclaimed, ImageError>> {
         Box::pin(async move {
-            match self.store.clone() {
-                Some(images) => blocking(move || images.collect(unused_for)).await.map(reclaimed),
-                None => Ok(Reclaimed::default()),
+            let mut all = Reclaimed::default();
+            for store in self.root.iter().flat_map(Images::with_others).collect::<Vec<_>>() {
+                let namespace = store.namespace().to_owned();
+                let Reclaimed { images, bytes } = reclaimed(blocking(move || store.collect(unused_for)).await?);
+                all.images.extend(images.into_iter().map(|(name, digest)| (qualify(&namespace, &name), digest)));
+                all.bytes += bytes;
             }
+            Ok(all)
         })
     }
 
@@ -240,16 +259,18 @@ fn media_type(manifest: &[u8]) -> String {
 }
 
 /// Fetches images from other peers through their API over the mesh.
+#[derive(Clone)]
 pub struct FetchByMesh {
     me: PeerId,
-    forward: Forward<Opener>,
+    forward: InNamespace,
     handle: Handle,
     turns: Arc<PullElection>,
 }
 
 impl FetchByMesh {
     pub fn new(me: PeerId, opener: Opener, handle: Handle, turns: Arc<PullElection>) -> Self {
-        Self { me, forward: Forward::new(opener), handle, turns }
+        let forward = InNamespace { peers: Arc::new(Forward::new(opener)), namespace: NAMESPACE.into() };
+        Self { me, forward, handle, turns }
     }
 }
 
@@ -281,10 +302,18 @@ impl Fetch for FetchByMesh {
         })
     }
 
+    fn in_namespace(&self, namespace: &str) -> Arc<dyn Fetch> {
+        let forward = InNamespace { peers: self.forward.peers.clone(), namespace: namespace.into() };
+        Arc::new(Self { forward, ..self.clone() })
+    }
+
     fn having<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Vec<PeerId>> {
-        let ring = digest.ring();
+        let (ring, namespace) = (digest.ring(), self.forward.namespace.clone());
         Box::pin(async move {
-            self.handle.read(move |brain, now| brain.view(now).having_layer(ring)).await.unwrap_or_default()
+            self.handle
+                .read(move |brain, now| brain.view(now).in_namespace(&namespace).having_layer(ring))
+                .await
+                .unwrap_or_default()
         })
     }
 
@@ -331,15 +360,21 @@ impl Coordinator for FetchByMesh {
 /// Keeps the ledger's list of this machine's images current as tasks pull images and the store evicts them. Runs until
 /// the peer shuts down.
 pub async fn announce(images: Images, machine: String, handle: Handle) {
-    let mut changes = images.changes();
+    let (mut changes, scope) = (images.changes(), Scope::new(images.namespace(), &machine, Role::Admin));
     loop {
         changes.borrow_and_update();
         let (store, name) = (images.clone(), machine.clone());
         // The ledger's record of a damaged name stays, because the name is restored from it.
         let (damaged, here) =
             tokio::task::spawn_blocking(move || (store.damaged_names(), store.list())).await.unwrap_or_default();
+        let namespace = scope.namespace.clone();
         let announced = handle.read(move |brain, now| {
-            let rows = brain.view(now).images().into_iter().filter(|row| row.machines.contains(&name));
+            let rows = brain
+                .view(now)
+                .in_namespace(&namespace)
+                .images()
+                .into_iter()
+                .filter(|row| row.machines.contains(&name));
             rows.map(|row| (row.name, row.digest)).collect::<BTreeSet<_>>()
         });
         let Some(announced) = announced.await else { return };
@@ -356,7 +391,7 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
             requests.push(Request::Image { name, digest, bytes, layers, present: false, brought: false });
         }
         for request in requests {
-            if handle.request(request).await.is_err() {
+            if handle.request(Request::Scoped { scope: scope.clone(), request: Box::new(request) }).await.is_err() {
                 return;
             }
         }

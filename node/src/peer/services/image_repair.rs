@@ -93,9 +93,9 @@ impl Repairer {
 
     /// Returns the ledger's rows for an image name, and the other machines that have an image of that name.
     async fn recorded(&self, name: &str) -> Option<(Vec<ImageRow>, Vec<PeerId>)> {
-        let (name, own) = (name.to_owned(), self.machine.clone());
+        let (name, own, images) = (name.to_owned(), self.machine.clone(), self.images.clone());
         let read = self.handle.read(move |brain, now| {
-            let view = brain.view(now);
+            let view = brain.view(now).in_namespace(images.namespace());
             let short = name.split_once('@').map_or(name.as_str(), |(short, _)| short);
             let rows: Vec<ImageRow> =
                 view.images().into_iter().filter(|row| row.name == name || row.name == short).collect();

@@ -19,6 +19,7 @@ mod etcd_clients;
 mod hardware;
 pub mod host_monitor;
 pub mod image_repair;
+pub mod image_stores;
 pub mod key_spaces;
 mod lease_rpc;
 pub mod leases;

@@ -237,7 +237,11 @@ impl Unseal for SecretManager {
 
 impl Logins for SecretManager {
     fn login(&self, registry: &str) -> BoxFuture<'_, Result<Option<Login>, String>> {
-        let name = login_name(registry);
+        self.login_in(rialto_protocol::model::app::NAMESPACE, registry)
+    }
+
+    fn login_in(&self, namespace: &str, registry: &str) -> BoxFuture<'_, Result<Option<Login>, String>> {
+        let name = rialto_protocol::model::namespace::qualify(namespace, &login_name(registry));
         async move {
             match self.get(&name).await {
                 Ok(text) => match serde_json::from_slice(&text) {

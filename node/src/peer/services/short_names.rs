@@ -29,8 +29,11 @@ pub async fn run(images: Images, me: PeerId, handle: Handle, fetch: Arc<dyn Fetc
             tokio::time::sleep(INTERVAL).await;
             changes.borrow_and_update();
             let Some(names) = handle.read(move |brain, now| missing(&brain.view(now), me)).await else { return };
-            for name in &names {
-                if let Err(error) = images.pull_short_name(name, &*fetch).await {
+            for (namespace, name) in &names {
+                let pull = async {
+                    images.in_namespace(namespace)?.pull_short_name(name, &*fetch.in_namespace(namespace)).await
+                };
+                if let Err(error) = pull.await {
                     tracing::debug!(image = name.as_str(), %error, "cannot pull an image that no machine has");
                 }
             }
@@ -42,11 +45,18 @@ pub async fn run(images: Images, me: PeerId, handle: Handle, fetch: Arc<dyn Fetc
     closing.run_until_cancelled(work).await;
 }
 
-/// Returns the short names that this peer should pull.
-fn missing(view: &View<'_>, me: PeerId) -> BTreeSet<String> {
+/// Returns the short names that this peer should pull, each with its namespace.
+fn missing(view: &View<'_>, me: PeerId) -> BTreeSet<(String, String)> {
     if !view.nearest(0, PULLERS).contains(&me) {
         return BTreeSet::new();
     }
+    let of = |namespace: &str| -> Vec<_> {
+        missing_in(&view.in_namespace(namespace)).into_iter().map(|name| (namespace.to_owned(), name)).collect()
+    };
+    view.namespaces().flat_map(|namespace| of(&namespace.name)).collect()
+}
+
+fn missing_in(view: &View<'_>) -> BTreeSet<String> {
     let is_missing = |service: &ServiceSpec| {
         service.replicas > 0
             && service.pull != PullPolicy::Never

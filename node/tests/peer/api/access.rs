@@ -76,6 +76,11 @@ const EXPECTED: &str = "
     POST   /v1/machines/{machine}/confirm     cluster  peer
     POST   /v1/machines/{machine}/drain       cluster  peer
     POST   /v1/machines/{machine}/undrain     cluster  peer
+    GET    /v1/namespaces                     user
+    POST   /v1/namespaces                     cluster
+    GET    /v1/namespaces/{name}              user
+    PATCH  /v1/namespaces/{name}              cluster
+    DELETE /v1/namespaces/{name}              cluster
     GET    /v1/pulls                          viewer   peer
     GET    /v1/rebalance                      cluster
     POST   /v1/rebalance                      cluster

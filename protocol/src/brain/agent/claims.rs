@@ -36,8 +36,9 @@ const CLAIMS_APART_MS: u64 = 16;
 impl Agent {
     /// Returns whether the image is obtainable and whether it is present on this machine. A name that includes a
     /// registry counts as obtainable; the winning machine finds out whether the registry has it.
-    pub(super) fn images_of(&self, state: &State, image: &str) -> (bool, bool) {
-        let name = state.index().image_name(image);
+    pub(super) fn images_of(&self, state: &State, solicit: &Solicit) -> (bool, bool) {
+        let image = solicit.image.as_str();
+        let name = state.index().stored_image(&solicit.app.namespace, image).map(|(name, _)| name);
         let own = name.is_some_and(|name| self.images.contains(name));
         let present = self.null || image == HOST_IMAGE || own;
         (present || name.is_some() || registry_of(image).is_some(), present)
@@ -81,7 +82,9 @@ impl Brain {
 
     /// Computes this machine's bid or decline for a solicitation.
     pub(super) fn compute_bid(&mut self, steward: PeerId, solicit: &Arc<Solicit>, until_ms: u64) -> BidResponse {
-        let astray = self.astray(&self.cx.me(), solicit.volumes.iter().cloned());
+        let own = self.state.index().machines.get(&self.cx.me());
+        let unfit = own.and_then(|machine| self.unfit_for_namespace(&solicit.app, machine));
+        let astray = unfit.or_else(|| self.astray(&self.cx.me(), solicit.volumes.iter().cloned()));
         if let Some(reason) =
             astray.or_else(|| self.decline_unconfirmed(solicit)).or_else(|| self.has_too_many_volumes(solicit))
         {
@@ -91,7 +94,7 @@ impl Brain {
             Ok(solicit) => solicit,
             Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
         };
-        let (known, present) = self.agent.images_of(&self.state, &solicit.image);
+        let (known, present) = self.agent.images_of(&self.state, solicit);
         let bid = BidId(self.cx.draw16());
         if self.agent.bidder.capacity.has_gpus() {
             self.agent.bidder.mix = self.state.refresh_mix();

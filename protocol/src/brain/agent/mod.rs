@@ -1,6 +1,7 @@
 //! The agent: this machine's side of scheduling. It bids for tasks, claims them and follows them to their end.
 //!
 //! - `claims`: bids, and turns awards into durable claims.
+//! - `policy`: applies the policies of namespaces to placement.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
 //! - `turns`: divides free capacity among namespaces.
@@ -21,6 +22,7 @@ mod global;
 mod isolation;
 mod leases;
 mod offers;
+mod policy;
 mod prepare;
 mod quota;
 mod repair;

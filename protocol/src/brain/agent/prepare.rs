@@ -108,7 +108,7 @@ impl Brain {
         if let Some(reason) = self.decline_without_rights(task, prepare) {
             return Err(reason);
         }
-        let (known, present) = self.agent.images_of(&self.state, &solicit.image);
+        let (known, present) = self.agent.images_of(&self.state, solicit);
         let images = Images { known, present, name: &solicit.image };
         let (now, bidder) = (self.cx.now(), &mut self.agent.bidder);
         match bidder.earmark(now, task, *replaces, solicit, images) {

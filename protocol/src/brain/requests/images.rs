@@ -8,6 +8,7 @@ use crate::base::ids::AppId;
 use crate::brain::Brain;
 use crate::brain::agent::HOST_IMAGE;
 use crate::model::app::registry_of;
+use crate::model::namespace::qualify;
 use crate::model::{AppSpec, PullPolicy, ServiceSpec};
 
 impl Brain {
@@ -20,10 +21,15 @@ impl Brain {
             }
             service.image_digest = match self.same_image(app, name, service) {
                 Some(held) => held.image_digest.clone(),
-                None => self.state.index().image(&service.image).map(|image| image.digest.clone()),
+                None => self.held_digest(&app.namespace, &service.image),
             };
         }
         spec
+    }
+
+    /// The digest of the image that machines hold under a name.
+    fn held_digest(&self, namespace: &str, image: &str) -> Option<String> {
+        self.state.index().image(&qualify(namespace, image)).map(|image| image.digest.clone())
     }
 
     /// The digest that a service's tasks must run. If the deploy resolved none, this is the digest of the first task
@@ -35,7 +41,7 @@ impl Brain {
             let ran = entries.filter(|entry| entry.claim.revision == revision && entry.claim.image_digest.is_some());
             ran.min_by_key(|entry| (entry.claim.accepted_at, entry.owner))?.claim.image_digest.clone()
         };
-        let of_machines = || self.state.index().image(&spec.image).map(|image| image.digest.clone());
+        let of_machines = || self.held_digest(&app.namespace, &spec.image);
         spec.image_digest.clone().or_else(of_first).or_else(of_machines)
     }
 
@@ -57,14 +63,22 @@ impl Brain {
         refresh: bool,
     ) -> BTreeSet<String> {
         let app = self.state.app_named(namespace, app);
-        let asks = |(name, service): &(&String, &ServiceSpec)| self.needs_lookup(app, name, service, refresh);
+        let asks =
+            |(name, service): &(&String, &ServiceSpec)| self.needs_lookup(namespace, app, name, service, refresh);
         spec.services.iter().filter(asks).map(|(_, service)| service.image.clone()).collect()
     }
 
-    fn needs_lookup(&self, app: Option<&AppId>, name: &str, service: &ServiceSpec, refresh: bool) -> bool {
+    fn needs_lookup(
+        &self,
+        namespace: &str,
+        app: Option<&AppId>,
+        name: &str,
+        service: &ServiceSpec,
+        refresh: bool,
+    ) -> bool {
         let has_registry = registry_of(&service.image).is_some() && !service.image.contains('@');
         let is_held = || app.is_some_and(|app| self.same_image(app, name, service).is_some());
-        let is_open = || !is_held() && !self.state.index().is_clear(&service.image);
+        let is_open = || !is_held() && !self.state.index().is_clear(&qualify(namespace, &service.image));
         has_registry
             && service.image_digest.is_none()
             && service.pull != PullPolicy::Never
@@ -83,13 +97,12 @@ impl Brain {
         let app = self.state.app_named(namespace, app);
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.image_digest.is_none()) {
             // The name may have been looked up for another service. This service then keeps its digest.
-            let found = resolved.get(&service.image).filter(|_| self.needs_lookup(app, name, service, refresh));
+            let found =
+                resolved.get(&service.image).filter(|_| self.needs_lookup(namespace, app, name, service, refresh));
             let found = found.cloned().or_else(|| {
                 // A name without a registry refers to the image last imported under it.
                 let is_own = service.image != HOST_IMAGE && registry_of(&service.image).is_none();
-                let image =
-                    self.state.index().image(&service.image).filter(|_| is_own && must_refresh(service, refresh));
-                image.map(|image| image.digest.clone())
+                self.held_digest(namespace, &service.image).filter(|_| is_own && must_refresh(service, refresh))
             });
             let held = app.and_then(|app| Some((app, self.same_image(app, name, service)?)));
             // Do not pin the digest that the service already runs, or its tasks would be replaced for nothing.

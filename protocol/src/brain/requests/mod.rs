@@ -32,6 +32,7 @@ use crate::ledger::{Document, Edit};
 use crate::membership::State;
 use crate::model::access::Scope;
 use crate::model::health::OnUnhealthy;
+use crate::model::namespace::qualify;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 use crate::wire::{Message, PROTOCOL_SAFETY};
 
@@ -164,6 +165,7 @@ impl Brain {
                 self.admit(id, key, cluster, invitation, secret_hash)
             }
             Request::Image { name, digest, bytes, layers, present, brought } => {
+                let name = qualify(&scope.namespace, &name);
                 let at = if brought { self.cx.now().wall } else { self.state.index().brought(&name, &digest) };
                 let value = present.then(|| encode(&Image { digest, bytes, at, layers }));
                 self.write_and_read(Kind::IMAGE, &name, value, Urgency::Now);

@@ -2,17 +2,17 @@
 
 use crate::api::listed;
 use crate::base::codec::encode;
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::AppId;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::Edit;
 use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::Kind;
+use crate::model::ServiceSpec;
 use crate::model::access::Scope;
 use crate::model::app::NAMESPACE;
 use crate::model::namespace::{NAMESPACES_MAX, Namespace, unqualify};
-use crate::model::{ServiceSpec, Volume};
 use crate::wire::PROTOCOL_SAFETY;
 
 impl Brain {
@@ -81,9 +81,9 @@ impl Brain {
         let apps =
             documents.filter(|(app, document)| !document.deleted && !document.is_empty() || self.state.may_run(app));
         let mut contents: Vec<String> = apps.map(|(app, _)| format!("app {}", app.name)).collect();
-        let is_kept =
-            |(owner, volume): &(&PeerId, &Volume)| !index.departed.contains_key(*owner) && index.volumes.counts(volume);
-        let volumes = index.volumes.iter().filter(is_kept).map(|(_, volume)| ("volume", volume.name.as_str()));
+        let held = index.volumes.iter().filter(|(owner, _)| !index.departed.contains_key(*owner));
+        let awaited = index.volumes.awaited.iter().map(|volume| &volume.name);
+        let volumes = held.map(|(_, volume)| &volume.name).chain(awaited).map(|name| ("volume", name.as_str()));
         let secrets = index.secrets.iter().map(|secret| ("secret", secret.name.as_str()));
         for (kind, stored) in volumes.chain(secrets) {
             let (owner, name) = unqualify(stored);
@@ -124,7 +124,7 @@ impl Brain {
             }
             _ => return Ok(()),
         };
-        let Namespace { name: namespace, policy, .. } = self.existing_namespace(&app.namespace)?;
+        let namespace = self.existing_namespace(&app.namespace)?;
         for (name, service) in &started {
             if let Some(role) = service.api.filter(|role| *role > by.role) {
                 return Err(RequestError::Denied(format!(
@@ -132,13 +132,7 @@ impl Brain {
                     by.role
                 )));
             }
-            if let Some(forbidden) = policy.forbids(service) {
-                return Err(RequestError::Denied(format!(
-                    "service {name} uses {forbidden}, which namespace {namespace} does not allow; a cluster \
-                     administrator can allow it with `rialto namespace set {namespace} {}`",
-                    forbidden.option()
-                )));
-            }
+            namespace.refusal(name, service).map_or(Ok(()), |message| Err(RequestError::Denied(message)))?;
         }
         if started.iter().any(|(_, service)| service.api.is_some()) {
             self.require_protocol(PROTOCOL_SAFETY, "x-rialto.api")?;

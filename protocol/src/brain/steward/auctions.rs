@@ -130,10 +130,9 @@ impl Brain {
         }
         let need = service.need();
         let mix = self.state.refresh_mix();
-        let image = self.state.index().image_name(&service.image).unwrap_or(&service.image).to_string();
-        let has_image = |peer: &PeerId| {
-            service.image == HOST_IMAGE || self.state.index().images.get(&image).is_some_and(|at| at.contains_key(peer))
-        };
+        let holders = self.state.index().stored_image(&app.namespace, &service.image);
+        let has_image =
+            |peer: &PeerId| service.image == HOST_IMAGE || holders.is_some_and(|(_, at)| at.contains_key(peer));
         let has = self.tasks_by_machine(app, name);
         let crowd = self.spread_counts(app, name, service, &has);
         let rank = self.rank_of(app, name, service.priority, &slots);

@@ -9,6 +9,7 @@ use crate::market::auction::{AWARD_RETRY_MS, Outstanding};
 use crate::membership::{Loss, State};
 use crate::model::ServiceSpec;
 use crate::model::app::SERVICE_LOST_AFTER_MS;
+use crate::model::namespace::unqualify;
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, NackReason, Slot};
 
@@ -50,7 +51,7 @@ impl Brain {
         spec: &ServiceSpec,
         slots: Vec<Slot>,
     ) -> Award {
-        let at = self.state.index().image_name(&spec.image).and_then(|name| self.state.index().images.get(name));
+        let (stored, at) = self.state.index().stored_image(&app.namespace, &spec.image).unzip();
         let image_digest = self.digest_to_run(app, service, spec);
         let is_it = |digest: &String| image_digest.as_ref().is_none_or(|wanted| wanted == digest);
         let alive = at.into_iter().flatten().filter(|(peer, _)| self.cluster.members().state(peer) == State::Alive);
@@ -64,14 +65,14 @@ impl Brain {
             service: service.to_string(),
             revision: spec.revision(),
             slots,
-            image: self.state.index().image_name(&spec.image).unwrap_or(&spec.image).to_string(),
+            image: stored.map_or(&*spec.image, |stored| unqualify(stored).1).to_string(),
             image_digest,
             image_at,
             pull: spec.pull,
             command: spec.command.clone(),
             environment: spec.environment.clone(),
             ports: spec.ports.clone(),
-            limits: spec.limits.clone(),
+            limits: self.limits_of(app, spec),
             container: spec.container.clone(),
             grace_ms: spec.grace_ms(),
             priority: spec.priority,

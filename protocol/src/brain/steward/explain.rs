@@ -73,6 +73,10 @@ impl Brain {
         if let Some(unmet) = constraint::unmet(&service.constraints, &machine.name, &machine.labels) {
             return Some(FilterReason::Unfit(DeclineReason::Constraint(unmet.to_string())));
         }
+        if let Some(reason) = self.unfit_for_namespace(app, machine).or_else(|| self.forbidden_by_policy(app, service))
+        {
+            return Some(FilterReason::Unfit(reason));
+        }
         if let Some(ask) = unallowed(&service.container.asks(), &machine.allows) {
             return Some(FilterReason::Unfit(DeclineReason::Forbidden(ask.into())));
         }

@@ -29,6 +29,7 @@ use crate::ledger::memo::Memo;
 use crate::ledger::purge::PurgeMarker;
 use crate::ledger::record::{Kind, Record, RecordKey};
 use crate::model::event_log::{EventLogs, EventRecord};
+use crate::model::namespace::{qualify, unqualify};
 use crate::model::rank::Rank;
 use crate::model::rollout::Progress;
 use crate::model::{Claim, Machine, Resources, Subnet};
@@ -221,7 +222,7 @@ pub struct LedgerIndex {
     tasks: Table<PeerId, Arc<BTreeMap<ClaimId, Arc<Claim>>>>,
     /// The total resources of each machine's active claims.
     used: Table<PeerId, Arc<Resources>>,
-    /// By image name, the machines that have the image.
+    /// By stored image name, the machines that have the image.
     pub images: BTreeMap<String, BTreeMap<PeerId, Image>>,
     /// The volumes and their locations.
     pub volumes: Volumes,
@@ -546,6 +547,18 @@ impl LedgerIndex {
             let tagged = format!("{image}:latest");
             self.images.get_key_value(&tagged).map(|(name, _)| name.as_str())
         })
+    }
+
+    /// The stored name of a namespace's image, and the machines that have it.
+    pub(crate) fn stored_image(&self, namespace: &str, image: &str) -> Option<(&str, &BTreeMap<PeerId, Image>)> {
+        let (name, holders) = self.images.get_key_value(self.image_name(&qualify(namespace, image))?)?;
+        Some((name, holders))
+    }
+
+    /// The images of a namespace by name, with the machines that have them.
+    pub(crate) fn images_in(&self, namespace: &str) -> impl Iterator<Item = (&str, &BTreeMap<PeerId, Image>)> {
+        let all = self.images.iter().map(|(stored, holders)| (unqualify(stored), holders));
+        all.filter(move |((owner, _), _)| *owner == namespace).map(|((_, name), holders)| (name, holders))
     }
 
     /// The owner of a subnet: the earliest admitted of the members that claim it.

@@ -259,7 +259,9 @@ impl View<'_> {
     /// The registries with stored credentials.
     pub fn logins(&self) -> Vec<LoginRow> {
         let row = |secret: &Secret| {
-            Some(LoginRow { registry: registry_of(&secret.name)?.to_string(), set_at: rfc3339(secret.at) })
+            let (namespace, name) = crate::model::namespace::unqualify(&secret.name);
+            let registry = registry_of(name).filter(|_| namespace == self.namespace)?.to_string();
+            Some(LoginRow { registry, set_at: rfc3339(secret.at) })
         };
         self.brain.index().secrets.iter().filter_map(row).collect()
     }

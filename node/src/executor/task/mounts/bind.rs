@@ -59,6 +59,21 @@ pub fn find(bind: &Bind, allows: &[String], hidden: &[PathBuf], remap: Option<Re
     Ok(Mounted { from: real, at, read_only, fill: false, source: Source::Machine })
 }
 
+/// Refuses a path that leads through a symlink. A namespace's policy covers only the path as it is written, and its
+/// tasks can create symlinks in a directory that they mount.
+///
+/// `real` is the resolved path, or `None` if the path has not been resolved and may not exist yet.
+pub(super) fn require_direct(bind: &Bind, real: Option<&Path>) -> io::Result<()> {
+    let host = Path::new(&bind.host);
+    match real.map_or_else(|| !host.ancestors().any(Path::is_symlink), |real| real == host) {
+        true => Ok(()),
+        false => Err(io::Error::other(format!(
+            "cannot bind-mount {}: the path contains a symlink, which only the default namespace may follow",
+            bind.host
+        ))),
+    }
+}
+
 /// Describes the overlap if one directory contains the other, even through a bind mount.
 fn overlap(real: &Path, hidden: &Path) -> Option<String> {
     let hidden = fs::canonicalize(hidden).ok()?;

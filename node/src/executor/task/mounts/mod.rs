@@ -25,6 +25,8 @@ use std::path::{Component, Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Mounts;
+use rialto_protocol::model::TaskSpec;
+use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::volume::{Content, FileMount, VolumeMount};
 use serde::{Deserialize, Serialize};
@@ -118,6 +120,16 @@ pub fn find(
         }
     }
     Ok(found)
+}
+
+/// Refuses symlinks in the bind mounts of a namespace other than the default one. `found` is the result of [`find`], or
+/// empty for a check before it creates any directory.
+pub(crate) fn require_direct_binds(task: &TaskSpec, found: &[Mounted]) -> io::Result<()> {
+    let mut binds = task.container.mounts.binds.iter().enumerate();
+    match task.task.app.namespace.as_str() {
+        "" | NAMESPACE => Ok(()),
+        _ => binds.try_for_each(|(at, bind)| bind::require_direct(bind, found.get(at).map(|found| &*found.from))),
+    }
 }
 
 /// Checks that the bind mounts exist and are allowed, and creates missing directories as [`find`] does.

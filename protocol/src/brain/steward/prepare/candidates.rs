@@ -67,7 +67,7 @@ impl Brain {
             Mode::Replicated if creates_volume => others().find_map(|other| other.target).map(|target| target.machine),
             Mode::Replicated => None,
         };
-        let holders = index.image_name(&service.image).and_then(|image| index.images.get(image));
+        let holders = index.stored_image(&app.namespace, &service.image).map(|(_, holders)| holders);
         let is_obtainable = service.image == HOST_IMAGE || holders.is_some() || registry_of(&service.image).is_some();
         let old = index.find(&one.owner, &one.replaces).filter(|_| is_active(one));
         let growing = others().filter(|other| other.target.is_some() && is_active(other)).count() as u32;

@@ -1,0 +1,72 @@
+//! Reads and writes lists of resource amounts, such as `cpus=12,memory=32g`.
+
+use rialto_protocol::api::AmountChanges;
+use rialto_protocol::compose::{cpus, memory};
+use rialto_protocol::model::Resources;
+use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, MEMORY_BYTES};
+
+use crate::human;
+
+/// The word that removes one amount, or all.
+pub const NONE: &str = "none";
+
+/// Parses `NAME=AMOUNT,…`. The result is empty only for [`NONE`].
+pub fn parse(text: &str) -> Result<AmountChanges, String> {
+    let mut changes = AmountChanges::new();
+    for pair in text.split(',').filter(|_| text != NONE) {
+        let (name, amount) = pair.split_once('=').ok_or("expected NAME=AMOUNT, as in cpus=12,memory=32g")?;
+        let (name, amount) = (name.trim(), amount.trim());
+        let count = |text: &str| text.parse().map_err(|_| "expected a whole number".to_string());
+        let (dimension, read): (&str, &dyn Fn(&str) -> Result<u64, String>) = match name {
+            "cpus" | "cpu" => (CPU_MILLIS, &cpus),
+            "memory" | "mem" => (MEMORY_BYTES, &memory),
+            "disk" => (DISK_BYTES, &memory),
+            // GPUs are counted in thousandths, as cores are.
+            "gpus" | "gpu" => (GPU_SHARE, &cpus),
+            custom => (custom, &count),
+        };
+        let amount = match amount {
+            NONE => None,
+            "0" => Some(0),
+            amount => Some(read(amount).map_err(|message| format!("{name}: {message}"))?),
+        };
+        if changes.insert(dimension.into(), amount).is_some() {
+            return Err(format!("{name} is given twice"));
+        }
+    }
+    Ok(changes)
+}
+
+/// Formats amounts for a table.
+pub fn show(amounts: &Resources) -> String {
+    let one = |(name, amount): (&String, &u64)| match name.as_str() {
+        CPU_MILLIS => format!("cpus={}", human::cores(*amount)),
+        MEMORY_BYTES => format!("memory={}", human::bytes(*amount)),
+        DISK_BYTES => format!("disk={}", human::bytes(*amount)),
+        GPU_SHARE => format!("gpus={}", human::cores(*amount)),
+        custom => format!("{custom}={amount}"),
+    };
+    amounts.0.iter().map(one).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_have_the_units_of_an_app_file() {
+        let parsed = parse("cpus=1.5,memory=32g,disk=none,gpus=0,licence=3").unwrap();
+        let expected = [
+            ("cpu_millis", Some(1_500)),
+            ("disk_bytes", None),
+            ("gpu_milli", Some(0)),
+            ("licence", Some(3)),
+            ("memory_bytes", Some(32 << 30)),
+        ];
+        assert_eq!(parsed, expected.map(|(name, amount)| (name.to_string(), amount)).into());
+        assert_eq!(parse("none"), Ok(AmountChanges::new()));
+        for invalid in ["", "cpus", "cpus=", "cpus=-1", "memory=lots", "licence=1.5", "cpus=1,cpu=2", "cpus=1,"] {
+            assert!(parse(invalid).is_err(), "{invalid:?}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Arguments of `rialto namespace`.
+
+use std::time::Duration;
+
+use clap::{Args as Group, Subcommand};
+use rialto_protocol::api::AmountChanges;
+
+use crate::{amounts, human};
+
+/// Manage namespaces, their quotas and their policies.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  rialto namespace create shop --guaranteed cpus=12,memory=32g --limit cpus=40
+  rialto namespace set shop --allow image=host --ports 80,443,8000-8999
+  rialto namespace ls")]
+pub enum Namespace {
+    /// Create a namespace.
+    #[command(after_help = "Example:\n  rialto namespace create shop --guaranteed cpus=12,memory=32g --weight 2")]
+    Create(NamespaceSettings),
+    /// Change a namespace. Settings and amounts that you omit keep their values.
+    #[command(after_help = "Example:\n  rialto namespace set shop --limit cpus=40,gpus=none --hard")]
+    Set(NamespaceSettings),
+    /// List the namespaces that you have access to.
+    #[command(visible_alias = "list", after_help = "Example:\n  rialto namespace ls")]
+    Ls,
+    /// Show a namespace's quota and policy.
+    #[command(after_help = "Example:\n  rialto namespace inspect shop")]
+    Inspect {
+        /// Name of the namespace.
+        name: String,
+    },
+    /// Remove empty namespaces, with their images, etcd keys and tokens.
+    #[command(visible_alias = "remove", after_help = "Example:\n  rialto namespace rm shop")]
+    Rm {
+        /// Names of the namespaces.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Debug, Group)]
+pub struct NamespaceSettings {
+    /// Name of the namespace, a DNS label.
+    pub name: String,
+    /// Amounts that the namespace can reclaim: `cpus`, `memory`, `disk`, `gpus` or custom resources.
+    #[arg(long, value_name = "NAME=AMOUNT,…", value_parser = amounts::parse)]
+    pub guaranteed: Vec<AmountChanges>,
+    /// Amounts that the namespace may not exceed; `none` removes one amount or all.
+    #[arg(long, value_name = "NAME=AMOUNT,…", value_parser = amounts::parse)]
+    pub limit: Vec<AmountChanges>,
+    /// Relative share of the capacity beyond the guarantees; initially 1.
+    #[arg(long, value_name = "N")]
+    pub weight: Option<u32>,
+    /// Never exceed the limit, even during a partition.
+    #[arg(long)]
+    pub hard: bool,
+    /// Let a partition exceed the limit until it heals; this is the initial setting.
+    #[arg(long, conflicts_with = "hard")]
+    pub soft: bool,
+    /// Allow a kind of host access, such as `image=host`, `network=host` or `bind=/srv/*`.
+    #[arg(long, value_name = "PERMISSION", value_delimiter = ',')]
+    pub allow: Vec<String>,
+    /// Withdraw a permission.
+    #[arg(long, value_name = "PERMISSION", value_delimiter = ',')]
+    pub disallow: Vec<String>,
+    /// Ports that services may publish, or `none`; initially 1024-65535.
+    #[arg(long, value_name = "PORT[-PORT],…", value_parser = ports)]
+    pub ports: Option<PortRanges>,
+    /// Priorities that services may use; initially all.
+    #[arg(long, value_name = "LOWEST..HIGHEST", value_parser = priorities, allow_hyphen_values = true)]
+    pub priorities: Option<(i32, i32)>,
+    /// Limits on `cpus`, `memory` and `pids` for tasks that set none.
+    #[arg(long, value_name = "NAME=AMOUNT,…", value_parser = amounts::parse)]
+    pub default_limits: Vec<AmountChanges>,
+    /// Longest grace period of a task that is preempted for another namespace; initially 30s.
+    #[arg(long, value_name = "DURATION", value_parser = human::duration)]
+    pub reclaim_grace: Option<Duration>,
+}
+
+/// Inclusive ranges of ports.
+#[derive(Clone, Debug)]
+pub struct PortRanges(pub Vec<(u16, u16)>);
+
+fn ports(text: &str) -> Result<PortRanges, String> {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some((first.trim().parse().ok()?, last.trim().parse().ok()?))
+    };
+    let ranges: Option<_> = text.split(',').filter(|_| text != amounts::NONE).map(range).collect();
+    ranges.map(PortRanges).ok_or_else(|| "expected ports and ranges, as in 80,8000-8999".into())
+}
+
+fn priorities(text: &str) -> Result<(i32, i32), String> {
+    let range = text.split_once("..").and_then(|(lowest, highest)| Some((lowest.parse().ok()?, highest.parse().ok()?)));
+    range.ok_or_else(|| "expected a range, as in -100..50".into())
+}

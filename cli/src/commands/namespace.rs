@@ -1,0 +1,97 @@
+//! `rialto namespace`: creates, changes, lists and removes namespaces.
+
+use rialto_client::Client;
+use rialto_protocol::api::{AmountChanges, NamespaceBody};
+use rialto_protocol::model::Resources;
+use rialto_protocol::model::namespace::Namespace;
+
+use crate::args::{Namespace as Action, NamespaceSettings};
+use crate::exit::Failure;
+use crate::output::{Output, report};
+use crate::{amounts, human, table};
+
+pub async fn namespace(client: &Client, out: Output, action: Action) -> Result<(), Failure> {
+    match action {
+        Action::Create(settings) => {
+            let body = body(&settings, &Namespace::new(&settings.name));
+            let created = client.create_namespace(&settings.name, &body).await?.data;
+            report(format!("created namespace {}", created.name));
+            out.data(&created, String::new)
+        }
+        Action::Set(settings) => {
+            let body = body(&settings, &client.inspect_namespace(&settings.name).await?.data);
+            let changed = client.change_namespace(&settings.name, &body).await?.data;
+            report(format!("updated namespace {}", changed.name));
+            out.data(&changed, String::new)
+        }
+        Action::Ls => {
+            let namespaces = client.namespaces().await?.data.namespaces;
+            let header = ["NAME", "WEIGHT", "GUARANTEED", "LIMIT", "HOST ACCESS"];
+            out.data(&namespaces, || table::table(&header, &[], &namespaces.iter().map(row).collect::<Vec<_>>()))
+        }
+        Action::Inspect { name } => {
+            let namespace = client.inspect_namespace(&name).await?.data;
+            out.data(&namespace, || details(&namespace))
+        }
+        Action::Rm { names } => {
+            let mut removed = Vec::new();
+            for name in names {
+                removed.push(client.remove_namespace(&name).await?.data);
+                report(format!("removed namespace {name}"));
+            }
+            out.data(&removed, String::new)
+        }
+    }
+}
+
+fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {
+    let mut body = NamespaceBody::default();
+    body.guaranteed = merged(&settings.guaranteed, &current.quota.guaranteed);
+    body.limit = merged(&settings.limit, &current.quota.limit);
+    body.weight = settings.weight;
+    body.hard = (settings.hard || settings.soft).then_some(settings.hard);
+    body.allow.clone_from(&settings.allow);
+    body.disallow.clone_from(&settings.disallow);
+    body.ports = settings.ports.as_ref().map(|ports| ports.0.clone());
+    body.priorities = settings.priorities;
+    body.default_limits = merged(&settings.default_limits, &current.policy.default_limits);
+    body.reclaim_grace_ms = settings.reclaim_grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
+    body
+}
+
+/// Combines the occurrences of an option. An empty one removes all current amounts.
+fn merged(options: &[AmountChanges], current: &Resources) -> AmountChanges {
+    let mut changes = AmountChanges::new();
+    for option in options {
+        match option.is_empty() {
+            true => changes = current.0.keys().map(|name| (name.clone(), None)).collect(),
+            false => changes.extend(option.clone()),
+        }
+    }
+    changes
+}
+
+fn row(namespace: &Namespace) -> Vec<String> {
+    let Namespace { name, quota, policy, .. } = namespace;
+    let limit = or_none(amounts::show(&quota.limit)) + if quota.hard { " (hard)" } else { "" };
+    let guaranteed = or_none(amounts::show(&quota.guaranteed));
+    vec![name.clone(), quota.weight.to_string(), guaranteed, limit, or_none(policy.allow.join(", "))]
+}
+
+fn details(namespace: &Namespace) -> String {
+    let policy = &namespace.policy;
+    let range = |(first, last): &(u16, u16)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let mut pairs: Vec<_> =
+        ["name", "weight", "guaranteed", "limit", "host access"].into_iter().zip(row(namespace)).collect();
+    pairs.extend([
+        ("ports", or_none(policy.ports.iter().map(range).collect::<Vec<_>>().join(", "))),
+        ("priorities", format!("{}..{}", policy.priorities.0, policy.priorities.1)),
+        ("default limits", or_none(amounts::show(&policy.default_limits))),
+        ("reclaim grace", human::seconds(policy.reclaim_grace_ms.div_ceil(1_000))),
+    ]);
+    table::pairs(&pairs)
+}
+
+fn or_none(text: String) -> String {
+    if text.is_empty() { amounts::NONE.into() } else { text }
+}

@@ -1,0 +1,88 @@
+//! Runs the background work of each namespace's image store, from the moment that the store is opened.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rialto_protocol::base::ids::PeerId;
+use tokio_util::sync::CancellationToken;
+
+use super::{image_repair, short_names};
+use crate::executor::images::{Fetch, Images};
+use crate::handle::Handle;
+use crate::peer::adapters::images::{FetchByMesh, announce, collect, relieve};
+use crate::updates::Scope;
+
+/// The dependencies of the background work.
+pub struct ImageStores {
+    /// The store of the default namespace.
+    pub images: Images,
+    pub me: PeerId,
+    /// The machine's name.
+    pub machine: String,
+    pub handle: Handle,
+    pub fetch: Arc<FetchByMesh>,
+    /// How long an unused image is kept.
+    pub keep: Option<Duration>,
+    pub closing: CancellationToken,
+}
+
+impl ImageStores {
+    /// Runs until the peer shuts down.
+    pub async fn run(self) {
+        let (images, handle, closing) = (self.images.clone(), self.handle.clone(), self.closing.clone());
+        tokio::spawn(short_names::run(images, self.me, handle, self.fetch.clone(), closing));
+        self.serve(&self.images);
+        self.closing.run_until_cancelled(self.serve_others()).await;
+    }
+
+    async fn serve_others(&self) -> Option<()> {
+        let (mut others, mut changes) = (self.images.watch_others(), self.handle.changes());
+        let mut served = BTreeSet::new();
+        loop {
+            let seen = changes.borrow_and_update().count();
+            let stores: Vec<Images> = others.borrow_and_update().values().cloned().collect();
+            self.empty_removed(stores.clone()).await?;
+            stores
+                .iter()
+                .filter(|store| served.insert(store.namespace().to_owned()))
+                .for_each(|store| self.serve(store));
+            // A change to a namespace is reported as a change to everything.
+            let everything =
+                async { changes.wait_for(|updates| updates.since(seen) == Scope::Everything).await.is_ok() };
+            tokio::select! {
+                opened = others.changed() => opened.ok()?,
+                is_running = everything, if !stores.is_empty() => is_running.then_some(())?,
+            }
+        }
+    }
+
+    fn serve(&self, store: &Images) {
+        let Self { machine, handle, closing, .. } = self;
+        let fetch = self.fetch.in_namespace(store.namespace());
+        store.coordinate_with(self.fetch.clone());
+        tokio::spawn(announce(store.clone(), machine.clone(), handle.clone()));
+        tokio::spawn(image_repair::run(store.clone(), machine.clone(), handle.clone(), fetch, closing.clone()));
+        tokio::spawn(relieve(store.clone(), closing.clone()));
+        if let Some(keep) = self.keep {
+            tokio::spawn(collect(store.clone(), keep, closing.clone()));
+        }
+    }
+
+    /// Removes the images of namespaces that have been removed, even if their name is in use again.
+    async fn empty_removed(&self, stores: Vec<Images>) -> Option<()> {
+        let current = self.handle.read(move |brain, now| {
+            let view = brain.view(now);
+            stores.into_iter().map(|store| (view.incarnation_of(store.namespace()), store)).collect::<Vec<_>>()
+        });
+        let current = current.await?;
+        let update = move || {
+            for (incarnation, store) in current {
+                if let Err(error) = store.set_incarnation(incarnation) {
+                    tracing::warn!(namespace = store.namespace(), %error, "cannot update an image store");
+                }
+            }
+        };
+        tokio::task::spawn_blocking(update).await.ok()
+    }
+}

@@ -1,0 +1,117 @@
+//! The bodies of `/v1/namespaces`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::Resources;
+use crate::model::namespace::Namespace;
+
+/// New amounts by resource. `None` removes the resource's entry, and a resource that is absent keeps its amount.
+pub type AmountChanges = BTreeMap<String, Option<u64>>;
+
+/// The response of `GET /v1/namespaces`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Namespaces {
+    pub namespaces: Vec<Namespace>,
+}
+
+impl Namespaces {
+    pub fn new(namespaces: Vec<Namespace>) -> Self {
+        Self { namespaces }
+    }
+}
+
+/// The body of `POST /v1/namespaces` and `PATCH /v1/namespaces/{name}`. A setting that is absent keeps its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NamespaceBody {
+    /// The name of a new namespace.
+    pub name: Option<String>,
+    pub guaranteed: AmountChanges,
+    pub limit: AmountChanges,
+    pub weight: Option<u32>,
+    pub hard: Option<bool>,
+    /// Permissions to add to the policy.
+    pub allow: Vec<String>,
+    /// Permissions to remove from the policy.
+    pub disallow: Vec<String>,
+    pub ports: Option<Vec<(u16, u16)>>,
+    pub priorities: Option<(i32, i32)>,
+    pub default_limits: AmountChanges,
+    pub reclaim_grace_ms: Option<u64>,
+}
+
+impl NamespaceBody {
+    /// Applies these changes to a namespace.
+    ///
+    /// # Errors
+    ///
+    /// Returns the invalid field and an error message.
+    pub fn apply(&self, mut namespace: Namespace) -> Result<Namespace, (&'static str, String)> {
+        let Namespace { quota, policy, .. } = &mut namespace;
+        merge(&mut quota.guaranteed, &self.guaranteed);
+        merge(&mut quota.limit, &self.limit);
+        merge(&mut policy.default_limits, &self.default_limits);
+        quota.weight = self.weight.unwrap_or(quota.weight);
+        quota.hard = self.hard.unwrap_or(quota.hard);
+        policy.allow.retain(|permission| !self.disallow.contains(permission));
+        policy.allow.extend(self.allow.iter().cloned());
+        policy.allow.sort();
+        policy.allow.dedup();
+        if let Some(ports) = &self.ports {
+            policy.ports.clone_from(ports);
+        }
+        policy.priorities = self.priorities.unwrap_or(policy.priorities);
+        policy.reclaim_grace_ms = self.reclaim_grace_ms.unwrap_or(policy.reclaim_grace_ms);
+        if let Some(fault) = namespace.fault() {
+            return Err(fault);
+        }
+        match self.disallow.iter().find(|permission| namespace.policy.allows(permission)) {
+            None => Ok(namespace),
+            Some(permission) => {
+                let (permission, kept) = (permission.escape_debug(), namespace.policy.allow.join(", "));
+                Err(("disallow", format!("{permission} would stay allowed by one of: {kept}; disallow that too")))
+            }
+        }
+    }
+}
+
+fn merge(amounts: &mut Resources, changes: &AmountChanges) {
+    for (name, amount) in changes {
+        match amount {
+            Some(amount) => amounts.set(name, *amount),
+            None => drop(amounts.0.remove(name)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn changed(namespace: Namespace, body: serde_json::Value) -> Result<Namespace, (&'static str, String)> {
+        serde_json::from_value::<NamespaceBody>(body).unwrap().apply(namespace)
+    }
+
+    #[test]
+    fn a_change_keeps_the_settings_that_it_omits() {
+        let first = json!({"limit": {"cpu_millis": 2, "memory_bytes": 3, "gpu_milli": 0}, "allow": ["image=host"]});
+        let team = changed(Namespace::new("team"), first).unwrap();
+        let team = changed(team, json!({"limit": {"cpu_millis": 5, "gpu_milli": null}, "weight": 2})).unwrap();
+        assert_eq!((team.quota.limit, team.quota.weight), (Resources::of(5, 3), 2));
+        assert_eq!(team.policy.allow, ["image=host"]);
+    }
+
+    #[test]
+    fn a_permission_cannot_be_withdrawn_while_a_wider_one_grants_it() {
+        let refused = changed(Namespace::new("default"), json!({"disallow": ["image=host"]}));
+        assert_eq!(refused.unwrap_err().0, "disallow");
+        let default = changed(Namespace::new("default"), json!({"disallow": ["*"], "allow": ["image=host"]})).unwrap();
+        assert!(default.policy.allows("image=host") && !default.policy.allows("privileged"));
+    }
+}
