@@ -1,6 +1,6 @@
 //! Validation of operations. All checks run before any change, which makes transactions atomic.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use super::limits::Limits;
@@ -15,7 +15,8 @@ use crate::kv::{
 struct Seen<'a> {
     /// For each transaction, in traversal order, whether its comparisons hold.
     branches: Vec<bool>,
-    puts: BTreeSet<&'a [u8]>,
+    /// The written keys with their new sizes.
+    puts: BTreeMap<&'a [u8], usize>,
     deletes: Vec<&'a Span>,
     growth_bytes: i64,
     ops: usize,
@@ -32,7 +33,7 @@ impl Store {
             Seen { is_large: matches!(op, Op::LargeTxn(_)), read_bytes_left: limits.read_bytes, ..Seen::default() };
         self.check_op(op, &mut seen, 0)?;
         let first_put_from = |span: &'_ Span| seen.puts.range::<[u8], _>((Included(&span.key[..]), Unbounded)).next();
-        if seen.deletes.iter().any(|span| first_put_from(span).is_some_and(|key| span.contains(key))) {
+        if seen.deletes.iter().any(|span| first_put_from(span).is_some_and(|(key, _)| span.contains(key))) {
             return Err(RequestError::DuplicateKey);
         }
         if seen.growth_bytes > 0 && self.live_bytes as i64 + seen.growth_bytes > limits.bytes as i64 {
@@ -88,7 +89,8 @@ impl Store {
         let Some(left) = &mut seen.read_bytes_left else { return Ok(()) };
         let later = self.history.back_to(if revision > 0 { revision } else { self.revision });
         let undone = later.filter(|change| span.contains(change.name())).map(|change| change.cost());
-        let bytes = self.within(span).map(|key| cost(key)).chain(undone).sum();
+        let written = seen.puts.iter().filter(|(key, _)| span.contains(key)).map(|(_, bytes)| *bytes);
+        let bytes = self.within(span).map(|key| cost(key)).chain(undone).chain(written).sum();
         *left = left.checked_sub(bytes).ok_or(RequestError::TooLarge)?;
         Ok(())
     }
@@ -122,13 +124,13 @@ impl Store {
         if there.is_none() && (put.keep_value || put.keep_lease) {
             return Err(RequestError::KeyNotFound);
         }
-        if !seen.puts.insert(&put.key) {
-            return Err(RequestError::DuplicateKey);
-        }
         let after = match there {
             Some(there) if put.keep_value => cost(there),
             _ => put.key.len() + put.value.len() + KEY_OVERHEAD_BYTES,
         };
+        if seen.puts.insert(&put.key, after).is_some() {
+            return Err(RequestError::DuplicateKey);
+        }
         seen.growth_bytes += after as i64 - there.map_or(0, |there| cost(there)) as i64;
         Ok(())
     }

@@ -155,6 +155,9 @@ mod tests {
         assert_eq!(store.apply(&reads(32, 0).within(&team)), Err(RequestError::TooLarge));
         store.apply(&put("key", 0).within(&team)).unwrap();
         assert_eq!(store.apply(&reads(32, 2).within(&team)), Err(RequestError::TooLarge), "a past revision");
+        let success = vec![put("key", VALUE_BYTES_MAX), reads(32, 0)];
+        let own_write = Op::Txn(Txn { success, ..Txn::default() }).within(&team);
+        assert_eq!(store.apply(&own_write), Err(RequestError::TooLarge));
     }
 
     #[test]
