@@ -63,6 +63,7 @@ pub(crate) use sys::delegation::parent_cgroup;
 pub(crate) use sys::kernel::check_kernel;
 pub use sys::probe::probe;
 pub(crate) use sys::process;
+pub(crate) use task::host_image::exposed_directory;
 pub(crate) use task::volumes::VolumeStore;
 pub use task::{devices, userns};
 

@@ -12,11 +12,10 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::executor::task::dir::{Image, Plan, TaskDir};
+use crate::executor::task::host_image::{PROGRAMS, is_shown};
 use crate::executor::task::mounts::detached;
 use crate::executor::task::userns::{Remap, Users, to_root};
 
-/// The host directories with programs and libraries. Missing ones are skipped.
-const PROGRAMS: [&str; 9] = ["usr", "bin", "sbin", "lib", "lib32", "lib64", "libx32", "libexec", "opt"];
 /// The most layer names that fit into the mount options, which are limited to one page.
 const NAMED_LAYERS_MAX: usize = 120;
 /// Directories that start empty and private to the task, with their modes.
@@ -110,8 +109,7 @@ fn hide(root: &Path, hidden: &Path) -> io::Result<()> {
     let Ok(real) = fs::canonicalize(hidden) else { return Ok(()) };
     let Ok(inside) = real.strip_prefix("/") else { return Ok(()) };
     let place = root.join(inside);
-    let among_programs = PROGRAMS.iter().any(|name| inside.starts_with(name));
-    if among_programs && place.is_dir() {
+    if is_shown(&real) && place.is_dir() {
         let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount(Some("tmpfs"), &place, Some("tmpfs"), flags, Some("size=0,mode=000"))?;
     }

@@ -6,12 +6,14 @@
 //! | `control` | The protocol of the shim's control socket |
 //! | `log_file` | The log format |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
+//! | `host_image` | The host directories that the image `host` shows |
 //! | `devices` | Device assignment |
 //! | `passwd`, `userns` | Users of an image; user namespace remapping |
 
 pub(super) mod control;
 pub mod devices;
 pub(super) mod dir;
+pub(super) mod host_image;
 pub(super) mod log_file;
 pub(super) mod mounts;
 pub(super) mod passwd;

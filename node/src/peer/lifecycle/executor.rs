@@ -117,10 +117,12 @@ fn containers(
     let network = network(config, me, warnings);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
     let provisions = HostResources { allows, devices, secrets: Some(secrets) };
+    // The socket makes its user an administrator, and the key lets its reader pose as the peer.
+    let private = config.api_tls_files.iter().map(|files| &files.key).chain([&config.socket]);
     let config = executor::Config {
         data: data_dir.path().into(),
         prefix: format!("{}/{}", executor::parent_cgroup(), &me.hex()[..12]),
-        hide: Vec::new(),
+        hide: private.filter_map(|file| executor::exposed_directory(file)).collect(),
         network: network.clone(),
         provisions,
         remap: config.userns_remap,
