@@ -152,6 +152,7 @@ impl TlsService {
         if waited.is_some_and(|(since, delay_ms)| since.elapsed() >= Duration::from_millis(delay_ms)) {
             let root = create_root(handle, secrets, roots.served.first()).await;
             created = root.map(|name| roots.served.insert(0, name));
+            self.needed_since.take_if(|_| created.is_ok());
         }
         // The existing roots stay in service even if the next one cannot be created.
         let issued = self.issue(secrets, &roots.served, self.hosts(addresses)).await;

@@ -12,6 +12,7 @@ use crate::model::app::NAMESPACE;
 use crate::model::namespace::unqualify;
 use crate::model::pool;
 use crate::model::secret::{KeyMaintenance, SEALED_TO_MAX, Seal, Secret, registry_of};
+use crate::model::tls::RootName;
 use crate::model::volume::STAMP_MS_MAX;
 
 /// Maximum number of secrets in a namespace.
@@ -71,6 +72,10 @@ impl Brain {
         let Some(sealed) = &secret.sealed else {
             return if is_new { Err(RequestError::NotFound(format!("secret {name}"))) } else { Ok(()) };
         };
+        // A TLS root must be replaceable however many secrets users have set.
+        if RootName::parse(&secret.name).is_some() {
+            return Ok(());
+        }
         if index.namespaces.get(namespace).is_none() {
             return Err(RequestError::NotFound(format!("namespace {namespace}")));
         }
