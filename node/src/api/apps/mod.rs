@@ -27,7 +27,6 @@ use serde::Deserialize;
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
-use crate::api::http::principal::Identity;
 use crate::api::tasks::progress::{Target, is_finished, is_running};
 use crate::api::tasks::{Until, wait as wait_for};
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
@@ -45,7 +44,6 @@ pub async fn one(api: Shared, Segment(name): Segment) -> Result<Json<Envelope<Ap
 
 pub async fn deploy(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<DeployBody>,
@@ -79,7 +77,6 @@ pub struct ChangeOptions {
 
 pub async fn remove(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     Options(options): Options<ChangeOptions>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
@@ -94,7 +91,6 @@ pub async fn remove(
 
 pub async fn scale(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<ScaleBody>,
@@ -120,7 +116,6 @@ pub struct RestartOptions {
 /// `POST /v1/apps/{app}/restart`: restarts the tasks of one service or of all. It is recorded as an ordinary change.
 pub async fn restart(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     Options(RestartOptions { change, service }): Options<RestartOptions>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
@@ -149,7 +144,6 @@ pub async fn history(
 
 pub async fn rollback(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<RollbackBody>,

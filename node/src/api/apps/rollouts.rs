@@ -11,7 +11,6 @@ use super::validate::{check_app_name, check_service_name};
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment, change_id};
-use crate::api::http::principal::Identity;
 
 pub async fn list(api: Shared, Segment(app): Segment) -> Result<Json<Envelope<Rollouts>>, Problem> {
     let found = move |view: View<'_>| {
@@ -22,7 +21,6 @@ pub async fn list(api: Shared, Segment(app): Segment) -> Result<Json<Envelope<Ro
 
 pub async fn order(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<RolloutBody>,
@@ -45,7 +43,6 @@ pub async fn order(
 
 pub async fn run(
     api: Shared,
-    identity: Identity,
     Segment(app): Segment,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<DispatchBody>,

@@ -13,7 +13,6 @@ use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{Json, Options, change_id, switch};
 use crate::api::http::ndjson::{Lines, stream_of};
-use crate::api::http::principal::Identity;
 use crate::api::tasks::logs::follow::{Follow, follow};
 use crate::api::tasks::logs::store::LogRange;
 use crate::api::tasks::progress::Target;
@@ -27,7 +26,6 @@ pub struct RunOptions {
 
 pub async fn run(
     api: Shared,
-    identity: Identity,
     Options(RunOptions { follow: following }): Options<RunOptions>,
     Json(body): Json<RunBody>,
 ) -> Result<Response, Problem> {
