@@ -230,6 +230,9 @@ pub struct Ps {
     /// Show all finished tasks that are retained (for one hour).
     #[arg(short, long)]
     pub all: bool,
+    /// Show the tasks of every namespace that you have access to.
+    #[arg(short = 'A', long, conflicts_with = "name")]
+    pub all_namespaces: bool,
     /// Refresh the list on every event, until Ctrl-C.
     #[arg(short, long)]
     pub watch: bool,

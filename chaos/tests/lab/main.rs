@@ -31,6 +31,7 @@ mod lab_locks;
 mod lab_logs;
 mod lab_market;
 mod lab_namespace_network;
+mod lab_namespace_objects;
 mod lab_network;
 mod lab_overload;
 mod lab_partition;

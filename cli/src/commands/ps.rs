@@ -1,7 +1,9 @@
 //! `rialto ps`: lists tasks.
 
-use rialto_client::Client;
-use rialto_protocol::api::{Envelope, TaskRow, Tasks};
+use futures::{StreamExt, TryStreamExt, stream};
+use rialto_client::{Client, Error};
+use rialto_protocol::api::{Envelope, ErrorCode, TaskRow, Tasks};
+use serde_json::json;
 
 use super::watch;
 use crate::args::Ps;
@@ -11,12 +13,47 @@ use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
 const HEADER: [&str; 7] = ["TASK", "STATE", "MACHINE", "ADDRESS", "PORTS", "STARTED", "REASON"];
+/// The columns that are omitted when they are empty.
+const OPTIONAL: [&str; 3] = ["ADDRESS", "PORTS", "REASON"];
+/// The number of namespaces that are queried at once.
+const QUERIES_MAX: usize = 8;
 
 pub async fn ps(client: &Client, out: Output, ps: Ps) -> Result<(), Failure> {
     watch::repeat(client, ps.watch, async || show(client, out, &ps).await).await
 }
 
+async fn show_all_namespaces(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
+    let namespaces = client.namespaces().await?.data.namespaces;
+    let queries = namespaces.iter().map(|namespace| async move {
+        match client.clone().with_namespace(&namespace.name).tasks(None, ps.all).await {
+            // The namespace was removed in the meantime.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
+            answer => Ok::<_, Error>(Some((&namespace.name, answer?))),
+        }
+    });
+    let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).try_collect().await?;
+    watch::clear(out, ps.watch)?;
+    let (mut objects, mut lines) = (Vec::new(), Vec::new());
+    for (namespace, answer) in answers.into_iter().flatten() {
+        answer.data.remarks.iter().for_each(|remark| report(format!("{namespace}: {}", one_line(remark))));
+        for row in &answer.data.tasks {
+            let mut object = json!(row);
+            object["namespace"] = json!(namespace);
+            objects.push(object);
+            lines.push([vec![namespace.clone()], cells(row, answer.as_of)].concat());
+        }
+    }
+    if lines.is_empty() {
+        report("no tasks in any namespace");
+    }
+    let header = [&["NAMESPACE"], &HEADER[..]].concat();
+    out.data(&objects, || if lines.is_empty() { String::new() } else { table::table(&header, &OPTIONAL, &lines) })
+}
+
 async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
+    if ps.all_namespaces {
+        return show_all_namespaces(client, out, ps).await;
+    }
     let answer = client.tasks(ps.name.as_deref(), ps.all).await?;
     watch::clear(out, ps.watch)?;
     if answer.data.tasks.is_empty() {
@@ -43,7 +80,7 @@ pub fn rows(answer: &Envelope<Tasks>) -> String {
         return String::new();
     }
     let rows: Vec<Vec<String>> = answer.data.tasks.iter().map(|row| cells(row, answer.as_of)).collect();
-    table::table(&HEADER, &["ADDRESS", "PORTS", "REASON"], &rows)
+    table::table(&HEADER, &OPTIONAL, &rows)
 }
 
 fn cells(row: &TaskRow, now: u64) -> Vec<String> {
