@@ -92,11 +92,6 @@ impl View<'_> {
         })
     }
 
-    /// The services of the existing apps of all namespaces.
-    pub(crate) fn services(&self) -> impl Iterator<Item = (&Arc<Document>, &String)> {
-        self.services_within(Reach::Cluster)
-    }
-
     /// The existing apps of all namespaces.
     pub(crate) fn living(&self) -> impl Iterator<Item = (&AppId, &Arc<Document>)> {
         self.apps_within(Reach::Cluster)

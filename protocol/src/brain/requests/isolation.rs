@@ -77,3 +77,58 @@ impl Brain {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::KeyId;
+    use crate::brain::test_support::founder;
+    use crate::effect::Effect;
+    use crate::event::{Event, Request};
+    use crate::model::access::{Role, Scope};
+    use crate::model::namespace::{Namespace, qualify};
+    use crate::model::secret::Secret;
+    use crate::model::{AppSpec, ServiceSpec};
+
+    /// Returns whether the brain accepts a request in a namespace.
+    fn accepts(brain: &mut Brain, namespace: &str, request: Request) -> bool {
+        let request = Request::Scoped { scope: Scope::new(namespace, "ada", Role::Admin), request: Box::new(request) };
+        let effects = brain.handle(brain.now(), Event::Request { id: 1, request });
+        !effects.iter().any(|effect| matches!(effect, Effect::Reply { reply: Err(_), .. }))
+    }
+
+    fn with_two_namespaces() -> Brain {
+        let mut brain = founder();
+        for name in ["a", "b"] {
+            assert!(accepts(&mut brain, "default", Request::SetNamespace(Namespace::new(name))));
+        }
+        brain
+    }
+
+    #[test]
+    fn a_change_id_cannot_overwrite_the_history_of_another_namespace() {
+        let mut brain = with_two_namespaces();
+        let deploy = |id| {
+            let services = [("web".to_string(), ServiceSpec { image: "web".into(), ..ServiceSpec::default() })].into();
+            let spec = AppSpec { services, single_run: false };
+            Request::Deploy { change: ChangeId([id; 16]), author: "ada".into(), app: "shop".into(), spec }
+        };
+        for (namespace, id, expected) in [("a", 1, true), ("a", 1, true), ("b", 1, false), ("b", 2, true)] {
+            assert_eq!(accepts(&mut brain, namespace, deploy(id)), expected, "{namespace} {id}");
+        }
+    }
+
+    #[test]
+    fn large_secrets_of_one_namespace_leave_room_for_the_others() {
+        let mut brain = with_two_namespaces();
+        let mut set = |namespace: &str, number: usize| {
+            let name = qualify(namespace, &format!("key{number}"));
+            let secret = Secret { name, at: 0, key: KeyId([1; 16]), sealed: Some(vec![0; 64 << 10]) };
+            accepts(&mut brain, namespace, Request::Secret { secret, anew: false })
+        };
+        assert_eq!((0..200).take_while(|number| set("a", *number)).count(), 128);
+        assert!(set("a", 0), "a secret can still be replaced");
+        assert!(set("b", 0) && set("default", 0));
+        assert!(!set("removed", 0));
+    }
+}
