@@ -39,14 +39,19 @@ pub fn parse(text: &str) -> Result<AmountChanges, String> {
 
 /// Formats amounts for a table.
 pub fn show(amounts: &Resources) -> String {
-    let one = |(name, amount): (&String, &u64)| match name.as_str() {
-        CPU_MILLIS => format!("cpus={}", human::cores(*amount)),
-        MEMORY_BYTES => format!("memory={}", human::bytes(*amount)),
-        DISK_BYTES => format!("disk={}", human::bytes(*amount)),
-        GPU_SHARE => format!("gpus={}", human::cores(*amount)),
-        custom => format!("{custom}={amount}"),
-    };
-    amounts.0.iter().map(one).collect::<Vec<_>>().join(", ")
+    let pairs = amounts.0.iter().map(|(name, amount)| show_one(name, *amount));
+    pairs.map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(", ")
+}
+
+/// Formats one dimension's name and amount as users write them.
+pub fn show_one(dimension: &str, amount: u64) -> (&str, String) {
+    match dimension {
+        CPU_MILLIS => ("cpus", human::cores(amount)),
+        MEMORY_BYTES => ("memory", human::bytes(amount)),
+        DISK_BYTES => ("disk", human::bytes(amount)),
+        GPU_SHARE => ("gpus", human::cores(amount)),
+        custom => (custom, amount.to_string()),
+    }
 }
 
 #[cfg(test)]

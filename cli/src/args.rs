@@ -43,7 +43,7 @@ pub use logins::{Login, Logout};
 pub use machines::{Invite, InviteAction, Machine};
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use rollouts::{Job, Rollout, RolloutStatus};
-pub use scheduling::{Explain, Foresee, Rebalance};
+pub use scheduling::{Explain, Foresee, Rebalance, Usage};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use volumes::{OneVolume, Secret, Volume};
 
@@ -112,6 +112,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Job(Job),
     Status(Status),
+    Usage(Usage),
     Explain(Explain),
     Foresee(Foresee),
     Rebalance(Rebalance),
@@ -322,7 +323,9 @@ Examples:
   rialto scale shop.web=3
   rialto scale shop.web=3 shop.db=1
   rialto scale shop.web 3
-  rialto scale shop web 3")]
+  rialto scale shop web 3
+
+An autoscaled service accepts 0 or a count within its bounds, and autoscaling continues from there.")]
 pub struct Scale {
     /// Services and their replica counts; `APP=N` scales every service of an app.
     #[arg(value_name = "APP.SERVICE=N", required = true)]
@@ -337,8 +340,9 @@ Examples:
   rialto history --all shop    # include earlier generations and the steward's bookkeeping
 
 Each row gives the time, by the clock of the machine that accepted the change, and the author: a
-user of that machine, `token` for a request over TCP, or `steward` for an automatic rollback. Image
-names are shown. Other text values may be secret, so only the fact that they changed is shown.
+user of that machine, `token` for a request over TCP, or `steward` for an automatic rollback or an
+autoscaling step. Image names are shown. Other text values may be secret, so only the fact that they
+changed is shown.
 
 Conflicts between concurrent changes are printed on stderr. The next deploy resolves them.")]
 pub struct History {

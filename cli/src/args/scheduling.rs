@@ -1,8 +1,21 @@
-//! Arguments of the commands that explain, simulate and rebalance placement.
+//! Arguments of the commands that show usage, and that explain, simulate and rebalance placement.
 
 use std::path::PathBuf;
 
 use clap::{ArgAction, Args as Group};
+
+/// Show each namespace's allocation, measured use, quota and share.
+#[derive(Debug, Group)]
+#[command(after_help = "\
+Examples:
+  rialto usage                    # every namespace that you may see
+  rialto usage --namespace lab
+  rialto usage -o json
+
+ALLOCATED is what the tasks have reserved, and USED is what their machines measure. SHARE is the
+allocation as a part of the cluster; * marks the dominant share. Machines that give no measurement
+are named on stderr.")]
+pub struct Usage {}
 
 /// Explain why tasks are pending.
 #[derive(Debug, Group)]

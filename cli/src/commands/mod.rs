@@ -48,6 +48,7 @@ mod stats;
 mod status;
 mod stop;
 mod token;
+mod usage;
 mod version;
 mod volume;
 mod wait;
@@ -120,6 +121,7 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         }
         CliCommand::Rm(rm) => rm::rm(&client, out, rm).await?,
         CliCommand::Scale(scale) => scale::scale(&client, out, scale).await?,
+        CliCommand::Usage(_) => usage::usage(&client, out).await?,
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,
         CliCommand::Foresee(foresee) => foresee::foresee(&client, out, foresee).await?,
         CliCommand::Rebalance(rebalance) => rebalance::rebalance(&client, out, rebalance).await?,
