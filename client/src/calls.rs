@@ -5,6 +5,7 @@ mod cluster;
 mod events;
 mod images;
 mod locks;
+mod rights;
 mod secrets;
 mod tasks;
 mod volumes;

@@ -22,6 +22,7 @@ mod lab_firewall;
 mod lab_foresee;
 mod lab_full_disk;
 mod lab_guards;
+mod lab_hard_limits;
 mod lab_histories;
 mod lab_invalid_input;
 mod lab_join;

@@ -50,6 +50,20 @@ volume. Make sure that the original is off: it loses the identity to the confirm
         /// Name or ID of the machine.
         machine: String,
     },
+    /// Declare that a machine is switched off, which frees its rights under hard limits.
+    #[command(after_help = "\
+Example:
+  rialto machine declare-off m2
+
+The machine must be down. It stays a member, and draws new rights after it boots. If it is only cut off and still runs
+its tasks, hard limits can be exceeded.")]
+    DeclareOff {
+        /// Name or ID of the machine.
+        machine: String,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Remove a machine from the cluster permanently.
     #[command(after_help = "\
 Examples:

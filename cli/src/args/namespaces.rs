@@ -30,6 +30,12 @@ pub enum Namespace {
         /// Name of the namespace.
         name: String,
     },
+    /// List the machines that hold rights under a namespace's hard limit.
+    #[command(after_help = "Example:\n  rialto namespace rights shop")]
+    Rights {
+        /// Name of the namespace.
+        name: String,
+    },
     /// Remove empty namespaces, with their images, etcd keys and tokens.
     #[command(visible_alias = "remove", after_help = "Example:\n  rialto namespace rm shop")]
     Rm {

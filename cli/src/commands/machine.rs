@@ -62,6 +62,7 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             });
             out.data(&confirmed, String::new)
         }
+        Machine::DeclareOff { machine, yes } => super::rights::declare_off(client, out, &machine, yes).await,
         Machine::Unfreeze => {
             let unfrozen = client.unfreeze().await?;
             match unfrozen["released"].as_u64().unwrap_or_default() {

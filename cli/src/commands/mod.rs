@@ -38,6 +38,7 @@ mod ps;
 mod rebalance;
 mod restart;
 mod resume;
+mod rights;
 mod rm;
 mod rollback;
 mod rollout;

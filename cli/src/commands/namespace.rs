@@ -33,6 +33,7 @@ pub async fn namespace(client: &Client, out: Output, action: Action) -> Result<(
             let namespace = client.inspect_namespace(&name).await?.data;
             out.data(&namespace, || details(&namespace))
         }
+        Action::Rights { name } => super::rights::list(client, out, &name).await,
         Action::Rm { names } => {
             let mut removed = Vec::new();
             for name in names {

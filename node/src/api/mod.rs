@@ -30,6 +30,7 @@
 mod apps;
 mod cluster;
 mod dependents;
+mod hard_limits;
 mod http;
 mod images;
 mod locks;

@@ -5,9 +5,9 @@ use rialto_protocol::api::{Envelope, ErrorCode, NamespaceBody, Namespaces};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::namespace::{Namespace, namespace_fault};
 
-use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
+use crate::api::{Shared, hard_limits};
 
 pub async fn list(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Namespaces>>, Problem> {
     api.answer_with(Namespaces::new(visible(&api, None).await?)).await
@@ -52,13 +52,22 @@ pub async fn remove(
     let _editing = api.namespace_edits.lock().await;
     let namespace = existing(&api, &name).await?;
     api.request(Request::RemoveNamespace { name }).await?;
+    if namespace.quota.hard {
+        hard_limits::unset(&api, &namespace.name).await;
+    }
     api.answer_with(namespace).await
 }
 
 async fn store(api: &Shared, before: Namespace, body: &NamespaceBody) -> Result<Json<Envelope<Namespace>>, Problem> {
+    let was_hard = before.quota.hard;
     let namespace = body.apply(before).map_err(|(field, message)| Problem::invalid(message).at(field))?;
     let name = namespace.name.clone();
+    let softens = was_hard && !namespace.quota.hard;
+    hard_limits::set(api, &namespace, body).await?;
     api.request(Request::SetNamespace(namespace)).await?;
+    if softens {
+        hard_limits::unset(api, &name).await;
+    }
     api.answer_with(existing(api, &name).await?).await
 }
 
@@ -81,6 +90,6 @@ async fn visible(api: &Shared, name: Option<String>) -> Result<Vec<Namespace>, P
     .await
 }
 
-async fn existing(api: &Shared, name: &str) -> Result<Namespace, Problem> {
+pub(super) async fn existing(api: &Shared, name: &str) -> Result<Namespace, Problem> {
     find(api, name).await?.ok_or_else(|| Problem::not_found(format!("namespace {name}")).at("name"))
 }

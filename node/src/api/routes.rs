@@ -38,6 +38,7 @@ fn table() -> Vec<Route> {
         post("/v1/machines/{machine}/drain", CLUSTER, cluster::machines::drain).for_peers(),
         post("/v1/machines/{machine}/undrain", CLUSTER, cluster::machines::undrain).for_peers(),
         post("/v1/machines/{machine}/confirm", CLUSTER, cluster::hardware::confirm).for_peers(),
+        post("/v1/machines/{machine}/declare-off", CLUSTER, super::hard_limits::declare_off),
         get("/v1/invitations", CLUSTER, cluster::invitations::list),
         post("/v1/invitations", CLUSTER, cluster::invitations::create),
         delete("/v1/invitations/{invitation}", CLUSTER, cluster::invitations::revoke),
@@ -60,6 +61,7 @@ fn table() -> Vec<Route> {
         get("/v1/namespaces/{name}", ANY_USER, namespaces::one),
         patch("/v1/namespaces/{name}", CLUSTER, namespaces::change),
         delete("/v1/namespaces/{name}", CLUSTER, namespaces::remove),
+        get("/v1/namespaces/{name}/rights", CLUSTER, super::hard_limits::rights),
         // Apps
         get("/v1/apps", VIEWER, apps::list),
         get("/v1/apps/{app}", VIEWER, apps::one),

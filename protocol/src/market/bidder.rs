@@ -227,12 +227,17 @@ impl Bidder {
 
     /// Releases a reservation. Returns the waiting solicitations, which should be retried.
     pub fn released(&mut self, bid: &BidId) -> Vec<Waiting> {
-        if self.reservations.remove(bid).is_none() {
-            return Vec::new();
+        if self.withdraw(bid) { self.look_again() } else { Vec::new() }
+    }
+
+    /// Drops a reservation and leaves the waiting solicitations alone. Returns whether it existed.
+    pub(crate) fn withdraw(&mut self, bid: &BidId) -> bool {
+        let existed = self.reservations.remove(bid).is_some();
+        if existed {
+            self.offered.remove(bid);
+            self.recount_reserved();
         }
-        self.offered.remove(bid);
-        self.recount_reserved();
-        self.look_again()
+        existed
     }
 
     /// Takes the waiting solicitations in queue order. The caller must pass each to [`Bidder::solicited`] again.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{LISTED_MAX, Operation, RightsResponse, Settlement, copies, excess, sum};
+use super::{LISTED_MAX, Operation, RightsResponse, Settlement, copies, excess, in_force, sum};
 use crate::base::codec::{decode, encode};
 use crate::base::ids::PeerId;
 use crate::model::Resources;
@@ -129,10 +129,7 @@ impl Book {
 
     fn settle(&mut self, settlement: &Settlement) -> RightsResponse {
         let Settlement { machine, base, token, keep, draw, unit, spare, .. } = settlement;
-        let mut limit = settlement.limit.clone();
-        for (name, amount) in &mut limit.0 {
-            *amount = self.pool.limit.0.get(name).map_or(*amount, |stored| (*amount).min(*stored));
-        }
+        let limit = in_force(&settlement.limit, &self.pool.limit);
         if let Some(account) = self.accounts.get(machine).filter(|account| account.token != *base) {
             return RightsResponse { limit, token: account.token, ..self.totals() };
         }

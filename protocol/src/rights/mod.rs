@@ -110,6 +110,12 @@ fn copies(limit: &Resources, held: &Resources, unit: &Resources) -> u64 {
     limit.0.iter().filter_map(of).min().unwrap_or(u64::MAX)
 }
 
+/// The limit that applies: the dimensions of the ledger's limit, each with the lower of both amounts.
+pub(crate) fn in_force(in_ledger: &Resources, in_lock_group: &Resources) -> Resources {
+    let lower = |name: &String, amount: u64| in_lock_group.0.get(name).map_or(amount, |other| amount.min(*other));
+    Resources(in_ledger.0.iter().map(|(name, amount)| (name.clone(), lower(name, *amount))).collect())
+}
+
 /// The part of `amounts` in the dimensions of `limit`.
 pub(crate) fn limited(amounts: &Resources, limit: &Resources) -> Resources {
     let counts = |(name, amount): &(&String, &u64)| **amount > 0 && limit.0.contains_key(*name);

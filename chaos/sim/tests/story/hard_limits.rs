@@ -6,7 +6,7 @@ use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::resources::CPU_MILLIS;
-use rialto_protocol::model::{AppSpec, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Pace, RolloutPolicy, Sequence, ServiceSpec};
 use rialto_protocol::rights::{Operation, RightsRequest};
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::InjectedBug;
@@ -76,14 +76,18 @@ fn placement_continues_without_a_quorum_until_the_chunks_run_out() {
     cluster.run(2_000);
     cluster.at = cluster.by_machine("web").iter().position(|tasks| *tasks == 1).unwrap();
     let (at, others) = (cluster.at, [1, 2].map(|step| (cluster.at + step) % 3));
+    let accounts = cluster.world.request_rights(at, &RightsRequest::new("default", Operation::List)).unwrap().accounts;
+    let (_, rights) = accounts.iter().find(|(machine, _)| *machine == cluster.world.machines[at].id).unwrap();
+    let covered = (rights.get(CPU_MILLIS) / 100) as usize;
+    assert!((4..=5).contains(&covered), "a chunk, perhaps in addition to the first task: {covered}");
     others.into_iter().for_each(|other| cluster.world.crash(other, true));
     // The rights outlast a restart of the daemon.
     cluster.world.crash(at, false);
     cluster.world.start(at);
     cluster.scale("web", 20);
-    cluster.wait("the spare rights are spent", 60_000, |cluster| cluster.running("web") == 4);
+    cluster.wait("the spare rights are spent", 60_000, |cluster| cluster.running("web") == covered);
     cluster.run(20_000);
-    assert_eq!(cluster.running("web"), 4);
+    assert_eq!(cluster.running("web"), covered);
     let expected = "needs 0.1 cores under the hard limit of 2.4 cores, and has spare rights to 0 cores; more rights need \
                     a quorum of the lock group";
     assert_eq!(reasons(&cluster, "web", "no-quorum"), [expected]);
@@ -136,15 +140,26 @@ fn one_task_can_use_the_whole_limit_among_many_machines_and_be_replaced() {
     assert!(held(&mut cluster) > 500, "the bidders hold spare rights");
     let remove = Request::Remove { change: ChangeId([200; 16]), author: "test".into(), app: "small".into() };
     cluster.ask(remove);
-    for (number, version) in [(201, "1"), (202, "2")] {
-        let environment = [("VERSION".to_string(), version.to_string())].into();
-        let services = [("main".to_string(), ServiceSpec { environment, ..service(1, 1_000) })].into();
+    for (number, order) in [(201, Sequence::StopFirst), (202, Sequence::StopFirst), (203, Sequence::StartFirst)] {
+        let version = number.to_string();
+        let rollout = RolloutPolicy { update: Some(Pace { order, ..Pace::default() }), ..RolloutPolicy::default() };
+        let environment = [("VERSION".to_string(), version.clone())].into();
+        let services = [("main".to_string(), ServiceSpec { environment, rollout, ..service(1, 1_000) })].into();
         let (change, spec) = (ChangeId([number; 16]), AppSpec { services, single_run: false });
         cluster.ask(Request::Deploy { change, author: "test".into(), app: "large".into(), spec });
-        cluster.wait("the large task", 15_000, |cluster| {
+        cluster.wait("the large task", 60_000, |cluster| {
             let mut running = (0..12).flat_map(|machine| cluster.containers(machine, "large"));
             running.any(|container| container.spec.environment["VERSION"] == version)
         });
         assert_eq!(cluster.all(), [("large".to_string(), 1)].into());
     }
+
+    // A machine that shuts down returns its rights first.
+    let at = cluster.by_machine("large").iter().position(|tasks| *tasks == 1).unwrap();
+    cluster.world.call(at, Request::ShutDown).unwrap().unwrap();
+    cluster.wait("the task has ended", 15_000, |cluster| cluster.world.machines[at].executor.live.is_empty());
+    cluster.run(20);
+    cluster.wait("the rights are returned", 2_000, |cluster| !cluster.view(at).is_settling_rights());
+    cluster.world.crash(at, true);
+    cluster.wait("the task is replaced", 15_000, |cluster| cluster.running("large") == 1);
 }

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::rights::{RightsRequest, RightsResponse};
 
 use crate::api::Shared;
 use crate::api::http::error::Problem;
@@ -19,6 +20,11 @@ use crate::api::http::principal::Identity;
 pub trait Voters: Send + Sync + 'static {
     /// Returns the voters that can be found, which may be none.
     fn find(&self) -> BoxFuture<'_, Vec<PeerId>>;
+
+    /// Sends a request about the rights under a hard limit to a voter. An error is a message for users.
+    fn rights(&self, _request: RightsRequest) -> BoxFuture<'_, Result<RightsResponse, String>> {
+        Box::pin(async { Err("no voter is known".into()) })
+    }
 }
 
 /// Middleware that serves a request locally on a voter, and otherwise forwards it to one.

@@ -24,6 +24,9 @@ use crate::handle::Handle;
 const BACK_WITHIN_MS: u64 = 60_000;
 /// Timeout for making a shutdown announcement durable.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for returning the rights under hard limits, and the interval at which that is checked.
+const RIGHTS_TIMEOUT: Duration = Duration::from_secs(2);
+const RIGHTS_POLL: Duration = Duration::from_millis(20);
 /// Time that a task gets to exit after its grace period.
 const KILL_MAX: Duration = Duration::from_secs(5);
 /// Grace period for orphaned tasks, whose service is unknown. It equals the default for services.
@@ -52,6 +55,7 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
         if live.is_empty() {
             // Repeating the request changes nothing. Its reply arrives when all claims are durable.
             let _ = timeout(SHUTDOWN_TIMEOUT, handle.request(Request::ShutDown)).await;
+            let _ = timeout(RIGHTS_TIMEOUT, rights_returned(handle)).await;
             return;
         }
         let longest = live.into_iter().max().unwrap_or_default();
@@ -68,6 +72,13 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
                 return;
             }
         }
+    }
+}
+
+/// Waits until the lock group has this machine's rights back, so that other machines can replace its tasks.
+async fn rights_returned(handle: &Handle) {
+    while handle.read(|brain, now| brain.view(now).is_settling_rights()).await == Some(true) {
+        tokio::time::sleep(RIGHTS_POLL).await;
     }
 }
 

@@ -14,6 +14,7 @@ use rialto_locks::{KeySpace, RequestError, node_id};
 use rialto_locks_service::{Group, LogError, Settings, Transport, start};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
+use rialto_protocol::rights::{RightsRequest, RightsResponse};
 use rialto_protocol::wire::PROTOCOL_SAFETY;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -375,6 +376,10 @@ impl Locks {
 pub struct VoterFinder(pub Option<Locks>);
 
 impl Voters for VoterFinder {
+    fn rights(&self, request: RightsRequest) -> BoxFuture<'_, Result<RightsResponse, String>> {
+        Box::pin(async move { self.0.as_ref().ok_or("this peer's replica has failed")?.rights_request(request).await })
+    }
+
     fn find(&self) -> BoxFuture<'_, Vec<PeerId>> {
         Box::pin(async move {
             match &self.0 {

@@ -74,6 +74,7 @@ const EXPECTED: &str = "
     POST   /v1/machines/unfreeze              cluster
     DELETE /v1/machines/{machine}             cluster
     POST   /v1/machines/{machine}/confirm     cluster  peer
+    POST   /v1/machines/{machine}/declare-off cluster
     POST   /v1/machines/{machine}/drain       cluster  peer
     POST   /v1/machines/{machine}/undrain     cluster  peer
     GET    /v1/namespaces                     user
@@ -81,6 +82,7 @@ const EXPECTED: &str = "
     GET    /v1/namespaces/{name}              user
     PATCH  /v1/namespaces/{name}              cluster
     DELETE /v1/namespaces/{name}              cluster
+    GET    /v1/namespaces/{name}/rights       cluster
     GET    /v1/pulls                          viewer   peer
     GET    /v1/rebalance                      cluster
     POST   /v1/rebalance                      cluster

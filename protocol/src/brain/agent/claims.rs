@@ -470,7 +470,8 @@ mod tests {
             let BidResponse::Bid(bid) = brain.compute_bid(me, &Arc::new(solicit), 0) else { panic!("no bid") };
             let container = Container { privileged, ..Container::default() };
             let slots = vec![Slot::default()];
-            let award = Award { auction: bid.auction, bid: bid.bid, slots, container, ..Award::default() };
+            let award =
+                Award { auction: bid.auction, bid: bid.bid, app: app("shop"), slots, container, ..Award::default() };
             brain.awarded(me, &Arc::new(award));
             assert_eq!(brain.agent.bidder.claims.len(), claims, "privileged: {privileged}");
         }

@@ -85,6 +85,9 @@ impl Brain {
             _ => None,
         };
         self.update_availability(machine.draining);
+        if machine.draining {
+            self.return_spare_rights();
+        }
     }
 
     pub(super) fn update_availability(&mut self, draining: bool) {

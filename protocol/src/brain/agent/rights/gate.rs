@@ -92,7 +92,7 @@ impl Brain {
         match first_short {
             None => response,
             Some((0, shortfall)) => {
-                self.released(&Release { auction: bid.auction, bid: bid.bid });
+                self.agent.bidder.withdraw(&bid.bid);
                 BidResponse::Decline(Decline { auction: solicit.auction, reason: DeclineReason::Rights(shortfall) })
             }
             Some((count, _)) => BidResponse::Bid(Bid { count, ..bid.clone() }),
@@ -107,6 +107,11 @@ impl Brain {
         reservation: &Reservation,
     ) -> bool {
         let namespace = &award.app.namespace;
+        if self.state.index().namespaces.get(namespace).is_none() {
+            // The namespace's record may be in transit, and may set a hard limit.
+            self.reject_award(steward, award);
+            return false;
+        }
         let Some(at) = self.situation(namespace) else { return true };
         let after = Usage::of(&self.agent.bidder, namespace).with(reservation, award.slots.len());
         let now = self.cx.now().ms;

@@ -131,7 +131,7 @@ impl Brain {
         let is_idle = machines > SMALL_CLUSTER_MAX
             && used.0.is_empty()
             && self.agent.rights.namespaces.get(namespace).is_some_and(is_old);
-        let is_recalled = is_idle || self.has_shortage(namespace);
+        let is_recalled = is_idle || self.drains() || self.has_shortage(namespace);
         Some(Situation { limit: quota.limit.clone(), used, machines, is_recalled })
     }
 
@@ -226,6 +226,19 @@ impl Brain {
         if self.situation(namespace).is_some_and(|at| state.holder.has_surplus(&at)) {
             self.settle_soon(namespace);
         }
+    }
+
+    /// Returns all spare rights, because this machine drains.
+    pub(super) fn return_spare_rights(&mut self) {
+        for namespace in self.agent.rights.namespaces.keys().cloned().collect::<Vec<_>>() {
+            self.settle_soon(&namespace);
+        }
+    }
+
+    /// Whether a request is in flight or about to be sent, in a namespace whose last request succeeded.
+    pub(crate) fn is_settling_rights(&self, now_ms: u64) -> bool {
+        let mut reachable = self.agent.rights.namespaces.values().filter(|state| state.failures == 0);
+        reachable.any(|state| state.in_flight.is_some() || state.due_ms <= now_ms + PAUSE_MS)
     }
 
     /// Takes over the stored rights that belong to this boot and data directory.
