@@ -45,8 +45,10 @@ impl Brain {
     }
 
     fn tls_listener(&self, peer: &PeerId) -> Option<TlsListener> {
-        let stored = self.state.ledger().get(peer, &RecordKey { kind: Kind::TLS_LISTENER, id: "".into() })?;
-        decode(stored.record.value.as_deref()?).ok()
+        let key = RecordKey { kind: Kind::TLS_LISTENER, id: "".into() };
+        // A restarted peer serves before it may write.
+        let unwritten = self.cx.writer().unwritten(&key).filter(|_| *peer == self.cx.me());
+        decode(unwritten.or_else(|| self.applied_record(peer, &key))?.1).ok()
     }
 
     /// The listeners of all members, each with whether its machine is up.
@@ -107,6 +109,15 @@ mod tests {
     fn admit(brain: &mut Brain, peer: PeerId) {
         let (me, cluster) = (brain.me(), brain.config().cluster);
         brain.index_mut().admission(me, Admission { peer, cluster, invitation: None, nonce: None, at: 1 });
+    }
+
+    #[test]
+    fn a_listener_counts_before_its_record_is_durable() {
+        let (mut brain, listener) = (founder(), TlsListener::new(vec!["10.0.0.1:7443".into()], false));
+        let me = brain.me();
+        admit(&mut brain, me);
+        brain.advertise_tls(1, Some(listener.clone())).unwrap();
+        assert_eq!(brain.tls_listeners().collect::<Vec<_>>(), [(me, true, listener)]);
     }
 
     #[test]
