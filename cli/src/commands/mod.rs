@@ -126,8 +126,10 @@ async fn dispatch(client: Client, out: Output, command: CliCommand) -> Result<Ex
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,
         CliCommand::Foresee(foresee) => foresee::foresee(&client, out, foresee).await?,
         CliCommand::Rebalance(rebalance) => rebalance::rebalance(&client, out, rebalance).await?,
-        CliCommand::Lock(lock) => return lock::lock(&client, lock).await,
-        CliCommand::Elect(elect) => return elect::elect(&client, out, elect).await,
+        CliCommand::Lock(lock) => return token::explain_closed(&client, lock::lock(&client, lock).await).await,
+        CliCommand::Elect(elect) => {
+            return token::explain_closed(&client, elect::elect(&client, out, elect).await).await;
+        }
         CliCommand::Locks(locks) => locks::locks(&client, out, locks).await?,
         CliCommand::Status(status) => status::status(&client, out, &status).await?,
         CliCommand::Machine(machine) => machine::machine(&client, out, machine).await?,

@@ -75,14 +75,15 @@ pub async fn whoami(client: &Client, out: Output) -> Result<(), Failure> {
     })
 }
 
-/// Replaces the failure of a session with the reason why the peer closed it, if the token is no longer valid. The
-/// peer relays a session's bytes without parsing them, so it cannot send that reason itself.
-pub async fn explain_closed<T>(client: &Client, result: Result<T, Failure>) -> Result<T, Failure> {
-    if result.as_ref().is_err_and(|failure| failure.exit == Exit::Failed)
-        && let Ok(Err(error)) = tokio::time::timeout(PROBE_TIMEOUT, client.whoami()).await
-        && error.code() == Some(ErrorCode::Unauthorized)
+/// Adds the reason to the failure of a session or a lock, if the token is no longer valid. The peer relays a session's
+/// bytes without parsing them, so it cannot send that reason itself.
+pub async fn explain_closed<T>(client: &Client, mut result: Result<T, Failure>) -> Result<T, Failure> {
+    if let Err(failure) = &mut result
+        && matches!(failure.exit, Exit::Failed | Exit::Own)
+        && let Ok(Err(Error::Refused(error))) = tokio::time::timeout(PROBE_TIMEOUT, client.whoami()).await
+        && error.code == ErrorCode::Unauthorized
     {
-        return Err(error.into());
+        (failure.message, failure.hint) = (format!("{}: {}", error.message, failure.message), error.hint);
     }
     result
 }

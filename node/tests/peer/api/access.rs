@@ -100,6 +100,7 @@ const EXPECTED: &str = "
     GET    /v1/tasks/{task}/copy              deployer peer
     GET    /v1/tasks/{task}/exec              deployer peer
     POST   /v1/tasks/{task}/restart           deployer peer
+    GET    /v1/tls                            anyone   peer
     GET    /v1/tokens                         admin
     POST   /v1/tokens                         admin
     DELETE /v1/tokens/{token}                 admin
@@ -208,7 +209,7 @@ async fn every_route_admits_exactly_the_expected_roles_on_every_transport() {
 }
 
 #[tokio::test]
-async fn every_route_admits_cluster_administrators_and_only_the_health_check_admits_strangers() {
+async fn every_route_admits_cluster_administrators_and_only_public_routes_admit_strangers() {
     let issuer = Issuer::found(&TestMesh::default(), 1, 4, &["other"]).await;
     let token = issuer.token(json!({"user": "grace", "cluster_admin": true})).await;
     for row in rows() {

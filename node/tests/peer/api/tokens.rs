@@ -114,7 +114,7 @@ async fn revocation_expiry_and_the_end_of_a_task_end_open_requests() {
     let admin = issuer.token(user("admin", &["default"])).await;
     let child = json_of(send(router, &admin, "POST", "/v1/tokens", user("deployer", &[])).await).await;
     let child = child["token"].as_str().unwrap();
-    let spec = json!({"services": {"web": {"image": "host", "command": ["forever"]}}});
+    let spec = json!({"services": {"web": {"image": "host", "command": ["forever"], "replicas": 1}}});
     let deployed = send(router, child, "PUT", "/v1/apps/shop", json!({"change": "0".repeat(32), "spec": spec})).await;
     assert_eq!(deployed.status(), 200);
     let stream = follow(child).await;
@@ -161,7 +161,7 @@ async fn another_peer_verifies_a_token_and_checks_a_forwarded_caller_again() {
 
     let from_peer = async || {
         let request =
-            forwarded(Request::get("/v1/stats"), &token, "default").extension(Transport::Mesh(PeerId([7; 32])));
+            forwarded(Request::get("/v1/stats?here"), &token, "default").extension(Transport::Mesh(PeerId([7; 32])));
         there.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status()
     };
     assert_eq!(from_peer().await, 200);
