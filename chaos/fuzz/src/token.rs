@@ -1,9 +1,10 @@
-//! Join tokens.
+//! Join tokens and users' tokens.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rialto_node::invitation::{Invitation, PREFIX, Secret};
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_protocol::model::token::{Grant, TOKEN_PREFIX};
 use rialto_protocol::wire;
 
 /// Parses the input as a token, and as the content of a token. The fuzzer could not guess the checksum.
@@ -14,7 +15,10 @@ pub fn check(bytes: &[u8]) -> bool {
     for invitation in &parsed {
         assert_eq!(Invitation::parse(&invitation.encode()).as_ref(), Ok(invitation));
     }
-    !parsed.is_empty()
+    // A peer parses a user's token before it can verify the signature.
+    let signed = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode([bytes, &[0; 64]].concat()));
+    let grant = Grant::from_text(&signed, |_, _, _| true);
+    !parsed.is_empty() || grant.is_some()
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

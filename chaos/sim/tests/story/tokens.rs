@@ -140,6 +140,17 @@ fn an_admin_delegates_no_more_than_it_has() {
 }
 
 #[test]
+fn a_namespace_at_its_limit_of_tokens_blocks_no_other() {
+    let mut cluster = TestCluster::new(7, 1);
+    cluster.set_quota("a", Quota::default());
+    let admin = create(&mut cluster, 0, operator(), body(Role::Admin, &["a", "default"], 600)).unwrap();
+    let mut delegate = |by, namespace| create(&mut cluster, 0, by, body(Role::Viewer, &[namespace], 1));
+    (0..1_000).for_each(|_| drop(delegate(holder(&admin), "a").unwrap()));
+    assert!(delegate(holder(&admin), "a").unwrap_err().contains("limit of 1000 tokens"));
+    assert!(delegate(holder(&admin), "default").is_ok() && delegate(operator(), "a").is_ok());
+}
+
+#[test]
 fn a_token_does_not_reach_a_new_namespace_of_the_same_name() {
     let mut cluster = TestCluster::new(5, 1);
     ["a", "b"].into_iter().for_each(|name| cluster.set_quota(name, Quota::default()));

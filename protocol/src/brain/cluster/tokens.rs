@@ -27,9 +27,9 @@ const TTL_SECONDS_MAX: u64 = 3_650 * 86_400;
 const NAMESPACES_MAX: usize = 32;
 /// Maximum length of the chain of tokens through which a token was created.
 const ANCESTORS_MAX: usize = 8;
-/// Maximum number of unexpired tokens that the admins of one namespace create, including revoked ones.
+/// Maximum number of retained tokens that the admins of one namespace have created, including revoked ones.
 const DELEGATED_MAX: usize = 1_000;
-/// Maximum number of unexpired tokens that one peer signs for cluster administrators, including revoked ones.
+/// Maximum number of retained tokens that one peer has signed for cluster administrators, including revoked ones.
 const SIGNED_MAX: usize = 10_000;
 /// How long records outlive their token, in ms. A peer whose clock is less far behind never accepts a revoked token.
 const RETENTION_MS: u64 = 3_600_000;
@@ -135,9 +135,10 @@ impl Brain {
 
     /// Keeps the admins of a namespace from filling the ledger with tokens and revocations.
     fn require_token_capacity(&self, new: &TokenRecord) -> Result<(), RequestError> {
+        let horizon = new.created.saturating_sub(RETENTION_MS);
         let held = || {
             let all = self.state.index().tokens.issued.iter().map(|(_, _, record)| record);
-            all.filter(|record| record.delegated == new.delegated && new.created < record.grant.expires)
+            all.filter(|record| record.delegated == new.delegated && horizon < record.grant.expires)
         };
         if !new.delegated {
             return match held().filter(|record| record.grant.issuer == new.grant.issuer).count() < SIGNED_MAX {
@@ -149,8 +150,8 @@ impl Brain {
             |name, incarnation| held().filter(|one| one.grant.namespaces.get(name) == Some(incarnation)).count();
         match new.grant.namespaces.iter().find(|(name, incarnation)| count(*name, *incarnation) >= DELEGATED_MAX) {
             Some((name, _)) => denied(format!(
-                "the admins of namespace {name} have created their limit of {DELEGATED_MAX} tokens; wait until one \
-                 expires, or ask a cluster administrator"
+                "the admins of namespace {name} have created their limit of {DELEGATED_MAX} tokens; a token counts \
+                 until an hour after it expires; wait, or ask a cluster administrator"
             )),
             None => Ok(()),
         }

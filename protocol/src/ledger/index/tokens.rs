@@ -36,3 +36,34 @@ pub(crate) struct Tokens {
     pub issued: ByOwner<TokenId, TokenRecord>,
     pub revoked: Arc<ByOwner<TokenId, TokenRevocation>>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::codec::encode;
+    use crate::base::ids::{ClusterId, PeerId};
+    use crate::model::access::Role;
+
+    #[test]
+    fn the_formats_are_pinned() {
+        let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let grant = Grant {
+            id: TokenId([1; 16]),
+            cluster: ClusterId([2; 16]),
+            issuer: PeerId([3; 32]),
+            user: "ada".into(),
+            role: Role::Admin,
+            namespaces: [].into(),
+            cluster_admin: true,
+            expires: 5,
+            ancestors: Vec::new(),
+        };
+        let pinned = "\
+            a4656772616e74a7626964500101010101010101010101010101010167636c75737465725002020202020202020202020202\
+            0202026669737375657258200303030303030303030303030303030303030303030303030303030303030303647573657263\
+            61646164726f6c656561646d696e6d636c75737465725f61646d696ef56765787069726573056763726561746f7264726f6f\
+            746964656c656761746564f4676372656174656404";
+        assert_eq!(hex(encode(&TokenRecord { grant, creator: "root".into(), delegated: false, created: 4 })), pinned);
+        assert_eq!(hex(encode(&TokenRevocation { expires: 5 })), "a1676578706972657305");
+    }
+}
