@@ -90,8 +90,8 @@ fn a_namespace_uses_only_what_its_policy_and_its_own_images_allow() {
     first.done(&["namespace", "set", "team", "--default-limits", "memory=16m"]).unwrap();
     let on = |machine: &str| format!("deploy: {{placement: {{constraints: ['node.hostname == {machine}']}}}}");
     let command = "command: [sh, -c, 'test -f /marker && tail /dev/zero']";
-    assert_eq!(deploy(&lab, &format!("image: own, {command}, {}", on("m2"))).code, 0);
-    shows(first, &["ps", "--all"], "\"oom_killed\": true");
+    assert_eq!(deploy(&lab, &format!("image: own, restart: no, {command}, {}", on("m2"))).code, 0);
+    shows(first, &["ps", "--all"], "\"oom_killed\":true");
 
     // A machine without a task network takes none of the namespace's tasks.
     in_team(first, &["rm", "shop"]).ok().unwrap();
