@@ -84,7 +84,10 @@ fn tasks_and_users_reach_only_the_lock_store_of_their_namespace() {
     stdout_of(|| other.cli(&["namespace", "rm", "red"]).unwrap());
     let deleted = || if voter.log().contains("deleted the lock store") { Ok(()) } else { Err(voter.last_words(5)) };
     until("the deletion of the keys", TIMEOUT, deleted).unwrap();
-    assert_ne!(rialto(voter, "red", &["lock", "job", "--", "true"]).code, 0);
+    for command in [&["lock", "job", "--", "true"][..], &["elect", "job", "--observe"]] {
+        let refused = rialto(voter, "red", command);
+        assert!(refused.code != 0 && refused.stderr.contains("namespace red"), "{refused:?}");
+    }
     voter.done(&["namespace", "create", "red"]).unwrap();
     let keys = |namespace| voter.json::<Locks>(&["--namespace", namespace, "locks", "status"]).unwrap().keys;
     assert_eq!(["red", "blue", "default"].map(keys), [0, 2, 1]);

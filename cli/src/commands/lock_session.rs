@@ -192,8 +192,10 @@ async fn once(client: &Client, request: &LockRequest<'_>, left: Option<Duration>
 /// Returns whether an error may be transient.
 fn is_transient(error: &Error) -> bool {
     match error {
+        // A new attempt replaces an expired session, but not a missing namespace.
+        Error::Refused(body) if body.code == ErrorCode::NotFound => body.place.as_deref() != Some("namespace"),
         Error::Refused(body) => {
-            matches!(body.code, ErrorCode::Busy | ErrorCode::Unreachable | ErrorCode::NotFound | ErrorCode::Internal)
+            matches!(body.code, ErrorCode::Busy | ErrorCode::Unreachable | ErrorCode::Internal)
         }
         Error::BrokeOff { .. } | Error::Silent { .. } => true,
         Error::NoPeer(tried) => tried.iter().all(|tried| !tried.forbidden),

@@ -56,7 +56,7 @@ pub async fn group(api: &Shared) -> Result<Group, Problem> {
     let group = api.locks.as_ref().ok_or_else(no_group)?;
     let namespace = &api.caller.scope.namespace;
     let space = key_space_of(&api.handle, namespace).await;
-    let space = space.ok_or_else(|| Problem::not_found(format!("namespace {namespace}")))?;
+    let space = space.ok_or_else(|| Problem::not_found(format!("namespace {namespace}")).at("namespace"))?;
     group.in_key_space(space).await.map(Group::for_client).map_err(lock_problem)
 }
 
