@@ -37,7 +37,8 @@ services:
 /// `refused` or `unreachable`.
 const PROBE: &str = r#"for $to (@ARGV) {
     next if fork;
-    $s = IO::Socket::IP->new(PeerAddr => $to, Timeout => 0.7);
+    $to =~ /^\[?(.*?)]?:(\d+)$/;
+    $s = IO::Socket::IP->new(PeerHost => "$1", PeerPort => "$2", Timeout => 0.7);
     $result = $s ? "open" : $!{ECONNREFUSED} ? "refused" : "unreachable";
     $result = $text if $s && IO::Select->new($s)->can_read(0.5) && sysread($s, $text, 99);
     print "$to=$result\n";
@@ -121,6 +122,12 @@ fn address(task: &TaskRow) -> Ipv4Addr {
 fn mac(task: &TaskRow) -> String {
     let [a, b, c, d] = address(task).octets();
     format!("02:52:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+}
+
+/// Port 8080 at the IPv6 address that the kernel derives from the task's MAC address.
+fn link_local(task: &TaskRow) -> String {
+    let [a, b, c, d] = address(task).octets();
+    format!("[fe80::52:{a:x}ff:fe{b:02x}:{c:x}{d:02x}%eth0]:8080")
 }
 
 fn shell(machine: &Machine, command: &str) -> String {
@@ -257,6 +264,11 @@ fn tasks_reach_only_their_namespace(own: &Shop<'_>, others: [&Shop<'_>; 2], serv
         cases.extend([(format!("web{name}:8080"), web.as_str()), (format!("db{name}:8080"), db.as_str())]);
     }
     cases.extend([("tasks.web:8080".into(), web.as_str()), ("1.db:8080".into(), db.as_str())]);
+    cases.push(if service == "web" {
+        (link_local(&own.web), web.as_str())
+    } else {
+        (link_local(&own.db), db.as_str())
+    });
     // An unused service address refuses connections, and so must those of other namespaces.
     cases.push(("10.216.0.1:8080".into(), "refused"));
     for other in others {
@@ -264,8 +276,7 @@ fn tasks_reach_only_their_namespace(own: &Shop<'_>, others: [&Shop<'_>; 2], serv
             let name = format!("{}.shop.{}.ns", task.service, other.namespace);
             cases.push((format!("{}:8080", service_address(lab, &name)), "refused"));
             cases.push((format!("{}:8080", address(task)), UNREACHABLE));
-            let [a, b, c, d] = address(task).octets();
-            cases.push((format!("[fe80::52:{a:x}ff:fe{b:02x}:{c:x}{d:02x}%eth0]:8080"), UNREACHABLE));
+            cases.push((link_local(task), UNREACHABLE));
         }
     }
     own.expect(service, &cases);
