@@ -118,6 +118,13 @@ fn constraints_are_read() {
 }
 
 #[test]
+fn a_workload_identity_is_read_and_restarts_the_tasks() {
+    let (viewer, admin) = (service("x-rialto: {api: viewer}"), service("x-rialto: {api: admin}"));
+    assert_eq!([viewer.api, admin.api].map(|role| role.unwrap().name()), ["viewer", "admin"]);
+    assert_ne!(viewer.revision(), admin.revision());
+}
+
+#[test]
 fn placement_and_priority_keys_are_read() {
     let web = service(
         "deploy: {placement: {preferences: [{spread: node.labels.zone}, {spread: node.labels.rack}], max_replicas_per_node: 2}}\nx-rialto: {priority: -5, disk: 20g, gang: true, apart_from: [db, bank/db], on_heal: keep_replacement, lost_after: 500ms, stop_when_isolated: 10m}",
