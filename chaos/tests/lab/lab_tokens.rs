@@ -52,7 +52,7 @@ fn a_token_works_at_every_peer_until_it_is_revoked_or_its_signer_is_removed() {
             clients.push(open(machine, &["logs", "-f", "job"]));
             clients.push(open(machine, &["events", "-f"]));
             clients.push(open(machine, &["exec", "job", "sh", "-c", "echo entered > /proc/1/fd/1; sleep 600"]));
-            clients.push(open(machine, &["lock", "turn", "--", "sleep", "600"]));
+            clients.push(open(machine, &["lock", "--ttl", "8s", "turn", "--", "sleep", "600"]));
         }
         wait_for("both sessions are open", first, &["logs", "job"], |text| text.matches("entered").count() == 2);
         wait_for("the lock is held", first, &["locks", "ls"], |text| text.contains("turn"));
