@@ -44,7 +44,7 @@ impl World {
         self.leader_for(machine).map(|_| self.transact(request))
     }
 
-    fn transact(&mut self, request: &RightsRequest) -> RightsResponse {
+    pub(crate) fn transact(&mut self, request: &RightsRequest) -> RightsResponse {
         let book = self.locks.rights.entry(request.namespace.clone()).or_default();
         let response = book.apply(&request.operation);
         self.promises.hard_limits.observe(&request.namespace, &book.pool);

@@ -19,7 +19,17 @@ impl View<'_> {
         if let Some(current) = self.namespace(namespace).filter(|current| current.quota.hard) {
             added.0.retain(|name, _| !current.quota.limit.0.contains_key(name));
         }
-        let uses: Vec<_> = self.use_by_machine(namespace, &added).into_iter().collect();
+        self.requests_counting(namespace, limit, &added)
+    }
+
+    /// The requests that put a namespace's current hard limit into an empty lock group, for a simulation.
+    pub fn hard_limit_replay(&self, namespace: &str) -> Vec<RightsRequest> {
+        let limit = self.namespace(namespace).filter(|one| one.quota.hard).map(|one| &one.quota.limit);
+        limit.map(|limit| self.requests_counting(namespace, limit, limit)).unwrap_or_default()
+    }
+
+    fn requests_counting(&self, namespace: &str, limit: &Resources, added: &Resources) -> Vec<RightsRequest> {
+        let uses: Vec<_> = self.use_by_machine(namespace, added).into_iter().collect();
         let counts = uses.chunks(ACCOUNTS_MAX).map(|batch| Operation::Count(batch.to_vec()));
         let operations = counts.chain([Operation::Limit(limit.clone())]);
         operations.map(|operation| RightsRequest::new(namespace, operation)).collect()

@@ -72,6 +72,7 @@ impl Simulation {
         let first = members.first().copied();
         members.iter().for_each(|at| world.start_like(*at, first.filter(|first| first != at)));
         miss_voters(&mut world, members.len());
+        restore_hard_limits(&mut world);
         let initial = read_view(&world, Placement::of).unwrap_or_default();
         let deployed = what_if.deploy.iter().flat_map(|(_, spec)| spec.services.values());
         let tasks = initial.wanted + deployed.map(|service| service.replicas as usize).sum::<usize>();
@@ -281,6 +282,14 @@ impl Simulation {
             None => Ok(()),
         }
     }
+}
+
+/// Gives the simulated lock group the hard limits, which a snapshot has only in its namespace records.
+fn restore_hard_limits(world: &mut World) {
+    let requests = read_view(world, |view| {
+        view.namespaces().flat_map(|namespace| view.hard_limit_replay(&namespace.name)).collect::<Vec<_>>()
+    });
+    requests.unwrap_or_default().iter().for_each(|request| drop(world.transact(request)));
 }
 
 /// Models the lock group's missing votes. The group has five voters, or three in a smaller cluster. A machine that is

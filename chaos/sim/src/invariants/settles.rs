@@ -70,10 +70,14 @@ pub fn reader(world: &World) -> Option<View<'_>> {
     honest(world).next().and_then(|at| look(world, at))
 }
 
-/// Returns the desired apps in the view of the first honest member.
+/// Returns the desired apps of all namespaces in the view of the first honest member.
 pub fn wanted_apps(world: &World) -> Option<BTreeSet<AppId>> {
     let view = reader(world)?;
-    Some(wanted(&view).iter().map(app_id).collect())
+    let apps = view.namespaces().flat_map(|namespace| {
+        let apps = view.in_namespace(&namespace.name).apps();
+        apps.into_iter().map(|app| AppId { namespace: namespace.name.clone(), ..app_id(&app) })
+    });
+    Some(apps.collect())
 }
 
 /// Returns a machine's view, if its daemon is running.

@@ -116,7 +116,7 @@ fn finite_tasks_converge(machines: usize) {
 
 #[test]
 fn finite_tasks_get_their_dominant_shares() {
-    finite_tasks_converge(8);
+    finite_tasks_converge(12);
 }
 
 #[test]

@@ -206,9 +206,13 @@ fn work_that_cannot_be_preempted_never_borrows() {
 
 #[test]
 fn a_forecast_follows_quotas_and_names_the_namespaces() {
+    [false, true].into_iter().for_each(forecast_reclaims);
+}
+
+fn forecast_reclaims(hard: bool) {
     let mut cluster = borrowed(8, service(12, 1_000));
     let mut quota = guarantee(4_000);
-    quota.limit = quota.guaranteed.clone();
+    (quota.limit, quota.hard) = (quota.guaranteed.clone(), hard);
     cluster.set_quota("team", quota);
     let spec =
         rialto_protocol::model::AppSpec { services: [("web".into(), service(5, 1_000))].into(), single_run: false };

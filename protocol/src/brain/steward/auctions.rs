@@ -470,13 +470,15 @@ impl Brain {
         let ms = self.cx.now().ms;
         let chance = self.cx.draw();
         let before = self.steward.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(service));
+        // A service that got part of the room under its limit keeps its claim to the rest.
+        let hold = before.filter(|_| progressed).and_then(|before| before.hold);
         let tries = before.filter(|_| !progressed).map_or(0, |before| before.tries + 1);
         let most_ms = 250u64.saturating_mul(1 << tries.min(8)).min(RETRY_MAX_MS);
         let most_ms = most_ms.min(self.backoff_cap_ms(app, service, tries));
         let Some(stewarded) = self.steward.stewarded.get_mut(app) else { return };
         // Add jitter. Two stewards that retry in step could block each other's capacity forever.
         let again_ms = if progressed { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
-        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons, hold: None });
+        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons, hold });
         self.steward.timers.schedule(app, again_ms);
         self.steward.waits(app);
     }
@@ -497,6 +499,7 @@ impl Brain {
         let (Some(waiting), Some(spec), Some(service_spec)) = (waiting, &spec, service_spec) else {
             return self.cx.send(from, release);
         };
+        let rank = waiting.rank;
         // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
         // little and a retry solicits every machine.
         waiting.again_ms = if service_spec.gang { waiting.soon(now) } else { now };
@@ -514,7 +517,7 @@ impl Brain {
             let mut slots = self.plan(&app, spec, &service).missing;
             // The room of a task that has just stopped belongs to its prepared replacement.
             let is_replacing = |slot: &Slot| self.prepared_on(&app, &service, revision, &slot.slot).is_some();
-            let allowance = self.allowance(&app, &service, service_spec, None);
+            let allowance = self.allowance(&app, &service, service_spec, Some(rank));
             let most = allowance.map_or(u32::MAX, |one| if slots.iter().any(is_replacing) { 0 } else { one.copies });
             slots.truncate(bid.count.min(most) as usize);
             self.with_volumes(&app, spec, &service, &mut slots);
