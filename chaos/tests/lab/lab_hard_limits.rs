@@ -73,30 +73,27 @@ fn a_hard_limit_holds_without_a_quorum_and_after_a_death() {
     let chunk = || {
         let rights: NamespaceRights =
             lab.machine(0).json(&["namespace", "rights", "team"]).map_err(|error| error.to_string())?;
-        let own = rights.machines.iter().find(|row| row.machine == "m1" && row.held.get("cpu_millis") >= 100);
-        own.map(drop).ok_or(format!("{rights:?}"))
+        let with_chunk = rights.machines.iter().filter(|row| row.held.get("cpu_millis") >= 100);
+        if with_chunk.count() == 3 { Ok(()) } else { Err(format!("{rights:?}")) }
     };
-    until("m1 has rights to two tasks", TIMEOUT, chunk).unwrap();
+    until("every bidder has rights to two tasks", TIMEOUT, chunk).unwrap();
+    let refused = lab.machine(0).cli(&["machine", "declare-off", "m3"]).unwrap();
+    assert!(refused.stderr.contains("m3 is not down"), "{refused:?}");
 
     // Alone, the first machine spends its rights and no more.
     lab.isolate(0).unwrap();
+    lab.die(2).unwrap();
     lab.machine(0).sees(1, TIMEOUT).unwrap();
     lab.machine(0).done(&["--namespace", "team", "scale", "web=20"]).unwrap();
     wait_for_tasks(&lab, "the spare rights are spent", |tasks| tasks[0] >= 2);
     wait_for_output(&lab, &["--namespace", "team", "explain", "web"], "more rights need a quorum of the lock group");
     let refused = lab.machine(0).cli(&["namespace", "set", "team", "--limit", "cpus=0.3"]).unwrap();
     assert!(refused.code != 0 && refused.stderr.contains("setting a hard limit needs a quorum"), "{refused:?}");
-    lab.heal().unwrap();
-    wait_for_tasks(&lab, "the whole limit is used", |tasks| tasks.iter().sum::<usize>() == LIMIT);
 
-    // A dead machine keeps its rights until an operator frees them.
-    let tasks = processes(&lab);
-    let victim = if tasks[1] > tasks[2] { 1 } else { 2 };
-    let name = lab.machine(victim).name().to_owned();
-    let refused = lab.machine(0).cli(&["machine", "declare-off", &name]).unwrap();
-    assert!(refused.stderr.contains("is not down"), "{refused:?}");
-    lab.die(victim).unwrap();
+    // The dead machine keeps its rights until an operator frees them.
+    lab.heal().unwrap();
     wait_for_output(&lab, &["--namespace", "team", "explain", "web"], "machines hold rights to 0.6 cores");
-    wait_for_output(&lab, &["machine", "declare-off", &name], &format!("freed the rights of {name} in team"));
-    wait_for_tasks(&lab, "the tasks are replaced", |tasks| tasks[victim] == 0 && tasks.iter().sum::<usize>() == LIMIT);
+    assert!(processes(&lab).iter().sum::<usize>() <= LIMIT - 2);
+    wait_for_output(&lab, &["machine", "declare-off", "m3"], "freed the rights of m3 in team");
+    wait_for_tasks(&lab, "the whole limit is used", |tasks| tasks[0] + tasks[1] == LIMIT);
 }
