@@ -7,7 +7,7 @@ use crate::brain::context::Urgency;
 use crate::brain::steward::StewardedApp;
 use crate::brain::test_support::{app, founder, machine};
 use crate::ledger::Edit;
-use crate::market::auction::Outstanding;
+use crate::market::auction::{AWARD_RETRY_MS, Outstanding};
 use crate::membership::{Member, State};
 use crate::model::{AppSpec, Claim, Placement, Restart};
 use crate::placement::preemption::Cost;
