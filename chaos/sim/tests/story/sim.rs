@@ -13,7 +13,8 @@ use rialto_sim::{Outcome, Scenario, Settings, World, run};
 const BUG_SEEDS_MAX: u64 = 40;
 const BUG_SEED_FIRST: u64 = 127;
 /// The first seed for bugs that need a rare fault. Only one seed in seven can draw a clone.
-const RARE_BUG_SEED_FIRST: [(&str, u64); 3] = [("spend-undrawn", 129), ("lose-revocations", 133), ("keep-forks", 169)];
+const RARE_BUG_SEED_FIRST: [(&str, u64); 4] =
+    [("shrink-at-once", 132), ("spend-undrawn", 129), ("lose-revocations", 133), ("keep-forks", 169)];
 
 fn settings(seed: u64) -> Settings {
     Settings { seed, machines: 10, scenario: None, trace: false, plant: None }
