@@ -100,7 +100,7 @@ fn running_finished_and_pending_tasks_are_distinguished() {
     ] {
         let told = explained(&brain);
         assert_eq!((told.running, told.finished, told.waiting), counts, "{what}");
-        assert_eq!(brain.view(NOW).pending(), counts.2, "{what}");
+        assert_eq!(brain.view(NOW).pending(Reach::Cluster), counts.2, "{what}");
     }
 }
 
