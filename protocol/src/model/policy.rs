@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::app::ServiceSpec;
-use super::container::unallowed;
+use super::container::{Container, Seccomp, unallowed};
 use super::network::NetworkMode;
 use super::placement::{PRIORITY_MAX, TIME_MS_MAX};
 use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
@@ -68,6 +68,7 @@ impl Policy {
     /// The first thing that a service uses and the policy forbids, such as `image=host` or `port 80`.
     pub fn forbids(&self, service: &ServiceSpec) -> Option<Forbidden> {
         let mut asks = service.container.asks();
+        asks.extend(isolation_asks(&service.container));
         asks.extend((service.image == "host").then(|| HOST_IMAGE.into()));
         asks.extend((service.network_mode == NetworkMode::Host).then(|| HOST_NETWORK.into()));
         if let Some(ask) = unallowed(&asks, &self.allow) {
@@ -145,6 +146,17 @@ impl Forbidden {
     }
 }
 
+/// The permissions for options that every machine allows, but that weaken the isolation between namespaces.
+///
+/// A custom seccomp profile replaces the default one and can list every call. CPU limits and weights do not apply to
+/// real-time threads.
+fn isolation_asks(container: &Container) -> impl Iterator<Item = String> {
+    let is_real_time = container.cap_add.iter().any(|name| name == "SYS_NICE")
+        || container.ulimits.get("rtprio").is_some_and(|limit| limit.hard > 0);
+    let asks = [(container.seccomp != Seccomp::Default, "seccomp=unconfined"), (is_real_time, "cap=SYS_NICE")];
+    asks.into_iter().filter(|(is_needed, _)| *is_needed).map(|(_, ask)| ask.to_string())
+}
+
 fn permission_fault(permission: &str) -> Option<String> {
     const FIXED: [&str; 6] = ["*", "privileged", "seccomp=unconfined", HOST_IMAGE, HOST_NETWORK, MACHINE_ADDRESSES];
     let is_known = match permission.split_once('=') {
@@ -163,6 +175,7 @@ fn permission_fault(permission: &str) -> Option<String> {
 mod tests {
     use super::*;
     use crate::model::PortSpec;
+    use crate::model::container::Ulimit;
     use crate::model::volume::Bind;
 
     fn with(change: impl FnOnce(&mut ServiceSpec)) -> ServiceSpec {
@@ -175,6 +188,8 @@ mod tests {
     fn a_new_namespace_has_no_host_access() {
         let bind = Bind { host: "/srv".into(), path: "/srv".into(), ..Bind::default() };
         let port = |host| vec![PortSpec { host: Some(host), ..PortSpec::default() }];
+        let rtprio = |hard| [("rtprio".to_string(), Ulimit { soft: 0, hard })].into();
+        let profile = Seccomp::profile(r#"{"defaultAction": "SCMP_ACT_ERRNO"}"#.into()).unwrap();
         for (service, forbidden) in [
             (with(|_| {}), None),
             (with(|service| service.ports = port(8080)), None),
@@ -184,6 +199,10 @@ mod tests {
             (with(|service| service.container.privileged = true), Some("privileged")),
             (with(|service| service.container.cap_add = vec!["SYS_ADMIN".into()]), Some("cap=SYS_ADMIN")),
             (with(|service| service.container.mounts.binds = vec![bind]), Some("bind=/srv")),
+            (with(|service| service.container.seccomp = profile), Some("seccomp=unconfined")),
+            (with(|service| service.container.cap_add = vec!["SYS_NICE".into()]), Some("cap=SYS_NICE")),
+            (with(|service| service.container.ulimits = rtprio(1)), Some("cap=SYS_NICE")),
+            (with(|service| service.container.ulimits = rtprio(0)), None),
         ] {
             assert_eq!(Policy::default().forbids(&service).map(|what| what.to_string()).as_deref(), forbidden);
             assert_eq!(Policy::unrestricted().forbids(&service), None);
