@@ -41,11 +41,16 @@ impl Namespace {
 
     /// Returns an error message if the policy forbids a service.
     pub(crate) fn refusal(&self, name: &str, service: &ServiceSpec) -> Option<String> {
+        self.objection(service).map(|objection| format!("service {name} {objection}"))
+    }
+
+    /// Like [`Namespace::refusal`], but without the subject of the sentence.
+    pub(crate) fn objection(&self, service: &ServiceSpec) -> Option<String> {
         let forbidden = self.policy.forbids(service)?;
         let (namespace, option) = (&self.name, forbidden.option());
         Some(format!(
-            "service {name} uses {forbidden}, which namespace {namespace} does not allow; a cluster administrator can \
-             allow it with `rialto namespace set {namespace} {option}`"
+            "uses {forbidden}, which namespace {namespace} does not allow; a cluster administrator can allow it with \
+             `rialto namespace set {namespace} {option}`"
         ))
     }
 

@@ -123,6 +123,8 @@ pub enum DeclineReason {
     Queued,
     /// The quota of the namespace does not allow the task, for this reason.
     Quota(String),
+    /// The policy of the namespace does not allow the task, or the namespace does not exist.
+    Policy(String),
     /// The namespace has a hard limit, and the machine lacks the rights.
     Rights(Shortfall),
     /// The machine has been isolated for longer than the service allows.
@@ -174,7 +176,7 @@ impl std::fmt::Display for DeclineReason {
             DeclineReason::Volume { volume, on: Some(machine) } => write!(f, "volume {volume} is on {machine}"),
             DeclineReason::Volume { volume, on: None } => write!(f, "there is no volume {volume}"),
             DeclineReason::Queued => f.write_str("capacity is reserved for tasks ahead in the queue"),
-            DeclineReason::Quota(reason) => f.write_str(reason),
+            DeclineReason::Quota(reason) | DeclineReason::Policy(reason) => f.write_str(reason),
             DeclineReason::Rights(Shortfall { dimension, held: Some(_), .. }) => write!(f, "hard limit: {dimension}"),
             DeclineReason::Rights(_) => f.write_str("hard limit: no spare rights, and no quorum of the lock group"),
             DeclineReason::Isolated => f.write_str("isolated from all other machines"),

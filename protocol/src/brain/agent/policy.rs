@@ -13,7 +13,7 @@ impl Brain {
     pub(in crate::brain) fn unfit_for_namespace(&self, app: &AppId, machine: &Machine) -> Option<DeclineReason> {
         let namespaces = &self.state.index().namespaces;
         let Some(namespace) = namespaces.get(&app.namespace) else {
-            return Some(DeclineReason::Forbidden(format!("tasks of the unknown namespace {}", app.namespace)));
+            return Some(DeclineReason::Policy(format!("namespace {} does not exist", app.namespace)));
         };
         let shares_network = machine.network.is_none() && machine.executor == Executor::Container;
         (!namespaces.is_single() && shares_network && !namespace.policy.allows(HOST_NETWORK)).then(|| {
@@ -24,8 +24,8 @@ impl Brain {
     /// The reason why a service may start no new task. Its namespace's policy has changed since the deploy.
     pub(in crate::brain) fn forbidden_by_policy(&self, app: &AppId, service: &ServiceSpec) -> Option<DeclineReason> {
         let namespaces = &self.state.index().namespaces;
-        let forbidden = namespaces.get(&app.namespace).filter(|_| !namespaces.is_single())?.policy.forbids(service)?;
-        Some(DeclineReason::Forbidden(format!("{forbidden} in namespace {}", app.namespace)))
+        let namespace = namespaces.get(&app.namespace).filter(|_| !namespaces.is_single())?;
+        namespace.objection(service).map(|objection| DeclineReason::Policy(format!("the service {objection}")))
     }
 
     /// The limits that the kernel enforces on a service's tasks.

@@ -198,6 +198,7 @@ fn declined(reason: DeclineReason) -> Why {
             let text = format!("does not allow {ask}; add it to 'allow' in the machine's rialtod.toml");
             say("forbidden", text)
         }
+        DeclineReason::Policy(text) => say("forbidden", text),
         DeclineReason::NoImage(_) => say("no-image", reason.to_string()),
         other => say("declined", other.to_string()),
     }
