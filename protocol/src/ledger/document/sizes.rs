@@ -64,8 +64,11 @@ pub(super) fn is_set_by(patch: &Patch) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use automerge::{ObjType, ROOT};
+    use serde_json::json;
+
     use crate::base::ids::AppId;
-    use crate::ledger::document::{Document, Edit, EditorId};
+    use crate::ledger::document::{Document, Edit, EditorId, to_json};
     use crate::model::autoscale::Autoscale;
     use crate::model::{AppSpec, ServiceSpec};
 
@@ -83,6 +86,14 @@ mod tests {
         let mut document = Document::new(AppId::default());
         document.edit(EditorId([9; 16]), &deploy("web:1", 3, Some(9))).unwrap();
         document
+    }
+
+    #[test]
+    fn the_stored_form_is_pinned() {
+        let stored = to_json(&deployed().take_open(), &ROOT, ObjType::Map);
+        assert_eq!(stored["cursors"], json!({"web/size": 3}));
+        assert_eq!(stored["services"]["web"]["replicas"], 1);
+        assert_eq!(stored["services"]["web"]["autoscale"], json!({"min": 2, "max": 9, "cpu_percent": 70}));
     }
 
     #[test]
