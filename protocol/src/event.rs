@@ -1,6 +1,5 @@
 //! Events: the inputs of a brain.
 
-use crate::api::TokenBody;
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, PeerId, TokenId, VolumeId};
 use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
@@ -10,7 +9,7 @@ use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
 use crate::model::secret::{Seal, Secret};
 use crate::model::tls::TlsListener;
-use crate::model::token::{Authority, Grant};
+use crate::model::token::{Authority, Grant, TokenBody};
 use crate::model::{AppSpec, Executor, Health, Range, Resources, RolloutCommand};
 use crate::rights::RightsResponse;
 use crate::wire::Message;

@@ -26,6 +26,36 @@ const USER_BYTES_MAX: usize = 64;
 /// The authors that Rialto itself records in history and events.
 const SYSTEM_AUTHORS: [&str; 6] = [STEWARD, "token", "anonymous", "autoscaler", "rialto", "system"];
 
+/// Describes a token to create. It is the body of `POST /v1/tokens`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TokenBody {
+    pub user: String,
+    /// Required unless `cluster_admin` is set.
+    #[serde(default)]
+    pub role: Option<Role>,
+    /// The default is the namespace of the request.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
+    #[serde(default)]
+    pub cluster_admin: bool,
+    /// The default is 30 days.
+    #[serde(default)]
+    pub ttl_seconds: Option<u64>,
+}
+
+impl TokenBody {
+    /// Describes a token with a role in some namespaces.
+    pub fn new(user: impl Into<String>, role: Role, namespaces: Vec<String>) -> Self {
+        Self { user: user.into(), role: Some(role), namespaces, cluster_admin: false, ttl_seconds: None }
+    }
+
+    /// Describes the token of a cluster administrator.
+    pub fn cluster_admin(user: impl Into<String>) -> Self {
+        Self { cluster_admin: true, ..Self::new(user, Role::Admin, Vec::new()) }
+    }
+}
+
 /// The signed contents of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -48,7 +48,8 @@ use reach::Reach;
 pub use shares::NamespaceShare;
 use tasks::is_apart;
 pub use tasks::{ClaimAt, TaskFilter};
-pub use tokens::{TokenChecker, TokenFault};
+
+pub use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
 
 /// A read-only view of a brain at one moment.
 #[derive(Clone, Copy, Debug)]

@@ -6,19 +6,18 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use crate::api::TokenBody;
 use crate::base::codec::encode;
 use crate::base::ids::TokenId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::{Reply, RequestError};
+use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
 use crate::ledger::index::tokens::{TokenRecord, TokenRevocation};
 use crate::ledger::record::Kind;
 use crate::model::access::Role;
 use crate::model::namespace::namespace_fault;
-use crate::model::token::{Authority, Grant, user_fault};
-use crate::view::{TokenChecker, TokenFault};
+use crate::model::token::{Authority, Grant, TokenBody, user_fault};
 use crate::wire::PROTOCOL_SAFETY;
 
 const TTL_SECONDS_DEFAULT: u64 = 30 * 86_400;
@@ -93,6 +92,10 @@ fn permit(checker: &TokenChecker, by: &Authority, body: &TokenBody) -> Result<()
 }
 
 impl Brain {
+    fn token_checker(&self) -> TokenChecker {
+        TokenChecker::new(self.state.index(), self.cx.config().cluster, self.majority_now().wall)
+    }
+
     /// Records a new token, which the driver then signs. It expires no later than the token that created it.
     pub(in crate::brain) fn create_token(
         &mut self,
@@ -102,14 +105,15 @@ impl Brain {
         by: &Authority,
     ) -> Result<(), RequestError> {
         let (role, ttl_ms) = terms(&body)?;
-        let view = self.view(self.cx.now());
-        permit(&view.token_checker(), by, &body)?;
+        permit(&self.token_checker(), by, &body)?;
+        let index = self.state.index();
         let mut namespaces = BTreeMap::new();
         for name in body.namespaces {
-            let namespace = view.namespace(&name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))?;
+            let namespace =
+                index.namespaces.get(&name).ok_or_else(|| RequestError::NotFound(format!("namespace {name}")))?;
             namespaces.insert(name, namespace.incarnation);
         }
-        if view.has_departed(&self.cx.me()) {
+        if index.departed.contains_key(&self.cx.me()) {
             return denied("this machine was removed from the cluster; create the token on a member");
         }
         let (created, parent) = (self.majority_now().wall, by.grant());
@@ -164,7 +168,7 @@ impl Brain {
         grant: &Grant,
         by: &Authority,
     ) -> Result<(), RequestError> {
-        let checker = self.view(self.cx.now()).token_checker();
+        let checker = self.token_checker();
         if checker.check(grant, 0) == Err(TokenFault::Invalid) || !checker.managed_by(by)(grant) {
             return Err(RequestError::NotFound("token".into()));
         }

@@ -8,6 +8,7 @@ pub(crate) mod invitations;
 pub(crate) mod namespaces;
 mod queues;
 pub mod secrets;
+pub(crate) mod token_checker;
 pub(crate) mod tokens;
 pub mod volumes;
 
