@@ -45,7 +45,8 @@ fn a_copy_relies_only_on_its_own_victims() {
     let mut bidder = Bidder { capacity: Resources::of(1000, 1000), ..Default::default() };
     for (id, cpu) in [(1, 400), (2, 100), (3, 300)] {
         let (id, need, priority) = (ClaimId([id; 16]), Resources::of(cpu, 1), if id == 3 { 100 } else { 0 });
-        bidder.restore(Claim { id, need, priority, ..Claim::default() }, None);
+        let task = TaskId { app: solicit(1, 1).app.clone(), ..TaskId::default() };
+        bidder.restore(Claim { id, task, need, priority, ..Claim::default() }, None);
     }
     let wanted = Arc::new(Solicit { need: Resources::of(300, 1), priority: 20, ..Solicit::clone(&solicit(1, 2)) });
     let images = Images { known: true, present: true, name: "host" };
