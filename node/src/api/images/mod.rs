@@ -28,6 +28,7 @@ use rialto_protocol::api::{
 };
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
+use rialto_protocol::model::app::NAMESPACE;
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -38,6 +39,9 @@ use crate::api::http::extract::{Options, Segment};
 use crate::api::http::principal::Identity;
 use crate::api::http::upload::Upload;
 use crate::executor::images::{Digest, LookupError};
+
+/// The maximum number of images in a namespace other than the default one.
+const IMAGES_MAX: usize = 1_000;
 
 /// The API's interface to the local image store.
 pub trait Images: Send + Sync + 'static {
@@ -172,9 +176,19 @@ pub async fn import(
     for name in [&name, &fallback].into_iter().flatten() {
         check_new_name(name)?;
     }
+    check_room(&api).await?;
     let imported = api.images.import(name, fallback, archive.boxed()).await?;
     let row = announce_image(&api, imported).await?;
     api.answer_with(row).await
+}
+
+/// Refuses another image in a namespace that has too many. Each name takes space in the ledger, which all share.
+async fn check_room(api: &Shared) -> Result<(), Problem> {
+    if api.namespace() == NAMESPACE || api.read(|view| view.images().len()).await? < IMAGES_MAX {
+        return Ok(());
+    }
+    let message = format!("namespace {} has reached its limit of {IMAGES_MAX} images", api.namespace());
+    Err(Problem::new(ErrorCode::Denied, message).at("image").hint("remove one with `rialto image rm`"))
 }
 
 /// Validates the name of a stored image.

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::{Reclaimed, announce_image, check_new_name};
+use super::{Reclaimed, announce_image, check_new_name, check_room};
 use crate::api::Shared;
 use crate::api::http::error::Problem;
 use crate::api::http::extract::{NoOptions, Options, Segment, switch};
@@ -42,6 +42,7 @@ pub struct Machine {
 /// `POST /v1/images/{name}/pull`: pulls an image to this machine and streams the progress.
 pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Response, Problem> {
     check_new_name(&name)?;
+    check_room(&api).await?;
     let permit = api.follower()?;
     let (me, whole) = (api.me, api.images.whole_name(&name));
     let looked = api.read(move |view| {

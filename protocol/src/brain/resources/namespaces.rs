@@ -119,9 +119,7 @@ impl Brain {
             Edit::Replicas { service, .. } | Edit::Restart { service } => {
                 current.filter(|(name, _)| service.as_ref().is_none_or(|service| service == *name)).collect()
             }
-            Edit::Run { service, .. } | Edit::Order { service, .. } => {
-                current.filter(|(name, _)| service == *name).collect()
-            }
+            Edit::Run { service, .. } => current.filter(|(name, _)| service == *name).collect(),
             _ => return Ok(()),
         };
         let namespace = self.existing_namespace(&app.namespace)?;
