@@ -4,11 +4,12 @@
 //! Every peer derives a document's genesis change from the app ID, so concurrent first edits merge instead of
 //! overwriting each other. Each later change is replicated as a record of the peer that made it.
 //!
-//! The submodule `edit` turns an [`Edit`] into operations, `conflicts` reports concurrent edits, and `sizes` stores
-//! the sizes of autoscaled services.
+//! The submodule `edit` turns an [`Edit`] into operations, `conflicts` reports concurrent edits, `json` converts
+//! values to JSON, and `sizes` stores the sizes of autoscaled services.
 
 mod conflicts;
 mod edit;
+mod json;
 mod sizes;
 
 use std::cmp::Reverse;
@@ -18,14 +19,15 @@ use std::sync::Arc;
 
 use automerge::transaction::CommitOptions;
 use automerge::{
-    ActorId, Automerge, AutomergeError, Change, ChangeHash, ExpandedChange, ObjId, ObjType, Patch, PatchAction,
-    PatchLog, Prop, ROOT, ReadDoc, ScalarValue, ScalarValueRef, Value, ValueRef, legacy,
+    ActorId, Automerge, AutomergeError, Change, ChangeHash, ExpandedChange, ObjType, Patch, PatchAction, PatchLog,
+    Prop, ROOT, ReadDoc, ScalarValue, Value, ValueRef, legacy,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 pub use self::edit::Edit;
 use self::edit::write;
+use self::json::{json_of, to_json};
 use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
 use crate::model::{AppSpec, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
@@ -569,29 +571,6 @@ fn genesis(app: &AppId) -> Change {
         extra_bytes: Vec::new(),
         author: None,
     })
-}
-
-/// Converts a value to JSON. `object` returns its ID if the value is an object.
-fn json_of<R: ReadDoc>(doc: &R, value: &ValueRef<'_>, object: impl FnOnce() -> ObjId) -> Json {
-    match value {
-        ValueRef::Object(shape) => to_json(doc, &object(), *shape),
-        ValueRef::Scalar(ScalarValueRef::Boolean(value)) => Json::Bool(*value),
-        ValueRef::Scalar(ScalarValueRef::Str(text)) => Json::from(text.as_ref()),
-        ValueRef::Scalar(ScalarValueRef::Int(number)) => Json::from(*number),
-        ValueRef::Scalar(ScalarValueRef::Uint(number)) => Json::from(*number),
-        ValueRef::Scalar(ScalarValueRef::F64(number)) => Json::from(*number),
-        ValueRef::Scalar(_) => Json::Null,
-    }
-}
-
-fn to_json<R: ReadDoc>(doc: &R, object: &ObjId, shape: ObjType) -> Json {
-    if shape == ObjType::List {
-        let items = doc.list_range(object, ..);
-        return Json::Array(items.map(|item| json_of(doc, &item.value, || item.id())).collect());
-    }
-    // A null field is one that was removed.
-    let fields = doc.map_range(object, ..).filter(|field| field.value != ValueRef::Scalar(ScalarValueRef::Null));
-    Json::Object(fields.map(|field| (field.key.to_string(), json_of(doc, &field.value, || field.id()))).collect())
 }
 
 // Names of release 0.1.0.

@@ -1,0 +1,167 @@
+//! Writes a task's plan and starts its shim.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::PoisonError;
+
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
+use rialto_protocol::model::{Guard, Subnet, TaskSpec};
+use tracing::warn;
+
+use super::{SecretFiles, Supervisor};
+use crate::executor::daemon::logs::LOG_BYTES_MAX;
+use crate::executor::daemon::shim_client::ShimClient;
+use crate::executor::daemon::{etc, resolv_conf};
+use crate::executor::task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
+use crate::executor::task::{devices, mounts, userns};
+
+/// The limit on processes and threads for a task that sets none.
+const PIDS_DEFAULT: u64 = 4096;
+/// The environment variable that gives tasks the address of the etcd API.
+const ETCD: &str = "RIALTO_ETCD";
+
+impl Supervisor {
+    /// Assigns free device units to a task.
+    fn units_for(&self, claim: ClaimId, spec: &TaskSpec) -> io::Result<Vec<devices::Unit>> {
+        let classes = &self.config.provisions.devices;
+        if classes.is_empty() || spec.takes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut held = self.units.lock().unwrap_or_else(PoisonError::into_inner);
+        let alive: BTreeSet<ClaimId> = self.table.alive().into_iter().filter(|other| *other != claim).collect();
+        held.retain(|other, _| alive.contains(other));
+        for other in &alive {
+            // For an adopted task, only its plan records the devices.
+            let planned = || self.dir(*other).read_plan().map(|plan| plan.units).unwrap_or_default();
+            held.entry(*other).or_insert_with(planned);
+        }
+        let used = held.values().flatten().cloned().collect();
+        let units = devices::units(classes, &spec.takes, &used).map_err(io::Error::other)?;
+        held.insert(claim, units.clone());
+        Ok(units)
+    }
+
+    /// Starts the shim. The control socket is bound first, so a running shim is always reachable.
+    pub(super) fn launch(
+        &self,
+        claim: ClaimId,
+        spec: &TaskSpec,
+        image: Image,
+        secrets: &SecretFiles,
+    ) -> io::Result<ShimClient> {
+        let etc = refresh_etc(&self.config.data);
+        let dir = self.dir(claim);
+        dir.create()?;
+        let remap = self.config.remap;
+        if let Some(unsupported) = remap.and_then(|_| userns::unsupported_option(&spec.container)) {
+            return Err(io::Error::other(unsupported));
+        }
+        let (wanted, app) = (&spec.container.mounts, &spec.task.app.name);
+        let (store, allows) = (&self.volumes, &self.config.provisions.allows);
+        mounts::require_direct_binds(spec, &[])?;
+        let mounted = mounts::find(wanted, app, &spec.volumes, &image, &dir, store, allows, &self.config.hide, remap)?;
+        mounts::require_direct_binds(spec, &mounted)?;
+        let units = self.units_for(claim, spec)?;
+        let (files, variables) = devices::files(&self.config.provisions.devices, &units);
+        let mut plan = Plan { mounts: mounted, units, ..self.plan(claim, spec, image, etc) };
+        plan.container.devices.extend(files);
+        plan.environment.extend(variables);
+        plan.environment.extend(self.etcd_for(spec).map(|etcd| (ETCD.to_string(), etcd.to_string())));
+        if let Some(address) = spec.address {
+            plan.names = Some(resolv_conf::write(dir.path(), spec, &plan.hostname, address)?);
+        }
+        self.add_workload(claim, spec, &mut plan)?;
+        dir.write_plan(&plan)?;
+        if plan.leased {
+            let none = || io::Error::other("the task needs a lease and has none");
+            let until_ms = self.config.deadlines.of(claim).borrow().ok_or_else(none)?;
+            dir.write_lease(&TaskLease { until_ms, grace_ms: spec.grace_ms })?;
+        }
+        let listener = dir.listen()?;
+        let connection = dir.connect()?;
+        let mut shim = tokio::process::Command::new(&self.config.shim)
+            .arg0("rialto-shim")
+            .arg("shim")
+            .arg(dir.path())
+            .env_clear()
+            .current_dir("/")
+            .stdin(OwnedFd::from(listener))
+            .stdout(if mounts::has_secrets(&plan) {
+                Stdio::from(mounts::secrets_memfd(secrets)?)
+            } else {
+                Stdio::null()
+            })
+            .stderr(File::create(dir.stderr_path())?)
+            .spawn()?;
+        // Reap the shim even if this executor is dropped.
+        self.runtime.spawn(async move { shim.wait().await });
+        ShimClient::over(connection)
+    }
+
+    /// Returns the address at which a task reaches the etcd API, if this peer serves it.
+    fn etcd_for(&self, spec: &TaskSpec) -> Option<SocketAddr> {
+        let mut etcd = self.config.etcd.filter(|_| !spec.environment.contains_key(ETCD))?;
+        match spec.address {
+            Some(address) => etcd.set_ip(Subnet::of(address).gateway().into()),
+            // Without an address of its own, a task would be served as the namespace `default`.
+            None if spec.task.app.namespace != rialto_protocol::model::app::NAMESPACE => return None,
+            None if etcd.ip().is_unspecified() => etcd.set_ip(Ipv4Addr::LOCALHOST.into()),
+            None => {}
+        }
+        Some(etcd)
+    }
+
+    fn plan(&self, claim: ClaimId, spec: &TaskSpec, image: Image, etc: PathBuf) -> Plan {
+        let limit = |name: &str| Some(spec.limits.get(name)).filter(|amount| *amount > 0);
+        Plan {
+            version: VERSION,
+            claim: claim.hex(),
+            cgroup: format!("/{}/{}", self.config.prefix.trim_matches('/'), claim.hex()),
+            hostname: hostname(spec),
+            image,
+            command: spec.command.clone(),
+            environment: spec.environment.clone(),
+            limits: Limits {
+                cpu_millis: limit(CPU_MILLIS),
+                memory_bytes: limit(MEMORY_BYTES),
+                pids: limit("pids").unwrap_or(PIDS_DEFAULT),
+                reserved_cpu_millis: Some(spec.reserved_cpu_millis).filter(|millis| *millis > 0),
+            },
+            container: spec.container.clone(),
+            mounts: Vec::new(),
+            units: Vec::new(),
+            etc,
+            names: None,
+            bench: self.bench(),
+            remap: self.config.remap,
+            hide: self.config.hide.clone(),
+            log_bytes_max: LOG_BYTES_MAX,
+            listens: spec.listens.clone(),
+            leased: spec.guard == Some(Guard::Lease),
+            workload: None,
+        }
+    }
+}
+
+/// Updates the copy of the host's `/etc` and returns its path. On a full disk the old copy stays in use, so that no
+/// task fails for this reason.
+pub(super) fn refresh_etc(data: &Path) -> PathBuf {
+    let etc = data.join("executor/etc");
+    if let Err(error) = etc::refresh(&etc) {
+        warn!(%error, "cannot update the copy of the host's /etc; tasks see an older copy");
+    }
+    etc
+}
+
+/// Returns `SERVICE-SLOT`, truncated to the maximum length of a host name.
+fn hostname(spec: &TaskSpec) -> String {
+    const BYTES_MAX: usize = 63;
+    let allowed = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    format!("{}-{}", spec.task.service, spec.task.slot).chars().map(allowed).take(BYTES_MAX).collect()
+}
