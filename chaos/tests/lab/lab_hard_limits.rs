@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use rialto_chaos::netns::{Lab, until};
 use rialto_protocol::api::{Locks, NamespaceRights};
 
-use crate::{TIMEOUT, app_file, three};
+use crate::{TIMEOUT, app_file, three, wait_for_output};
 
 /// The hard limit, in tasks. A chunk is a sixth of it.
 const LIMIT: usize = 12;
@@ -45,13 +45,10 @@ fn wait_for_tasks(lab: &Lab, what: &str, is_expected: impl Fn(&[usize]) -> bool)
 }
 
 /// Waits until a command's output on the first machine contains `expected`.
-fn wait_for_output(lab: &Lab, arguments: &[&str], expected: &str) {
-    let probe = || {
-        let output = lab.machine(0).cli(arguments).map_err(|error| error.to_string())?;
-        let text = output.stdout + &output.stderr;
-        if text.contains(expected) { Ok(()) } else { Err(text) }
-    };
-    until(expected, 2 * TIMEOUT, probe).unwrap();
+fn wait_for_text(lab: &Lab, arguments: &[&str], expected: &str) {
+    wait_for_output(expected, lab.machine(0), arguments, |output| {
+        output.stdout.contains(expected) || output.stderr.contains(expected)
+    });
 }
 
 #[test]
@@ -86,14 +83,14 @@ fn a_hard_limit_holds_without_a_quorum_and_after_a_death() {
     lab.machine(0).sees(1, TIMEOUT).unwrap();
     lab.machine(0).done(&["--namespace", "team", "scale", "web=20"]).unwrap();
     wait_for_tasks(&lab, "the spare rights are spent", |tasks| tasks[0] >= 2);
-    wait_for_output(&lab, &["--namespace", "team", "explain", "web"], "more rights need a quorum of the lock group");
+    wait_for_text(&lab, &["--namespace", "team", "explain", "web"], "more rights need a quorum of the lock group");
     let refused = lab.machine(0).cli(&["namespace", "set", "team", "--limit", "cpus=0.3"]).unwrap();
     assert!(refused.code != 0 && refused.stderr.contains("setting a hard limit needs a quorum"), "{refused:?}");
 
     // The dead machine keeps its rights until an operator frees them.
     lab.heal().unwrap();
-    wait_for_output(&lab, &["--namespace", "team", "explain", "web"], "machines hold rights to 0.6 cores");
+    wait_for_text(&lab, &["--namespace", "team", "explain", "web"], "machines hold rights to 0.6 cores");
     assert!(processes(&lab).iter().sum::<usize>() <= LIMIT - 2);
-    wait_for_output(&lab, &["machine", "declare-off", "m3"], "freed the rights of m3 in team");
+    wait_for_text(&lab, &["machine", "declare-off", "m3"], "freed the rights of m3 in team");
     wait_for_tasks(&lab, "the whole limit is used", |tasks| tasks[0] + tasks[1] == LIMIT);
 }

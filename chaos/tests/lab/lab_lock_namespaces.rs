@@ -3,7 +3,7 @@
 use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
 use rialto_protocol::api::{LockQueues, Locks};
 
-use crate::{TIMEOUT, app_file, permit};
+use crate::{TIMEOUT, app_file, in_namespace, permit};
 
 const SHOP: &str = "services:
   db:
@@ -14,13 +14,9 @@ const SHOP: &str = "services:
     x-rialto: {singleton: strict}
 ";
 
-fn rialto(machine: &Machine, namespace: &str, arguments: &[&str]) -> Output {
-    machine.cli(&[&["--namespace", namespace], arguments].concat()).unwrap()
-}
-
 /// Runs a script in the namespace's task.
 fn in_task(machine: &Machine, namespace: &str, script: &str) -> Output {
-    rialto(machine, namespace, &["exec", "shop.db.1", "--", "sh", "-c", script])
+    in_namespace(machine, namespace, &["exec", "shop.db.1", "--", "sh", "-c", script])
 }
 
 /// Repeats a command until it succeeds, and returns its output.
@@ -49,7 +45,7 @@ fn tasks_and_users_reach_only_the_lock_store_of_their_namespace() {
     for (namespace, machine) in tenants {
         machine.done(&["namespace", "create", namespace, "--allow", "image=host"]).unwrap();
         let file = app_file(&lab, namespace, &SHOP.replace("MACHINE", machine.name()));
-        rialto(machine, namespace, &["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).ok().unwrap();
+        in_namespace(machine, namespace, &["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).ok().unwrap();
         stdout_of(|| in_task(machine, namespace, &format!("etcdctl --endpoints $RIALTO_ETCD put key {namespace}")));
     }
     assert!(!other.json::<Locks>(&["locks", "status"]).unwrap().votes);
@@ -80,12 +76,12 @@ fn tasks_and_users_reach_only_the_lock_store_of_their_namespace() {
     }
 
     // A new namespace with the same name starts empty, and the old keys are deleted.
-    rialto(other, "red", &["rm", "shop"]).ok().unwrap();
+    in_namespace(other, "red", &["rm", "shop"]).ok().unwrap();
     stdout_of(|| other.cli(&["namespace", "rm", "red"]).unwrap());
     let deleted = || if voter.log().contains("deleted the lock store") { Ok(()) } else { Err(voter.last_words(5)) };
     until("the deletion of the keys", TIMEOUT, deleted).unwrap();
     for command in [&["lock", "job", "--", "true"][..], &["elect", "job", "--observe"]] {
-        let refused = rialto(voter, "red", command);
+        let refused = in_namespace(voter, "red", command);
         assert!(refused.code != 0 && refused.stderr.contains("namespace red"), "{refused:?}");
     }
     voter.done(&["namespace", "create", "red"]).unwrap();

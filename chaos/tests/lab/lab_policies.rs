@@ -7,13 +7,13 @@ use rialto_chaos::netns::{Lab, Machine, Output, until};
 use rialto_protocol::api::ImageRow;
 
 use crate::registry::{self, Registry};
-use crate::{TIMEOUT, app_file, permit};
+use crate::{TIMEOUT, app_file, in_namespace, permit, wait_for_output};
 
 /// The registry's user and password in the format of Docker's `config.json`.
 const AUTH: &str = "YWRhOnNlY3JldA==";
 
 fn in_team(machine: &Machine, arguments: &[&str]) -> Output {
-    machine.cli(&[&["--namespace", "team"], arguments].concat()).unwrap()
+    in_namespace(machine, "team", arguments)
 }
 
 fn deploy(lab: &Lab, service: &str) -> Output {
@@ -23,11 +23,8 @@ fn deploy(lab: &Lab, service: &str) -> Output {
 
 /// Waits until the JSON output of a command in the namespace contains a text.
 fn shows(machine: &Machine, arguments: &[&str], text: &str) {
-    until(text, TIMEOUT, || {
-        let output = in_team(machine, &[&["-o", "json"], arguments].concat());
-        if output.stdout.contains(text) { Ok(()) } else { Err(output.stdout + &output.stderr) }
-    })
-    .unwrap();
+    let arguments = [&["--namespace", "team", "-o", "json"], arguments].concat();
+    wait_for_output(text, machine, &arguments, |output| output.stdout.contains(text));
 }
 
 fn images(machine: &Machine, namespace: &str) -> Vec<ImageRow> {

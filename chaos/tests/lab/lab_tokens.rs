@@ -2,10 +2,10 @@
 
 use std::thread;
 
-use rialto_chaos::netns::{Machine, Output, run_within, until};
+use rialto_chaos::netns::{Machine, Output, run_within};
 use rialto_protocol::api::TokenRow;
 
-use crate::{TIMEOUT, cluster_of};
+use crate::{TIMEOUT, cluster_of, wait_for_output};
 
 /// Runs `rialto` with a token.
 fn with(token: &str, machine: &Machine, arguments: &[&str]) -> Output {
@@ -16,12 +16,8 @@ fn assert_refused(output: &Output, reason: &str) {
     assert!(output.code != 0 && output.stderr.contains(reason), "expected `{reason}`: {output:?}");
 }
 
-fn wait_for(what: &str, machine: &Machine, arguments: &[&str], is_so: impl Fn(&str) -> bool) {
-    let probe = || match machine.cli(arguments) {
-        Ok(output) if is_so(&output.stdout) => Ok(()),
-        other => Err(format!("{other:?}")),
-    };
-    until(what, TIMEOUT, probe).unwrap();
+fn wait_for(what: &str, machine: &Machine, arguments: &[&str], is_expected: impl Fn(&str) -> bool) {
+    wait_for_output(what, machine, arguments, |output| is_expected(&output.stdout));
 }
 
 #[test]

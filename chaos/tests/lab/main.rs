@@ -60,7 +60,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rialto_chaos::netns::Lab;
+use rialto_chaos::netns::{Lab, Machine, Output, until};
 use rialto_protocol::api::TaskRow;
 
 use permit::{Permit, permit};
@@ -108,6 +108,20 @@ pub fn app_file(lab: &Lab, name: &str, text: &str) -> PathBuf {
     let file = lab.folder().join(format!("{name}.yaml"));
     std::fs::write(&file, text).expect("an app file");
     file
+}
+
+/// Runs `rialto` in a namespace.
+pub fn in_namespace(machine: &Machine, namespace: &str, arguments: &[&str]) -> Output {
+    machine.cli(&[&["--namespace", namespace], arguments].concat()).unwrap()
+}
+
+/// Repeats a `rialto` command until its output is as expected.
+pub fn wait_for_output(what: &str, machine: &Machine, arguments: &[&str], is_expected: impl Fn(&Output) -> bool) {
+    let probe = || match machine.cli(arguments) {
+        Ok(output) if is_expected(&output) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    until(what, 2 * TIMEOUT, probe).unwrap();
 }
 
 /// The app's tasks that are running or may still start.
