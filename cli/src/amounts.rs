@@ -7,7 +7,7 @@ use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, MEMOR
 
 use crate::human;
 
-/// The word that removes one amount, or all.
+/// The keyword that removes one amount, or all.
 pub const NONE: &str = "none";
 
 /// Parses `NAME=AMOUNT,…`. The result is empty only for [`NONE`].

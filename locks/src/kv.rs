@@ -238,7 +238,7 @@ pub enum Op {
         space: KeySpace,
         op: Box<Op>,
     },
-    /// Applies an operation that may use the room which is kept for Rialto's own keys and leases.
+    /// Applies an operation that may use the capacity reserved for Rialto's own keys and leases.
     Reserved(Box<Op>),
     /// Deletes a key space with its keys, leases and history.
     RemoveSpace(KeySpace),

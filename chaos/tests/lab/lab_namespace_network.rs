@@ -12,10 +12,10 @@ use crate::{TIMEOUT, app_file, live, permit};
 
 /// An app with one task on each machine. A task responds on port 8080 with its namespace and service.
 const SHOP: &str = r#"
-networks: {town: {external: true}}
+networks: {shared: {external: true}}
 x-task: &task
   image: host
-  networks: [default, town]
+  networks: [default, shared]
   stop_grace_period: 0s
   cap_add: [NET_ADMIN]
   sysctls: {net.ipv6.conf.all.disable_ipv6: 0, net.ipv6.conf.eth0.accept_dad: 0}

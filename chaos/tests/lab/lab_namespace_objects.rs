@@ -49,19 +49,19 @@ impl<'a> User<'a> {
         Self { at, ..self.clone() }
     }
 
-    fn cli(&self, words: &[&str]) -> Output {
-        let mut command = self.lab.machine(self.at).cli_command(words);
+    fn cli(&self, arguments: &[&str]) -> Output {
+        let mut command = self.lab.machine(self.at).cli_command(arguments);
         command.env("RIALTO_API_TOKEN", &self.token).env("RIALTO_NAMESPACE", self.namespace);
         run_within(&mut command, TIMEOUT).unwrap()
     }
 
-    fn done(&self, words: &[&str]) -> Output {
-        self.cli(words).ok().unwrap()
+    fn done(&self, arguments: &[&str]) -> Output {
+        self.cli(arguments).ok().unwrap()
     }
 
     /// Repeats a command until it succeeds and prints `text`. Returns its output.
-    fn prints(&self, words: &[&str], text: &str) -> Output {
-        let attempt = || match self.cli(words) {
+    fn prints(&self, arguments: &[&str], text: &str) -> Output {
+        let attempt = || match self.cli(arguments) {
             output if output.code == 0 && output.stdout.contains(text) => Ok(output),
             other => Err(format!("{other:?}")),
         };

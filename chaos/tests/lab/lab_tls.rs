@@ -136,8 +136,8 @@ fn a_context_survives_its_first_peer_and_then_distrusts_it() {
 fn an_operators_certificate_is_reloaded() {
     let Some(_permit) = permit() else { return };
     let mut lab = Lab::new(4).unwrap();
-    let (folder, name) = (lab.folder(), format!("subjectAltName=IP:{}", lab.machine(0).address()));
-    let path = |file: &str| folder.join(file).display().to_string();
+    let (directory, name) = (lab.folder(), format!("subjectAltName=IP:{}", lab.machine(0).address()));
+    let path = |file: &str| directory.join(file).display().to_string();
     let (certificate, key) = (path("cert.pem"), path("key.pem"));
     let renew = |copy: &str| {
         let fixed = "req -x509 -nodes -subj /CN=peer -newkey ec -pkeyopt ec_paramgen_curve:P-256".split(' ');

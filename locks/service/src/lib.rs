@@ -140,7 +140,7 @@ pub struct Group {
 
 impl Group {
     /// Sends a request to the leader and waits for the result. If the key space is full, a write of Rialto's own keys or
-    /// leases uses the room that is kept for them.
+    /// leases uses the capacity reserved for them.
     pub async fn ask(&self, ask: Request) -> Result<Applied, RequestError> {
         let own = match &ask {
             Request::Write(op) if reserved::is_own(op) => op.clone(),

@@ -1,4 +1,4 @@
-//! The room that each key space has. Replicas enforce these limits when they apply an entry, so changing one requires a
+//! The capacity of each key space. Replicas enforce these limits when they apply an entry, so changing one requires a
 //! new operation.
 
 use super::{HISTORY_BYTES_MAX, Store};
@@ -25,7 +25,7 @@ const RESERVE_DIVISOR: usize = 4;
 
 impl Share {
     /// The amount that a namespace can use, given the amounts that the others use.
-    fn beside(&self, others: impl Iterator<Item = usize>) -> usize {
+    fn available(&self, others: impl Iterator<Item = usize>) -> usize {
         let taken: usize = others.map(|used| used.saturating_sub(self.guaranteed)).sum();
         self.max.min(self.guaranteed + self.pool.saturating_sub(taken))
     }
@@ -38,7 +38,7 @@ pub(super) struct Limits {
     pub leases: usize,
     pub history_bytes: usize,
     pub read_bytes: Option<usize>,
-    /// The limits of bytes and leases while the pools have room.
+    /// The limits of bytes and leases while the pools have free capacity.
     max: (usize, usize),
 }
 
@@ -71,8 +71,8 @@ impl Store {
         }
         let others = self.spaces.iter().filter(|(other, _)| *other != space && other.tenant().is_some());
         // Deleted keys stay in the history until the next write, so they count until then.
-        let bytes = BYTES.beside(others.clone().map(|(_, store)| store.live_bytes.max(store.history.bytes())));
-        let leases = LEASES.beside(others.map(|(_, store)| store.leases.len()));
+        let bytes = BYTES.available(others.clone().map(|(_, store)| store.live_bytes.max(store.history.bytes())));
+        let leases = LEASES.available(others.map(|(_, store)| store.leases.len()));
         Limits {
             bytes,
             leases,

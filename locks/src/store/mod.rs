@@ -5,7 +5,7 @@
 //! - `read`: range reads.
 //! - `history`: past changes.
 //! - `spaces`: the stores of the other key spaces.
-//! - `limits`: the room that each key space has.
+//! - `limits`: the capacity of each key space.
 //! - `backup`: backups, and the revision after a restore.
 
 mod backup;

@@ -1,4 +1,4 @@
-//! The response that tells clients how to reach the cluster over TLS.
+//! The response that describes how clients reach the cluster over TLS.
 
 use serde::{Deserialize, Serialize};
 

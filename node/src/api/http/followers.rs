@@ -22,9 +22,10 @@ impl Followers {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let used = |slots: &Semaphore| FOLLOWERS_MAX - slots.available_permits();
         all.retain(|_, slots| used(slots) > 0);
-        let room = pool::room(namespace, FOLLOWERS_MAX, all.iter().map(|(name, slots)| (name.as_str(), used(slots))));
+        let available =
+            pool::room(namespace, FOLLOWERS_MAX, all.iter().map(|(name, slots)| (name.as_str(), used(slots))));
         let slots = all.entry(namespace.into()).or_insert_with(|| Arc::new(Semaphore::new(FOLLOWERS_MAX)));
-        slots.clone().try_acquire_owned().ok().filter(|_| room > 0).ok_or_else(|| {
+        slots.clone().try_acquire_owned().ok().filter(|_| available > 0).ok_or_else(|| {
             let limit = used(slots);
             let message = format!(
                 "this peer is at its limit of {limit} streaming or waiting requests for namespace {namespace}; try \

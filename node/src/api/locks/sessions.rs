@@ -13,7 +13,7 @@ use crate::api::http::error::Problem;
 use crate::api::http::extract::{self, NoOptions, Options, Segment};
 use crate::peer::key_space_of;
 
-/// The field of the error for a full store. It tells that error from the one of a busy voter.
+/// The field of the error for a full store. It distinguishes that error from a busy voter's.
 pub(super) const FULL: &str = "namespace";
 /// Maximum lease TTL. It bounds how long a dead holder can block a lock to one day.
 const TTL_SECONDS_MAX: u32 = 86_400;

@@ -1,6 +1,6 @@
 //! Sums the measurements of many machines over a tree of requests.
 //!
-//! A peer splits its machines into groups, and asks the first of each group for the group's sum. No peer contacts more
+//! A peer splits its machines into groups, and queries the first of each group for the group's sum. No peer contacts more
 //! than a few others, and all machines measure at the same time.
 
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::meter::Used;
 
 /// The maximum number of groups.
 const FAN_OUT: usize = 32;
-/// The time that a machine gets if it asks no others.
+/// The time that a machine gets if it queries no others.
 const LEAF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sum over some machines.

@@ -18,7 +18,7 @@
 //! | `reconciler` | Applies the desired state |
 //! | `rules`, `ruleset`, `nft` | Generates, diffs and loads nftables rules |
 //! | `confinement`, `ports` | Generates the rules that separate namespaces: routes to machines, and source addresses |
-//! | `owners`, `sources` | Tracks the namespace of each address, and tells it to DNS and etcd |
+//! | `owners`, `sources` | Tracks the namespace of each address, and provides it to DNS and etcd |
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
 //! | `netlink` | Links, addresses and routes |
 //! | `conntrack`, `access`, `nfnetlink` | Deletes stale and forbidden flows |

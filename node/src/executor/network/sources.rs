@@ -1,4 +1,4 @@
-//! Tells the peer's servers which namespace a client belongs to, from its source address.
+//! Maps a client's source address to its namespace, for the peer's servers.
 //!
 //! The address can be trusted: `ports` lets a task send from its own address only, and a task starts only after it is
 //! listed here.

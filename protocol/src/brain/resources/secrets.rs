@@ -65,7 +65,7 @@ impl Brain {
         Ok(())
     }
 
-    /// Checks that a secret to remove exists, and that the namespace of a secret to set has room for it.
+    /// Checks that a secret to remove exists, and that the namespace of a secret to set has capacity for it.
     fn check_secret(&self, secret: &Secret) -> Result<(), RequestError> {
         let (index, (namespace, name)) = (self.state.index(), unqualify(&secret.name));
         let is_new = index.secrets.get(&secret.name).is_none();
