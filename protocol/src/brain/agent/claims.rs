@@ -509,7 +509,8 @@ mod tests {
         }
         for (names, fits) in [(["1", "new"], true), (["new", "other"], false)] {
             let volumes = names.map(|name| (name.to_string(), false)).into();
-            let solicit = Solicit { count: 1, image: HOST_IMAGE.into(), volumes, ..Solicit::default() };
+            let solicit =
+                Solicit { app: app("shop"), count: 1, image: HOST_IMAGE.into(), volumes, ..Solicit::default() };
             let answer = brain.compute_bid(me, &Arc::new(solicit), 0);
             assert_eq!(matches!(answer, BidResponse::Bid(_)), fits, "{answer:?}");
         }
