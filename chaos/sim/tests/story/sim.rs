@@ -1,6 +1,10 @@
 //! Tests the simulator itself: it is deterministic, scenarios and regression seeds pass, and injected bugs are
 //! detected.
 
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::sync::Mutex;
+
 use rialto_protocol::base::codec::decode;
 use rialto_protocol::ledger::record::{Kind, RecordKey};
 use rialto_protocol::model::Machine;
@@ -140,10 +144,20 @@ fn found((name, plant, invariant, _): &(&str, rialto_sim::InjectedBug, &str, &st
     for seed in (first_seed..).take(BUG_SEEDS_MAX as usize) {
         let with_bug = run(&Settings { plant: Some(*plant), ..settings(seed) });
         if with_bug.violations.first().is_some_and(|violation| violation.promise == *invariant) {
-            let clean = run(&settings(seed));
-            let first = clean.violations.first();
-            return first.map_or(Ok(()), |violation| Err(format!("SEED={seed} fails without {name}: {violation:?}")));
+            if seed != first_seed {
+                // The test harness does not capture this line, so it shows in a passing run.
+                writeln!(std::io::stderr(), "note: start the search for (\"{name}\", {seed}) there to save time").ok();
+            }
+            return passes(seed).map_err(|violation| format!("SEED={seed} fails without {name}: {violation}"));
         }
     }
     Err(format!("{name} is not caught by {invariant} in {BUG_SEEDS_MAX} seeds"))
+}
+
+/// Runs a seed without a bug, once for all the bugs that it catches.
+fn passes(seed: u64) -> Result<(), String> {
+    static CHECKED: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
+    let is_new = CHECKED.lock().unwrap().insert(seed);
+    let violation = is_new.then(|| run(&settings(seed)).violations.into_iter().next()).flatten();
+    violation.map_or(Ok(()), |violation| Err(format!("{violation:?}")))
 }
