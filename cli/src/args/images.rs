@@ -35,7 +35,7 @@ the final result is printed.")]
     Pull {
         /// Image reference, `HOST[:PORT]/NAME[:TAG][@DIGEST]`.
         ///
-        /// A name without a registry refers to the cluster's image of that name, or else to Docker Hub: `redis:7` is
+        /// A name without a registry refers to the namespace's image of that name, or else to Docker Hub: `redis:7` is
         /// `docker.io/library/redis:7`. The setting `default` in the machine's configuration selects another registry.
         #[arg(value_parser = image)]
         name: String,

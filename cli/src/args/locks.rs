@@ -6,7 +6,7 @@ use clap::{Args as Group, Subcommand};
 
 use crate::human;
 
-/// Run a command while holding a cluster-wide lock.
+/// Run a command while holding a namespace-wide lock.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:

@@ -15,7 +15,7 @@ pub const NETWORKS_MAX: usize = 32;
 /// The name of the app's private network.
 const OWN: &str = "default";
 
-/// Parses the top-level `networks`. Maps each name in the file to its cluster-wide name, or to `None` for the app's
+/// Parses the top-level `networks`. Maps each name in the file to its namespace-wide name, or to `None` for the app's
 /// private network.
 pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Option<String>> {
     let place = node.place;
@@ -71,7 +71,7 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Option<String>> 
     networks
 }
 
-/// Parses a service's `networks`, as a list or a mapping. Returns the cluster-wide names of the external ones.
+/// Parses a service's `networks`, as a list or a mapping. Returns the namespace-wide names of the external ones.
 pub fn of_service(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
     let items: Vec<Node> = match node.value {
         Value::List(items) => items,

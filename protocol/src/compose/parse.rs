@@ -93,7 +93,7 @@ pub struct Reader<'a> {
     pub budget: usize,
     /// The remaining node budget for `extends`.
     pub copies: usize,
-    /// The declared networks and their cluster-wide names. `None` is the app's private network.
+    /// The declared networks and their namespace-wide names. `None` is the app's private network.
     pub networks: BTreeMap<String, Option<String>>,
     /// The declared volumes, configs and secrets.
     pub volumes: BTreeMap<String, Named>,

@@ -12,7 +12,7 @@ use crate::model::Container;
 use crate::model::container::{OPTIONS_MAX, Tmpfs, path_fault};
 use crate::model::volume::{Bind, Named, VolumeMount, name_fault};
 
-/// Parses the top-level `volumes`, and maps each name in the file to its cluster-wide name.
+/// Parses the top-level `volumes`, and maps each name in the file to its namespace-wide name.
 pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
     let mut volumes = BTreeMap::new();
     for Entry { key, at, value } in reader.map(node, "volumes").unwrap_or_default() {

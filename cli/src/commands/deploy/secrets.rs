@@ -13,7 +13,7 @@ use crate::commands::secret;
 use crate::exit::{Exit, Failure};
 use crate::output::report;
 
-/// The cluster-wide names and the values of the secrets to set before a deploy.
+/// The namespace-wide names and the values of the secrets to set before a deploy.
 pub type Secrets = Vec<(String, Vec<u8>)>;
 
 /// Reads each secret from the source that the Compose file specifies.

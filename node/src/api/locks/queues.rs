@@ -108,7 +108,7 @@ pub async fn wait(
 }
 
 /// Revokes the session of the holder or leader, which also releases everything else that the session holds. This is
-/// how an administrator breaks a lock, so it accepts reserved names too.
+/// how a user breaks a lock, so it accepts reserved names too.
 pub async fn end(
     api: Shared,
     Segment(name): Segment,

@@ -10,7 +10,7 @@ impl Plan {
     /// Marks the services that restart because of their secrets.
     ///
     /// `outdated` lists, by service, the secrets that were set after its tasks were rolled out. `updated` lists the
-    /// secrets to which the deploy gives a new value. Both use cluster-wide names.
+    /// secrets to which the deploy gives a new value. Both use namespace-wide names.
     pub fn add_changed_secrets(
         &mut self,
         now: &AppSpec,
@@ -50,7 +50,7 @@ pub(super) fn restarted<'a>(now: &'a AppSpec, then: &'a AppSpec) -> impl Iterato
     })
 }
 
-/// The cluster-wide names of a service's secrets and external configs, sorted.
+/// The namespace-wide names of a service's secrets and external configs, sorted.
 fn secrets(app: &str, service: &ServiceSpec) -> Vec<String> {
     let names = service.container.mounts.files.iter().filter_map(|file| match &file.content {
         Content::Sealed(named) => Some(named.of(app)),

@@ -8,7 +8,7 @@ pub const VOLUME: Level = Level {
     path: "volumes.NAME",
     keys: &[
         supported("external", Either(&[Switch, Map(&VOLUME_EXTERNAL)]), "`true`: the volume must exist already"),
-        supported("name", Text, "a cluster-wide name; apps that use the same name share it"),
+        supported("name", Text, "a namespace-wide name; apps that use the same name share it"),
         only("driver", &["local"], "volumes are local to a machine"),
         rejected(
             "driver_opts",
@@ -26,7 +26,7 @@ pub const CONFIG: Level = Level {
         supported("environment", Text, "a variable from the shell or `.env`"),
         supported("content", Text, ""),
         supported("external", Either(&[Switch, Map(&CONFIG_EXTERNAL)]), "`true`: set with `rialto secret set`"),
-        supported("name", Text, "the cluster-wide name of an external config"),
+        supported("name", Text, "the namespace-wide name of an external config"),
         ignored("labels", Dict, "labels are not used"),
         rejected("template_driver", "templates are not supported; provide the final content"),
     ],
@@ -39,7 +39,7 @@ pub const SECRET: Level = Level {
         supported("file", Text, "relative to the app file; at most 64 KiB; stored encrypted"),
         supported("environment", Text, "a variable from the shell or `.env`"),
         supported("external", Either(&[Switch, Map(&SECRET_EXTERNAL)]), "`true`: set with `rialto secret set`"),
-        supported("name", Text, "a cluster-wide name; apps that use the same name share it"),
+        supported("name", Text, "a namespace-wide name; apps that use the same name share it"),
         ignored("labels", Dict, "labels are not used"),
         rejected("driver", "secrets are stored encrypted in the cluster; use `rialto secret set`"),
         rejected("driver_opts", "secrets have no driver options"),

@@ -50,7 +50,7 @@ pub const NETWORK: Level = Level {
             Shape::Either(&[Text, Map(&EXTERNAL)]),
             "`true`: services of several apps share the network by name",
         ),
-        supported("name", Text, "the cluster-wide name of an external network"),
+        supported("name", Text, "the namespace-wide name of an external network"),
         only("driver", &["bridge", "overlay", "default"], "every network spans all machines"),
         ignored("driver_opts", Named(&Text), "networks have no driver options"),
         ignored("attachable", Text, "only tasks can join a network"),
