@@ -13,7 +13,6 @@ use rialto_protocol::model::{AppSpec, Mode, Resources, Restart, ServiceSpec};
 use rialto_protocol::rights::{Operation, RightsRequest};
 
 use crate::injected_bug::InjectedBug;
-use crate::invariants::hard_limits::used_by;
 use crate::invariants::{HARD_LIMIT, SETTLES, Violation, settles};
 use crate::network::NetworkConditions;
 use crate::rng::SimRng;
@@ -78,13 +77,11 @@ impl World {
 }
 
 fn service(replicas: u64, units: u64) -> ServiceSpec {
-    let need = Resources::of(units * UNIT.0, units * UNIT.1);
     ServiceSpec {
         image: "host".into(),
         command: vec!["forever".into()],
         replicas: replicas as u32,
-        limits: need.clone(),
-        reservations: need,
+        reservations: Resources::of(units * UNIT.0, units * UNIT.1),
         stop_grace_ms: Some(2_000),
         ..ServiceSpec::default()
     }
@@ -250,7 +247,7 @@ impl Phase<'_> {
             self.pass(2_000);
             let on_target = &self.world.machines[target..=target];
             let unreached = self.tenants.iter().find_map(|Namespace { name, quota, .. }| {
-                let used = used_by(name, on_target);
+                let used = self.world.promises.hard_limits.used_by(name, on_target);
                 let is_short = quota.limit.0.iter().any(|(dimension, limit)| used.get(dimension) < *limit);
                 is_short.then(|| format!("{name} uses {used:?} of {:?} on m{target}", quota.limit))
             });

@@ -186,6 +186,8 @@ impl Brain {
         let index = self.state.index();
         index.queues.of(namespace).take(most).filter_map(move |entry| {
             let (_, app, service, steward) = entry;
+            // A record that its steward lost in a repair of its ledger can outlive the app.
+            self.state.documents().get(app).filter(|document| !document.deleted)?.spec.services.get(service)?;
             let record =
                 index.stewardships.get(app)?.get(steward).filter(|_| self.steward_of(app) == Some(*steward))?;
             Some((entry, record.pending.iter().find(|pending| pending.service == *service)?))

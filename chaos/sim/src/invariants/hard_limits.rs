@@ -5,46 +5,56 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::model::resources::MEMORY_BYTES;
-use rialto_protocol::model::{Resources, TaskSpec};
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::{Claim, Resources};
 use rialto_protocol::rights::Pool;
 
 use crate::machine::Machine;
 
 /// The bounds of the namespaces whose hard limit is in force.
 #[derive(Debug, Default)]
-pub(crate) struct HardLimits(BTreeMap<String, Resources>);
+pub(crate) struct HardLimits {
+    bounds: BTreeMap<String, Resources>,
+    /// The reservation of every claim that was ever durable in those namespaces.
+    needs: BTreeMap<ClaimId, Resources>,
+}
 
 impl HardLimits {
     /// Starts to check a namespace.
     pub fn enforce(&mut self, namespace: &str, limit: Resources) {
-        self.0.insert(namespace.into(), limit);
+        self.bounds.insert(namespace.into(), limit);
+    }
+
+    /// Notes a durable claim, which precedes its container.
+    pub fn durable(&mut self, claim: &Claim) {
+        if self.bounds.contains_key(&claim.task.app.namespace) {
+            self.needs.entry(claim.id).or_insert_with(|| claim.need.clone());
+        }
     }
 
     /// Follows a change in the lock group.
     pub fn observe(&mut self, namespace: &str, pool: &Pool) {
-        for (name, bound) in self.0.get_mut(namespace).into_iter().flat_map(|bounds| &mut bounds.0) {
+        for (name, bound) in self.bounds.get_mut(namespace).into_iter().flat_map(|bounds| &mut bounds.0) {
             *bound = pool.limit.get(name).max(pool.held.get(name).min(*bound));
         }
     }
 
     /// Checks a namespace after it got a new container. No other step can raise its use.
     pub fn check(&self, namespace: &str, machines: &[Machine]) -> Result<(), String> {
-        let Some(bounds) = self.0.get(namespace) else { return Ok(()) };
-        let used = used_by(namespace, machines);
+        let Some(bounds) = self.bounds.get(namespace) else { return Ok(()) };
+        let used = self.used_by(namespace, machines);
         match bounds.0.iter().find(|(name, bound)| used.get(name) > **bound) {
             Some((name, bound)) => Err(format!("{namespace} uses {} {name}, and its limit is {bound}", used.get(name))),
             None => Ok(()),
         }
     }
-}
 
-/// The resources of a namespace's containers, in any phase. A container's memory limit stands for its reservation.
-pub(crate) fn used_by(namespace: &str, machines: &[Machine]) -> Resources {
-    let mut used = Resources::default();
-    let specs = machines.iter().flat_map(|machine| machine.executor.live.values()).map(|container| &*container.spec);
-    for TaskSpec { reserved_cpu_millis, limits, .. } in specs.filter(|spec| spec.task.app.namespace == namespace) {
-        used.add(&Resources::of(*reserved_cpu_millis, limits.get(MEMORY_BYTES)));
+    /// The reservations of a namespace's containers, in any phase.
+    pub fn used_by(&self, namespace: &str, machines: &[Machine]) -> Resources {
+        let mut used = Resources::default();
+        let containers = machines.iter().flat_map(|machine| &machine.executor.live);
+        let own = containers.filter(|(_, container)| container.spec.task.app.namespace == namespace);
+        own.filter_map(|(claim, _)| self.needs.get(claim)).for_each(|need| used.add(need));
+        used
     }
-    used
 }

@@ -225,6 +225,7 @@ impl Invariants {
         self.judge(FREED_LAST, at_ms, result);
         let result = self.resurrection.durable(machine, owner, &record.key.id, claim.as_ref());
         self.judge(RESURRECTION, at_ms, result);
+        claim.iter().for_each(|claim| self.hard_limits.durable(claim));
         self.capacity.durable(machine, &record.key.id, claim);
     }
 

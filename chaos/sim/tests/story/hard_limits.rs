@@ -1,7 +1,5 @@
 //! Tests hard limits: random faults in many seeds, and the life cycle of a limit.
 
-use std::ops::RangeInclusive;
-
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::namespace::Namespace;
@@ -14,15 +12,16 @@ use rialto_sim::hard_limits::run;
 use rialto_sim::invariants::HARD_LIMIT;
 use rialto_sim::test_cluster::{TestCluster, service};
 
-fn check_seeds(seeds: RangeInclusive<u64>, trace: bool) {
+fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
     let failure = |seed| run(seed, None, trace).first().map(|violation| format!("SEED={seed}: {violation:?}"));
-    let failures: Vec<String> = seeds.filter_map(failure).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let failures = seeds.filter_map(failure).inspect(|failure| println!("{failure}")).count();
+    assert_eq!(failures, 0);
 }
 
 #[test]
 fn hard_limits_hold_and_are_reached_under_random_faults() {
-    check_seeds(1..=36, false);
+    // Seed 858 found a successor that started without rights after a reboot, and 1086 a stale entry in the queue.
+    check_seeds((1..=34).chain([858, 1_086]), false);
     let is_caught =
         |seed| run(seed, InjectedBug::named("spend-undrawn"), false).iter().any(|one| one.promise == HARD_LIMIT);
     assert!((1..=36).any(is_caught));

@@ -50,6 +50,7 @@ impl Agent {
         let spec = self.bidder.claims.get(id).and_then(|mine| mine.spec.clone());
         if let Some(spec) = spec
             && self.bidder.may_start(id)
+            && !self.rights.withholds(id)
         {
             match spec.guard {
                 Some(guard) if !cx.has(InjectedBug::StartUnleased) => self.request_lease(cx, state, id, guard),

@@ -282,7 +282,7 @@ impl Brain {
             }
         }
         self.agent.bidder.recount_inherited();
-        self.agent.rights.restore(local);
+        self.restore_rights(local);
         self.agent.resume_leases(&mut self.cx, &self.state);
         self.update_availability(false);
         self.agent.cleanup_ms = self.cx.now().ms + CLEANUP_MS;
@@ -302,7 +302,7 @@ impl Brain {
             self.agent.bidder.claims.values().filter(|m| !m.claim.state.has_ended()).map(|m| m.claim.id).collect();
         let is_confirmed = self.changed_hardware().is_none();
         for id in open {
-            let has_rights = self.has_rights_to_resume(&id);
+            let has_rights = !self.agent.rights.withholds(&id);
             let Some(mine) = self.agent.bidder.claims.get_mut(&id) else { continue };
             let state = mine.claim.state;
             if mine.started {

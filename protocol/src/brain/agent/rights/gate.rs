@@ -163,7 +163,7 @@ impl Brain {
     }
 
     /// Whether a claim from before a restart may start. It may not if its rights ended with a reboot or a repair.
-    pub(in crate::brain::agent) fn has_rights_to_resume(&self, id: &ClaimId) -> bool {
+    pub(super) fn has_rights_to_resume(&self, id: &ClaimId) -> bool {
         let Some(namespace) = self.agent.bidder.claims.get(id).map(|mine| &mine.claim.task.app.namespace) else {
             return false;
         };

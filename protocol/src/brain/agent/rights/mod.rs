@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::gate::Usage;
 use crate::base::codec::{decode, encode};
-use crate::base::ids::{BidId, PeerId};
+use crate::base::ids::{BidId, ClaimId, PeerId};
 use crate::brain::Brain;
 use crate::brain::context::Urgency;
 use crate::effect::Effect;
@@ -62,6 +62,8 @@ pub(in crate::brain) struct Rights {
     namespaces: BTreeMap<String, NamespaceRights>,
     /// The stored rights, until the host is identified.
     saved: BTreeMap<String, Saved>,
+    /// The claims from before a restart that may not start, because no rights are known to cover them.
+    withheld: BTreeSet<ClaimId>,
     /// By namespace, the machines that have a `shortage` record.
     shortages: BTreeMap<String, BTreeSet<PeerId>>,
     /// No namespace has work before this monotonic time, in ms.
@@ -102,6 +104,10 @@ impl Rights {
         self.due_ms
     }
 
+    pub(super) fn withholds(&self, claim: &ClaimId) -> bool {
+        self.withheld.contains(claim)
+    }
+
     fn of(&mut self, namespace: &str, now_ms: u64) -> &mut NamespaceRights {
         let new = || NamespaceRights { due_ms: u64::MAX, solicited_ms: now_ms, ..NamespaceRights::default() };
         self.namespaces.entry(namespace.into()).or_insert_with(new)
@@ -115,7 +121,7 @@ impl Rights {
     }
 
     /// Reads the stored rights at startup.
-    pub(super) fn restore(&mut self, local: &BTreeMap<String, Vec<u8>>) {
+    fn restore(&mut self, local: &BTreeMap<String, Vec<u8>>) {
         let read =
             |(key, value): (&String, &Vec<u8>)| Some((key.strip_prefix(SAVED_PREFIX)?.into(), decode(value).ok()?));
         self.saved = local.iter().filter_map(read).collect();
@@ -241,6 +247,15 @@ impl Brain {
         reachable.any(|state| state.in_flight.is_some() || state.due_ms <= now_ms + PAUSE_MS)
     }
 
+    /// Reads the stored rights, and withholds the restored claims under hard limits until those rights are verified.
+    pub(super) fn restore_rights(&mut self, local: &BTreeMap<String, Vec<u8>>) {
+        self.agent.rights.restore(local);
+        let is_hard = |name: &str| self.state.index().namespaces.get(name).is_some_and(|found| found.quota.hard);
+        let open = self.agent.bidder.claims.values().map(|mine| &mine.claim).filter(|claim| !claim.state.has_ended());
+        self.agent.rights.withheld =
+            open.filter(|claim| is_hard(&claim.task.app.namespace)).map(|claim| claim.id).collect();
+    }
+
     /// Takes over the stored rights that belong to this boot and data directory.
     pub(super) fn resume_rights(&mut self) {
         let (now, place) = (self.cx.now().ms, self.identity.place());
@@ -252,6 +267,9 @@ impl Brain {
             }
             self.agent.rights.schedule(&namespace, now);
         }
+        let mut withheld = std::mem::take(&mut self.agent.rights.withheld);
+        withheld.retain(|claim| !self.has_rights_to_resume(claim));
+        self.agent.rights.withheld = withheld;
     }
 
     fn save_rights(&mut self, namespace: &str) {
