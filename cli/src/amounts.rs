@@ -10,20 +10,21 @@ use crate::human;
 /// The keyword that removes one amount, or all.
 pub const NONE: &str = "none";
 
+type Parser = fn(&str) -> Result<u64, String>;
+
 /// Parses `NAME=AMOUNT,…`. The result is empty only for [`NONE`].
 pub fn parse(text: &str) -> Result<AmountChanges, String> {
     let mut changes = AmountChanges::new();
     for pair in text.split(',').filter(|_| text != NONE) {
         let (name, amount) = pair.split_once('=').ok_or("expected NAME=AMOUNT, as in cpus=12,memory=32g")?;
         let (name, amount) = (name.trim(), amount.trim());
-        let count = |text: &str| text.parse().map_err(|_| "expected a whole number".to_string());
-        let (dimension, read): (&str, &dyn Fn(&str) -> Result<u64, String>) = match name {
-            "cpus" | "cpu" => (CPU_MILLIS, &cpus),
-            "memory" | "mem" => (MEMORY_BYTES, &memory),
-            "disk" => (DISK_BYTES, &memory),
+        let (dimension, read): (&str, Parser) = match name {
+            "cpus" | "cpu" => (CPU_MILLIS, cpus),
+            "memory" | "mem" => (MEMORY_BYTES, memory),
+            "disk" => (DISK_BYTES, memory),
             // GPUs are counted in thousandths, as cores are.
-            "gpus" | "gpu" => (GPU_SHARE, &cpus),
-            custom => (custom, &count),
+            "gpus" | "gpu" => (GPU_SHARE, cpus),
+            custom => (custom, count),
         };
         let amount = match amount {
             NONE => None,
@@ -35,6 +36,10 @@ pub fn parse(text: &str) -> Result<AmountChanges, String> {
         }
     }
     Ok(changes)
+}
+
+fn count(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_| "expected a whole number".into())
 }
 
 /// Formats amounts for a table.
