@@ -45,7 +45,8 @@ fn with_flag(message: &str, namespace: &str) -> String {
     let mut parts = message.split(START);
     let first = parts.next().unwrap_or_default().to_string();
     parts.fold(first, |text, rest| {
-        match rest.split('`').next().is_some_and(|command| command.contains("--namespace")) {
+        let names_one = |command: &str| command.contains("--namespace") || command.starts_with("namespace ");
+        match rest.split('`').next().is_some_and(names_one) {
             true => format!("{text}{START}{rest}"),
             false => format!("{text}{START}--namespace {namespace} {rest}"),
         }
@@ -62,5 +63,6 @@ mod tests {
             with_flag("run `rialto rm shop` or `rialto --namespace a ps`; `rialtod` is up", "team"),
             "run `rialto --namespace team rm shop` or `rialto --namespace a ps`; `rialtod` is up"
         );
+        assert_eq!(with_flag("see `rialto namespace ls`", "team"), "see `rialto namespace ls`");
     }
 }
