@@ -204,7 +204,11 @@ impl Client {
             match timeout(call.response_timeout, connection.send_request(request)).await {
                 Ok(Ok(response)) => match refused_or(&peer, response).await {
                     // The peer is shutting down or overloaded. Try the next one.
-                    Err(error) if error.code() == Some(ErrorCode::Busy) => failed = Some(error),
+                    Err(error) if error.code() == Some(ErrorCode::Busy) => {
+                        failed = Some(error);
+                        self.skip(index);
+                        continue;
+                    }
                     Err(error) => return Err(error),
                     Ok(response) => return Ok((peer, response)),
                 },

@@ -46,6 +46,8 @@ async fn requests_fail_over_to_the_next_peer() {
     let busy_dir = tempfile::tempdir().unwrap();
     let busy = Peer::start(busy_dir.path(), |_, response| response.refuse(429, "busy", "this peer is going down"));
     assert!(client(&[&busy.socket, &works.socket]).apps().await.is_ok());
+    client(&[&busy.socket, &works.socket]).invite(Duration::from_secs(1), 1).await.ok();
+    assert_eq!(works.requests().len(), 3, "a busy peer has not applied a request that cannot be repeated");
     assert_eq!(client(&[&busy.socket]).apps().await.unwrap_err().code(), Some(ErrorCode::Busy));
 }
 
