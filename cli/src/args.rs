@@ -496,7 +496,9 @@ pub fn names_runner(mut words: impl Iterator<Item = OsString>) -> bool {
     words.next();
     while let Some(word) = words.next() {
         match word.to_str() {
-            Some("--api" | "--socket" | "--context" | "--ca-cert" | "-o" | "--output") => drop(words.next()),
+            Some("--api" | "--socket" | "--context" | "--ca-cert" | "--namespace" | "-o" | "--output") => {
+                drop(words.next())
+            }
             Some(flag) if flag.starts_with('-') => {}
             subcommand => return matches!(subcommand, Some("run" | "exec" | "lock" | "elect")),
         }

@@ -144,6 +144,7 @@ fn an_invalid_run_command_is_recognized() {
     assert!(means("run --bogus"));
     assert!(means("-o json --api=http://run:1 run"));
     assert!(means("--socket run run"));
+    assert!(means("--namespace shop run"));
     assert!(!means("ps run"));
     assert!(!means("--socket run"));
     assert!(!means(""));
