@@ -55,8 +55,11 @@ pub async fn end(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> 
 pub async fn group(api: &Shared) -> Result<Group, Problem> {
     let group = api.locks.as_ref().ok_or_else(no_group)?;
     let namespace = &api.caller.scope.namespace;
-    let space = key_space_of(&api.handle, namespace).await;
-    let space = space.ok_or_else(|| Problem::not_found(format!("namespace {namespace}")).at("namespace"))?;
+    let Some(space) = key_space_of(&api.handle, namespace).await else {
+        // A client gives up its lock after "not found", so a peer that is stopping must respond with "busy".
+        api.read(|_| ()).await?;
+        return Err(Problem::not_found(format!("namespace {namespace}")).at("namespace"));
+    };
     group.in_key_space(space).await.map(Group::for_client).map_err(lock_problem)
 }
 
