@@ -53,6 +53,8 @@ impl NamespaceBody {
     pub fn apply(&self, mut namespace: Namespace) -> Result<Namespace, (&'static str, String)> {
         let Namespace { quota, policy, .. } = &mut namespace;
         merge(&mut quota.guaranteed, &self.guaranteed);
+        // A guarantee of 0 is no guarantee. As an entry, it would cover no task that uses the resource.
+        quota.guaranteed.0.retain(|_, amount| *amount > 0);
         merge(&mut quota.limit, &self.limit);
         merge(&mut policy.default_limits, &self.default_limits);
         quota.weight = self.weight.unwrap_or(quota.weight);
@@ -105,6 +107,9 @@ mod tests {
         let team = changed(team, json!({"limit": {"cpu_millis": 5, "gpu_milli": null}, "weight": 2})).unwrap();
         assert_eq!((team.quota.limit, team.quota.weight), (Resources::of(5, 3), 2));
         assert_eq!(team.policy.allow, ["image=host"]);
+        let team =
+            changed(Namespace::new("team"), json!({"guaranteed": {"cpu_millis": 1, "memory_bytes": 0}})).unwrap();
+        assert_eq!(team.quota.guaranteed.0.len(), 1);
     }
 
     #[test]

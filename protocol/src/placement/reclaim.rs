@@ -10,7 +10,7 @@ use super::preemption::is_preemptible;
 use super::shares::{Account, Headroom, Level, Shares, eviction_order, times};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::model::namespace::quota_amounts;
-use crate::model::resources::{GPU_SHARE, GPU_WHOLE, GPUS};
+use crate::model::resources::{GPU_SHARE, GPU_WHOLE, GPUS, PORT_PREFIX};
 use crate::model::{Claim, ClaimState, Resources};
 
 /// A namespace gives way for fair share only while its level exceeds the other's by more than one part in this many.
@@ -208,7 +208,11 @@ impl<'a, 'r> Planner<'a, 'r> {
             // Tasks that are already stopping may make enough room.
             limit = Headroom::under(&account.quota.limit, &active);
             let lowest = Claim { priority: account.lowest_priority()?, ..Claim::default() };
-            let applies = limit.copies(&amounts) < least && is_preemptible(&lowest, request.priority);
+            // Above a limit that was lowered, a victim's resources are not the namespace's to use again.
+            let is_over = |name: &String| account.quota.limit.0.get(name).is_some_and(|most| active.get(name) > *most);
+            let applies = !amounts.0.keys().any(is_over)
+                && limit.copies(&amounts) < least
+                && is_preemptible(&lowest, request.priority);
             applies.then_some((Ground::Priority, request.count))?
         } else if guaranteed >= least {
             (Ground::Guarantee, request.count.min(guaranteed).min(limit.copies(&amounts)))
@@ -272,7 +276,11 @@ impl<'a, 'r> Planner<'a, 'r> {
             let mut victims: Vec<_> = ranked.filter(|(_, victim)| gives_way(victim.claim)).collect();
             victims.sort_by_key(|(_, victim)| Reverse(eviction_order(victim.claim)));
             let mut counts: BTreeMap<Option<&str>, u32> = BTreeMap::new();
-            for (rank, victim) in victims {
+            for (rank, mut victim) in victims {
+                // No quota entitles a namespace to another's port.
+                if self.ground != Ground::Priority {
+                    victim.frees.0.retain(|name, _| !name.starts_with(PORT_PREFIX));
+                }
                 let claim = victim.claim;
                 let is_running = claim.state < ClaimState::Stopping;
                 let queue = (is_running && self.ground == Ground::Share).then_some(claim.task.app.namespace.as_str());
@@ -390,6 +398,25 @@ mod tests {
 
     fn full(count: u8, size: u64) -> Vec<Claim> {
         (1..=count).map(|number| claim(number, "old", cpu(size))).collect()
+    }
+
+    #[test]
+    fn a_guarantee_does_not_take_a_port() {
+        let mut need = cpu(1);
+        need.set(Resources::port(8080), 1);
+        let claims = [claim(1, "old", need.clone()), claim(2, "old", need.clone())];
+        assert!(victims(&cpu(4), &[("new", guarantee(3))], &claims, &request(&need, 1)).is_empty());
+    }
+
+    #[test]
+    fn a_priority_preempts_at_the_limit_but_not_above_it() {
+        let (need, claims) = (cpu(1), [claim(1, "new", cpu(1)), claim(2, "new", cpu(1))]);
+        let urgent = Request { priority: 10, ..request(&need, 1) };
+        let steps = |limit| {
+            let quotas = [("new", Quota { limit: cpu(limit), ..Quota::default() })];
+            victims(&cpu(4), &quotas, &claims, &urgent).len()
+        };
+        assert_eq!([steps(2), steps(1), steps(0)], [1, 0, 0]);
     }
 
     #[test]
