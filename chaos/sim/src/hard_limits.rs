@@ -225,7 +225,14 @@ impl Phase<'_> {
             self.world.machines[*at].capacity.get(CPU_MILLIS).saturating_sub(used)
         };
         let needed = self.tenants.len() as u64 * LIMIT_MAX * UNIT.0;
-        let with_room: Vec<usize> = self.machines.iter().copied().filter(|at| room(at) >= needed).collect();
+        // The main workload may have left a machine drained.
+        let is_draining = |at: &usize| {
+            let (id, rows) =
+                (self.world.machines[*at].id.hex(), settles::look(self.world, *at).map(|view| view.machines()));
+            rows.into_iter().flatten().any(|row| row.id == id && row.state == "draining")
+        };
+        let with_room: Vec<usize> =
+            self.machines.iter().copied().filter(|at| room(at) >= needed && !is_draining(at)).collect();
         let Some(&target) = self.rng.pick(&with_room) else { return };
         let only_there =
             Constraint { label: None, equal: true, values: vec![self.world.machines[target].name.clone()] };
