@@ -10,15 +10,15 @@ use rialto_chaos::netns::Lab;
 
 use crate::bare;
 
-const PORT: u16 = 9000;
-
 /// Sends `count` datagrams from one machine to another and returns how many arrived. Each call tags its datagrams,
 /// because packets queued for ARP during a cut arrive after it heals.
 fn arrive(lab: &Lab, from: usize, to: usize, count: u32) -> u32 {
     static CALLS: AtomicU32 = AtomicU32::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-    let target = SocketAddr::from((lab.machine(to).address(), PORT));
-    let receiver = lab.machine(to).within(|| UdpSocket::bind(target)).unwrap().unwrap();
+    // A fixed port may still be bound: a process that another test forks holds the last socket until it calls exec.
+    let any_port = SocketAddr::from((lab.machine(to).address(), 0));
+    let receiver = lab.machine(to).within(|| UdpSocket::bind(any_port)).unwrap().unwrap();
+    let target = receiver.local_addr().unwrap();
     receiver.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let counter = std::thread::spawn(move || {
         let mut datagram = [0; 16];
